@@ -2,6 +2,7 @@
 //!
 //! 4, 96 and 100 have the same meaning as in nextest.
 
+use trialnet_model::error::InfraCode;
 use trialnet_model::verdict::{Report, Verdict};
 
 /// Every scenario passed, or the command succeeded.
@@ -38,13 +39,13 @@ pub const TABLE: [(u8, &str); 9] = [
     (PASSED, "passed"),
 ];
 
-/// The finding code for a bug in trialnet.
-const INTERNAL: &str = "infra/internal";
-
 /// Returns a run's exit code: that of its verdict, unless a bug in trialnet prevented judging it.
 #[must_use]
 pub fn for_report(report: &Report) -> u8 {
-    let bug = report.findings.iter().any(|finding| finding.code == INTERNAL);
+    let bug = report
+        .findings
+        .iter()
+        .any(|finding| finding.code == InfraCode::Internal.as_str());
     match report.verdict {
         Verdict::Infrastructure if bug => INTERNAL_ERROR,
         verdict => code(verdict),
@@ -113,7 +114,7 @@ mod tests {
         report.findings.truncate(1);
         report.findings[0].code = "infra/supervisor-exited".into();
         assert_eq!(for_report(&report), INFRASTRUCTURE);
-        report.findings[0].code = INTERNAL.into();
+        report.findings[0].code = "infra/internal".into();
         assert_eq!(for_report(&report), INTERNAL_ERROR);
         report.verdict = Verdict::SafetyViolated;
         assert_eq!(for_report(&report), SCENARIO_FAILED, "a proven violation is not masked");

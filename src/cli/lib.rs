@@ -1,14 +1,16 @@
 //! The commands of the `trialnet` binary, and the code that connects scenarios, backends, the engine and the reports.
 
+mod backend;
 pub mod commands;
+mod error;
 pub mod exit;
 mod libtest;
 pub mod process;
 pub mod run;
-pub mod session;
-pub mod shrink;
+mod session;
+mod shrink;
 
-pub use libtest::{check_outcome, libtest_main};
+pub use libtest::{OutcomeMismatch, check_outcome, libtest_main};
 
 /// Parses the arguments of this process, runs the command and returns the exit code.
 #[must_use]

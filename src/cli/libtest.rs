@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use libtest_mimic::{Arguments, Failed, Trial};
-use trialnet_engine::{Cancel, Keep};
-use trialnet_kubernetes::provider;
-use trialnet_kubernetes::provider::Flags;
+use trialnet_agent::binary::find_binary;
+use trialnet_kubernetes::provider::{self, Flags};
 use trialnet_model::verdict::{Finding, Report, StepEnd, Verdict};
 use trialnet_model::{BackendKind, Kubernetes, Outcome, Plan, env};
-use trialnet_report::{run_dir, summary};
+use trialnet_report::describe::prefixed;
+use trialnet_report::run_dir;
+use trialnet_report::summary::summary;
 use trialnet_scenario::LoadedScenario;
 
 use crate::commands::files;
@@ -38,15 +39,12 @@ pub fn libtest_main(paths: &[&str]) -> ExitCode {
     let threads = || std::thread::available_parallelism().map_or(1, |cores| 2 * cores.get() + 1);
     arguments.test_threads.get_or_insert_with(threads);
     let paths: Vec<PathBuf> = paths.iter().map(PathBuf::from).collect();
-    let listed = || -> Result<Vec<Trial>, String> {
-        let backend = env::backend().map_err(|error| error.to_string())?;
-        let seed = env::seed().map_err(|error| error.to_string())?;
-        let files = files::expand(&paths).map_err(|error| error.to_string())?;
+    let list = || -> Result<Vec<Trial>, Failed> {
+        let (backend, seed, files) = (env::backend()?, env::seed()?, files::expand(&paths)?);
         Ok(files.iter().flat_map(|file| trials(file, backend, seed)).collect())
     };
     // A run with zero tests would pass, so report a listing error as a failing test.
-    let trials =
-        listed().unwrap_or_else(|message| vec![Trial::test("scenarios are found", move || Err(Failed::from(message)))]);
+    let trials = list().unwrap_or_else(|error| vec![Trial::test("scenarios are found", move || Err(error))]);
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
@@ -108,72 +106,63 @@ fn has_cluster() -> bool {
 }
 
 /// Returns a binary that the plan uses and that is not installed on this host.
-fn missing_binary(plan: &Plan) -> Option<String> {
-    let used = |name: &String| {
-        let at_first = plan.network.version == *name || plan.network.nodes.iter().any(|node| node.version == *name);
-        at_first || plan.upgrades().any(|(_, upgrade)| upgrade.to == *name)
+fn missing_binary(plan: &Plan) -> Option<&String> {
+    let is_used = |name: &String| {
+        let is_initial = plan.network.version == *name || plan.network.nodes.iter().any(|node| node.version == *name);
+        is_initial || plan.upgrades().any(|(_, upgrade)| upgrade.to == *name)
     };
-    let binaries = plan
-        .versions
-        .iter()
-        .filter(|(name, _)| used(name))
-        .filter_map(|(_, version)| version.binary.clone());
-    let app = plan.network.app.iter().filter_map(|app| app.binary.clone());
-    binaries.chain(app).find(|binary| !on_path(binary))
-}
-
-fn on_path(binary: &str) -> bool {
-    if binary.contains('/') {
-        return Path::new(binary).is_file();
-    }
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|dir| dir.join(binary).is_file())
+    let versions = plan.versions.iter().filter(|(name, _)| is_used(name));
+    let binaries = versions.filter_map(|(_, version)| version.binary.as_ref());
+    let app = plan.network.app.as_ref().and_then(|app| app.binary.as_ref());
+    binaries.chain(app).find(|binary| find_binary(binary).is_none())
 }
 
 /// Runs a scenario and checks the result against its `outcome`.
 fn check(file: &Path, loaded: LoadedScenario) -> Result<(), Failed> {
     let plan = loaded.plan.clone();
-    let (report, run_dir) = execute(loaded)?;
-    let Err(mismatch) = check_outcome(&plan, &report) else {
-        return Ok(());
-    };
-    let summary = summary::summary(&report, &plan, file, &run_dir);
-    let text = format!("{mismatch}\n{summary}");
-    Err(Failed::from(anstream::adapter::strip_str(&text).to_string()))
-}
-
-fn execute(loaded: LoadedScenario) -> Result<(Report, PathBuf), Failed> {
-    let exe = std::env::current_exe().map_err(|error| format!("could not find the current executable: {error}"))?;
-    let runtime = process::runtime().map_err(|error| format!("could not start the runtime: {error}"))?;
     let runs = env::target_dir().join("trialnet");
     // In a workspace this is inside the package, where build output is not usually git-ignored.
-    run_dir::create_git_ignored(&runs).map_err(|error| format!("could not create {}: {error}", runs.display()))?;
-    let run_dir = runs.join(format!("{}-{:08x}", loaded.plan.scenario, rand::random::<u32>()));
+    run_dir::create_git_ignored(&runs)?;
     let options = RunOptions {
-        run_dir: Some(run_dir),
-        keep: Keep::Never,
-        exe,
-        cluster: Flags::default(),
-        cancel: Cancel::default(),
+        run_dir: Some(runs.join(format!("{}-{}", plan.scenario, run::run_id()))),
+        ..RunOptions::new()?
     };
-    let done = runtime
-        .block_on(Box::pin(run::run(loaded, options, |_, _| {})))
-        .map_err(|error| error.to_string())?;
-    if !done.leftovers.is_empty() {
-        return Err(format!("left behind: {}", done.leftovers.join("; ")).into());
+    let outcome = process::runtime()?.block_on(Box::pin(run::run(loaded, options, |_, _| {})))?;
+    if !outcome.leftovers.is_empty() {
+        return Err(format!("left behind: {}", outcome.leftovers.join("; ")).into());
     }
-    Ok((done.report, done.run_dir))
+    check_outcome(&plan, &outcome.report).map_err(|mismatch| {
+        let summary = summary(&outcome.report, &plan, file, &outcome.run_dir);
+        format!("{mismatch}\n{}", anstream::adapter::strip_str(&summary)).into()
+    })
+}
+
+/// A difference between a report and the scenario's `outcome`.
+#[derive(Debug, thiserror::Error)]
+pub enum OutcomeMismatch {
+    /// The actual verdict is not the expected one.
+    #[error("unexpected verdict: {0} (expected {1})")]
+    Verdict(Verdict, Verdict),
+    /// No finding matches this description.
+    #[error("outcome: no finding with {0}")]
+    MissingFinding(String),
+    /// The outcome does not allow the finding with this code and location.
+    #[error("outcome: unexpected additional finding {0} on {1}")]
+    AdditionalFinding(String, String),
+    /// The step with this number and title did not succeed, and no finding explains that.
+    #[error("outcome: step {0} ({1}) did not succeed")]
+    Step(usize, String),
 }
 
 /// Checks a report against the scenario's `outcome`. A scenario without an `outcome` has to pass.
 ///
 /// # Errors
-/// The first difference, as one line. A different verdict reads `unexpected verdict: ACTUAL (expected EXPECTED)`.
-pub fn check_outcome(plan: &Plan, report: &Report) -> Result<(), String> {
-    let (actual, outcome) = (report.verdict, plan.outcome.as_ref());
+/// The first difference.
+pub fn check_outcome(plan: &Plan, report: &Report) -> Result<(), OutcomeMismatch> {
+    let outcome = plan.outcome.as_ref();
     let expected = outcome.map_or(Verdict::Passed, |outcome| outcome.verdict);
-    if actual != expected {
-        return Err(format!("unexpected verdict: {actual} (expected {expected})"));
+    if report.verdict != expected {
+        return Err(OutcomeMismatch::Verdict(report.verdict, expected));
     }
     outcome
         .and_then(|outcome| find_mismatch(outcome, report))
@@ -181,50 +170,28 @@ pub fn check_outcome(plan: &Plan, report: &Report) -> Result<(), String> {
 }
 
 /// Returns the first difference between a report's findings and steps and the scenario's `outcome`.
-fn find_mismatch(outcome: &Outcome, report: &Report) -> Option<String> {
-    let Outcome {
-        verdict: _,
-        code,
-        node,
-        message_contains,
-        allowed_codes,
-    } = outcome;
+fn find_mismatch(outcome: &Outcome, report: &Report) -> Option<OutcomeMismatch> {
+    let (code, node, message) = (&outcome.code, &outcome.node, outcome.message_contains.as_ref());
     let on_node = |finding: &Finding| node.is_none() || finding.node == *node;
     let fits = |finding: &Finding| on_node(finding) && code.as_ref().is_none_or(|code| finding.code == *code);
-    let has_message = |finding: &Finding| {
-        fits(finding)
-            && message_contains
-                .as_ref()
-                .is_none_or(|message_contains| finding.observed.contains(message_contains))
-    };
-    if (code.is_some() || node.is_some() || message_contains.is_some()) && !report.findings.iter().any(has_message) {
-        let message_contains = message_contains
-            .as_ref()
-            .map(|message_contains| format!(" whose message contains \"{message_contains}\""));
-        return Some(format!(
-            "outcome: no finding with {} on {}{}",
+    let matches = |finding: &Finding| fits(finding) && message.is_none_or(|text| finding.observed.contains(text));
+    if (code.is_some() || node.is_some() || message.is_some()) && !report.findings.iter().any(matches) {
+        let (code, node) = (
             code.as_deref().unwrap_or("any code"),
             node.as_deref().unwrap_or("any node"),
-            message_contains.unwrap_or_default()
-        ));
+        );
+        let message = prefixed(" whose message contains ", message.map(|text| format!("\"{text}\"")));
+        return Some(OutcomeMismatch::MissingFinding(format!("{code} on {node}{message}")));
     }
-    let allowed_codes = allowed_codes.as_ref()?;
-    let allowed = |finding: &Finding| fits(finding) || (on_node(finding) && allowed_codes.contains(&finding.code));
-    if let Some(other) = report.findings.iter().find(|finding| !allowed(finding)) {
+    let allowed_codes = outcome.allowed_codes.as_ref()?;
+    let is_allowed = |finding: &Finding| fits(finding) || (on_node(finding) && allowed_codes.contains(&finding.code));
+    if let Some(other) = report.findings.iter().find(|finding| !is_allowed(finding)) {
         let node = other.node.as_deref().unwrap_or("the network");
-        return Some(format!(
-            "outcome: unexpected additional finding {} on {node}",
-            other.code
-        ));
+        return Some(OutcomeMismatch::AdditionalFinding(other.code.clone(), node.to_owned()));
     }
-    let found = |step| report.findings.iter().any(|finding| finding.step == Some(step));
-    let mut steps = report.steps.iter();
-    let step = steps.find(|step| step.state != StepEnd::Ok && !found(step.index))?;
-    Some(format!(
-        "outcome: step {} ({}) did not succeed",
-        step.index + 1,
-        step.title
-    ))
+    let has_finding = |step| report.findings.iter().any(|finding| finding.step == Some(step));
+    let step = (report.steps.iter()).find(|step| step.state != StepEnd::Ok && !has_finding(step.index))?;
+    Some(OutcomeMismatch::Step(step.index + 1, step.title.clone()))
 }
 
 #[cfg(test)]
@@ -250,7 +217,7 @@ mod tests {
         .unwrap();
         let wrong = |report: &Report, message_contains: &str, allowed_codes: Option<&[&str]>| {
             let outcome = json!({ "verdict": "expectation-failed", "code": "first", "node": "a", "message_contains": message_contains, "allowed_codes": allowed_codes });
-            find_mismatch(&from_value(outcome).unwrap(), report).unwrap_or_default()
+            find_mismatch(&from_value(outcome).unwrap(), report).map_or(String::new(), |mismatch| mismatch.to_string())
         };
         assert_eq!(wrong(&report, "panic", None), "");
         assert_eq!(wrong(&report, "panic", Some(&["second"])), "");

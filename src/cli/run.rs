@@ -6,23 +6,19 @@ use std::time::SystemTime;
 
 use tokio::sync::mpsc;
 use trialnet_agent::host;
-use trialnet_chain::adapter;
-use trialnet_engine::backend::Deployer;
-use trialnet_engine::{Cancel, Keep, Setup};
-use trialnet_kubernetes::attach::Attached;
+use trialnet_engine::{Cancel, HealRequests, Keep, Setup};
 use trialnet_kubernetes::provider::Flags;
-use trialnet_kubernetes::{Kubernetes, KubernetesOptions};
-use trialnet_local::{Local, LocalOptions};
-use trialnet_model::effects::nets_of;
-use trialnet_model::error::InfraError;
+use trialnet_model::error::{InfraCode, InfraError, with_causes};
 use trialnet_model::exhaustion::is_exhaustion;
-use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::{Event, Record};
 use trialnet_model::spec::Capabilities;
 use trialnet_model::verdict::{Class, Finding, Report};
-use trialnet_model::{BackendKind, Ms, NodeName, Plan, Start, env, quorum};
+use trialnet_model::{BackendKind, Ms, Plan, env};
+use trialnet_report::heal_socket;
 use trialnet_report::run_dir::{RunDir, RunDirError, default_path};
 use trialnet_scenario::{Diagnostics, LoadedScenario};
+
+use crate::backend::{Backend, BackendOptions};
 
 /// Options for running a scenario.
 #[derive(Clone, Debug)]
@@ -32,7 +28,7 @@ pub struct RunOptions {
     pub run_dir: Option<PathBuf>,
     /// When to keep the nodes' home directories.
     pub keep: Keep,
-    /// The binary that implements the hidden subcommands `guard`, `shim` and `devnode`; usually the current executable.
+    /// The binary that implements the internal subcommands, such as the supervisor; usually the current executable.
     pub exe: PathBuf,
     /// Cluster selection; used only by the Kubernetes backend.
     pub cluster: Flags,
@@ -111,32 +107,6 @@ pub(crate) fn capabilities(backend: BackendKind) -> &'static Capabilities {
     }
 }
 
-/// Returns the validators that the disruption budget covers, and how many of them must stay available. The number
-/// preserves a quorum even if the most powerful validators are evicted, for every validator set that the steps produce.
-/// Validators that start only in a step count as unavailable. `None` if there are no validators or the consensus model
-/// is unknown.
-#[must_use]
-pub fn min_available(plan: &Plan) -> Option<(Vec<NodeName>, u32)> {
-    let nodes = &plan.network.nodes;
-    // The quorum size is unknown.
-    if plan.network.consensus == ConsensusModel::Unknown {
-        return None;
-    }
-    let votes = |index: &usize| plan.ever_validates(&nodes[*index]) && nodes[*index].start == Start::Auto;
-    let voting: Vec<usize> = (0..nodes.len()).filter(votes).collect();
-    if voting.is_empty() {
-        return None;
-    }
-    let nets = nets_of(plan, plan.network.consensus);
-    let spare = nets
-        .iter()
-        .map(|net| quorum::fault_tolerance(net, &voting).unwrap_or(0))
-        .min();
-    let required = voting.len() - spare.unwrap_or(0);
-    let names = voting.iter().map(|index| nodes[*index].name.clone()).collect();
-    Some((names, u32::try_from(required).unwrap_or(u32::MAX)))
-}
-
 /// Runs a scenario on its plan's backend. `watch` is called with the run directory and each event, after the event is
 /// stored.
 ///
@@ -147,88 +117,89 @@ pub async fn run(
     options: RunOptions,
     mut watch: impl FnMut(&Path, &Event) + Send,
 ) -> Result<RunOutcome, RunDirError> {
-    let RunOptions {
-        run_dir,
-        keep,
-        exe,
-        cluster,
-        cancel,
-    } = options;
-    let LoadedScenario { plan, text, .. } = loaded;
-    let run = run_id();
-    let path = match run_dir {
-        Some(path) => path,
-        None => default_path(Path::new("."), &plan.scenario, SystemTime::now(), &run)?,
-    };
-    let (records, events) = mpsc::unbounded_channel();
-    let mut evidence = EventStore::new(RunDir::create(&path, &plan, &text)?, records.clone());
-    // Nodes start in their home directories, so paths passed to them must be absolute.
-    let path = std::path::absolute(&path).unwrap_or(path);
-    let deployer: Arc<dyn Deployer> = match plan.backend {
-        BackendKind::Kubernetes => {
-            let (voting, min_available) = min_available(&plan).unzip();
-            let options = KubernetesOptions {
-                exe,
-                run_dir: path.clone(),
-                run_id: run.clone(),
-                scenario: plan.scenario.clone(),
-                settings: plan.kubernetes.clone(),
-                flags: cluster,
-                persistence: plan.network.persistence,
-                lease: lease(),
-                start: plan.timeouts.start,
-                voting: voting.unwrap_or_default(),
-                min_available,
-                agent_requirements: plan.agent_requirements(),
-                dedicated: plan.dedicated_nodes(),
-                outages: plan.has_cluster_outage(),
-            };
-            match plan.network.attach.clone() {
-                Some(attach) => Arc::new(Attached::new(options, attach, records.clone())),
-                None => Arc::new(Kubernetes::new(options, records.clone())),
-            }
-        }
-        BackendKind::Local | BackendKind::Memory => {
-            let options = LocalOptions {
-                scenario: plan.scenario.clone(),
-                ..LocalOptions::new(exe, path.clone(), run.clone())
-            };
-            Arc::new(Local::new(options, records.clone()))
-        }
-    };
-    let adapter = adapter(&plan.network.chain);
-    let mut sink = |event: Event| watch(&path, &evidence.store(event));
-    let plan = Arc::new(plan);
+    let (launch, mut store) = Launch::prepare(loaded, options, lease())?;
+    let run_dir = launch.run_dir.clone();
     let (healer, heal_requests) = trialnet_engine::heal_channel();
-    let _listening = trialnet_report::heal_socket::listen(&run, move |fault| {
+    let _listener = heal_socket::listen(&launch.run_id, move |fault| {
         let healer = healer.clone();
         async move { healer.heal(&fault).await }
     });
-    let setup = Setup {
-        plan,
-        run,
-        deployer,
-        records,
-        events,
-        adapter,
-        cancel,
-        heal_requests,
-        sink: &mut sink,
-        keep,
-    };
-    let finished = Box::pin(trialnet_engine::run(setup)).await;
+    let mut sink = |event| watch(&run_dir, &store.store(event));
+    let finished = Box::pin(trialnet_engine::run(launch.into_setup(heal_requests, &mut sink))).await;
     Ok(RunOutcome {
-        report: evidence.with_write_error(finished.report),
+        report: store.with_write_error(finished.report),
         leftovers: finished.leftovers,
-        run_dir: path,
+        run_dir,
     })
 }
 
+/// A run or a session that has a run directory and a backend, but has not started.
+pub(crate) struct Launch {
+    pub(crate) run_id: String,
+    /// An absolute path, because nodes start in their home directories.
+    pub(crate) run_dir: PathBuf,
+    pub(crate) backend: Backend,
+    plan: Plan,
+    options: RunOptions,
+    records: (mpsc::UnboundedSender<Record>, mpsc::UnboundedReceiver<Record>),
+}
+
+impl Launch {
+    /// Creates the run directory and the backend. `lease` is how long faults stay active without a renewal.
+    pub(crate) fn prepare(
+        LoadedScenario { plan, text, .. }: LoadedScenario,
+        options: RunOptions,
+        lease: Ms,
+    ) -> Result<(Self, EventStore), RunDirError> {
+        let run_id = run_id();
+        let path = match options.run_dir.clone() {
+            Some(path) => path,
+            None => default_path(Path::new("."), &plan.scenario, SystemTime::now(), &run_id)?,
+        };
+        let records = mpsc::unbounded_channel();
+        let store = EventStore::new(RunDir::create(&path, &plan, &text)?, records.0.clone());
+        let run_dir = std::path::absolute(&path).unwrap_or(path);
+        let backend_options = BackendOptions {
+            plan: &plan,
+            run_id: &run_id,
+            run_dir: &run_dir,
+            exe: &options.exe,
+            cluster: options.cluster.clone(),
+            lease,
+        };
+        let launch = Self {
+            backend: Backend::new(backend_options, records.0.clone()),
+            run_id,
+            run_dir,
+            plan,
+            options,
+            records,
+        };
+        Ok((launch, store))
+    }
+
+    /// Returns the engine's input. `sink` receives every event.
+    pub(crate) fn into_setup(self, heal_requests: HealRequests, sink: &mut (dyn FnMut(Event) + Send)) -> Setup<'_> {
+        Setup {
+            adapter: trialnet_chain::adapter(&self.plan.network.chain),
+            plan: Arc::new(self.plan),
+            run: self.run_id,
+            deployer: self.backend.deployer(),
+            records: self.records.0,
+            events: self.records.1,
+            cancel: self.options.cancel,
+            heal_requests,
+            sink,
+            keep: self.options.keep,
+        }
+    }
+}
+
 /// Stores events in the run directory and tracks write errors.
-struct EventStore {
+pub(crate) struct EventStore {
     run_dir: RunDir,
     /// The first write error.
-    write_error: Option<RunDirError>,
+    pub(crate) write_error: Option<RunDirError>,
     /// The full file system that caused the error, if that is the cause.
     disk_full: Option<InfraError>,
     /// The engine's input.
@@ -246,7 +217,7 @@ impl EventStore {
     }
 
     /// Stores an event and returns it for the other reporters. A final report gains a finding if a write failed.
-    fn store(&mut self, event: Event) -> Event {
+    pub(crate) fn store(&mut self, event: Event) -> Event {
         // Include an earlier write error in the stored report, in case that can still be written.
         let event = match event {
             Event::Done(report) => Event::Done(self.with_write_error(report)),
@@ -272,32 +243,28 @@ impl EventStore {
 
     /// Adds an infrastructure finding if a write failed, because the verdict can no longer be checked. A more severe
     /// verdict is kept.
-    fn with_write_error(&self, mut report: Report) -> Report {
+    pub(crate) fn with_write_error(&self, mut report: Report) -> Report {
         let Some(error) = &self.write_error else { return report };
-        let cause = std::error::Error::source(error).map(|cause| format!(": {cause}"));
-        let mut finding = Finding {
-            code: "infra/run-directory".to_owned(),
+        // The judge has not heard of a disk that filled up only during teardown.
+        let is_reported = report.findings.iter().any(|finding| is_exhaustion(&finding.code));
+        let (code, observed) = match self.disk_full.as_ref().filter(|_| !is_reported) {
+            Some(full) => (full.code(), full.to_string()),
+            None => (InfraCode::RunDirectory, with_causes(error)),
+        };
+        let finding = Finding {
+            code: code.to_string(),
             class: Class::Infrastructure,
             node: None,
             height: None,
-            expected: "a completely written run directory".to_owned(),
-            observed: format!("{error}{}", cause.unwrap_or_default()),
+            expected: String::new(),
+            observed,
             since_ms: 0,
             faults: Vec::new(),
             step: None,
         };
-        // The judge has not heard of a disk that filled up only during teardown.
-        let known = report.findings.iter().any(|finding| is_exhaustion(&finding.code));
-        if let Some(infra) = self.disk_full.clone().filter(|_| !known) {
-            (finding.code, finding.observed) = (infra.code, infra.observed);
-        }
-        let worse = report
-            .findings
-            .iter()
-            .take_while(|other| other.class <= finding.class)
-            .count();
         report.verdict = report.verdict.min(finding.class);
-        report.findings.insert(worse, finding);
+        let position = report.findings.partition_point(|other| other.class <= finding.class);
+        report.findings.insert(position, finding);
         report
     }
 }
@@ -309,7 +276,6 @@ pub(crate) fn run_id() -> String {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_chain::sample::plan;
     use trialnet_model::verdict::Verdict;
     use trialnet_report::sample;
 
@@ -360,51 +326,6 @@ mod tests {
                 "{emitted:#?}"
             );
         }
-    }
-
-    fn budget(powers: &[u64], manual: &[usize]) -> (usize, u32) {
-        let mut plan = plan("devnode", powers.len(), 2);
-        for (node, power) in plan.network.nodes.iter_mut().zip(powers) {
-            node.power = *power;
-        }
-        for index in manual {
-            plan.network.nodes[*index].start = Start::Manual;
-        }
-        let (voting, available) = min_available(&plan).unwrap();
-        (voting.len(), available)
-    }
-
-    #[test]
-    fn disruption_budget_always_preserves_quorum() {
-        assert_eq!(budget(&[10; 1], &[]), (1, 1));
-        assert_eq!(budget(&[10; 3], &[]), (3, 3), "20 of 30 is not more than two thirds");
-        assert_eq!(budget(&[10; 4], &[]), (4, 3), "never two of four");
-        assert_eq!(budget(&[10; 7], &[]), (7, 5));
-        assert_eq!(
-            budget(&[10, 10, 10, 30], &[]),
-            (4, 4),
-            "without the heavy one, 30 of 60"
-        );
-        assert_eq!(
-            budget(&[1, 1, 1, 1, 10, 10, 10, 10], &[]),
-            (8, 7),
-            "two low-power validators could be evicted, but not two high-power ones"
-        );
-        assert_eq!(
-            budget(&[10; 4], &[3]),
-            (3, 3),
-            "a validator that starts later counts as unavailable"
-        );
-        assert_eq!(
-            budget(&[10; 4], &[2, 3]),
-            (2, 2),
-            "without an initial quorum, no eviction is allowed"
-        );
-    }
-
-    #[test]
-    fn without_voters_there_is_no_budget() {
-        assert_eq!(min_available(&plan("devnode", 0, 2)), None);
     }
 
     #[test]

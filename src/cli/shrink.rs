@@ -1,27 +1,29 @@
 //! Shrinks a failed chaos run to an ordinary scenario that reproduces the failure with fewer and shorter faults.
 //!
-//! `smaller` generates the candidates. Each is run up to a few times, since a failure may be flaky, and is kept only if
+//! [`minimize`] generates the candidates. Each is run up to a few times, since a failure may be flaky, and is kept only if
 //! it produces a finding with the same code. A run stops as soon as it has that finding. The final schedule is written
 //! as steps and run again, so that a file is reported as failing only if it was observed to fail.
 
 mod minimize;
 mod render;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use tokio::task::JoinSet;
-use trialnet_engine::{Cancel, Keep};
-use trialnet_kubernetes::provider::Flags;
 use trialnet_model::record::Event;
-use trialnet_model::verdict::{Class, Finding, Report, Verdict};
-use trialnet_model::{Action, FaultDuration, Ms, Plan, ScheduledFault, Step};
-use trialnet_report::run_dir;
-use trialnet_report::run_dir::RunDirError;
-use trialnet_scenario::LoadedScenario;
+use trialnet_model::verdict::{Class, FaultReport, Finding, Report};
+use trialnet_model::{Action, Ms, Plan, ScheduledFault, Step};
+use trialnet_report::describe::{count, elapsed};
+use trialnet_report::finding::blames_chain;
+use trialnet_report::stored_run::StoredRun;
+use trialnet_report::ui::Ui;
+use trialnet_scenario::{Diagnostics, LoadedScenario};
 
 use self::minimize::Case;
 use self::render::ScenarioHeader;
+use crate::error::{CommandError, Result};
+use crate::exit;
 use crate::run::{self, RunOptions};
 
 /// The maximum length of a scenario name.
@@ -30,317 +32,86 @@ const MAX_NAME_LEN: usize = 40;
 const SUFFIX: &str = "-smallest";
 
 /// A failed chaos run.
-#[derive(Clone, Debug)]
-pub struct Failure {
-    /// The run's plan.
-    pub plan: Plan,
+pub(crate) struct Failure {
+    pub(crate) plan: Plan,
     /// The text of the run's scenario.
-    pub text: String,
+    text: String,
     /// The code of the finding to reproduce.
-    pub code: String,
+    pub(crate) code: String,
     class: Class,
     /// The faults that were injected, with their actual times.
-    pub schedule: Vec<ScheduledFault>,
-}
-
-/// The reason why a run cannot be shrunk.
-#[derive(Debug, thiserror::Error)]
-pub enum ShrinkError {
-    /// The run directory is missing or invalid.
-    #[error("could not read the run")]
-    RunDir(#[from] RunDirError),
-    /// The scenario has no `[chaos]` section.
-    #[error("the scenario of this run has no [chaos]")]
-    NoChaos,
-    /// The run has no matching finding about the chain.
-    #[error("this run's verdict is {0}, and it has no matching finding about the chain")]
-    NotFailed(Verdict),
-    /// No fault was injected.
-    #[error("no fault of the chaos schedule was injected in this run")]
-    NoFaults,
-    /// The full schedule no longer fails.
-    #[error("{runs} runs of the full schedule did not reproduce {code}")]
-    NotReproduced {
-        /// The number of attempts.
-        runs: usize,
-        /// The expected finding code.
-        code: String,
-    },
-    /// The result cannot be written as a scenario.
-    #[error("the smallest schedule cannot be written as a scenario: {0}")]
-    Unwritable(String),
-    /// A signal interrupted the shrinking.
-    #[error("interrupted")]
-    Interrupted,
-}
-
-impl ShrinkError {
-    /// Returns the suggested remedy.
-    #[must_use]
-    pub fn help(&self) -> &'static str {
-        match self {
-            Self::RunDir(error) => error.help(),
-            Self::NoChaos => "only chaos runs can be shrunk; add [chaos] and run the scenario until it fails",
-            Self::NotFailed(_) => {
-                "shrink a run with a safety, liveness or expectation finding; --code selects a different finding"
-            }
-            Self::NoFaults => "the failure was not caused by faults; inspect the run with `trialnet judge`",
-            Self::NotReproduced { .. } => "the failure is flaky: raise --repeat, or lower --jobs on a busy host",
-            Self::Unwritable(_) => "the full schedule is in plan.json in the run directory",
-            Self::Interrupted => "run the command again; nothing was written",
-        }
-    }
+    pub(crate) schedule: Vec<ScheduledFault>,
 }
 
 /// Options for shrinking.
-#[derive(Clone, Debug)]
-pub struct ShrinkOptions {
+pub(crate) struct ShrinkOptions {
     /// The maximum number of runs.
-    pub tries: usize,
+    pub(crate) tries: usize,
     /// How often a candidate is run before it counts as passing.
-    pub repeat: usize,
+    pub(crate) repeat: usize,
     /// The maximum number of concurrent runs.
-    pub jobs: usize,
-    /// The binary that runs the hidden subcommands.
-    pub exe: PathBuf,
-    /// The cluster flags from the command line.
-    pub cluster: Flags,
-    /// The directory for temporary run directories.
-    pub dir: PathBuf,
-    /// Cancels the shrinking.
-    pub cancel: Cancel,
+    pub(crate) jobs: usize,
+    /// The parent of the temporary run directories.
+    pub(crate) dir: PathBuf,
+    /// The options that all runs share.
+    pub(crate) run: RunOptions,
 }
 
 /// The result of shrinking.
-#[derive(Clone, Debug)]
-pub struct ShrinkResult {
+pub(crate) struct ShrinkResult {
     /// The remaining faults.
-    pub schedule: Vec<ScheduledFault>,
+    pub(crate) schedule: Vec<ScheduledFault>,
     /// The text of the scenario.
-    pub text: String,
+    pub(crate) text: String,
     /// Whether the scenario uses only steps; otherwise it needs `[[chaos.schedule]]`.
-    pub steps_only: bool,
+    pub(crate) steps_only: bool,
     /// Whether the scenario was run and reproduced the finding.
-    pub confirmed: bool,
+    pub(crate) confirmed: bool,
     /// The number of runs that were needed.
-    pub runs: usize,
-}
-
-/// Reads the failure from a run directory. `code` selects one of several findings; the default is the most severe.
-///
-/// # Errors
-/// If the run cannot be shrunk.
-pub fn read_failure(path: &Path, code: Option<&str>) -> Result<Failure, ShrinkError> {
-    let (plan, _) = run_dir::read(path)?;
-    let report = run_dir::judge_again(path)?;
-    let text = fs_err::read_to_string(path.join(run_dir::SCENARIO)).map_err(RunDirError::from)?;
-    let text = trialnet_scenario::text_of_run(&text, &plan).unwrap_or(text);
-    let Some(chaos) = &plan.chaos else {
-        return Err(ShrinkError::NoChaos);
-    };
-    let of_chain = |finding: &&Finding| {
-        let class = matches!(
-            finding.class,
-            Class::SafetyViolated | Class::LivenessFailed | Class::ExpectationFailed
-        );
-        class && code.is_none_or(|code| finding.code == code)
-    };
-    let Some(finding) = report.findings.iter().find(of_chain) else {
-        return Err(ShrinkError::NotFailed(report.verdict));
-    };
-    // Faults that were skipped or never started cannot have caused the failure.
-    let injected = chaos.schedule.iter().filter_map(|timed| {
-        let entry = report.faults.iter().find(|entry| entry.id == timed.fault.id)?;
-        let at = entry.planned_ms.filter(|_| entry.skipped.is_none())?;
-        Some(ScheduledFault {
-            at: Ms(u64::try_from(at).unwrap_or(0)),
-            fault: timed.fault.clone(),
-        })
-    });
-    let schedule: Vec<ScheduledFault> = injected.collect();
-    if schedule.is_empty() {
-        return Err(ShrinkError::NoFaults);
-    }
-    Ok(Failure {
-        code: finding.code.clone(),
-        class: finding.class,
-        text,
-        schedule,
-        plan,
-    })
-}
-
-/// Runs progressively smaller schedules until none fails, and returns the last failing one as a scenario. Progress
-/// messages go to `say`.
-///
-/// # Errors
-/// If the failure cannot be reproduced, or the result cannot be written as a scenario.
-pub async fn shrink(
-    failure: &Failure,
-    options: &ShrinkOptions,
-    progress: &mut (dyn FnMut(String) + Send),
-) -> Result<ShrinkResult, ShrinkError> {
-    let mut trials = Trials {
-        failure,
-        options,
-        progress,
-        runs: 0,
-        failed: None,
-        passed: BTreeSet::new(),
-    };
-    let whole = Case {
-        schedule: failure.schedule.clone(),
-        with_steps: true,
-    };
-    if trials.find_failing_case(vec![whole.clone()]).await.is_none() {
-        trials.check_interrupted()?;
-        return Err(ShrinkError::NotReproduced {
-            runs: trials.runs,
-            code: failure.code.clone(),
-        });
-    }
-    let mut find_failing = async |cases: Vec<Case>| trials.find_failing_case(cases).await;
-    let case = minimize::minimize(&failure.plan, whole, &mut find_failing).await;
-    trials.check_interrupted()?;
-    let smallest = trials.render_and_confirm(&case).await?;
-    trials.check_interrupted()?;
-    Ok(smallest)
-}
-
-/// The state for running candidates.
-struct Trials<'a> {
-    failure: &'a Failure,
-    options: &'a ShrinkOptions,
-    progress: &'a mut (dyn FnMut(String) + Send),
-    runs: usize,
-    /// The report of the last run that reproduced the failure.
-    failed: Option<Report>,
-    /// The keys of candidates that did not fail.
-    passed: BTreeSet<String>,
-}
-
-impl Trials<'_> {
-    fn check_interrupted(&self) -> Result<(), ShrinkError> {
-        if self.options.cancel.stop.is_cancelled() {
-            return Err(ShrinkError::Interrupted);
-        }
-        Ok(())
-    }
-
-    /// Returns the index of a failing candidate, if any. Runs the candidates in rounds until one fails.
-    async fn find_failing_case(&mut self, cases: Vec<Case>) -> Option<usize> {
-        let plans: Vec<(usize, Plan)> = (cases.iter().enumerate())
-            .filter(|(_, case)| !self.passed.contains(&key(case)))
-            .map(|(at, case)| (at, self.failure.plan_of(case)))
-            .collect();
-        let found = self.find_failing_plan(plans, &self.failure.text.clone()).await;
-        let shown = |case: &Case| {
-            let steps = if case.with_steps { ", with the steps" } else { "" };
-            format!(
-                "{}{steps}",
-                trialnet_report::describe::count(case.schedule.len(), "fault")
-            )
-        };
-        match found {
-            Some(at) => (self.progress)(format!("run {}: still fails with {}", self.runs, shown(&cases[at]))),
-            None => {
-                self.passed.extend(cases.iter().map(key));
-                let min = cases.iter().min_by_key(|case| case.schedule.len());
-                let what = min.map(shown).unwrap_or_default();
-                let many = trialnet_report::describe::count(cases.len(), "candidate");
-                (self.progress)(format!("run {}: no failure in {many} (smallest: {what})", self.runs));
-            }
-        }
-        found
-    }
-
-    /// Returns the index of a failing plan, if any.
-    async fn find_failing_plan(&mut self, plans: Vec<(usize, Plan)>, text: &str) -> Option<usize> {
-        let cancel = self.options.cancel.child();
-        let mut waiting: VecDeque<&(usize, Plan)> = (0..self.options.repeat).flat_map(|_| &plans).collect();
-        let mut running = JoinSet::new();
-        let mut found = None;
-        loop {
-            while running.len() < self.options.jobs
-                && self.runs < self.options.tries
-                && found.is_none()
-                && !cancel.stop.is_cancelled()
-            {
-                let Some((at, plan)) = waiting.pop_front() else { break };
-                self.runs += 1;
-                let options = RunOptions {
-                    run_dir: Some(self.options.dir.join(format!("run-{}", self.runs))),
-                    keep: Keep::Never,
-                    exe: self.options.exe.clone(),
-                    cluster: self.options.cluster.clone(),
-                    cancel: cancel.child(),
-                };
-                let loaded = LoadedScenario {
-                    warnings: trialnet_scenario::Diagnostics::default(),
-                    plan: plan.clone(),
-                    text: text.to_owned(),
-                };
-                let (at, found) = (*at, (self.failure.code.clone(), self.failure.class));
-                running.spawn(async move { (at, Box::pin(try_reproduce(loaded, options, found)).await) });
-            }
-            let Some(ended) = running.join_next().await else { break };
-            if let Ok((at, Some(report))) = ended
-                && found.is_none()
-            {
-                found = Some(at);
-                self.failed = Some(report);
-                cancel.stop("another candidate failed first");
-            }
-        }
-        found
-    }
-
-    /// Renders the case as a scenario and confirms that it fails. Prefers plain steps, and falls back to a chaos
-    /// schedule.
-    async fn render_and_confirm(&mut self, case: &Case) -> Result<ShrinkResult, ShrinkError> {
-        let Failure { plan, text, .. } = self.failure;
-        let head = self.failure.header(case);
-        let verified = self.failed.as_ref().map(verification_times).unwrap_or_default();
-        let steps = render::as_steps(&head, text, plan, &case.schedule, &verified).map_err(ShrinkError::Unwritable);
-        let schedule = render::as_schedule(&head, text, plan, &case.schedule, case.with_steps);
-        let to_result = |text: String, ordinary, confirmed, runs| ShrinkResult {
-            schedule: case.schedule.clone(),
-            text,
-            steps_only: ordinary,
-            confirmed,
-            runs,
-        };
-        // The faults cannot be merged into the original steps, because their relative order is not known in advance.
-        if let (false, Ok(steps)) = (case.with_steps, &steps)
-            && self.confirm(steps, "as steps").await
-        {
-            return Ok(to_result(steps.clone(), true, true, self.runs));
-        }
-        let schedule = schedule.map_err(ShrinkError::Unwritable)?;
-        let confirmed = self.confirm(&schedule, "as a schedule").await;
-        Ok(to_result(schedule, false, confirmed, self.runs))
-    }
-
-    /// Returns whether a scenario is valid and reproduces the failure.
-    async fn confirm(&mut self, text: &str, how: &str) -> bool {
-        let plan = &self.failure.plan;
-        let options = run::options(plan.backend, None);
-        let loaded = match trialnet_scenario::load_all_text("the smallest scenario", text, &options) {
-            Ok(runs) => runs.into_iter().map(|run| (0, run.plan)).collect(),
-            Err(problems) => {
-                tracing::debug!("{problems}");
-                (self.progress)(format!("written {how}, the scenario is invalid"));
-                return false;
-            }
-        };
-        let fails = self.find_failing_plan(loaded, text).await.is_some();
-        let fails_or_not = if fails { "it still fails" } else { "it does not fail" };
-        (self.progress)(format!("run {}: written {how}, {fails_or_not}", self.runs));
-        fails
-    }
+    pub(crate) runs: usize,
 }
 
 impl Failure {
+    /// Reads the failure from a run directory. `code` selects one of several findings; the default is the most severe.
+    pub(crate) fn read(path: &Path, code: Option<&str>) -> Result<Self> {
+        let mut run = StoredRun::open(path)?;
+        let (report, text, plan) = (run.judge()?, run.scenario_text()?, run.plan);
+        let chaos = plan.chaos.as_ref().ok_or_else(|| {
+            CommandError::usage("the scenario of this run has no [chaos]")
+                .with_help("only chaos runs can be shrunk; add [chaos] and run the scenario until it fails")
+        })?;
+        let is_selected =
+            |finding: &&Finding| blames_chain(finding.class) && code.is_none_or(|code| finding.code == code);
+        let finding = report.findings.iter().find(is_selected).ok_or_else(|| {
+            let verdict = report.verdict;
+            let message = format!("this run's verdict is {verdict}, and it has no matching finding about the chain");
+            let help =
+                "shrink a run with a safety, liveness or expectation finding; --code selects a different finding";
+            CommandError::usage(message).with_help(help)
+        })?;
+        // Faults that were skipped or never started cannot have caused the failure.
+        let injected = chaos.schedule.iter().filter_map(|scheduled| {
+            let entry = report.faults.iter().find(|entry| entry.id == scheduled.fault.id)?;
+            let at = Ms(elapsed(Some(0), entry.planned_ms.filter(|_| entry.skipped.is_none()))?);
+            Some(ScheduledFault {
+                at,
+                ..scheduled.clone()
+            })
+        });
+        let schedule: Vec<ScheduledFault> = injected.collect();
+        if schedule.is_empty() {
+            let error = CommandError::usage("no fault of the chaos schedule was injected in this run");
+            return Err(error.with_help("the failure was not caused by faults; inspect the run with `trialnet judge`"));
+        }
+        Ok(Self {
+            code: finding.code.clone(),
+            class: finding.class,
+            text: trialnet_scenario::text_of_run(&text, &plan).unwrap_or(text),
+            schedule,
+            plan,
+        })
+    }
+
     /// Returns the plan for a candidate.
     fn plan_of(&self, case: &Case) -> Plan {
         let mut plan = self.plan.clone();
@@ -370,7 +141,7 @@ impl Failure {
         let Plan { scenario, seed, .. } = &self.plan;
         let stem: String = scenario.chars().take(MAX_NAME_LEN - SUFFIX.len()).collect();
         let all = self.schedule.len();
-        let left = trialnet_report::describe::count(case.schedule.len(), "fault");
+        let left = count(case.schedule.len(), "fault");
         ScenarioHeader {
             name: format!("{}{SUFFIX}", stem.trim_end_matches('-')),
             description: format!(
@@ -385,54 +156,220 @@ impl Failure {
     }
 }
 
-/// Runs a plan and returns its report if it has a finding with this code and class. Removes the run directory.
-async fn try_reproduce(loaded: LoadedScenario, options: RunOptions, (code, class): (String, Class)) -> Option<Report> {
-    let (cancel, run_dir) = (options.cancel.clone(), options.run_dir.clone());
-    let watch = |_: &Path, event: &Event| {
-        // The rest of the run is not needed.
-        if let Event::Finding(finding) = event
-            && (&finding.code, finding.class) == (&code, class)
+/// Runs progressively smaller schedules until none fails, and returns the last failing one as a scenario.
+pub(crate) async fn shrink(failure: &Failure, options: &ShrinkOptions, ui: &Ui) -> Result<ShrinkResult> {
+    let mut trials = Trials {
+        failure,
+        options,
+        ui,
+        runs: 0,
+        verification_times: BTreeMap::new(),
+        passed: Vec::new(),
+    };
+    let whole = Case {
+        schedule: failure.schedule.clone(),
+        with_steps: true,
+    };
+    if trials.find_failing_case(vec![whole.clone()]).await.is_none() {
+        trials.check_interrupted()?;
+        let message = format!(
+            "{} runs of the full schedule did not reproduce {}",
+            trials.runs, failure.code
+        );
+        let help = "the failure is flaky: raise --repeat, or lower --jobs on a busy host";
+        return Err(CommandError::new(exit::INCONCLUSIVE, message).with_help(help));
+    }
+    let mut find_failing = async |cases: Vec<Case>| trials.find_failing_case(cases).await;
+    let case = minimize::minimize(&failure.plan, whole, &mut find_failing).await;
+    trials.check_interrupted()?;
+    let smallest = trials.render_and_confirm(case).await?;
+    trials.check_interrupted()?;
+    Ok(smallest)
+}
+
+/// The state for running candidates.
+struct Trials<'a> {
+    failure: &'a Failure,
+    options: &'a ShrinkOptions,
+    ui: &'a Ui,
+    runs: usize,
+    /// How long each fault took to be verified in the last run that reproduced the failure.
+    verification_times: BTreeMap<String, Ms>,
+    /// The candidates that did not fail.
+    passed: Vec<Case>,
+}
+
+impl Trials<'_> {
+    fn check_interrupted(&self) -> Result<()> {
+        if self.options.run.cancel.stop.is_cancelled() {
+            let error = CommandError::new(exit::INTERRUPTED, "interrupted");
+            return Err(error.with_help("run the command again; nothing was written"));
+        }
+        Ok(())
+    }
+
+    fn print_progress(&self, text: &str) {
+        self.ui.err(&format!("run {}: {text}", self.runs));
+    }
+
+    /// Returns the index of a failing candidate, if any. Skips the candidates that passed earlier.
+    async fn find_failing_case(&mut self, cases: Vec<Case>) -> Option<usize> {
+        let failure = self.failure;
+        let untested = cases.iter().enumerate().filter(|(_, case)| !self.passed.contains(case));
+        let plans = untested.map(|(index, case)| (index, failure.plan_of(case))).collect();
+        let found = self.find_failing_plan(plans, &failure.text).await;
+        let describe = |case: &Case| {
+            let steps = if case.with_steps { ", with the steps" } else { "" };
+            count(case.schedule.len(), "fault") + steps
+        };
+        if let Some(index) = found {
+            self.print_progress(&format!("still fails with {}", describe(&cases[index])));
+        } else {
+            let smallest = cases.iter().min_by_key(|case| case.schedule.len()).map(describe);
+            let (number, smallest) = (count(cases.len(), "candidate"), smallest.unwrap_or_default());
+            self.print_progress(&format!("no failure in {number} (smallest: {smallest})"));
+            self.passed.extend(cases);
+        }
+        found
+    }
+
+    /// Runs the plans in rounds until one fails, and returns its index.
+    async fn find_failing_plan(&mut self, plans: Vec<(usize, Plan)>, text: &str) -> Option<usize> {
+        let options = self.options;
+        let cancel = options.run.cancel.child();
+        let mut waiting = (0..options.repeat).flat_map(|_| &plans);
+        let (mut running, mut found) = (JoinSet::new(), None);
+        loop {
+            while running.len() < options.jobs && self.runs < options.tries && !cancel.stop.is_cancelled() {
+                let Some((index, plan)) = waiting.next().cloned() else {
+                    break;
+                };
+                self.runs += 1;
+                let options = RunOptions {
+                    run_dir: Some(options.dir.join(format!("run-{}", self.runs))),
+                    cancel: cancel.child(),
+                    ..options.run.clone()
+                };
+                let (warnings, text) = (Diagnostics::default(), text.to_owned());
+                let (loaded, code) = (LoadedScenario { warnings, plan, text }, self.failure.code.clone());
+                let attempt = Box::pin(try_reproduce(loaded, options, code, self.failure.class));
+                running.spawn(async move { (index, attempt.await) });
+            }
+            match running.join_next().await {
+                None => return found,
+                Some(Ok((index, Some(report)))) if found.is_none() => {
+                    let time = |fault: FaultReport| Some((fault.id, Ms(elapsed(fault.planned_ms, fault.verified_ms)?)));
+                    self.verification_times = report.faults.into_iter().filter_map(time).collect();
+                    found = Some(index);
+                    cancel.stop("another candidate failed first");
+                }
+                Some(_) => {}
+            }
+        }
+    }
+
+    /// Renders the case as a scenario and confirms that it fails. Prefers plain steps, and falls back to a chaos
+    /// schedule.
+    async fn render_and_confirm(&mut self, case: Case) -> Result<ShrinkResult> {
+        let Failure { plan, text, .. } = self.failure;
+        let header = self.failure.header(&case);
+        // The faults cannot be merged into the original steps, because their relative order is not known in advance.
+        let (text, steps_only, confirmed) = if !case.with_steps
+            && let Ok(steps) = render::as_steps(&header, text, plan, &case.schedule, &self.verification_times)
+            && self.confirm(&steps, "as steps").await
         {
+            (steps, true, true)
+        } else {
+            let schedule =
+                render::as_schedule(&header, text, plan, &case.schedule, case.with_steps).map_err(|error| {
+                    let message = format!("the smallest schedule cannot be written as a scenario: {error}");
+                    CommandError::new(exit::INCONCLUSIVE, message)
+                        .with_help("the full schedule is in plan.json in the run directory")
+                })?;
+            let confirmed = self.confirm(&schedule, "as a schedule").await;
+            (schedule, false, confirmed)
+        };
+        Ok(ShrinkResult {
+            schedule: case.schedule,
+            text,
+            steps_only,
+            confirmed,
+            runs: self.runs,
+        })
+    }
+
+    /// Returns whether a scenario is valid and reproduces the failure.
+    async fn confirm(&mut self, text: &str, form: &str) -> bool {
+        let options = run::options(self.failure.plan.backend, None);
+        let plans = match trialnet_scenario::load_all_text("the smallest scenario", text, &options) {
+            Ok(runs) => runs.into_iter().map(|run| (0, run.plan)).collect(),
+            Err(diagnostics) => {
+                tracing::debug!("{diagnostics}");
+                self.ui.err(&format!("written {form}, the scenario is invalid"));
+                return false;
+            }
+        };
+        let fails = self.find_failing_plan(plans, text).await.is_some();
+        let result = if fails { "it still fails" } else { "it does not fail" };
+        self.print_progress(&format!("written {form}, {result}"));
+        fails
+    }
+}
+
+/// Runs a plan and returns its report if it has a finding with this code and class. Removes the run directory.
+async fn try_reproduce(loaded: LoadedScenario, options: RunOptions, code: String, class: Class) -> Option<Report> {
+    let is_failure = |finding: &Finding| finding.code == code && finding.class == class;
+    let cancel = options.cancel.clone();
+    let stop_at_failure = |_: &Path, event: &Event| {
+        if matches!(event, Event::Finding(finding) if is_failure(finding)) {
             cancel.stop("the failure was reproduced");
         }
     };
-    let done = match Box::pin(run::run(loaded, options, watch)).await {
-        Ok(done) => done,
-        Err(error) => {
-            tracing::warn!("{error}");
-            return None;
-        }
-    };
-    if let Some(run_dir) = run_dir
-        && let Err(error) = fs_err::remove_dir_all(&run_dir)
-    {
+    let outcome = Box::pin(run::run(loaded, options, stop_at_failure)).await;
+    let outcome = outcome.inspect_err(|error| tracing::warn!("{error}")).ok()?;
+    if let Err(error) = fs_err::remove_dir_all(&outcome.run_dir) {
         tracing::debug!("{error}");
     }
-    let mut findings = done.report.findings.iter();
     // Check the final report: a finding is not attributed to the chain if a fault turned out to have no effect.
-    let found = findings.any(|finding| (&finding.code, finding.class) == (&code, class));
-    found.then_some(done.report)
+    outcome.report.findings.iter().any(is_failure).then_some(outcome.report)
 }
 
-/// Returns how long each fault took to be verified.
-fn verification_times(report: &Report) -> BTreeMap<String, Ms> {
-    let took = |entry: &trialnet_model::verdict::FaultReport| {
-        let time = entry.verified_ms? - entry.planned_ms?;
-        Some((entry.id.clone(), Ms(u64::try_from(time).ok()?)))
-    };
-    report.faults.iter().filter_map(took).collect()
-}
+#[cfg(test)]
+mod tests {
+    use trialnet_model::BackendKind;
 
-/// Returns a key that identifies a candidate.
-fn key(case: &Case) -> String {
-    let fault = |timed: &ScheduledFault| {
-        let duration = match timed.fault.duration {
-            FaultDuration::For(duration) => duration.0,
-            _ => 0,
+    use super::*;
+
+    fn load(text: &str) -> Plan {
+        let options = run::options(BackendKind::Local, Some(1));
+        trialnet_scenario::load_text("test.toml", text, &options).unwrap_or_else(|error| panic!("{error}\n{text}"))
+    }
+
+    #[test]
+    fn candidates_and_results_keep_the_load() {
+        let text = "format = 2\nname = 'busy'\nload = { rate = 7 }\n[network]\nchain = 'devnode'\n\
+                    groups.v = { role = 'validator', count = 4 }\n[chaos]\n[[chaos.schedule]]\nat = '1s'\nid = 'one'\n\
+                    kill = { nodes = ['v-0'], down = '1s' }\n[[steps]]\nwait = '5s'\n";
+        let plan = load(text);
+        let failure = Failure {
+            schedule: plan.chaos.clone().unwrap().schedule,
+            plan,
+            text: text.to_owned(),
+            code: "safety/fork".to_owned(),
+            class: Class::SafetyViolated,
         };
-        let targets = timed.fault.targets.nodes().join("+");
-        format!("{} {} {targets} {duration}", timed.at.0, timed.fault.id)
-    };
-    let faults: Vec<String> = case.schedule.iter().map(fault).collect();
-    format!("{} {}", case.with_steps, faults.join(","))
+        let load_of = |plan: &Plan| plan.whole_run_load().map(|step| step.action.clone());
+        let original = load_of(&failure.plan);
+        assert!(original.is_some());
+        for with_steps in [false, true] {
+            let schedule = failure.schedule.clone();
+            let case = Case { schedule, with_steps };
+            let (header, plan) = (failure.header(&case), &failure.plan);
+            let steps = render::as_steps(&header, text, plan, &case.schedule, &BTreeMap::new()).unwrap();
+            let schedule = render::as_schedule(&header, text, plan, &case.schedule, with_steps).unwrap();
+            for plan in [failure.plan_of(&case), load(&steps), load(&schedule)] {
+                assert_eq!(load_of(&plan), original);
+            }
+        }
+    }
 }

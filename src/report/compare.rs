@@ -1,89 +1,92 @@
 //! Compares runs in a table: Markdown for pull requests, or HTML.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use itertools::Itertools;
 use trialnet_model::verdict::Report;
 
-use super::describe::format_seconds;
-use super::page;
-use super::run_dir::RunDirError;
-use crate::finding::label as finding_label;
-
-/// The comparable metrics of one run.
-#[derive(Clone, Debug, PartialEq)]
-pub struct RunMetrics {
-    /// The column heading.
-    pub name: String,
-    /// The nodes' initial versions.
-    pub versions: BTreeSet<String>,
-    /// The run's report.
-    pub report: Report,
-    /// Histogram of block intervals from *ready* to teardown, as (milliseconds, count) in ascending order.
-    pub block_intervals: Vec<(i64, u64)>,
-    /// The longest time without a block, in milliseconds; `None` if nothing was observed.
-    pub longest_stall: Option<i64>,
-}
+use crate::describe::{format_duration, keyword};
+use crate::finding;
+use crate::page::collector::Collector;
+use crate::run_dir::RunDirError;
+use crate::stored_run::StoredRun;
 
 /// Cells longer than this many bytes wrap.
 const WRAP_WIDTH: usize = 40;
 
-/// A row: its name, and a cell for each run.
-struct Row {
-    name: String,
-    cells: Vec<String>,
+/// The comparable metrics of one run. Times are in milliseconds.
+#[derive(Clone, Debug)]
+pub struct RunMetrics {
+    pub(crate) run_dir: PathBuf,
+    /// The nodes' initial versions.
+    pub(crate) versions: BTreeSet<String>,
+    pub(crate) report: Report,
+    /// Histogram of block intervals from *ready* to teardown, as (interval, count) in ascending order.
+    pub(crate) block_intervals: Vec<(u64, u64)>,
+    /// The longest time without a block; `None` if nothing was observed.
+    pub(crate) longest_stall: Option<u64>,
 }
 
-/// Reads the metrics of each run, named after its directory.
-///
-/// # Errors
-/// If a run directory cannot be read.
-pub fn read(dirs: &[impl AsRef<Path>]) -> Result<Vec<RunMetrics>, RunDirError> {
-    dirs.iter().map(|dir| page::read_metrics(dir.as_ref())).collect()
+impl RunMetrics {
+    /// Reads the metrics from a run directory.
+    ///
+    /// # Errors
+    /// If the run directory cannot be read.
+    pub fn read(run_dir: &Path) -> Result<Self, RunDirError> {
+        let collector = Collector::read(&mut StoredRun::open(run_dir)?)?;
+        let judged = collector.ready.unwrap_or(i64::MAX)..collector.teardown.unwrap_or(i64::MAX);
+        let increases = collector.blocks.iter().filter(|increase| judged.contains(&increase.at));
+        let intervals = increases.map(|increase| (increase.interval.max(0).unsigned_abs(), increase.blocks));
+        let nodes = &collector.plan.network.nodes;
+        Ok(Self {
+            run_dir: run_dir.to_owned(),
+            versions: nodes.iter().map(|node| node.version.clone()).collect(),
+            report: collector.judge.report(),
+            block_intervals: intervals.sorted().collect(),
+            longest_stall: collector.longest_stall().map(|(_, time)| time.unsigned_abs()),
+        })
+    }
+
+    /// Returns the time that the network needed to recover from a fault.
+    pub(crate) fn recovery(&self, id: &str) -> Option<u64> {
+        self.report.faults.iter().find(|fault| fault.id == id)?.recovery_ms
+    }
 }
 
 /// Renders the table as Markdown. Times are compared with those of the first run.
 #[must_use]
 pub fn markdown(runs: &[RunMetrics]) -> String {
     // Markdown passes HTML through, so escape that too.
-    let escape = |text: &str| escape(text).replace('|', "\\|").replace('\n', " ");
-    let mut text = String::from("| |");
-    for run in runs {
-        let _infallible = write!(text, " {} |", escape(&run.name));
-    }
-    text.push_str("\n|---|");
-    text.push_str(&"---|".repeat(runs.len()));
-    for Row { name, cells } in rows(runs) {
-        let _infallible = write!(text, "\n| {} |", escape(&name));
-        for cell in cells {
-            let _infallible = write!(text, " {} |", escape(&cell));
-        }
-    }
-    text.push('\n');
-    text
+    let cell = |text: &String| format!(" {} |", escape(text).replace('|', "\\|").replace('\n', " "));
+    let line = |cells: &[String]| cells.iter().map(cell).join("");
+    let (header, rule) = (line(&names(runs)), "---|".repeat(runs.len() + 1));
+    let body = rows(runs)
+        .into_iter()
+        .map(|(name, cells)| format!("|{}{}\n", cell(&name), line(&cells)));
+    format!("| |{header}\n|{rule}\n{}", body.format(""))
 }
 
 /// Renders the table as a standalone HTML page.
 #[must_use]
 pub fn html(runs: &[RunMetrics]) -> String {
-    let cells = |tag: &str, cells: &mut dyn Iterator<Item = &str>| -> String {
-        let kind = |cell: &str| if cell.len() > WRAP_WIDTH { " class=\"wide\"" } else { "" };
+    let cells = |tag: &str, cells: &[String]| {
+        let class = |cell: &str| if cell.len() > WRAP_WIDTH { " class=\"wide\"" } else { "" };
+        let cells = cells.iter();
         cells
-            .map(|cell| format!("<{tag}{}>{}</{tag}>", kind(cell), escape(cell)))
-            .collect()
+            .map(|cell| format!("<{tag}{}>{}</{tag}>", class(cell), escape(cell)))
+            .join("")
     };
-    let head = cells(
-        "th",
-        &mut std::iter::once("").chain(runs.iter().map(|run| run.name.as_str())),
-    );
-    let body: String = rows(runs)
-        .iter()
-        .map(|row| {
-            let rest = cells("td", &mut row.cells.iter().map(String::as_str));
-            format!("<tr><th scope=\"row\">{}</th>{rest}</tr>\n", escape(&row.name))
+    let head = format!("<th></th>{}", cells("th", &names(runs)));
+    let body = (rows(runs).iter())
+        .map(|(name, values)| {
+            format!(
+                "<tr><th scope=\"row\">{}</th>{}</tr>\n",
+                escape(name),
+                cells("td", values)
+            )
         })
-        .collect();
+        .join("");
     format!(
         "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n<meta name=\"viewport\" \
          content=\"width=device-width, initial-scale=1\">\n<meta http-equiv=\"Content-Security-Policy\" \
@@ -99,108 +102,78 @@ fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
-fn rows(runs: &[RunMetrics]) -> Vec<Row> {
-    let text_row = |name: &str, of: &dyn Fn(&RunMetrics) -> String| Row {
-        name: name.to_owned(),
-        cells: runs.iter().map(of).collect(),
-    };
-    let times = |name: String, of: &dyn Fn(&RunMetrics) -> Option<i64>| Row {
-        name,
-        cells: format_with_change(&runs.iter().map(of).collect::<Vec<_>>()),
+/// Returns the column headings: the names of the run directories.
+fn names(runs: &[RunMetrics]) -> Vec<String> {
+    let name = |dir: &Path| dir.file_name().unwrap_or(dir.as_os_str()).display().to_string();
+    runs.iter().map(|run| name(&run.run_dir)).collect()
+}
+
+/// Returns each row's name and its cell for each run.
+fn rows(runs: &[RunMetrics]) -> Vec<(String, Vec<String>)> {
+    let texts = |name: &str, of: fn(&RunMetrics) -> String| (name.to_owned(), runs.iter().map(of).collect());
+    let times = |name: &str, of: &dyn Fn(&RunMetrics) -> Option<u64>| {
+        (name.to_owned(), format_with_change(&runs.iter().map(of).collect_vec()))
     };
     let mut rows = vec![
-        text_row("verdict", &|run| run.report.verdict.to_string()),
-        text_row("scenario", &|run| run.report.scenario.clone()),
-        text_row("backend", &|run| page::serialized_name(&run.report.backend)),
-        text_row("seed", &|run| run.report.seed.to_string()),
-        text_row("versions", &|run| {
-            run.versions.iter().cloned().collect::<Vec<_>>().join(", ")
-        }),
-        text_row("blocks", &|run| total_count(&run.block_intervals).to_string()),
-        times("time between blocks, median".into(), &|run| {
+        texts("verdict", |run| run.report.verdict.to_string()),
+        texts("scenario", |run| run.report.scenario.clone()),
+        texts("backend", |run| keyword(&run.report.backend)),
+        texts("seed", |run| run.report.seed.to_string()),
+        texts("versions", |run| run.versions.iter().join(", ")),
+        texts("blocks", |run| total_count(&run.block_intervals).to_string()),
+        times("time between blocks, median", &|run| {
             percentile(&run.block_intervals, 50)
         }),
-        times("time between blocks, p95".into(), &|run| {
-            percentile(&run.block_intervals, 95)
-        }),
-        times("longest time without a block".into(), &|run| run.longest_stall),
+        times("time between blocks, p95", &|run| percentile(&run.block_intervals, 95)),
+        times("longest time without a block", &|run| run.longest_stall),
     ];
-    let mut faults: Vec<(&str, &str)> = Vec::new();
     // Upgrade batches are modeled as faults, but are not compared.
-    let all = runs.iter().flat_map(|run| &run.report.faults);
-    for fault in all.filter(|fault| fault.kind != "upgrade") {
-        if !faults.iter().any(|(id, _)| *id == fault.id) {
-            faults.push((&fault.id, &fault.kind));
-        }
+    let faults = runs.iter().flat_map(|run| &run.report.faults);
+    for fault in faults
+        .filter(|fault| fault.kind != "upgrade")
+        .unique_by(|fault| &fault.id)
+    {
+        let name = format!("recovery from {} ({})", fault.id, fault.kind);
+        rows.push(times(&name, &|run| run.recovery(&fault.id)));
     }
-    for (id, kind) in faults {
-        rows.push(times(format!("recovery from {id} ({kind})"), &|run| {
-            let fault = run.report.faults.iter().find(|fault| fault.id == id)?;
-            i64::try_from(fault.recovery_ms?).ok()
-        }));
-    }
-    rows.push(text_row("findings", &|run| {
-        let findings: Vec<String> = run.report.findings.iter().map(finding_label).collect();
-        if findings.is_empty() {
-            "none".into()
-        } else {
-            findings.join("; ")
-        }
+    rows.push(texts("findings", |run| match run.report.findings.as_slice() {
+        [] => "none".to_owned(),
+        findings => findings.iter().map(finding::label).join("; "),
     }));
-    rows.push(text_row("heights compared", &|run| {
-        let coverage = run.report.coverage;
-        format!("{} of {}", coverage.compared, coverage.total)
+    rows.push(texts("heights compared", |run| {
+        format!("{} of {}", run.report.coverage.compared, run.report.coverage.total)
     }));
     rows
 }
 
 /// Formats times, each after the first with its change relative to the first.
-fn format_with_change(times: &[Option<i64>]) -> Vec<String> {
+fn format_with_change(times: &[Option<u64>]) -> Vec<String> {
     let first = times.first().copied().flatten().filter(|first| *first > 0);
-    let cell = |(at, time): (usize, &Option<i64>)| {
-        let Some(time) = *time else { return "–".to_owned() };
-        let text = self::format_duration(time);
-        match first.filter(|_| at > 0) {
-            // Round to a whole percent, half away from zero.
-            Some(first) => {
-                let change = (200 * (time - first) + first * (time - first).signum()) / (2 * first);
-                match change {
-                    0 => format!("{text} (±0 %)"),
-                    change => format!("{text} ({change:+} %)"),
-                }
-            }
-            None => text,
-        }
+    let cell = |(index, time): (usize, &Option<u64>)| match (*time, first.filter(|_| index > 0)) {
+        (None, _) => "–".to_owned(),
+        (Some(time), None) => format_duration(time),
+        (Some(time), Some(first)) => match (100.0 * (time as f64 - first as f64) / first as f64).round() {
+            0.0 => format!("{} (±0 %)", format_duration(time)),
+            change => format!("{} ({change:+} %)", format_duration(time)),
+        },
     };
     times.iter().enumerate().map(cell).collect()
 }
 
-/// Formats a duration: `212 ms`, `1.9s`.
-pub(super) fn format_duration(ms: i64) -> String {
-    if ms < 1000 {
-        format!("{ms} ms")
-    } else {
-        format_seconds(ms.unsigned_abs())
-    }
-}
-
 /// Returns the total count of a histogram.
-fn total_count(times: &[(i64, u64)]) -> u64 {
-    times.iter().fold(0, |sum, (_, count)| sum.saturating_add(*count))
+fn total_count(histogram: &[(u64, u64)]) -> u64 {
+    histogram.iter().fold(0, |sum, (_, count)| sum.saturating_add(*count))
 }
 
-/// Returns the percentile `share` (0 to 100) of a sorted (value, count) histogram; `None` if it is empty.
-pub(super) fn percentile(sorted: &[(i64, u64)], percent: u64) -> Option<i64> {
-    let all = total_count(sorted);
-    let mut left = (all / 100 * percent + all % 100 * percent / 100).min(all.checked_sub(1)?);
-    let found = sorted.iter().find(|(_, count)| match left.checked_sub(*count) {
-        Some(rest) => {
-            left = rest;
-            false
-        }
-        None => true,
-    });
-    found.map(|(time, _)| *time)
+/// Returns a percentile (0 to 100) of a sorted (value, count) histogram; `None` if it is empty.
+pub(crate) fn percentile(histogram: &[(u64, u64)], percent: u64) -> Option<u64> {
+    let total = total_count(histogram);
+    let rank = (total / 100 * percent + total % 100 * percent / 100).min(total.checked_sub(1)?);
+    let mut seen = 0_u64;
+    histogram.iter().find_map(|(value, count)| {
+        seen = seen.saturating_add(*count);
+        (seen > rank).then_some(*value)
+    })
 }
 
 #[cfg(test)]
@@ -209,8 +182,8 @@ mod tests {
     use super::*;
 
     fn runs() -> Vec<RunMetrics> {
-        let run = |name: &str, report: Report, blocks: &[i64], longest: i64| RunMetrics {
-            name: name.into(),
+        let run = |name: &str, report: Report, blocks: &[u64], longest: u64| RunMetrics {
+            run_dir: name.into(),
             versions: ["0.38.17".to_owned()].into(),
             report,
             block_intervals: blocks.iter().map(|time| (*time, 1)).collect(),

@@ -5,7 +5,7 @@
 
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,8 +24,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::page::collector::{Collector, RunProgress};
 use super::page::html;
-use super::run_dir::{self, Records, RunDirError};
 use crate::heal_socket;
+use crate::run_dir::RunDirError;
+use crate::stored_run::StoredRun;
 
 /// Interval between polls for new records.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -126,33 +127,29 @@ struct Snapshot {
 
 /// Follows the records of a run.
 struct Follower {
-    run_dir: PathBuf,
-    records: Records,
+    run: StoredRun,
     collector: Collector,
 }
 
 impl Follower {
     fn new(run_dir: &Path) -> Result<Self, RunDirError> {
-        let (plan, records) = run_dir::read(run_dir)?;
-        Ok(Self {
-            run_dir: run_dir.to_owned(),
-            records,
-            collector: Collector::new(plan),
-        })
+        let run = StoredRun::open(run_dir)?;
+        let collector = Collector::new(run.plan.clone());
+        Ok(Self { run, collector })
     }
 
     /// Reads the new records and returns a snapshot.
     fn poll(&mut self) -> Result<Snapshot, RunDirError> {
         // Check the lock first: once it is released, the directory no longer changes.
-        let progress = match (self.records.is_being_written(), run_dir::verdict(&self.run_dir)?) {
+        let progress = match (self.run.is_being_written(), self.run.stored_report()?) {
             (_, Some(_)) => RunProgress::Finished,
             (true, None) => RunProgress::Live,
             (false, None) => RunProgress::Incomplete,
         };
-        while let Some(stamped) = self.records.read_next()? {
+        while let Some(stamped) = self.run.read_next()? {
             self.collector.feed(&stamped);
         }
-        let data = self.collector.data(&self.run_dir, progress);
+        let data = self.collector.data(&self.run.path, progress);
         Ok(Snapshot {
             data: serde_json::to_value(&data).map_err(std::io::Error::other)?,
             scenario: data.scenario,

@@ -12,8 +12,8 @@ use std::path::Path;
 use collector::{Collector, RunProgress};
 use serde::Serialize;
 
-use super::compare::RunMetrics;
-use super::run_dir::{self, RunDirError};
+use crate::run_dir::RunDirError;
+use crate::stored_run::StoredRun;
 
 /// The report's file name in the run directory.
 pub const FILE: &str = "report.html";
@@ -23,48 +23,13 @@ pub const FILE: &str = "report.html";
 /// # Errors
 /// If the run directory cannot be read.
 pub fn page(run_dir: &Path) -> Result<String, RunDirError> {
-    let collector = collect_records(run_dir)?;
-    let progress = match run_dir::verdict(run_dir)? {
+    let mut run = StoredRun::open(run_dir)?;
+    let collector = Collector::read(&mut run)?;
+    let progress = match run.stored_report()? {
         Some(_) => RunProgress::Finished,
         None => RunProgress::Incomplete,
     };
-    let data = collector.data(run_dir, progress);
-    Ok(html(&data, &data.scenario))
-}
-
-/// Reads a run's metrics for comparison, named after its directory.
-///
-/// # Errors
-/// If the run directory cannot be read.
-pub(super) fn read_metrics(run_dir: &Path) -> Result<RunMetrics, RunDirError> {
-    let collector = collect_records(run_dir)?;
-    let judged = collector.ready.unwrap_or(i64::MAX)..collector.teardown.unwrap_or(i64::MAX);
-    let inside = collector.blocks.iter().filter(|growth| judged.contains(&growth.at));
-    let mut blocks: Vec<(i64, u64)> = inside.map(|growth| (growth.interval, growth.blocks)).collect();
-    blocks.sort_unstable();
-    Ok(RunMetrics {
-        name: run_dir
-            .file_name()
-            .unwrap_or(run_dir.as_os_str())
-            .to_string_lossy()
-            .into_owned(),
-        versions: (collector.plan.network.nodes.iter())
-            .map(|node| node.version.clone())
-            .collect(),
-        report: collector.judge.report(),
-        block_intervals: blocks,
-        longest_stall: collector.longest_stall().map(|(_, time)| time),
-    })
-}
-
-/// Feeds all records of a run directory into a collector.
-fn collect_records(run_dir: &Path) -> Result<Collector, RunDirError> {
-    let (plan, records) = run_dir::read(run_dir)?;
-    let mut collector = Collector::new(plan);
-    for stamped in records {
-        collector.feed(&stamped?);
-    }
-    Ok(collector)
+    Ok(html(&collector.data(run_dir, progress), &run.plan.scenario))
 }
 
 /// Embeds the data in the page. `<` is escaped, so that text from a node cannot close the script element.
@@ -77,14 +42,6 @@ pub(super) fn html(data: &impl Serialize, scenario: &str) -> String {
         .replace("/*SCRIPT*/", include_str!("page/page.js"))
         .replace("TITLE", &title)
         .replace("/*DATA*/", &json)
-}
-
-/// Returns the string that a value serializes to; empty if it is not a string.
-pub(super) fn serialized_name(value: &impl Serialize) -> String {
-    match serde_json::to_value(value) {
-        Ok(serde_json::Value::String(text)) => text,
-        _ => String::new(),
-    }
 }
 
 #[cfg(test)]

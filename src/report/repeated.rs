@@ -1,13 +1,11 @@
 //! The summary of repeated runs: pass rate and spread of timings.
 
-use std::path::PathBuf;
-
-use indexmap::IndexMap;
+use itertools::Itertools;
 use trialnet_model::verdict::Verdict;
 
-use super::compare::{RunMetrics, format_duration, percentile};
-use super::describe::{count, ellipsize, table, wrap};
-use crate::finding::{headline, label as finding_label};
+use crate::compare::{RunMetrics, percentile};
+use crate::describe::{count, format_duration, table_with_header, wrap_indented};
+use crate::finding;
 use crate::ui::paint;
 
 /// Maximum number of non-passing runs listed per scenario.
@@ -17,116 +15,73 @@ const WIDTH: usize = 100;
 /// Maximum number of lines of seeds.
 const MAX_SEED_LINES: usize = 10;
 
-/// One repetition of a scenario.
-#[derive(Clone, Debug)]
-pub struct Repetition {
-    /// The run directory.
-    pub run_dir: PathBuf,
-    /// The run's metrics.
-    pub metrics: RunMetrics,
-}
-
 /// Renders each scenario's pass rate, timing spread and seeds, and the directories of non-passing runs. The text is
 /// colored and has no trailing newline.
 #[must_use]
-pub fn summary(runs: &[Repetition]) -> String {
-    let mut by_name: IndexMap<&str, Vec<&Repetition>> = IndexMap::new();
-    for run in runs {
-        by_name.entry(&run.metrics.report.scenario).or_default().push(run);
-    }
-    if by_name.is_empty() {
+pub fn summary(runs: &[RunMetrics]) -> String {
+    if runs.is_empty() {
         return "no run finished".to_owned();
     }
-    let parts = by_name.into_iter().map(|(name, runs)| scenario_summary(name, &runs));
-    parts.collect::<Vec<_>>().join("\n\n")
+    let runs_of = |name: &String| runs.iter().filter(|run| run.report.scenario == *name).collect_vec();
+    let names = runs.iter().map(|run| &run.report.scenario).unique();
+    names.map(|name| scenario_summary(name, &runs_of(name))).join("\n\n")
 }
 
-fn scenario_summary(name: &str, runs: &[&Repetition]) -> String {
-    let verdict = |run: &Repetition| run.metrics.report.verdict;
-    let (passed, others): (Vec<&Repetition>, Vec<&Repetition>) =
-        runs.iter().copied().partition(|run| verdict(run) == Verdict::Passed);
-    let rate = format!(
-        "{} of {} passed ({} %)",
-        passed.len(),
-        runs.len(),
-        100 * passed.len() / runs.len()
-    );
-    let rate = if others.is_empty() {
-        paint::good(&rate)
-    } else {
-        paint::bad(&rate)
-    };
+fn scenario_summary(name: &str, runs: &[&RunMetrics]) -> String {
+    let not_passed = runs
+        .iter()
+        .filter(|run| run.report.verdict != Verdict::Passed)
+        .collect_vec();
+    let (total, passed) = (runs.len(), runs.len() - not_passed.len());
+    let color = if passed == total { paint::good } else { paint::bad };
+    let rate = color(&format!("{passed} of {total} passed ({} %)", 100 * passed / total));
     let mut lines = vec![format!("{}  {rate}", paint::bold(name))];
-    let spread = timing_rows(runs);
-    if spread.len() > 1 {
-        lines.push(table("  ", &spread));
+    let timings = timing_rows(runs);
+    if !timings.is_empty() {
+        lines.push(table_with_header("  ", ["", "median", "min", "max"], timings));
     }
-    for run in others.iter().take(MAX_LISTED) {
-        let report = &run.metrics.report;
-        let reason = report.findings.first().map(finding_label).unwrap_or_default();
+    for RunMetrics { run_dir, report, .. } in not_passed.iter().take(MAX_LISTED) {
+        let (verdict, reason) = (finding::headline(report.verdict), finding::first_label(report));
         lines.push(format!(
-            "  {}  seed {}  {}  {}",
-            headline(report.verdict),
+            "  {verdict}  seed {}  {reason}  {}",
             report.seed,
-            ellipsize(&reason, 60),
-            run.run_dir.display()
+            run_dir.display()
         ));
     }
-    if others.len() > MAX_LISTED {
-        lines.push(format!(
-            "  and {} that did not pass",
-            count(others.len() - MAX_LISTED, "more run")
-        ));
+    if not_passed.len() > MAX_LISTED {
+        let more = count(not_passed.len() - MAX_LISTED, "more run");
+        lines.push(format!("  and {more} that did not pass"));
     }
-    lines.extend(seeds(runs));
+    let mut seeds = runs.iter().map(|run| run.report.seed);
+    let seeds = match seeds.clone().all_equal_value() {
+        Ok(seed) if total > 1 => format!("seed {seed} for all runs"),
+        _ => format!("seeds {}", seeds.join(", ")),
+    };
+    lines.extend(wrap_indented(&seeds, 2, WIDTH, MAX_SEED_LINES));
     lines.join("\n")
 }
 
-/// Returns a table of the median, minimum and maximum of each timing.
-fn timing_rows(runs: &[&Repetition]) -> Vec<[String; 4]> {
-    let mut rows = vec![["", "median", "min", "max"].map(str::to_owned)];
-    let mut row = |name: String, mut times: Vec<i64>| {
-        times.sort_unstable();
-        let once: Vec<(i64, u64)> = times.iter().map(|time| (*time, 1)).collect();
-        if let (Some(median), [min, ..], [.., max]) = (percentile(&once, 50), &times[..], &times[..]) {
-            rows.push([
-                name,
-                format_duration(median),
-                format_duration(*min),
-                format_duration(*max),
-            ]);
-        }
+/// Returns the name, median, minimum and maximum of each timing that at least one run has.
+fn timing_rows(runs: &[&RunMetrics]) -> Vec<[String; 4]> {
+    let row = |name: &str, of: &dyn Fn(&RunMetrics) -> Option<u64>| {
+        let times = runs.iter().filter_map(|run| of(run)).sorted().collect_vec();
+        let spread = [*times.get(times.len() / 2)?, *times.first()?, *times.last()?];
+        let [median, min, max] = spread.map(format_duration);
+        Some([name.to_owned(), median, min, max])
     };
-    let each = |of: &dyn Fn(&RunMetrics) -> Option<i64>| -> Vec<i64> {
-        runs.iter().filter_map(|run| of(&run.metrics)).collect()
-    };
-    row(
-        "time between blocks".into(),
-        each(&|run| percentile(&run.block_intervals, 50)),
-    );
-    row("longest time without a block".into(), each(&|run| run.longest_stall));
-    let mut faults: IndexMap<(&str, &str), Vec<i64>> = IndexMap::new();
-    for fault in runs.iter().flat_map(|run| &run.metrics.report.faults) {
-        let recovered = fault.recovery_ms.and_then(|time| i64::try_from(time).ok());
-        faults.entry((&fault.id, &fault.kind)).or_default().extend(recovered);
-    }
-    for ((id, kind), times) in faults {
-        row(format!("recovery from {id} ({kind})"), times);
-    }
-    rows
-}
-
-/// Lists the seeds in run order.
-fn seeds(runs: &[&Repetition]) -> Vec<String> {
-    let seeds: Vec<String> = runs.iter().map(|run| run.metrics.report.seed.to_string()).collect();
-    let text = match seeds.as_slice() {
-        [first, rest @ ..] if !rest.is_empty() && rest.iter().all(|seed| seed == first) => {
-            format!("seed {first} for all runs")
-        }
-        seeds => format!("seeds {}", seeds.join(", ")),
-    };
-    let lines = wrap(&text, WIDTH - 2, MAX_SEED_LINES);
-    lines.into_iter().map(|line| format!("  {line}")).collect()
+    let blocks = [
+        row("time between blocks", &|run| percentile(&run.block_intervals, 50)),
+        row("longest time without a block", &|run| run.longest_stall),
+    ];
+    // In a chaos run, the kind of the fault with a given ID depends on the seed.
+    let faults = runs.iter().flat_map(|run| &run.report.faults);
+    let recoveries = faults.map(|fault| (&fault.id, &fault.kind)).unique().map(|(id, kind)| {
+        row(&format!("recovery from {id} ({kind})"), &|run| {
+            let mut faults = run.report.faults.iter();
+            faults.find(|fault| (&fault.id, &fault.kind) == (id, kind))?.recovery_ms
+        })
+    });
+    blocks.into_iter().chain(recoveries).flatten().collect()
 }
 
 #[cfg(test)]
@@ -136,27 +91,23 @@ mod tests {
     use super::super::sample;
     use super::*;
 
-    fn repetition(number: u64, mut report: Report) -> Repetition {
+    fn repetition(number: u64, mut report: Report) -> RunMetrics {
         report.seed = number;
         for fault in &mut report.faults {
             fault.recovery_ms = fault.recovery_ms.map(|time| time + 100 * number);
         }
-        let number = i64::try_from(number).unwrap();
-        Repetition {
+        RunMetrics {
             run_dir: format!("out/kill-one-{number}").into(),
-            metrics: RunMetrics {
-                name: "a directory".into(),
-                versions: std::collections::BTreeSet::new(),
-                report,
-                block_intervals: [200, 200 + number, 1_000 * number].map(|time| (time, 1)).into(),
-                longest_stall: Some(1_000 * number),
-            },
+            versions: std::collections::BTreeSet::new(),
+            report,
+            block_intervals: [200, 200 + number, 1_000 * number].map(|time| (time, 1)).into(),
+            longest_stall: Some(1_000 * number),
         }
     }
 
     #[test]
     fn summarizes_mixed_results() {
-        let mut runs: Vec<Repetition> = (1..=4).map(|number| repetition(number, sample::passed())).collect();
+        let mut runs: Vec<RunMetrics> = (1..=4).map(|number| repetition(number, sample::passed())).collect();
         runs.push(repetition(5, sample::violated()));
         let mut other = sample::passed();
         other.scenario = "other".into();

@@ -14,17 +14,13 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use fs_err as fs;
-use serde::Deserialize;
-use serde::de::{DeserializeOwned, Error as _};
 use sha2::{Digest, Sha256};
-use trialnet_judge::Judge;
-use trialnet_model::record::{Event, Record, TimedRecord};
+use trialnet_model::record::{Event, TimedRecord};
 use trialnet_model::verdict::Report;
 use trialnet_model::{FORMAT, Plan};
 
-use super::describe::strip_controls;
-use super::lines::Lines;
-use super::{junit, page};
+use crate::describe::strip_controls;
+use crate::{junit, page};
 
 /// The scenario's text.
 pub const SCENARIO: &str = "scenario.toml";
@@ -284,148 +280,6 @@ impl RunDirAllocator {
     }
 }
 
-/// Returns a run's plan and an iterator over its records. The run may be in progress or incomplete.
-///
-/// # Errors
-/// If `path` is not a run directory, or has an unsupported format.
-pub fn read(path: &Path) -> Result<(Plan, Records), RunDirError> {
-    if !path.is_dir() {
-        return Err(RunDirError::Missing(path.to_owned()));
-    }
-    let plan: Plan = read_json(&path.join(PLAN))?.ok_or_else(|| RunDirError::NoPlan(path.to_owned()))?;
-    // The judge uses a step's index as its position.
-    if let Some((position, step)) = plan.steps.iter().enumerate().find(|(at, step)| step.index != *at) {
-        return Err(RunDirError::BadPlan {
-            path: path.join(PLAN),
-            source: serde_json::Error::custom(format!("the step at position {position} has index {}", step.index)),
-        });
-    }
-    let file = path.join(RECORDS);
-    let records = match fs::File::open(&file) {
-        Ok(opened) => Records {
-            path: file,
-            lines: Lines::new(opened),
-            number: 0,
-            truncated: false,
-            finished: false,
-        },
-        Err(error) if error.kind() == ErrorKind::NotFound => return Err(RunDirError::NoRecords(path.to_owned())),
-        Err(error) => return Err(error.into()),
-    };
-    Ok((plan, records))
-}
-
-/// Reads the run's final report; `None` if it has not been written.
-///
-/// # Errors
-/// If the file exists but cannot be read.
-pub fn verdict(path: &Path) -> Result<Option<Report>, RunDirError> {
-    read_json(&path.join(VERDICT))
-}
-
-/// Recomputes a run's report from only its plan and records.
-///
-/// # Errors
-/// If the run directory cannot be read.
-pub fn judge_again(path: &Path) -> Result<Report, RunDirError> {
-    let (plan, records) = read(path)?;
-    let mut judge = Judge::new(&plan);
-    for record in records {
-        judge.feed(&record?);
-    }
-    Ok(judge.report())
-}
-
-/// An iterator over a run's records, in written order. A truncated last line ends it without an error.
-#[derive(Debug)]
-pub struct Records {
-    path: PathBuf,
-    lines: Lines,
-    number: usize,
-    truncated: bool,
-    finished: bool,
-}
-
-impl Records {
-    /// Returns the next record of a run that may still be writing; `None` if there is none yet.
-    ///
-    /// # Errors
-    /// If a complete line is not a valid record.
-    pub fn read_next(&mut self) -> Result<Option<TimedRecord>, RunDirError> {
-        let bad = |source| RunDirError::BadRecord {
-            path: self.path.clone(),
-            line: self.number + 1,
-            source,
-        };
-        let parsed = match self.lines.next() {
-            Ok(None) => return Ok(None),
-            Ok(Some(line)) => serde_json::from_str(line).map_err(bad)?,
-            Err(error) if error.kind() == ErrorKind::InvalidData => return Err(bad(serde_json::Error::custom(error))),
-            Err(error) => return Err(error.into()),
-        };
-        self.number += 1;
-        self.check_format(parsed).map(Some)
-    }
-
-    /// Returns whether the run still holds its lock on the file.
-    #[must_use]
-    pub fn is_being_written(&self) -> bool {
-        let file = self.lines.file().file();
-        match file.try_lock_shared() {
-            Ok(()) => {
-                // If unlocking fails, closing the file releases the lock.
-                drop(file.unlock());
-                false
-            }
-            Err(_) => true,
-        }
-    }
-
-    /// Returns whether the last line was truncated because trialnet was killed while writing it. Valid once iteration
-    /// has ended.
-    #[must_use]
-    pub const fn is_truncated(&self) -> bool {
-        self.truncated
-    }
-
-    /// Rejects a `Begin` record with an unsupported format; passes other records through.
-    fn check_format(&self, stamped: TimedRecord) -> Result<TimedRecord, RunDirError> {
-        match stamped.record {
-            Record::Begin { format, .. } if format != FORMAT => Err(RunDirError::Format {
-                path: self.path.clone(),
-                found: format.into(),
-            }),
-            _ => Ok(stamped),
-        }
-    }
-
-    /// Parses the bytes after the last newline: a record that lacks only its newline, or a truncated one.
-    fn parse_remainder(&mut self) -> Option<Result<TimedRecord, RunDirError>> {
-        let rest = self.lines.take_remainder();
-        let parsed = serde_json::from_slice(&rest).ok();
-        self.truncated = parsed.is_none() && !rest.is_empty();
-        parsed.map(|stamped| self.check_format(stamped))
-    }
-}
-
-impl Iterator for Records {
-    type Item = Result<TimedRecord, RunDirError>;
-
-    /// Returns the next record. Iteration ends after an error.
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.finished {
-            return None;
-        }
-        let next = match self.read_next().transpose() {
-            Some(Ok(stamped)) => return Some(Ok(stamped)),
-            Some(error) => Some(error),
-            None => self.parse_remainder(),
-        };
-        self.finished = true;
-        next
-    }
-}
-
 /// The last lines of a node's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogTail {
@@ -470,32 +324,6 @@ fn tail(path: PathBuf, lines: usize) -> std::io::Result<LogTail> {
     Ok(LogTail { path, lines: last })
 }
 
-fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, RunDirError> {
-    #[derive(Deserialize)]
-    struct Head {
-        format: u64,
-    }
-
-    let bytes = match fs::read(path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error.into()),
-    };
-    let bad = |source| RunDirError::BadPlan {
-        path: path.to_owned(),
-        source,
-    };
-    // Check the format first: another version may differ in any other field.
-    let Head { format } = serde_json::from_slice(&bytes).map_err(bad)?;
-    if format != u64::from(FORMAT) {
-        return Err(RunDirError::Format {
-            path: path.to_owned(),
-            found: format,
-        });
-    }
-    serde_json::from_slice(&bytes).map(Some).map_err(bad)
-}
-
 fn json(file: &'static str, value: &impl serde::Serialize) -> Result<Vec<u8>, RunDirError> {
     let mut bytes = serde_json::to_vec_pretty(value).map_err(|error| serialize(file, error))?;
     bytes.push(b'\n');
@@ -510,7 +338,10 @@ fn serialize(file: &'static str, error: impl Into<Box<dyn std::error::Error + Se
 }
 
 /// Writes a file atomically.
-fn write_atomically(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+///
+/// # Errors
+/// On an I/O error.
+pub fn write_atomically(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let mut new = path.as_os_str().to_owned();
     new.push(".new");
     fs::write(&new, bytes)?;
@@ -519,8 +350,11 @@ fn write_atomically(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::sample;
+    use trialnet_model::record::Record;
+
     use super::*;
+    use crate::sample;
+    use crate::stored_run::StoredRun;
 
     fn written() -> (tempfile::TempDir, PathBuf) {
         let temp = tempfile::tempdir().unwrap();
@@ -533,7 +367,9 @@ mod tests {
     }
 
     fn records(path: &Path) -> Result<Vec<TimedRecord>, RunDirError> {
-        read(path)?.1.collect()
+        let mut records = Vec::new();
+        StoredRun::open(path)?.read_all(|record| records.push(record))?;
+        Ok(records)
     }
 
     fn append(path: &Path, text: &str) {
@@ -544,11 +380,10 @@ mod tests {
     #[test]
     fn written_files_round_trip() {
         let (_temp, path) = written();
-        let (plan, read_records) = read(&path).unwrap();
-        assert_eq!(plan, sample::plan());
-        let read_records: Vec<TimedRecord> = read_records.map(Result::unwrap).collect();
-        assert_eq!(read_records, sample::records());
-        assert_eq!(verdict(&path).unwrap(), Some(sample::violated()));
+        let run = StoredRun::open(&path).unwrap();
+        assert_eq!(run.plan, sample::plan());
+        assert_eq!(records(&path).unwrap(), sample::records());
+        assert_eq!(run.stored_report().unwrap(), Some(sample::violated()));
         assert!(fs::read_to_string(path.join(JUNIT)).unwrap().contains("safety/fork"));
         assert_eq!(
             fs::read_to_string(path.join(SCENARIO_HASH)).unwrap(),
@@ -564,7 +399,7 @@ mod tests {
         let mut plan = sample::plan();
         plan.steps[0].index = plan.steps.len();
         RunDir::create(temp.path(), &plan, "").unwrap();
-        assert_eq!(judge_again(temp.path()).unwrap_err().code(), "run-dir/bad-plan");
+        assert_eq!(records(temp.path()).unwrap_err().code(), "run-dir/bad-plan");
     }
 
     #[test]
@@ -576,7 +411,11 @@ mod tests {
             dir.event(&Event::Record(record)).unwrap();
             assert_eq!(records(&path).unwrap().len(), number + 1);
         }
-        assert_eq!(verdict(&path).unwrap(), None, "there is no verdict before the end");
+        assert_eq!(
+            StoredRun::open(&path).unwrap().stored_report().unwrap(),
+            None,
+            "there is no verdict before the end"
+        );
     }
 
     #[test]
@@ -584,7 +423,7 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("run");
         let mut dir = RunDir::create(&path, &sample::plan(), "").unwrap();
-        let (_, mut followed) = read(&path).unwrap();
+        let mut followed = StoredRun::open(&path).unwrap();
         for record in sample::records() {
             assert_eq!(followed.read_next().unwrap(), None);
             dir.event(&Event::Record(record.clone())).unwrap();
@@ -611,12 +450,10 @@ mod tests {
             + 1;
         for end in last..whole.len() {
             fs::write(path.join(RECORDS), &whole[..end]).unwrap();
-            let (_, mut left) = read(&path).unwrap();
-            let number = left.by_ref().map(Result::unwrap).count();
+            let number = records(&path).unwrap().len();
             // A record that lacks only its newline is complete.
             let complete = end == whole.len() - 1;
             assert_eq!(number, if complete { all.len() } else { all.len() - 1 }, "cut at {end}");
-            assert_eq!(left.is_truncated(), !complete && end > last, "cut at {end}");
         }
     }
 
@@ -646,15 +483,14 @@ mod tests {
         file.write_all(b"{\"at\":99001,\"record\":{\"interrupted\":{\"signal\":\"\xff\"}}}\n")
             .unwrap();
         append(&path, "{\"at\":99002,\"record\":\"tick\"}\n");
-        let mut records = read(&path).unwrap().1;
+        let (mut run, mut last) = (StoredRun::open(&path).unwrap(), None);
+        let error = run.read_all(|record| last = Some(record)).unwrap_err();
+        assert_eq!(last, Some(long));
         let good = sample::records().len();
-        assert_eq!(records.by_ref().take(good + 1).map(Result::unwrap).last(), Some(long));
-        let error = records.next().unwrap().unwrap_err();
         assert!(
             error.to_string().starts_with(&format!("line {} of ", good + 2)),
             "{error}"
         );
-        assert!(records.next().is_none(), "iteration ends after an error");
     }
 
     #[test]

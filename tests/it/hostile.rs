@@ -27,6 +27,7 @@ use trialnet_model::custom::{BlockQuery, HeightFormat, RpcQueries, RpcQuery, Rpc
 use trialnet_model::record::Event;
 use trialnet_model::{BackendKind, Ms};
 use trialnet_report::run_dir::RunDir;
+use trialnet_report::stored_run::StoredRun;
 use trialnet_report::{page, run_dir};
 use trialnet_scenario::RenderStyle;
 
@@ -244,7 +245,7 @@ fn run_dirs() {
     drop(RunDir::create(dir.path(), &plan, &text).unwrap());
     let read = AssertUnwindSafe(|records: &[u8]| {
         std::fs::write(dir.path().join(run_dir::RECORDS), records).unwrap();
-        let _unreadable = run_dir::judge_again(dir.path()).is_ok();
+        let _unreadable = StoredRun::open(dir.path()).and_then(|mut run| run.judge()).is_ok();
         let _unreadable = page::page(dir.path()).is_ok();
     });
     feed_random_bytes(|records| read(records));
@@ -484,7 +485,7 @@ fn mutated_run_directories_never_panic() {
             std::fs::write(path.join(name), text).unwrap();
         }
         assert_handles(&format!("run directory {seed}"), &texts[usize::from(!in_plan)], || {
-            judged += u64::from(run_dir::judge_again(&path).is_ok());
+            judged += u64::from(StoredRun::open(&path).and_then(|mut run| run.judge()).is_ok());
             let _unreadable = page::page(&path).is_ok();
         });
         std::fs::remove_dir_all(&path).unwrap();
@@ -505,7 +506,9 @@ fn an_oversized_record_is_rejected() {
     // A sparse file, which uses no disk space.
     file.set_len(64 << 30).unwrap();
     let started = Instant::now();
-    let error = run_dir::judge_again(&dir.path().join("run")).unwrap_err();
+    let error = StoredRun::open(&dir.path().join("run"))
+        .and_then(|mut run| run.judge())
+        .unwrap_err();
     assert!(error.to_string().contains("line 1"), "{error}");
     if is_full_suite() {
         assert!(started.elapsed() < TIME_LIMIT, "{:?}", started.elapsed());

@@ -16,7 +16,7 @@ use trialnet_judge::Judge;
 use trialnet_model::record::{FaultState, Record, TimedRecord};
 use trialnet_model::verdict::{Class, Finding, Report, Verdict};
 use trialnet_model::{Ms, Plan};
-use trialnet_report::run_dir;
+use trialnet_report::stored_run::StoredRun;
 
 use crate::support;
 
@@ -365,13 +365,14 @@ struct FinishedRun {
 
 fn read_run(dir: &Path, name: &str, stderr: &str) -> FinishedRun {
     let run_path = dir.join("runs").join(name);
-    let (plan, records) = run_dir::read(&run_path).unwrap_or_else(|error| panic!("{name}: {error}\n{stderr}"));
+    let mut run = StoredRun::open(&run_path).unwrap_or_else(|error| panic!("{name}: {error}\n{stderr}"));
+    let mut records = Vec::new();
+    run.read_all(|record| records.push(record)).unwrap();
+    let report = run.stored_report().unwrap();
     FinishedRun {
-        plan,
-        records: records.map(Result::unwrap).collect(),
-        report: run_dir::verdict(&run_path)
-            .unwrap()
-            .unwrap_or_else(|| panic!("{name}: no verdict\n{stderr}")),
+        plan: run.plan,
+        records,
+        report: report.unwrap_or_else(|| panic!("{name}: no verdict\n{stderr}")),
         dir: run_path,
     }
 }

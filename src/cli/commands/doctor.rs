@@ -1,64 +1,144 @@
-//! Output of `trialnet doctor`. The checks themselves are in `host`, `cluster` and `binaries`.
+//! `trialnet doctor`: checks that this host and, for the Kubernetes backend, the cluster meet the requirements for runs.
 
-use trialnet_report::describe::{count, wrap};
-use trialnet_report::ui::paint;
+mod binaries;
+mod cluster;
+mod host;
 
+use std::path::PathBuf;
+
+use clap::{Args, ValueHint};
+use trialnet_model::Provider;
+use trialnet_model::error::InfraError;
+use trialnet_report::describe::{count, wrap_indented};
+use trialnet_report::ui::{Ui, paint};
+
+use super::load::LoadArgs;
+use super::options::{Backend, ClusterArgs};
+use crate::error::Result;
 use crate::exit;
 
+/// The arguments of `trialnet doctor`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct DoctorArgs {
+    /// A scenario file: also check the capacity and binaries that it needs.
+    #[arg(value_hint = ValueHint::FilePath)]
+    file: Option<PathBuf>,
+
+    /// The backend to check.
+    #[arg(long, value_enum, value_name = "BACKEND", default_value_t)]
+    backend: Backend,
+
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+/// Runs the checks and prints their results.
+pub(super) async fn run(args: &DoctorArgs, ui: &Ui) -> Result {
+    let runs = match &args.file {
+        Some(file) => LoadArgs::default().load(std::slice::from_ref(file), args.backend.into(), None, ui)?,
+        None => Vec::new(),
+    };
+    let plans: Vec<_> = runs.into_iter().map(|(_, run)| run.plan).collect();
+    let mut checks = host::checks(args.backend);
+    let mut runs_host_binaries = true;
+    if args.backend == Backend::Kubernetes {
+        // If the largest network fits, the others do too.
+        let largest = plans.iter().max_by_key(|plan| plan.network.nodes.len());
+        let (cluster_checks, provider) = Box::pin(cluster::checks(&args.cluster.flags(), largest)).await;
+        checks.extend(cluster_checks);
+        runs_host_binaries = provider != Some(Provider::Existing);
+    }
+    match plans.is_empty() {
+        true => checks.extend(binaries::check_known_binaries()),
+        false => checks.extend(binaries::check_plans(&plans, runs_host_binaries)),
+    }
+    ui.out(&render(&checks));
+    Ok(exit_code(&checks))
+}
+
 /// The result of one check.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Check {
-    /// Short name of the check.
-    pub name: String,
-    /// Whether the check passed.
-    pub ok: bool,
-    /// Whether a failure is only a warning.
-    pub optional: bool,
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Check {
+    name: String,
+    state: State,
     /// The observed value.
-    pub detail: String,
-    /// The remedy, shown if the check failed.
-    pub help: Option<String>,
+    detail: String,
+    /// The remedy, shown unless the check passed.
+    help: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum State {
+    Passed,
+    /// An optional check failed.
+    Absent,
+    Failed,
+}
+
+impl Check {
+    fn new(name: &str, passed: bool, detail: impl Into<String>, help: impl Into<String>) -> Self {
+        Self {
+            name: name.to_owned(),
+            state: if passed { State::Passed } else { State::Failed },
+            detail: detail.into(),
+            help: help.into(),
+        }
+    }
+
+    fn pass(name: &str, detail: impl Into<String>) -> Self {
+        Self::new(name, true, detail, "")
+    }
+
+    fn fail(name: &str, detail: impl Into<String>, help: impl Into<String>) -> Self {
+        Self::new(name, false, detail, help)
+    }
+
+    /// Returns a failed check for an error. The message takes the place of the remedy, where long text is wrapped.
+    fn error(name: &str, error: &InfraError) -> Self {
+        Self::fail(name, error.code().as_str(), error.to_string())
+    }
+
+    /// Turns a failure into a warning.
+    fn optional(self) -> Self {
+        self.required_if(false)
+    }
+
+    /// Turns a failure into a warning unless the check is required.
+    fn required_if(mut self, is_required: bool) -> Self {
+        if self.state == State::Failed && !is_required {
+            self.state = State::Absent;
+        }
+        self
+    }
 }
 
 /// Renders the checks as colored text.
-#[must_use]
-pub fn render(checks: &[Check]) -> String {
+fn render(checks: &[Check]) -> String {
     let width = checks.iter().map(|check| check.name.chars().count()).max().unwrap_or(0);
     let mut lines = Vec::new();
-    for Check {
-        name,
-        ok,
-        optional,
-        detail,
-        help,
-    } in checks
-    {
-        let state = match (ok, optional) {
-            (true, _) => paint::good("ok     "),
-            (false, true) => paint::warn("absent "),
-            (false, false) => paint::bad("FAILED "),
+    for check in checks {
+        let label = match check.state {
+            State::Passed => paint::good("ok     "),
+            State::Absent => paint::warn("absent "),
+            State::Failed => paint::bad("FAILED "),
         };
-        lines.push(format!("{state}  {name:<width$}  {detail}"));
-        if let Some(help) = help.as_ref().filter(|_| !ok) {
-            lines.extend(
-                wrap(help, 80, 6)
-                    .into_iter()
-                    .map(|line| format!("{:width$}  {line}", "", width = width + 9)),
-            );
+        lines.push(format!("{label}  {:<width$}  {}", check.name, check.detail));
+        if check.state != State::Passed {
+            let indent = width + 11;
+            lines.extend(wrap_indented(&check.help, indent, indent + 80, 8));
         }
     }
-    let failed = checks.iter().filter(|check| !check.ok && !check.optional).count();
-    lines.push(match failed {
-        0 => "all required checks passed".to_owned(),
-        failed => format!("{} failed", count(failed, "check")),
-    });
+    lines.push(
+        match checks.iter().filter(|check| check.state == State::Failed).count() {
+            0 => "all required checks passed".to_owned(),
+            failed => format!("{} failed", count(failed, "check")),
+        },
+    );
     lines.join("\n")
 }
 
-/// Returns the exit code for these checks.
-#[must_use]
-pub fn exit_code(checks: &[Check]) -> u8 {
-    let failed = checks.iter().any(|check| !check.ok && !check.optional);
+fn exit_code(checks: &[Check]) -> u8 {
+    let failed = checks.iter().any(|check| check.state == State::Failed);
     if failed { exit::INFRASTRUCTURE } else { exit::PASSED }
 }
 
@@ -67,13 +147,7 @@ mod tests {
     use super::*;
 
     fn check(name: &str, ok: bool, optional: bool) -> Check {
-        Check {
-            name: name.into(),
-            ok,
-            optional,
-            detail: "observed value".into(),
-            help: Some("suggested remedy".into()),
-        }
+        Check::new(name, ok, "observed value", "suggested remedy").required_if(!optional)
     }
 
     #[test]

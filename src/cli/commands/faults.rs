@@ -1,14 +1,32 @@
 //! `trialnet faults`: the faults that a backend supports, and how each is injected and verified. If a cluster is
 //! reachable, also its support for each.
 
+use clap::Args;
 use serde::Serialize;
 use trialnet_kubernetes::capabilities::ClusterCapabilities;
 use trialnet_kubernetes::{capabilities, provider};
 use trialnet_model::BackendKind;
 use trialnet_report::ui::{Ui, paint};
 
-use super::FaultsArgs;
+use super::options::{Backend, ReadClusterArgs};
+use crate::error::CommandError;
 use crate::{exit, run};
+
+/// The arguments of `trialnet faults`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct FaultsArgs {
+    /// The backend to describe. If a cluster is reachable, show which faults it supports.
+    #[arg(long, value_enum, value_name = "BACKEND", default_value_t)]
+    backend: Backend,
+
+    #[command(flatten)]
+    cluster: ReadClusterArgs,
+
+    /// Print a JSON array. Each entry has `step`, and either `mechanism`, `verification` and optionally `cluster`
+    /// (cluster details), or `unsupported`.
+    #[arg(long)]
+    json: bool,
+}
 
 /// A fault in the scenario language.
 struct FaultEntry {
@@ -285,23 +303,11 @@ enum Support {
 }
 
 /// Prints the fault catalog.
-pub async fn run(args: &FaultsArgs, ui: &Ui) -> u8 {
-    let backend = args.backend.into();
-    let probed = if backend == BackendKind::Kubernetes {
-        Box::pin(capabilities::detect(
-            &(&args.cluster).into(),
-            provider::API_SERVER_TIMEOUT,
-        ))
-        .await
-    } else {
-        Ok(None)
-    };
-    let cluster = match probed {
-        Ok(cluster) => cluster,
-        Err(error) => {
-            ui.error(&error, None);
-            return exit::INFRASTRUCTURE;
-        }
+pub(super) async fn run(args: &FaultsArgs, ui: &Ui) -> Result<u8, CommandError> {
+    let (backend, flags) = (args.backend.into(), args.cluster.flags());
+    let cluster = match args.backend {
+        Backend::Kubernetes => Box::pin(capabilities::detect(&flags, provider::API_SERVER_TIMEOUT)).await?,
+        Backend::Local => None,
     };
     let cluster = cluster.as_ref();
     ui.out(&if args.json {
@@ -309,7 +315,7 @@ pub async fn run(args: &FaultsArgs, ui: &Ui) -> u8 {
     } else {
         render(backend, cluster)
     });
-    exit::PASSED
+    Ok(exit::PASSED)
 }
 
 /// Returns the backend's support for each fault, refined by `cluster` if given.
@@ -342,15 +348,13 @@ fn fault_support(backend: BackendKind, cluster: Option<&ClusterCapabilities>) ->
 }
 
 /// Renders the catalog as JSON.
-#[must_use]
-pub fn json(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> String {
+fn json(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> String {
     let supported: Vec<FaultSupport> = fault_support(backend, cluster).collect();
     serde_json::to_string_pretty(&supported).expect("the catalog contains only strings")
 }
 
 /// Renders the catalog as colored text.
-#[must_use]
-pub fn render(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> String {
+fn render(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> String {
     let location = match (backend, cluster) {
         (BackendKind::Kubernetes, Some(cluster)) => format!(", in the cluster {}", cluster.context),
         (BackendKind::Kubernetes, None) => {

@@ -2,58 +2,56 @@
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use trialnet_kubernetes::image;
-use trialnet_kubernetes::image::{BuiltImage, Platform};
+use clap::{Args, ValueHint};
+use trialnet_kubernetes::image::{self, BuiltImage, Platform};
 use trialnet_model::Provider;
-use trialnet_model::error::InfraError;
+use trialnet_model::error::{Context, InfraCode};
 use trialnet_report::ui::Ui;
 
-use super::ImageArgs;
+use crate::error::CommandError;
 use crate::exit;
 
-/// Writes the image of a binary, by default that of the agent. `exe` is the running executable.
-#[must_use]
-pub fn run(args: &ImageArgs, ui: &Ui, exe: &Path) -> u8 {
-    let built = match build_image(args, exe) {
-        Ok(built) => built,
-        Err(error) => {
-            ui.error(&error, None);
-            return exit::INFRASTRUCTURE;
-        }
-    };
-    match write_archive(&built, &args.output) {
-        Ok(()) => {
-            ui.out(&usage_hint(args, &built));
-            exit::PASSED
-        }
-        Err(error) => {
-            ui.error(&error, None);
-            exit::INFRASTRUCTURE
-        }
-    }
+/// The arguments of `trialnet image`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ImageArgs {
+    /// The binary to package with its shared libraries: a path, or a name on PATH [default: trialnet's agent].
+    #[arg(value_hint = ValueHint::AnyPath)]
+    binary: Option<PathBuf>,
+
+    /// The binary's name in the image [default: its file name].
+    #[arg(long = "as", value_name = "NAME", requires = "binary")]
+    called: Option<String>,
+
+    /// The architecture of the agent [default: the host's].
+    #[arg(long, value_parser = ["amd64", "arm64"], conflicts_with = "binary")]
+    arch: Option<String>,
+
+    /// The image name [default: trialnet.local/BINARY, tagged with a content hash].
+    #[arg(long, value_name = "REGISTRY/NAME:TAG", value_parser = parse_image_name)]
+    name: Option<String>,
+
+    /// The archive to write, for use with `docker load`, `skopeo` or `kind load image-archive`.
+    #[arg(long, short, value_name = "FILE.tar", value_hint = ValueHint::FilePath)]
+    output: PathBuf,
 }
 
-fn build_image(args: &ImageArgs, exe: &Path) -> Result<BuiltImage, InfraError> {
-    let ImageArgs {
-        binary,
-        called,
-        name,
-        arch,
-        output: _,
-    } = args;
-    let built = match binary {
-        Some(binary) => image::from_binary_named(binary, called.as_deref())?,
+/// Writes the image of a binary, by default that of the agent. `exe` is the running executable.
+pub(super) fn run(args: &ImageArgs, ui: &Ui, exe: &Path) -> Result<u8, CommandError> {
+    let mut built = match &args.binary {
+        Some(binary) => image::from_binary_named(binary, args.called.as_deref())?,
         None => {
-            let arch = arch.clone().unwrap_or(Platform::assume(Provider::Existing).arch);
+            let arch = args.arch.clone().unwrap_or(Platform::assume(Provider::Existing).arch);
             image::from_agent(&image::find_agent(exe, &arch)?)?
         }
     };
-    Ok(match name {
-        Some(name) => built.with_tag(name.clone()),
-        None => built,
-    })
+    if let Some(name) = &args.name {
+        built = built.with_tag(name.clone());
+    }
+    write_archive(&built, &args.output).context(InfraCode::Io, format!("cannot write {}", args.output.display()))?;
+    ui.out(&usage_hint(args, &built));
+    Ok(exit::PASSED)
 }
 
 /// Writes the archive atomically.
@@ -67,11 +65,8 @@ fn write_archive(built: &BuiltImage, path: &Path) -> io::Result<()> {
         out.into_inner().map_err(io::IntoInnerError::into_error)?.flush()?;
         std::fs::rename(temp_path, path)
     };
-    write().map_err(|error| {
-        // The temporary file may not exist.
-        drop(std::fs::remove_file(temp_path));
-        io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display()))
-    })
+    // After a failure, the temporary file may not exist.
+    write().inspect_err(|_| drop(std::fs::remove_file(temp_path)))
 }
 
 fn usage_hint(args: &ImageArgs, built: &BuiltImage) -> String {
@@ -89,7 +84,7 @@ fn usage_hint(args: &ImageArgs, built: &BuiltImage) -> String {
 }
 
 /// Parses an image name. A tag is required, so that the reference is unambiguous.
-pub(super) fn parse_image_name(text: &str) -> Result<String, String> {
+fn parse_image_name(text: &str) -> Result<String, &'static str> {
     let (path, tag) = text
         .rsplit_once(':')
         .filter(|(_, tag)| !tag.contains('/'))
@@ -103,7 +98,7 @@ pub(super) fn parse_image_name(text: &str) -> Result<String, String> {
     if host_good && rest_good && tag_good && !path.starts_with('/') {
         Ok(text.to_owned())
     } else {
-        Err("expected REGISTRY/NAME:TAG with a lower-case path".to_owned())
+        Err("expected REGISTRY/NAME:TAG with a lower-case path")
     }
 }
 
@@ -147,12 +142,7 @@ mod tests {
             output: dir.path().join("shell.tar"),
         };
         let (ui, captured) = Ui::memory();
-        assert_eq!(
-            run(&args, &ui, Path::new("/no/such")),
-            exit::PASSED,
-            "{}",
-            captured.err()
-        );
+        run(&args, &ui, Path::new("/no/such")).unwrap();
         assert!(
             captured.out().contains("image = \"here/shell:1\""),
             "{}",
@@ -165,7 +155,10 @@ mod tests {
             ..args
         };
         let (ui, captured) = Ui::memory();
-        assert_eq!(run(&args, &ui, Path::new("/no/such")), exit::INFRASTRUCTURE);
+        assert_eq!(
+            run(&args, &ui, Path::new("/no/such")).unwrap_err().print(&ui),
+            exit::INFRASTRUCTURE
+        );
         assert!(
             captured.err().contains("cannot write") && captured.err().contains("shell.tar"),
             "{}",

@@ -1,126 +1,65 @@
-//! `trialnet list`: lists scenario files.
+//! `trialnet list`: lists scenario files without validating them.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use fs_err as fs;
-use trialnet_report::describe::{count, ellipsize};
+use clap::{Args, ValueHint};
+use itertools::Itertools;
+use trialnet_report::describe::{count, ellipsize, prefixed};
 use trialnet_report::ui::{Ui, paint};
-use trialnet_scenario::run_names;
 
-use super::ListArgs;
-use super::files::{FilesError, expand};
+use super::load::{find_files, no_scenario_found};
+use crate::error::{Result, UsageContext};
 use crate::exit;
 
 /// Maximum width of a scenario's description, in characters.
 const DESCRIPTION_WIDTH: usize = 96;
 
-/// A scenario file in the listing.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ListedScenario {
-    /// The file.
-    pub path: PathBuf,
-    /// Its `name`, or the problem with the file.
-    pub name: Result<String, String>,
-    /// Its `network.chain`.
-    pub chain: Option<String>,
-    /// Its `description`.
-    pub description: Option<String>,
-    /// The names of its runs, if its `[matrix]` gives it several.
-    pub runs: Vec<String>,
+/// The arguments of `trialnet list`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ListArgs {
+    /// Files and directories to search.
+    #[arg(value_name = "PATHS", default_value = ".", value_hint = ValueHint::AnyPath)]
+    paths: Vec<PathBuf>,
 }
 
 /// Lists the scenarios in the given files and directories.
-#[must_use]
-pub fn run(args: &ListArgs, ui: &Ui) -> u8 {
-    match find(&args.paths) {
-        Ok(found) if found.is_empty() => {
-            ui.err("no scenario found");
-            exit::NOTHING_SELECTED
-        }
-        Ok(found) => {
-            ui.out(&render(&found));
-            exit::PASSED
-        }
-        Err(error) => {
-            ui.error(&error, None);
-            exit::USAGE
-        }
+pub(super) fn run(args: &ListArgs, ui: &Ui) -> Result {
+    let (mut scenarios, mut runs) = (0, 0);
+    for path in find_files(&args.paths)? {
+        let text = fs_err::read_to_string(&path).usage_error("scenario files must be readable UTF-8 text")?;
+        let Some(entry) = describe_file(&path, &text) else {
+            continue;
+        };
+        let run_names = trialnet_scenario::run_names(&text);
+        ui.out(&(entry + &run_names.iter().map(|run| format!("\n    - {run}")).join("")));
+        scenarios += 1;
+        runs += run_names.len().max(1);
     }
+    if scenarios == 0 {
+        return Err(no_scenario_found());
+    }
+    let runs = prefixed(", ", (runs != scenarios).then(|| count(runs, "run")));
+    ui.out(&(count(scenarios, "scenario") + &runs));
+    Ok(exit::PASSED)
 }
 
-/// Finds the scenarios under `paths` without validating them. Other TOML files, such as `Cargo.toml`, are skipped.
-///
-/// # Errors
-/// If a path does not exist or cannot be read.
-pub fn find(paths: &[PathBuf]) -> Result<Vec<ListedScenario>, FilesError> {
-    let files = expand(paths)?;
-    let mut found = Vec::new();
-    for path in files {
-        let text = fs::read_to_string(&path).map_err(FilesError::Io)?;
-        found.extend(parse_entry(path, &text));
-    }
-    Ok(found)
-}
-
-fn parse_entry(path: PathBuf, text: &str) -> Option<ListedScenario> {
+/// Renders a scenario's name, chain, path and description; `None` for other TOML files, such as `Cargo.toml`.
+fn describe_file(path: &Path, text: &str) -> Option<String> {
+    let path = paint::dim(&path.to_string_lossy());
     let table: toml::Table = match toml::from_str(text) {
         Ok(table) => table,
-        // Invalid TOML that appears to be a scenario.
-        Err(error) if text.lines().any(|line| line.starts_with("[network")) => {
-            return Some(ListedScenario {
-                path,
-                name: Err(format!("not valid TOML: {}", error.message())),
-                chain: None,
-                description: None,
-                runs: Vec::new(),
-            });
+        Err(error) => {
+            let problem = paint::warn(&format!("(not valid TOML: {})", error.message()));
+            let is_scenario = text.lines().any(|line| line.starts_with("[network"));
+            return is_scenario.then(|| format!("{problem}  {path}"));
         }
-        Err(_) => return None,
     };
     let network = table.get("network").filter(|_| table.contains_key("format"))?;
-    let as_string = |value: Option<&toml::Value>| value.and_then(toml::Value::as_str).map(str::to_owned);
-    Some(ListedScenario {
-        path,
-        name: as_string(table.get("name")).ok_or_else(|| "unnamed".to_owned()),
-        chain: as_string(network.get("chain")),
-        description: as_string(table.get("description")),
-        runs: run_names(text),
-    })
-}
-
-/// Renders the list as colored text.
-#[must_use]
-pub fn render(found: &[ListedScenario]) -> String {
-    let mut lines = Vec::new();
-    for ListedScenario {
-        path,
-        name,
-        chain,
-        description,
-        runs,
-    } in found
-    {
-        let name = match name {
-            Ok(name) => paint::bold(name),
-            Err(problem) => paint::warn(&format!("({problem})")),
-        };
-        let chain = chain.as_ref().map(|chain| format!("  {chain}")).unwrap_or_default();
-        lines.push(format!("{name}{chain}  {}", paint::dim(&path.display().to_string())));
-        lines.extend(
-            description
-                .as_ref()
-                .map(|description| format!("    {}", ellipsize(description, DESCRIPTION_WIDTH))),
-        );
-        lines.extend(runs.iter().map(|run| format!("    - {run}")));
-    }
-    let files = count(found.len(), "scenario");
-    let runs: usize = found.iter().map(|found| found.runs.len().max(1)).sum();
-    lines.push(if runs == found.len() {
-        files
-    } else {
-        format!("{files}, {}", count(runs, "run"))
-    });
-    lines.join("\n")
+    let string = |key| table.get(key).and_then(toml::Value::as_str);
+    let name = string("name").map_or_else(|| paint::warn("(unnamed)"), paint::bold);
+    let chain = prefixed("  ", network.get("chain").and_then(toml::Value::as_str));
+    let description = string("description").map(|text| ellipsize(text, DESCRIPTION_WIDTH));
+    Some(format!("{name}{chain}  {path}{}", prefixed("\n    ", description)))
 }
 
 #[cfg(test)]
@@ -146,15 +85,12 @@ mod tests {
             ("other.toml", "= invalid"),
         ];
         for (name, text) in files {
-            fs::write(temp.path().join(name), text).unwrap();
-        }
-        let mut found = find(&[temp.path().to_owned()]).unwrap();
-        for found in &mut found {
-            found.path = found.path.file_name().unwrap().into();
+            std::fs::write(temp.path().join(name), text).unwrap();
         }
         let (ui, captured) = Ui::memory();
-        ui.out(&render(&found));
-        insta::assert_snapshot!(captured.out());
+        let paths = vec![temp.path().to_owned()];
+        run(&ListArgs { paths }, &ui).unwrap();
+        insta::assert_snapshot!(captured.out().replace(&format!("{}/", temp.path().display()), ""));
     }
 
     #[test]
@@ -162,7 +98,10 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let (ui, captured) = Ui::memory();
         let paths = vec![temp.path().to_owned()];
-        assert_eq!(run(&ListArgs { paths }, &ui), exit::NOTHING_SELECTED);
-        assert_eq!(captured.err(), "no scenario found\n");
+        assert_eq!(
+            run(&ListArgs { paths }, &ui).unwrap_err().print(&ui),
+            exit::NOTHING_SELECTED
+        );
+        assert_eq!(captured.err(), "error: no scenario found\n");
     }
 }

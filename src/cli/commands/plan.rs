@@ -1,329 +1,253 @@
-//! Text output of `trialnet plan`.
+//! `trialnet plan`: shows a scenario's nodes, steps, fault targets and quorum analysis.
 
+use std::path::PathBuf;
+
+use clap::{Args, ValueHint};
+use itertools::Itertools;
 use trialnet_model::quorum::ExpectedLiveness;
-use trialnet_model::verdict::Verdict;
-use trialnet_model::{Chaos, Keys, Network, Node, Outcome, Persistence, Plan, Role, ScheduledFault, Step};
-use trialnet_report::describe;
-use trialnet_report::describe::{count, format_node_names, invariant_keyword, table, title, wrap};
-use trialnet_report::ui::paint;
+use trialnet_model::{Chaos, Keys, Network, Node, Outcome, Persistence, Plan, Role, ScheduledFault, Start, Step, env};
+use trialnet_report::describe::{
+    count, describe_action, describe_fault, describe_when, format_node_names, keyword, prefixed, table,
+    table_with_header, title, wrap_indented,
+};
+use trialnet_report::ui::{Ui, paint};
 
-const WIDTH: usize = 100;
+use super::load::LoadArgs;
+use super::options::Backend;
+use crate::error::Result;
+use crate::exit;
+
+/// The arguments of `trialnet plan`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct PlanArgs {
+    /// The scenario file.
+    #[arg(value_hint = ValueHint::FilePath)]
+    file: PathBuf,
+
+    #[command(flatten)]
+    load: LoadArgs,
+
+    /// Seed for all random choices.
+    #[arg(long, value_name = "N", env = env::SEED)]
+    seed: Option<u64>,
+
+    /// The backend to plan for.
+    #[arg(long, value_enum, value_name = "BACKEND", default_value_t)]
+    backend: Backend,
+
+    /// Print JSON in the format of plan.json, one document per run.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Prints the plan of each run of a scenario.
+pub(super) fn run(args: &PlanArgs, ui: &Ui) -> Result {
+    let files = std::slice::from_ref(&args.file);
+    let runs = args.load.load(files, args.backend.into(), args.seed, ui)?;
+    let plans = runs.iter().map(|(_, run)| &run.plan);
+    match args.json {
+        true => plans.for_each(|plan| super::print_json(ui, plan)),
+        false => ui.out(&plans.map(render_plan).join("\n\n")),
+    }
+    Ok(exit::PASSED)
+}
 
 /// Renders a plan as colored text, without a trailing newline.
 #[must_use]
 pub fn render_plan(plan: &Plan) -> String {
-    let mut text = vec![paint::bold(&plan.scenario)];
-    if let Some(description) = &plan.description {
-        text.extend(indented(description));
-    }
-    text.push(String::new());
-    text.push(table("  ", &overview_rows(plan)));
-    text.push(String::new());
-    text.push(paint::bold(&format!("nodes ({})", plan.network.nodes.len())));
-    text.push(node_table(&plan.network));
-    if plan.network.attach.is_none() {
-        text.push(format!("  {}", count(plan.network.links.len(), "link")));
-    }
-    text.push(String::new());
-    text.push(paint::bold(&format!("steps ({})", plan.steps.len())));
-    text.extend(step_lines(plan));
-    if let Some(chaos) = &plan.chaos {
-        text.push(String::new());
-        text.extend(chaos_lines(chaos));
-    }
-    if let Some(outcome) = &plan.outcome {
-        text.push(String::new());
-        text.extend(indented(&format_outcome(outcome)));
-    }
-    text.join("\n")
+    let network = &plan.network;
+    let description = plan.description.as_deref().map(|text| indent(text, 2));
+    let links = network.attach.is_none().then(|| count(network.links.len(), "link"));
+    let nodes = paint::bold(&format!("nodes ({})", network.nodes.len()));
+    let mut sections = vec![
+        paint::bold(&plan.scenario) + &prefixed("\n", description),
+        table("  ", &overview_rows(plan)),
+        format!("{nodes}\n{}{}", node_table(network), prefixed("\n  ", links)),
+        render_steps(plan),
+    ];
+    sections.extend(plan.chaos.as_ref().map(render_chaos));
+    sections.extend(plan.outcome.as_ref().map(render_outcome));
+    sections.join("\n\n")
 }
 
+/// Returns the name and value of each setting. Omits the settings that the scenario does not use.
 fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
-    let network = &plan.network;
+    let (network, limits, invariants) = (&plan.network, &plan.timeouts, &plan.invariants);
     let persistence = match network.persistence {
         Persistence::Volume => "data survives restarts",
         Persistence::Memory => "data is lost with the pod",
         Persistence::Ephemeral => "data is lost with the process",
     };
-    let limits = &plan.timeouts;
-    let invariants = &plan.invariants;
-    let mut facts: Vec<[String; 2]> = format_settings(&plan.matrix)
-        .map(|values| overview_row("matrix", values))
-        .into_iter()
-        .collect();
-    facts.extend([
-        overview_row(
-            "chain",
-            format!(
-                "{} {}, block time {}",
-                network.chain, network.version, network.block_time
-            ),
-        ),
-        overview_row("backend", format!("{}; {persistence}", keyword(plan.backend))),
-        overview_row("seed", plan.seed.to_string()),
-        overview_row(
-            "timeouts",
-            format!("start {}, run {}, settle {}", limits.start, limits.run, limits.settle),
-        ),
-        overview_row(
+    let chain = format!(
+        "{} {}, block time {}",
+        network.chain, network.version, network.block_time
+    );
+    let timeouts = format!("start {}, run {}, settle {}", limits.start, limits.run, limits.settle);
+    let (max_stall, max_lag) = (invariants.max_stall, count(invariants.max_lag, "block"));
+    let mut rows = vec![
+        ("matrix", format_settings(&plan.matrix)),
+        ("chain", chain),
+        ("backend", format!("{}; {persistence}", keyword(&plan.backend))),
+        ("seed", plan.seed.to_string()),
+        ("timeouts", timeouts),
+        (
             "invariants",
-            format!(
-                "stall at most {}, lag at most {}",
-                invariants.max_stall,
-                blocks(invariants.max_lag)
-            ),
+            format!("stall at most {max_stall}, lag at most {max_lag}"),
         ),
-    ]);
-    if !invariants.disabled.is_empty() {
-        let disabled: Vec<&str> = invariants.disabled.iter().copied().map(invariant_keyword).collect();
-        facts.push(overview_row("disabled", disabled.join(", ")));
-    }
+        ("disabled", invariants.disabled.iter().map(keyword).join(", ")),
+    ];
     for (name, version) in &plan.versions {
-        let is = [
-            ("binary", &version.binary),
-            ("image", &version.image),
-            ("reported version", &version.reported_version),
+        let parts = [
+            prefixed("binary ", version.binary.as_ref()),
+            prefixed("image ", version.image.as_ref()),
+            prefixed("reported version ", version.reported_version.as_ref()),
         ];
-        let is: Vec<String> = is
-            .into_iter()
-            .filter_map(|(what, is)| Some(format!("{what} {}", is.as_ref()?)))
-            .collect();
-        if !is.is_empty() {
-            facts.push(overview_row("version", format!("{name}: {}", is.join(", "))));
-        }
+        let parts = parts.iter().filter(|part| !part.is_empty()).join(", ");
+        rows.extend((!parts.is_empty()).then(|| ("version", format!("{name}: {parts}"))));
     }
-    facts.extend(optional_rows(network));
-    facts.extend(format_settings(&network.config).map(|config| overview_row("config", config)));
-    facts
-}
-
-/// Returns the rows for optional network settings.
-fn optional_rows(network: &Network) -> Vec<[String; 2]> {
-    let mut facts = Vec::new();
-    if let Some(height @ 2..) = network.initial_height {
-        facts.push(overview_row("first block", format!("height {height}")));
-    }
+    let initial_height = network.initial_height.filter(|height| *height > 1);
+    rows.push(("first block", prefixed("height ", initial_height)));
     if let Some(attach) = &network.attach {
-        let port = attach
-            .rpc_port
-            .map(|port| format!(", RPC port {port}"))
-            .unwrap_or_default();
-        let with = |selector: &str| match selector {
-            "" => String::new(),
-            selector => format!(" matching {selector}"),
-        };
-        let pods = format!("attached: pods in {}{}{port}", attach.namespace, with(&attach.selector));
-        facts.push(overview_row("nodes", pods));
+        let matching = |selector: &str| prefixed(" matching ", Some(selector).filter(|text| !text.is_empty()));
+        let (pods, port) = (matching(&attach.selector), prefixed(", RPC port ", attach.rpc_port));
+        rows.push(("nodes", format!("attached: pods in {}{pods}{port}", attach.namespace)));
         for part in &attach.parts {
-            facts.push(overview_row(
-                "nodes",
-                format!("{}: pods{}", part.nodes.join(", "), with(&part.selector)),
-            ));
+            let (nodes, pods) = (part.nodes.join(", "), matching(&part.selector));
+            rows.push(("nodes", format!("{nodes}: pods{pods}")));
         }
     }
     if let Some(app) = &network.app {
-        let program = app.binary.as_ref().or(app.program.as_ref());
-        let image = app
-            .image
-            .as_ref()
-            .map(|image| format!(" from {image}"))
-            .unwrap_or_default();
-        let program = program.map(String::as_str).unwrap_or_default();
-        facts.push(overview_row("app", format!("{program}{image} {}", app.args.join(" "))));
+        let program = app.binary.as_deref().or(app.program.as_deref()).unwrap_or_default();
+        let image = prefixed(" from ", app.image.as_ref());
+        rows.push(("app", format!("{program}{image} {}", app.args.join(" "))));
     }
-    if let Some(custom) = &network.custom {
-        facts.push(overview_row("args", custom.args.join(" ")));
-    }
+    rows.extend(network.custom.as_ref().map(|custom| ("args", custom.args.join(" "))));
     if network.keys == Keys::InPlace {
-        facts.push(overview_row("keys", "generated where the nodes run".to_owned()));
+        rows.push(("keys", "generated where the nodes run".to_owned()));
     }
-    facts
+    rows.push(("config", format_settings(&network.config)));
+    rows.retain(|(_, value)| !value.is_empty());
+    rows.into_iter().map(|(name, value)| [name.to_owned(), value]).collect()
 }
 
-fn overview_row(name: &str, value: String) -> [String; 2] {
-    [name.to_owned(), value]
-}
-
-fn blocks(number: u64) -> String {
-    count(usize::try_from(number).unwrap_or(usize::MAX), "block")
-}
-
-/// Returns a value's keyword in the scenario language.
-fn keyword(value: impl serde::Serialize) -> String {
-    match serde_json::to_value(value) {
-        Ok(serde_json::Value::String(name)) => name,
-        other => format!("{other:?}"),
-    }
-}
-
-/// Formats settings as `key = value, …`; `None` if there are none.
-fn format_settings<'a>(of: impl IntoIterator<Item = (&'a String, &'a serde_json::Value)>) -> Option<String> {
-    let keys: Vec<String> = of.into_iter().map(|(key, value)| format!("{key} = {value}")).collect();
-    (!keys.is_empty()).then(|| keys.join(", "))
+/// Formats settings as `key = value, …`.
+fn format_settings<'a>(settings: impl IntoIterator<Item = (&'a String, &'a serde_json::Value)>) -> String {
+    let settings = settings.into_iter();
+    settings.map(|(key, value)| format!("{key} = {value}")).join(", ")
 }
 
 /// Renders the node table. Consecutive nodes that differ only by name share a row.
 fn node_table(network: &Network) -> String {
-    let mut rows = vec![["name", "role", "power", "version", "starts", "config"].map(str::to_owned)];
-    let same = |a: &Node, b: &Node| {
-        let key = |node: &Node| {
-            (
-                node.group.clone(),
-                node.role,
-                node.power,
-                node.version.clone(),
-                node.start,
-            )
-        };
-        key(a) == key(b) && a.config == b.config
-    };
-    for nodes in network.nodes.chunk_by(same) {
+    let key = |node: &Node| (node.group.clone(), node.role, node.power, node.start);
+    let is_similar = |a: &Node, b: &Node| key(a) == key(b) && a.version == b.version && a.config == b.config;
+    let rows = network.nodes.chunk_by(is_similar).map(|nodes| {
         let first = &nodes[0];
-        let all: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
         let role = match first.role {
             Role::Validator => "validator",
             Role::Full => "full node",
         };
-        rows.push([
-            format_node_names(&all),
+        let starts = match first.start {
+            Start::Auto => "with the network",
+            Start::Manual => "by a step",
+        };
+        [
+            format_node_names(&nodes.iter().map(|node| &node.name).collect_vec()),
             role.to_owned(),
             first.power.to_string(),
             first.version.clone(),
-            describe::describe_start(first.start).to_owned(),
-            format_settings(&first.config).unwrap_or_default(),
-        ]);
-    }
-    if rows.iter().skip(1).all(|row| row[5].is_empty()) {
-        rows[0][5].clear();
-    }
-    table("  ", &rows)
+            starts.to_owned(),
+            format_settings(&first.config),
+        ]
+    });
+    let has_config = network.nodes.iter().any(|node| !node.config.is_empty());
+    let config = if has_config { "config" } else { "" };
+    table_with_header("  ", ["name", "role", "power", "version", "starts", config], rows)
 }
 
-fn step_lines(plan: &Plan) -> Vec<String> {
-    let mut lines = Vec::new();
-    let mut previous = None;
+fn render_steps(plan: &Plan) -> String {
+    let mut lines = vec![paint::bold(&format!("steps ({})", plan.steps.len()))];
+    // Show the quorum analysis only where it changes.
+    let analysis = plan.quorum.iter();
+    let changes = analysis
+        .dedup_by(|a, b| a.liveness == b.liveness && a.reason == b.reason)
+        .collect_vec();
     for step in &plan.steps {
         lines.push(format!("  {:>2}. {}", step.index + 1, title(step)));
-        let details = step_details(plan, step);
-        lines.extend(details.into_iter().flat_map(|detail| detail_lines(&detail)));
-        let quorum = plan
-            .quorum
-            .iter()
-            .find(|quorum| quorum.step == step.index)
-            .map(|quorum| (quorum.liveness, quorum.reason.as_str()));
-        // Show the quorum analysis only where it changes.
-        if let Some((liveness, reason)) = quorum.filter(|quorum| previous != Some(*quorum)) {
-            let painted = match liveness {
+        lines.extend(step_details(plan, step).map(|detail| indent(&detail, 6)));
+        if let Some(quorum) = changes.iter().find(|quorum| quorum.step == step.index) {
+            let color = match quorum.liveness {
                 ExpectedLiveness::MustProgress => paint::good,
                 ExpectedLiveness::MustHalt | ExpectedLiveness::Undetermined => paint::warn,
             };
-            let mut quorum = detail_lines(&format!("{liveness}: {reason}"));
-            if let Some(first) = quorum.first_mut() {
-                *first = first.replacen(&liveness.to_string(), &painted(&liveness.to_string()), 1);
-            }
-            lines.extend(quorum);
+            let liveness = quorum.liveness.to_string();
+            let text = indent(&format!("{liveness}: {}", quorum.reason), 6);
+            lines.push(text.replacen(&liveness, &color(&liveness), 1));
         }
-        previous = quorum.or(previous);
     }
-    lines
+    lines.join("\n")
 }
 
-/// Renders the chaos schedule.
-fn chaos_lines(chaos: &Chaos) -> Vec<String> {
+/// Returns the details of a step that its title omits.
+fn step_details(plan: &Plan, step: &Step) -> impl Iterator<Item = String> {
+    let action = step.name.as_ref().map(|name| match &step.id {
+        Some(id) if id != name => format!("{id}: {}", describe_action(&step.action)),
+        _ => describe_action(&step.action),
+    });
+    let next = plan.repeats.iter().find(|repeat| repeat.step == step.index);
+    let repetitions = plan.repetitions(step.index).zip(next).map(|((more, last), next)| {
+        let (times, every) = (more + 1, next.after);
+        format!("{times} times, every {every}; the last starts {last} after the first")
+    });
+    let details = [
+        action,
+        step.when.as_ref().map(describe_when),
+        repetitions,
+        step.background.then(|| "in the background".to_owned()),
+        step.continue_on_failure.then(|| "continues on failure".to_owned()),
+    ];
+    details.into_iter().flatten()
+}
+
+fn render_chaos(chaos: &Chaos) -> String {
     let budget = match (chaos.max_targets, chaos.allow_halt) {
         (None, _) => "as many nodes as the chain tolerates".to_owned(),
         (Some(max), true) => format!("{}, and the chain may halt", count(max, "node")),
         (Some(max), false) => format!("{}, within what the chain tolerates", count(max, "node")),
     };
-    let mut lines = vec![paint::bold(&format!(
-        "chaos schedule ({})",
-        count(chaos.schedule.len(), "fault")
-    ))];
-    lines.extend(indented(&format!(
+    let heading = paint::bold(&format!("chaos schedule ({})", count(chaos.schedule.len(), "fault")));
+    let rules = format!(
         "runs alongside the steps, timed from ready; affects at most {budget}; nodes must recover within {}",
         chaos.recovery
-    )));
-    let row = |timed: &ScheduledFault| {
-        [
-            timed.at.to_string(),
-            timed.fault.id.clone(),
-            describe::describe_fault(&timed.fault),
-        ]
-    };
-    let rows: Vec<[String; 3]> = chaos.schedule.iter().map(row).collect();
-    lines.push(table("  ", &rows));
-    lines
+    );
+    [heading, indent(&rules, 2), schedule_table(&chaos.schedule)].join("\n")
 }
 
-/// Returns the details of a step that its title omits.
-fn step_details(plan: &Plan, step: &Step) -> Vec<String> {
-    let mut details = Vec::new();
-    if let Some(name) = &step.name {
-        let id = step
-            .id
-            .as_ref()
-            .filter(|id| *id != name)
-            .map(|id| format!("{id}: "))
-            .unwrap_or_default();
-        details.push(format!("{id}{}", describe::describe_action(&step.action)));
-    }
-    details.extend(step.when.as_ref().map(describe::describe_when));
-    let repetition = plan
-        .repetitions(step.index)
-        .zip(plan.repeats.iter().find(|repeat| repeat.step == step.index));
-    details.extend(repetition.map(|((more, last), next)| {
-        let every = next.after;
-        format!(
-            "{} times, every {every}; the last starts {last} after the first",
-            more + 1
-        )
-    }));
-    if step.background {
-        details.push("in the background".to_owned());
-    }
-    if step.continue_on_failure {
-        details.push("continues on failure".to_owned());
-    }
-    details
+/// Renders the time, ID and description of each fault.
+pub(super) fn schedule_table(schedule: &[ScheduledFault]) -> String {
+    let row = |ScheduledFault { at, fault }: &ScheduledFault| [at.to_string(), fault.id.clone(), describe_fault(fault)];
+    table("  ", &schedule.iter().map(row).collect_vec())
 }
 
-fn format_outcome(outcome: &Outcome) -> String {
-    let code = outcome
-        .code
-        .as_ref()
-        .map(|code| format!(" with {code}"))
-        .unwrap_or_default();
-    let node = outcome
-        .node
-        .as_ref()
-        .map(|node| format!(" on {node}"))
-        .unwrap_or_default();
-    let verdict: Verdict = outcome.verdict;
-    let message_contains = outcome
-        .message_contains
-        .as_ref()
-        .map(|message_contains| format!(", message containing \"{message_contains}\""));
-    let message_contains = message_contains.unwrap_or_default();
-    let allowed_codes = match outcome.allowed_codes.as_deref() {
+fn render_outcome(outcome: &Outcome) -> String {
+    let code = prefixed(" with ", outcome.code.as_ref());
+    let node = prefixed(" on ", outcome.node.as_ref());
+    let message = outcome.message_contains.as_ref().map(|text| format!("\"{text}\""));
+    let message = prefixed(", message containing ", message);
+    let others = match outcome.allowed_codes.as_deref() {
         None => String::new(),
         Some([]) => ", and no other findings".to_owned(),
         Some(codes) => format!(", and no other findings except {}", codes.join(", ")),
     };
-    format!("Test runners expect: {verdict}{code}{node}{message_contains}{allowed_codes}.")
+    let verdict = outcome.verdict;
+    indent(
+        &format!("Test runners expect: {verdict}{code}{node}{message}{others}."),
+        2,
+    )
 }
 
-fn indented(text: &str) -> Vec<String> {
-    wrap(text, WIDTH - 2, 9)
-        .into_iter()
-        .map(|line| format!("  {line}"))
-        .collect()
-}
-
-fn detail_lines(text: &str) -> Vec<String> {
-    wrap(text, WIDTH - 6, 9)
-        .into_iter()
-        .map(|line| format!("      {line}"))
-        .collect()
+/// Wraps a paragraph to 100 columns, indented by `spaces`.
+fn indent(text: &str, spaces: usize) -> String {
+    wrap_indented(text, spaces, 100, 9).join("\n")
 }
 
 #[cfg(test)]

@@ -1,299 +1,250 @@
-//! Output of `trialnet ps` and `trialnet gc`. The commands themselves are in `host`.
+//! `trialnet ps`: lists the active and left-over runs on this host and in the cluster.
 
 use std::path::PathBuf;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use trialnet_agent::registry::GcReport;
-use trialnet_kubernetes::gc::{ClusterRun, time_until};
+use clap::Args;
+use trialnet_agent::registry::{self, RunLiveness};
+use trialnet_kubernetes::api::Failure;
+use trialnet_kubernetes::gc::{self, ClusterRun, time_until};
 use trialnet_model::Ms;
-use trialnet_report::describe::{count, format_seconds, table};
+use trialnet_report::describe::{count, format_seconds, table_with_header};
+use trialnet_report::ui::Ui;
 
+use super::options::ReadClusterArgs;
+use crate::error::Result;
 use crate::exit;
 
-/// A run in this host's registry.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HostRow {
-    /// The run ID.
-    pub run: String,
-    /// The scenario name.
-    pub scenario: String,
-    /// Whether the run is active or left over.
-    pub state: State,
-    /// The PID of the trialnet process that started the run.
-    pub pid: u32,
-    /// The run's age, if known.
-    pub age: Option<Ms>,
-    /// The run directory.
-    pub run_dir: PathBuf,
+/// API server timeout for a cluster that was not named explicitly.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The arguments of `trialnet ps`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct PsArgs {
+    /// For CI: exit with 96 if this host has an active or left-over run, or the cluster has a left-over run.
+    ///
+    /// A run in the cluster is left over if its lease has expired, or if it was started from this host and its
+    /// processes are gone. Active runs in the cluster do not count: they belong to other users, or are sessions started
+    /// by `up`.
+    #[arg(long)]
+    check: bool,
+
+    /// Cluster selection; the default cluster is skipped if it is unreachable.
+    #[command(flatten)]
+    cluster: ReadClusterArgs,
 }
 
-/// The state of a run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
-    /// The run is active.
-    Up,
-    /// The trialnet process is gone, but some of its resources remain.
-    LeftOver,
-}
-
-/// The runs in a cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterRuns {
-    /// The cluster's context.
-    pub context: String,
-    /// The runs.
-    pub rows: Vec<ClusterRow>,
-}
-
-/// A run in a cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterRow {
-    /// The run's metadata from the cluster.
-    pub info: ClusterRun,
-    /// The run's age, if known.
-    pub age: Option<Ms>,
-    /// The time until or since expiry, and whether the run has expired; `None` if it never expires.
-    pub expires: Option<(Ms, bool)>,
-    /// Whether the run was started from this host and its processes are gone.
-    pub orphaned: bool,
-}
-
-impl ClusterRow {
-    /// Creates the row for a run at time `now`. `rows` are this host's runs.
-    #[must_use]
-    pub fn new(info: ClusterRun, now: SystemTime, rows: &[HostRow]) -> Self {
-        Self {
-            orphaned: rows
-                .iter()
-                .any(|row| row.run == info.run && row.state == State::LeftOver),
-            age: info.created.map(|created| time_until(created, now).0),
-            expires: info.expires.map(|expires| time_until(expires, now)),
-            info,
-        }
+/// Prints the runs.
+pub(super) async fn run(args: &PsArgs, ui: &Ui) -> Result {
+    let mut listing = Listing::new(SystemTime::now());
+    listing
+        .host
+        .extend(registry::list_runs().into_iter().map(|entry| HostRun {
+            is_left_over: entry.liveness() == RunLiveness::LeftOver,
+            pid: entry.owner.pid,
+            started: UNIX_EPOCH + Duration::from_millis(entry.started_at),
+            run: entry.run,
+            scenario: entry.scenario,
+            run_dir: entry.run_dir,
+        }));
+    if let Some(api) = Box::pin(gc::connect(&args.cluster.flags(), CLUSTER_TIMEOUT)).await? {
+        let runs = Box::pin(gc::list(&api.with_timeout(CLUSTER_TIMEOUT))).await;
+        listing.cluster = runs.map_err(Failure::into_infra_error)?;
+        listing.context = api.context().unwrap_or_default().to_owned();
     }
-
-    fn is_left_over(&self) -> bool {
-        let expired = self.expires.is_some_and(|(_, over)| over);
-        !self.info.terminating && (expired || self.orphaned)
-    }
-
-    fn cells(&self) -> [String; 7] {
-        let ClusterRun {
-            namespace,
-            scenario,
-            owner,
-            terminating: ending,
-            pods,
-            running,
-            ..
-        } = &self.info;
-        let state = match (self.is_left_over(), ending) {
-            (true, _) => "LEFT OVER",
-            (false, true) => "terminating",
-            (false, false) => "up",
-        };
-        let expires = match self.expires {
-            Some((span, true)) => format!("{} ago", format_seconds(span.0)),
-            Some((span, false)) => format!("in {}", format_seconds(span.0)),
-            None => "never".to_owned(),
-        };
-        [
-            namespace.clone(),
-            scenario.clone(),
-            state.to_owned(),
-            owner.clone(),
-            self.age.map_or_else(|| "?".to_owned(), |age| format_seconds(age.0)),
-            expires,
-            format!("{running}/{pods}"),
-        ]
-    }
-}
-
-/// Renders one table of this host's runs and one of the cluster's, with a cleanup hint if any are left over.
-#[must_use]
-pub fn render(rows: &[HostRow], cluster: Option<&ClusterRuns>) -> String {
-    let cluster = cluster.filter(|cluster| !cluster.rows.is_empty());
-    match (rows.is_empty(), cluster) {
-        (true, None) => "no active or left-over runs".to_owned(),
-        (true, Some(cluster)) => render_cluster(cluster),
-        (false, None) => render_host(rows),
-        (false, Some(cluster)) => [render_host(rows), render_cluster(cluster)].join("\n\n"),
-    }
-}
-
-fn render_cluster(ClusterRuns { context, rows }: &ClusterRuns) -> String {
-    let mut cells = vec![["NAMESPACE", "SCENARIO", "STATE", "OWNER", "AGE", "EXPIRES", "PODS"].map(str::to_owned)];
-    cells.extend(rows.iter().map(ClusterRow::cells));
-    let left = rows.iter().filter(|row| row.is_left_over()).count();
-    [format!("in cluster {context}:"), table("", &cells)].join("\n") + &gc_hint(left)
-}
-
-/// Returns the cleanup hint for `left` left-over runs; empty if there are none.
-fn gc_hint(left: usize) -> String {
-    if left == 0 {
-        return String::new();
-    }
-    let them = if left == 1 { "it" } else { "them" };
-    format!("\n{} left over: run `trialnet gc` to remove {them}", count(left, "run"))
-}
-
-fn render_host(rows: &[HostRow]) -> String {
-    let mut cells = vec![["RUN", "SCENARIO", "STATE", "PID", "AGE", "DIRECTORY"].map(str::to_owned)];
-    cells.extend(rows.iter().map(
-        |HostRow {
-             run,
-             scenario,
-             state,
-             pid,
-             age,
-             run_dir,
-         }| {
-            let state = match state {
-                State::Up => "up",
-                State::LeftOver => "LEFT OVER",
-            };
-            [
-                run.clone(),
-                scenario.clone(),
-                state.to_owned(),
-                pid.to_string(),
-                age.map_or_else(|| "?".to_owned(), |age| format_seconds(age.0)),
-                run_dir.display().to_string(),
-            ]
-        },
-    ));
-    let left = rows.iter().filter(|row| row.state == State::LeftOver).count();
-    table("", &cells) + &gc_hint(left)
-}
-
-/// Returns the exit code of `ps`. With `--check`, any run on this host and any left-over run in the cluster is a
-/// failure. Active runs in the cluster belong to other users or are sessions.
-#[must_use]
-pub fn exit_code(rows: &[HostRow], cluster: Option<&ClusterRuns>, check: bool) -> u8 {
-    let left = cluster.is_some_and(|cluster| cluster.rows.iter().any(ClusterRow::is_left_over));
-    if check && (left || !rows.is_empty()) {
+    ui.out(&listing.render());
+    Ok(if args.check && !listing.is_clean() {
         exit::INFRASTRUCTURE
     } else {
         exit::PASSED
+    })
+}
+
+/// A run in this host's registry.
+struct HostRun {
+    run: String,
+    scenario: String,
+    /// Whether the trialnet process is gone, although some of its resources remain.
+    is_left_over: bool,
+    /// The trialnet process that started the run.
+    pid: u32,
+    started: SystemTime,
+    run_dir: PathBuf,
+}
+
+/// The runs at one point in time.
+struct Listing {
+    now: SystemTime,
+    host: Vec<HostRun>,
+    /// The kubeconfig context of the cluster.
+    context: String,
+    cluster: Vec<ClusterRun>,
+}
+
+impl Listing {
+    const fn new(now: SystemTime) -> Self {
+        Self {
+            now,
+            host: Vec::new(),
+            context: String::new(),
+            cluster: Vec::new(),
+        }
+    }
+
+    /// Returns whether `--check` passes. Active runs in the cluster belong to other users or are sessions.
+    fn is_clean(&self) -> bool {
+        self.host.is_empty() && !self.cluster.iter().any(|run| self.is_left_over(run))
+    }
+
+    /// Returns whether a run in the cluster has expired, or was started from this host and its processes are gone.
+    fn is_left_over(&self, run: &ClusterRun) -> bool {
+        let is_expired = run.expires.is_some_and(|expires| time_until(expires, self.now).1);
+        let is_orphaned = self.host.iter().any(|own| own.run == run.run && own.is_left_over);
+        !run.terminating && (is_expired || is_orphaned)
+    }
+
+    /// Renders one table of this host's runs and one of the cluster's, with a cleanup hint if any are left over.
+    fn render(&self) -> String {
+        match (self.host.is_empty(), self.cluster.is_empty()) {
+            (true, true) => "no active or left-over runs".to_owned(),
+            (true, false) => self.render_cluster(),
+            (false, true) => self.render_host(),
+            (false, false) => format!("{}\n\n{}", self.render_host(), self.render_cluster()),
+        }
+    }
+
+    fn render_host(&self) -> String {
+        let rows = self.host.iter().map(|run| {
+            [
+                run.run.clone(),
+                run.scenario.clone(),
+                if run.is_left_over { "LEFT OVER" } else { "up" }.to_owned(),
+                run.pid.to_string(),
+                self.format_age(run.started),
+                run.run_dir.display().to_string(),
+            ]
+        });
+        let table = table_with_header("", ["RUN", "SCENARIO", "STATE", "PID", "AGE", "DIRECTORY"], rows);
+        table + &gc_hint(self.host.iter().filter(|run| run.is_left_over).count())
+    }
+
+    fn render_cluster(&self) -> String {
+        let rows = self.cluster.iter().map(|run| {
+            let state = match (self.is_left_over(run), run.terminating) {
+                (true, _) => "LEFT OVER",
+                (false, true) => "terminating",
+                (false, false) => "up",
+            };
+            let expires = match run.expires.map(|expires| time_until(expires, self.now)) {
+                Some((Ms(time), true)) => format!("{} ago", format_seconds(time)),
+                Some((Ms(time), false)) => format!("in {}", format_seconds(time)),
+                None => "never".to_owned(),
+            };
+            [
+                run.namespace.clone(),
+                run.scenario.clone(),
+                state.to_owned(),
+                run.owner.clone(),
+                run.created.map_or_else(|| "?".to_owned(), |time| self.format_age(time)),
+                expires,
+                format!("{}/{}", run.running, run.pods),
+            ]
+        });
+        let header = ["NAMESPACE", "SCENARIO", "STATE", "OWNER", "AGE", "EXPIRES", "PODS"];
+        let hint = gc_hint(self.cluster.iter().filter(|run| self.is_left_over(run)).count());
+        format!(
+            "in cluster {}:\n{}{hint}",
+            self.context,
+            table_with_header("", header, rows)
+        )
+    }
+
+    fn format_age(&self, since: SystemTime) -> String {
+        format_seconds(Ms::from(self.now.duration_since(since).unwrap_or_default()).0)
     }
 }
 
-/// Renders the resources that `gc` removed or, in a dry run, would remove.
-#[must_use]
-pub fn render_gc(swept: &GcReport, dry_run: bool) -> String {
-    let verb = if dry_run { "would remove" } else { "removed" };
-    let parts = [(verb, &swept.done), ("could not remove", &swept.left)];
-    let parts: Vec<String> = (parts.into_iter())
-        .filter(|(_, what)| !what.is_empty())
-        .map(|(verb, what)| {
-            let lines: String = what.iter().map(|what| format!("\n  {what}")).collect();
-            format!("{verb} {}:{lines}", count(what.len(), "resource"))
-        })
-        .collect();
-    if parts.is_empty() {
-        return "nothing to remove".to_owned();
+/// Returns the cleanup hint for a number of left-over runs; empty if there are none.
+fn gc_hint(left_over: usize) -> String {
+    match left_over {
+        0 => String::new(),
+        1 => "\n1 run left over: run `trialnet gc` to remove it".to_owned(),
+        _ => format!(
+            "\n{} left over: run `trialnet gc` to remove them",
+            count(left_over, "run")
+        ),
     }
-    parts.join("\n")
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
-    fn row(run: &str, state: State, age: Option<Ms>) -> HostRow {
-        HostRow {
+    fn now() -> SystemTime {
+        UNIX_EPOCH + Duration::from_secs(1_000_000)
+    }
+
+    fn host_run(run: &str, is_left_over: bool) -> HostRun {
+        HostRun {
             run: run.into(),
             scenario: "kill-one".into(),
-            state,
+            is_left_over,
             pid: 4711,
-            age,
+            started: now() - Duration::from_millis(12_345),
             run_dir: ".trialnet/runs/kill-one".into(),
         }
     }
 
     #[test]
     fn check_fails_for_any_host_run() {
-        for state in [State::Up, State::LeftOver] {
-            let rows = [row("a1", state, None)];
-            assert_eq!(exit_code(&rows, None, true), exit::INFRASTRUCTURE, "{state:?}");
-            assert_eq!(exit_code(&rows, None, false), exit::PASSED, "{state:?}");
+        let mut listing = Listing::new(now());
+        assert!(listing.is_clean());
+        for is_left_over in [false, true] {
+            listing.host = vec![host_run("a1", is_left_over)];
+            assert!(!listing.is_clean(), "{is_left_over}");
         }
-        assert_eq!(exit_code(&[], None, true), exit::PASSED);
     }
 
     #[test]
     fn renders_host_runs() {
-        let rows = [
-            row("a1b2c3", State::Up, Some(Ms(12_345))),
-            row("d4", State::LeftOver, None),
-        ];
-        insta::assert_snapshot!(render(&rows, None));
-        let none = ClusterRuns {
-            context: "kind-x".into(),
-            rows: Vec::new(),
-        };
-        for cluster in [None, Some(&none)] {
-            assert_eq!(render(&[], cluster), "no active or left-over runs");
-            assert_eq!(exit_code(&[], cluster, true), exit::PASSED);
-        }
+        let mut listing = Listing::new(now());
+        assert_eq!(listing.render(), "no active or left-over runs");
+        listing.host = vec![host_run("a1b2c3", false), host_run("d4", true)];
+        insta::assert_snapshot!(listing.render());
     }
 
     #[test]
     fn renders_cluster_runs() {
-        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000);
-        let run = |namespace: &str, expires: u64, ending| {
-            let info = ClusterRun {
-                namespace: namespace.into(),
-                run: "r".into(),
-                scenario: "kill-one".into(),
-                owner: "me@here 4711".into(),
-                created: Some(now - Duration::from_secs(70)),
-                expires: Some(SystemTime::UNIX_EPOCH + Duration::from_secs(expires)),
-                terminating: ending,
-                pods: 5,
-                running: 4,
-            };
-            ClusterRow::new(info, now, &[])
+        let run = |namespace: &str, expires: u64, terminating| ClusterRun {
+            namespace: namespace.into(),
+            run: "r".into(),
+            scenario: "kill-one".into(),
+            owner: "me@here 4711".into(),
+            created: Some(now() - Duration::from_secs(70)),
+            expires: Some(UNIX_EPOCH + Duration::from_secs(expires)),
+            terminating,
+            pods: 5,
+            running: 4,
         };
-        let cluster = ClusterRuns {
-            context: "kind-x".into(),
-            rows: vec![
-                run("trialnet-kill-one-a1", 1_000_090, false),
-                run("trialnet-kill-one-b2", 999_000, false),
-                run("trialnet-kill-one-c3", 999_000, true),
-            ],
-        };
-        insta::assert_snapshot!(render(&[], Some(&cluster)));
-        let both = render(&[row("a1", State::Up, None)], Some(&cluster));
+        let mut listing = Listing::new(now());
+        listing.context = "kind-x".into();
+        listing.cluster = vec![
+            run("trialnet-kill-one-a1", 1_000_090, false),
+            run("trialnet-kill-one-b2", 999_000, false),
+            run("trialnet-kill-one-c3", 999_000, true),
+        ];
+        insta::assert_snapshot!(listing.render());
+        assert!(!listing.is_clean());
+        listing.cluster.remove(1);
+        assert!(listing.is_clean(), "active and terminating runs do not count");
+        for is_left_over in [false, true] {
+            listing.host = vec![host_run("r", is_left_over)];
+            assert_eq!(listing.is_left_over(&listing.cluster[0]), is_left_over);
+        }
+        let both = listing.render();
         assert!(
             both.starts_with("RUN") && both.contains("\n\nin cluster kind-x:\nNAMESPACE"),
             "{both}"
         );
-        assert_eq!(exit_code(&[], Some(&cluster), true), exit::INFRASTRUCTURE);
-        assert_eq!(exit_code(&[], Some(&cluster), false), exit::PASSED);
-        let mut used = cluster.clone();
-        used.rows.remove(1);
-        assert_eq!(
-            exit_code(&[], Some(&used), true),
-            exit::PASSED,
-            "active and terminating runs do not count"
-        );
-        let mine = |state| ClusterRow::new(used.rows[0].info.clone(), now, &[row("r", state, None)]);
-        for (state, left) in [(State::Up, false), (State::LeftOver, true)] {
-            assert_eq!(mine(state).is_left_over(), left, "{state:?}");
-        }
-    }
-
-    #[test]
-    fn renders_gc_results() {
-        let mut swept = GcReport::default();
-        assert_eq!(render_gc(&swept, false), "nothing to remove");
-        swept.done.push("process 12".into());
-        assert_eq!(render_gc(&swept, true), "would remove 1 resource:\n  process 12");
-        swept.left.push("process 13".into());
-        let both = "removed 1 resource:\n  process 12\ncould not remove 1 resource:\n  process 13";
-        assert_eq!(render_gc(&swept, false), both);
     }
 }

@@ -1,77 +1,88 @@
 //! `trialnet rbac`: prints the RBAC role that runs need, for a cluster administrator to apply.
 
-use trialnet_kubernetes::access;
-use trialnet_kubernetes::access::{Permission, RoleOptions, RoleSubject};
+use clap::Args;
+use itertools::Itertools;
+use trialnet_kubernetes::access::{self, RoleOptions, RoleSubject};
 use trialnet_model::PullSecret;
 use trialnet_report::ui::Ui;
 
-use super::RbacArgs;
+use crate::error::CommandError;
 use crate::exit;
 
+/// The arguments of `trialnet rbac`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct RbacArgs {
+    /// The name of the role and of its binding.
+    #[arg(long, value_name = "NAME", default_value = "trialnet")]
+    name: String,
+
+    /// Bind the role to a user.
+    #[arg(long, value_name = "NAME", conflicts_with = "group")]
+    user: Option<String>,
+
+    /// Bind the role to a group.
+    #[arg(long, value_name = "NAME")]
+    group: Option<String>,
+
+    /// Bind the role to a service account.
+    #[arg(long, value_name = "NAMESPACE/NAME", default_value = "default/trialnet", value_parser = parse_service_account, conflicts_with_all = ["user", "group"])]
+    service_account: (String, String),
+
+    /// Also allow creating the privileged node agents, needed for packet-level faults, read-only volumes and faults on
+    /// attached pods.
+    #[arg(long)]
+    node_agent: bool,
+
+    /// Also allow reading and patching cluster nodes, needed to drain them or make them fail.
+    #[arg(long)]
+    nodes: bool,
+
+    /// Grant permissions for runs that `attach` to existing pods in this namespace, instead of runs that create their
+    /// own namespace.
+    #[arg(long, value_name = "NAMESPACE")]
+    attach: Option<String>,
+
+    /// A Secret that scenarios list in `pull_secrets`; NAMESPACE defaults to `default`. Can be repeated.
+    #[arg(long = "pull-secret", value_name = "[NAMESPACE/]NAME", value_parser = parse_pull_secret)]
+    pull_secrets: Vec<PullSecret>,
+}
+
 /// Prints the role and its binding.
-#[must_use]
-pub fn run(args: &RbacArgs, ui: &Ui) -> u8 {
-    let RbacArgs {
-        name,
-        user,
-        group,
-        service_account,
-        node_agent,
-        nodes,
-        attach,
-        pull_secrets,
-    } = args;
-    let subject = match (user, group) {
-        (Some(user), _) => RoleSubject::User(user.clone()),
-        (None, Some(group)) => RoleSubject::Group(group.clone()),
-        (None, None) => {
-            let (namespace, name) = service_account;
-            RoleSubject::ServiceAccount(namespace.clone(), name.clone())
-        }
+pub(super) fn run(args: &RbacArgs, ui: &Ui) -> Result<u8, CommandError> {
+    let subject = match (&args.user, &args.group, args.service_account.clone()) {
+        (Some(user), _, _) => RoleSubject::User(user.clone()),
+        (None, Some(group), _) => RoleSubject::Group(group.clone()),
+        (None, None, (namespace, name)) => RoleSubject::ServiceAccount(namespace, name),
     };
-    let attached_agents = *node_agent && attach.is_some();
-    let more = [
-        (*node_agent, access::NODE_AGENTS),
-        (attached_agents, access::ATTACH_AGENTS),
-        (*nodes, access::KUBE_NODES),
+    let extra = [
+        args.node_agent.then_some(access::NODE_AGENTS),
+        (args.node_agent && args.attach.is_some()).then_some(access::ATTACH_AGENTS),
+        args.nodes.then_some(access::KUBE_NODES),
     ];
-    let more: Vec<&[Permission]> = (more.into_iter())
-        .filter_map(|(enabled, needs)| enabled.then_some(needs))
-        .collect();
-    let runs = RoleOptions {
-        attach: attach.as_deref(),
-        extra: &more,
-        pull_secrets,
+    let options = RoleOptions {
+        attach: args.attach.as_deref(),
+        extra: &extra.into_iter().flatten().collect_vec(),
+        pull_secrets: &args.pull_secrets,
     };
-    let objects = access::role(name, &subject, runs);
+    let objects = access::role(&args.name, &subject, options);
     let documents: Result<Vec<_>, _> = objects.iter().map(serde_saphyr::to_string).collect();
-    match documents {
-        Ok(documents) => {
-            ui.out(&documents.join("---\n"));
-            exit::PASSED
-        }
-        Err(error) => {
-            ui.error(&error, None);
-            exit::INTERNAL_ERROR
-        }
-    }
+    let documents = documents.map_err(|error| CommandError::wrap(exit::INTERNAL_ERROR, &error))?;
+    ui.out(&documents.join("---\n"));
+    Ok(exit::PASSED)
 }
 
 /// Parses a service account: `NAMESPACE/NAME`.
-pub(super) fn parse_service_account(text: &str) -> Result<(String, String), String> {
-    match text.split_once('/') {
-        Some((namespace, name)) if !namespace.is_empty() && !name.is_empty() && !name.contains('/') => {
-            Ok((namespace.to_owned(), name.to_owned()))
-        }
-        _ => Err("expected NAMESPACE/NAME".to_owned()),
-    }
+fn parse_service_account(text: &str) -> Result<(String, String), &'static str> {
+    let parts = text.split('/').map(str::to_owned).collect_tuple::<(_, _)>();
+    let parts = parts.filter(|(namespace, name)| !namespace.is_empty() && !name.is_empty());
+    parts.ok_or("expected NAMESPACE/NAME")
 }
 
 /// Parses a Secret reference: `[NAMESPACE/]NAME`.
-pub(super) fn parse_pull_secret(text: &str) -> Result<PullSecret, String> {
+fn parse_pull_secret(text: &str) -> Result<PullSecret, &'static str> {
     let secret = PullSecret::of(text);
     if secret.namespace.is_empty() || secret.name.is_empty() || secret.name.contains('/') {
-        return Err("expected NAMESPACE/NAME, or NAME for the `default` namespace".to_owned());
+        return Err("expected NAMESPACE/NAME, or NAME for the `default` namespace");
     }
     Ok(secret)
 }
@@ -93,7 +104,7 @@ mod tests {
             pull_secrets: Vec::new(),
         };
         change(&mut args);
-        assert_eq!(run(&args, &ui), exit::PASSED);
+        run(&args, &ui).unwrap();
         captured.out()
     }
 

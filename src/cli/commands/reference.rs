@@ -1,61 +1,104 @@
-//! `trialnet schema`, `explain` and `init`: commands that output built-in text.
+//! `trialnet schema`, `explain`, `init` and `completions`: commands that output built-in text.
 
 use std::io::Write as _;
+use std::path::PathBuf;
 
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use clap::{Args, CommandFactory, ValueHint};
+use trialnet_chain::Registry;
 use trialnet_model::codes;
 use trialnet_report::ui::{Ui, paint};
 
-use super::{ExplainArgs, InitArgs};
+use crate::error::{CommandError, Result, UsageContext};
 use crate::exit;
 
+/// The arguments of `trialnet explain`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ExplainArgs {
+    /// For example safety/fork.
+    code: Option<String>,
+}
+
+/// The arguments of `trialnet init`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct InitArgs {
+    /// The file to write; must not exist.
+    #[arg(default_value = "scenario.toml", value_hint = ValueHint::FilePath)]
+    file: PathBuf,
+
+    /// The chain.
+    #[arg(long = "chain", value_name = "CHAIN", default_value = "devnode", value_parser = template_parser())]
+    template: &'static str,
+}
+
+/// Returns a parser that maps the name of a registered chain to its scenario template.
+fn template_parser() -> impl TypedValueParser<Value = &'static str> {
+    let chains = Registry::current().chains().map(|chain| chain.info());
+    let with_template = chains.filter(|info| info.template.is_some());
+    PossibleValuesParser::new(with_template.map(|info| PossibleValue::new(info.name).help(info.description)))
+        .map(|name| trialnet_chain::adapter(&name).info().template.unwrap_or_default())
+}
+
+/// The arguments of `trialnet completions`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct CompletionsArgs {
+    /// The shell.
+    shell: clap_complete::Shell,
+}
+
 /// Prints the JSON schema of scenario files.
-#[must_use]
-pub fn schema(ui: &Ui) -> u8 {
-    ui.out(&serde_json::to_string_pretty(&trialnet_scenario::schema()).expect("a schema has only text keys"));
-    exit::PASSED
+pub(super) fn schema(ui: &Ui) -> Result {
+    super::print_json(ui, &trialnet_scenario::schema());
+    Ok(exit::PASSED)
 }
 
 /// Explains a code, or lists all codes.
-#[must_use]
-pub fn explain(args: &ExplainArgs, ui: &Ui) -> u8 {
+pub(super) fn explain(args: &ExplainArgs, ui: &Ui) -> Result {
     let Some(requested) = &args.code else {
-        for (code, title, _) in codes::all() {
-            ui.out(&format!("{code:<32} {title}"));
-        }
-        return exit::PASSED;
+        codes::all().for_each(|(code, title, _)| ui.out(&format!("{code:<32} {title}")));
+        return Ok(exit::PASSED);
     };
-    let Some((code, title, text)) = codes::find(requested) else {
-        let near = codes::all()
-            .map(|(code, _, _)| *code)
-            .max_by(|a, b| strsim::jaro_winkler(a, requested).total_cmp(&strsim::jaro_winkler(b, requested)));
-        let near = near.map(|code| format!("; did you mean {code}?")).unwrap_or_default();
-        ui.err(&format!("{} unknown code {requested}{near}", paint::bad("error:")));
-        ui.err(&format!("{} `trialnet explain` lists all codes", paint::good(" help:")));
-        return exit::USAGE;
-    };
+    let (code, title, text) = codes::find(requested).ok_or_else(|| {
+        let similarity = |code: &str| strsim::jaro_winkler(code, requested);
+        let closest = codes::all().max_by(|a, b| similarity(a.0).total_cmp(&similarity(b.0)));
+        let closest = closest.map_or("", |(code, _, _)| code);
+        CommandError::usage(format!("unknown code {requested}; did you mean {closest}?"))
+            .with_help("`trialnet explain` lists all codes")
+    })?;
     ui.out(&format!("{}: {title}\n\n{text}", paint::bold(code)));
-    exit::PASSED
+    Ok(exit::PASSED)
 }
 
 /// Writes a starter scenario.
-#[must_use]
-pub fn init(args: &InitArgs, ui: &Ui) -> u8 {
-    let written = fs_err::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .open(&args.file)
-        .and_then(|mut file| file.write_all(args.template.as_bytes()));
-    match written {
-        Ok(()) => {
-            ui.out(&format!(
-                "wrote {0}; run it with: trialnet run {0}",
-                args.file.display()
-            ));
-            exit::PASSED
-        }
-        Err(error) => {
-            ui.error(&error, Some("choose a file that does not exist"));
-            exit::USAGE
+pub(super) fn init(args: &InitArgs, ui: &Ui) -> Result {
+    let file = fs_err::OpenOptions::new().write(true).create_new(true).open(&args.file);
+    file.and_then(|mut file| file.write_all(args.template.as_bytes()))
+        .usage_error("choose a file that does not exist")?;
+    let file = args.file.display();
+    ui.out(&format!("wrote {file}; run it with: trialnet run {file}"));
+    Ok(exit::PASSED)
+}
+
+/// Prints the completion script of a shell.
+pub(super) fn completions(args: &CompletionsArgs, ui: &Ui) -> Result {
+    let mut script = Vec::new();
+    clap_complete::generate(args.shell, &mut super::Cli::command(), "trialnet", &mut script);
+    ui.out(&String::from_utf8_lossy(&script));
+    Ok(exit::PASSED)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::ValueEnum;
+
+    use super::*;
+
+    #[test]
+    fn scripts_include_flags_for_every_shell() {
+        for shell in clap_complete::Shell::value_variants() {
+            let (ui, captured) = Ui::memory();
+            completions(&CompletionsArgs { shell: *shell }, &ui).unwrap();
+            assert!(captured.out().contains("fail-fast"), "{shell}");
         }
     }
 }

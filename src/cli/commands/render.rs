@@ -1,73 +1,87 @@
 //! `trialnet render`: prints a network's Kubernetes objects without contacting a cluster.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use trialnet_chain::{ChainError, adapter};
+use clap::{Args, ValueHint};
+use trialnet_chain::adapter;
 use trialnet_kubernetes::api::Manifest;
 use trialnet_kubernetes::credentials::Credentials;
 use trialnet_kubernetes::image::Platform;
 use trialnet_kubernetes::objects::images::Images;
 use trialnet_kubernetes::objects::{Image, Object, Options};
 use trialnet_kubernetes::{node_agents, objects};
-use trialnet_model::error::{InfraError, infra_error};
+use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::spec::NodeSpec;
-use trialnet_model::{BackendKind, Ms, NodeName, Plan, Provider};
+use trialnet_model::{BackendKind, Ms, NodeName, Plan, Provider, env};
 use trialnet_report::ui::Ui;
-use trialnet_scenario::LoadedScenario;
 
-use super::{RenderArgs, runs};
-use crate::{exit, run};
+use super::load::LoadArgs;
+use crate::error::CommandError;
+use crate::{backend, exit};
+
+/// The arguments of `trialnet render`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct RenderArgs {
+    /// The scenario file.
+    #[arg(value_hint = ValueHint::FilePath)]
+    file: PathBuf,
+
+    #[command(flatten)]
+    load: LoadArgs,
+
+    /// Seed for all random choices, including keys.
+    #[arg(long, value_name = "N", env = env::SEED)]
+    seed: Option<u64>,
+
+    /// The namespace [default: trialnet-SCENARIO-SEED].
+    #[arg(long, value_name = "NAME")]
+    namespace: Option<String>,
+
+    /// Print keys instead of REDACTED.
+    #[arg(long)]
+    show_secrets: bool,
+
+    /// Print only the node agents, which all runs in a cluster share; prints nothing if the scenario needs none.
+    #[arg(long, conflicts_with_all = ["namespace", "show_secrets"])]
+    agents: bool,
+}
 
 /// Prints the objects of a scenario's network in the order they are applied. `exe` is the trialnet binary.
-#[must_use]
-pub fn run(args: &RenderArgs, ui: &Ui, exe: &Path) -> u8 {
-    let plan = match runs::load_one(&args.file, BackendKind::Kubernetes, args.seed, &args.load, ui) {
-        Ok(LoadedScenario { plan, .. }) => plan,
-        Err(code) => return code,
-    };
+pub(super) fn run(args: &RenderArgs, ui: &Ui, exe: &Path) -> Result<u8, CommandError> {
+    let plan = args
+        .load
+        .load_one(&args.file, BackendKind::Kubernetes, args.seed, ui)?
+        .plan;
+    let (objects, options) = objects_with_images(&plan, args.namespace.as_deref(), |specs| {
+        let platform = Platform::assume(plan.kubernetes.provider.unwrap_or(Provider::Kind));
+        let mut images = Images::new(&plan.kubernetes, platform, exe)?;
+        Ok(PodImages {
+            components: images.choose(specs)?,
+            own: images.agent,
+        })
+    })?;
     let needs_agents = plan.agent_requirements().any();
-    let stream = plan_objects(&plan, args.namespace.as_deref(), exe).and_then(|(objects, options)| {
-        if args.agents && !needs_agents {
-            return Ok(String::new());
-        }
-        if args.agents {
+    let yaml: Result<String, _> = match (args.agents, needs_agents) {
+        (true, false) => Ok(String::new()),
+        (true, true) => {
             let agents = node_agents::objects(&node_agents::AgentConfig {
                 agent_command: options.agent_command.clone(),
                 image: options.own_image.clone(),
                 secrets: objects::pull_secret_copies(&options, node_agents::SYSTEM),
             });
-            return agents.iter().map(Manifest::yaml).collect::<Result<String, _>>();
+            agents.iter().map(Manifest::yaml).collect()
         }
-        let show = |object: Object| if args.show_secrets { object } else { object.redacted() };
-        objects.into_iter().map(|object| show(object).yaml()).collect()
-    });
-    let stream = match stream {
-        Ok(stream) => stream,
-        Err(error) => {
-            ui.error(&error, None);
-            return exit::INFRASTRUCTURE;
+        (false, _) => {
+            let redact = |object: Object| if args.show_secrets { object } else { object.redacted() };
+            objects.into_iter().map(|object| redact(object).yaml()).collect()
         }
     };
-    ui.out(&stream);
+    ui.out(&yaml?);
     if needs_agents && !args.agents {
         ui.err("this scenario also needs node agents in a separate namespace; print them with `--agents`");
     }
-    exit::PASSED
-}
-
-/// Returns the objects that a run of the plan would apply, and the options used to render them. Unlike in a run, the
-/// namespace has no owner and never expires.
-fn plan_objects(plan: &Plan, namespace: Option<&str>, exe: &Path) -> Result<(Vec<Object>, Options), InfraError> {
-    objects_with_images(plan, namespace, |specs| {
-        let settings = &plan.kubernetes;
-        let platform = Platform::assume(settings.provider.unwrap_or(Provider::Kind));
-        let mut images = Images::new(settings, platform, exe)?;
-        Ok(PodImages {
-            components: images.choose(specs)?,
-            own: images.agent,
-        })
-    })
+    Ok(exit::PASSED)
 }
 
 /// The images that the pods of a network use.
@@ -79,7 +93,8 @@ pub struct PodImages {
     pub components: BTreeMap<(NodeName, String), Image>,
 }
 
-/// Renders the objects of a plan with the images that `images` chooses for its nodes. Does no I/O of its own.
+/// Renders the objects of a plan with the images that `images` chooses for its nodes. Does no I/O of its own. Unlike in
+/// a run, the namespace has no owner and never expires.
 ///
 /// # Errors
 /// If a node, an upgrade of a node or an object cannot be rendered, or if `images` fails.
@@ -97,16 +112,17 @@ pub fn objects_with_images(
         let outputs = setup.map(|setup| setup.placeholder_outputs(plan));
         adapter.render(plan, &addresses, &outputs.unwrap_or_default())
     };
-    let failed = |error: ChainError| infra_error("infra/render", "cannot render the network", error.to_string());
-    let rendered = render(plan).map_err(failed)?;
+    let failure = "cannot render the network";
+    let rendered = render(plan).context(InfraCode::Render, failure)?;
     // Like a run, fail if an upgrade cannot be rendered.
-    trialnet_engine::render_upgrades(plan, &rendered, adapter.info().halt_key, render).map_err(failed)?;
+    trialnet_engine::render_upgrades(plan, &rendered, adapter.info().halt_key, render)
+        .context(InfraCode::Render, failure)?;
     // A real run has a random ID; derive it from the seed to make the output reproducible.
     let run = format!("{:08x}", plan.seed & 0xffff_ffff);
     let namespace = namespace.map_or_else(|| objects::namespace_name(&plan.scenario, &run), str::to_owned);
     let settings = &plan.kubernetes;
     let images = images(&rendered.nodes)?;
-    let (voting, min_available) = run::min_available(plan).unzip();
+    let (voting, min_available) = backend::min_available(plan).unzip();
     let options = Options {
         run,
         scenario: plan.scenario.clone(),

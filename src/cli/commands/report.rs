@@ -1,51 +1,48 @@
 //! `trialnet report`: the HTML report of one run, or a comparison of several, from their run directories.
 
-use std::path::Path;
+use std::path::PathBuf;
 
-use trialnet_report::run_dir::RunDirError;
+use clap::{Args, ValueHint};
+use itertools::Itertools;
+use trialnet_report::compare::{self, RunMetrics};
+use trialnet_report::page;
 use trialnet_report::ui::Ui;
-use trialnet_report::{compare, page};
 
-use super::ReportArgs;
+use crate::error::{Result, UsageContext};
 use crate::exit;
 
-/// Writes the HTML report of one run, even an incomplete one, and prints its path. For several runs, outputs a
-/// comparison as Markdown or HTML.
-#[must_use]
-pub fn run(args: &ReportArgs, ui: &Ui) -> u8 {
-    match build_report(args) {
-        Ok((text, None)) => {
-            ui.out(text.trim_end());
-            exit::PASSED
-        }
-        Ok((text, Some(file))) => match fs_err::write(&file, text) {
-            Ok(()) => {
-                ui.out(&file.display().to_string());
-                exit::PASSED
-            }
-            Err(error) => {
-                ui.error(&error, Some("choose another file with --out"));
-                exit::USAGE
-            }
-        },
-        Err(error) => {
-            ui.error(&error, Some(error.help()));
-            exit::USAGE
-        }
-    }
+/// The arguments of `trialnet report`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ReportArgs {
+    /// Run directories. With one, write its HTML report, even if the run is incomplete. With several, print a Markdown
+    /// table that compares each run to the first.
+    #[arg(value_name = "RUN_DIR", value_hint = ValueHint::DirPath, required = true)]
+    run_dirs: Vec<PathBuf>,
+
+    /// The file to write [default for one run: RUN_DIR/report.html]. A comparison is written as HTML if FILE ends in
+    /// .html.
+    #[arg(long, short, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    out: Option<PathBuf>,
 }
 
-/// Returns the report and the file to write it to; `None` means stdout.
-fn build_report(args: &ReportArgs) -> Result<(String, Option<std::path::PathBuf>), RunDirError> {
-    if let [run_dir] = args.run_dirs.as_slice() {
-        let file = args.out.clone().unwrap_or_else(|| run_dir.join(page::FILE));
-        return Ok((page::page(run_dir)?, Some(file)));
-    }
-    let runs = compare::read(&args.run_dirs)?;
-    let is_page = |file: &Path| file.extension().is_some_and(|extension| extension == "html");
-    let text = match &args.out {
-        Some(file) if is_page(file) => compare::html(&runs),
-        _ => compare::markdown(&runs),
+/// Writes the report and prints its path. Prints a comparison instead if it has no file.
+pub(super) fn run(ReportArgs { run_dirs, out }: &ReportArgs, ui: &Ui) -> Result {
+    let (text, file) = if let [run_dir] = run_dirs.as_slice() {
+        let file = out.clone().unwrap_or_else(|| run_dir.join(page::FILE));
+        (page::page(run_dir)?, Some(file))
+    } else {
+        let runs: Vec<_> = run_dirs.iter().map(|run_dir| RunMetrics::read(run_dir)).try_collect()?;
+        match out.as_ref().and_then(|file| file.extension()) {
+            Some(extension) if extension == "html" => (compare::html(&runs), out.clone()),
+            _ => (compare::markdown(&runs), out.clone()),
+        }
     };
-    Ok((text, args.out.clone()))
+    match file {
+        Some(file) => {
+            fs_err::write(&file, text).usage_error("choose another file with --out")?;
+            ui.out(&file.to_string_lossy());
+        }
+        None => ui.out(&text),
+    }
+    Ok(exit::PASSED)
 }

@@ -1,105 +1,156 @@
 //! `trialnet run`: runs scenarios sequentially or concurrently, once or repeatedly.
 
 use std::collections::VecDeque;
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
-use tokio::task::JoinSet;
-use trialnet_engine::Cancel;
-use trialnet_kubernetes::provider::Flags;
-use trialnet_model::verdict::Report;
+use clap::{Args, ValueEnum, ValueHint};
+use tokio::task::{JoinSet, spawn_blocking};
+use trialnet_model::env;
+use trialnet_model::record::Event;
+use trialnet_report::compare::RunMetrics;
 use trialnet_report::describe::count;
-use trialnet_report::repeated::Repetition;
-use trialnet_report::run_dir::{RunDirAllocator, RunDirError};
+use trialnet_report::repeated;
+use trialnet_report::run_dir::{RunDirAllocator, relative_path};
 use trialnet_report::summary::{format_leftovers, summarize_runs};
 use trialnet_report::terminal::Terminal;
 use trialnet_report::ui::{Ui, paint};
-use trialnet_report::{compare, repeated};
-use trialnet_scenario::LoadedScenario;
+use trialnet_scenario::{Diagnostics, LoadedScenario};
 
-use super::runs::{self, FileRun};
-use super::validate::DIAGNOSTIC_STYLE;
-use super::{Backend, Keep, RunArgs, watch};
+use super::load::{FileRun, LoadArgs, print_diagnostics};
+use super::options::{Backend, ClusterArgs};
+use super::{Context, watch};
+use crate::error::{CommandError, Result};
 use crate::exit;
-use crate::run::{self, RunOptions};
+use crate::run::{self, RunOptions, RunOutcome};
 
-/// Runs scenarios and returns the worst exit code. `exe` is the binary that implements the hidden subcommands.
-pub async fn run(args: &RunArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
-    if args.backend == Backend::Kubernetes && args.keep != Keep::Never {
-        let reason = "--keep works only on the local backend: in a cluster, node data is deleted with the namespace";
-        let help = "use `trialnet up FILE --backend kubernetes` to keep a network for inspection";
-        ui.err(&format!("{} {reason}; {help}", paint::bad("error:")));
-        return exit::USAGE;
-    }
+/// The arguments of `trialnet run`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct RunArgs {
+    /// Scenario files, or directories to search recursively for *.toml.
+    #[arg(required = true, value_name = "FILES", value_hint = ValueHint::AnyPath)]
+    files: Vec<PathBuf>,
+
+    #[command(flatten)]
+    load: LoadArgs,
+
+    /// Number of scenarios to run concurrently.
+    #[arg(long, short, value_name = "N", default_value = "1")]
+    jobs: NonZeroUsize,
+
+    /// Run each scenario N times, then report the pass rate and the spread of timings. Unless a seed is set, each
+    /// repetition gets a new one.
+    #[arg(long, value_name = "N")]
+    repeat: Option<NonZeroUsize>,
+
+    /// Repeat the scenarios until one does not pass; with --repeat, at most N times.
+    #[arg(long)]
+    until_fail: bool,
+
+    /// Where the networks run.
+    #[arg(long, value_enum, value_name = "BACKEND", default_value_t)]
+    backend: Backend,
+
+    /// Seed for all random choices; the same seed selects the same targets. Overrides the file's seed and all seeds of
+    /// a `[matrix]` [default: the file's seed, else random].
+    #[arg(long, value_name = "N", env = env::SEED)]
+    seed: Option<u64>,
+
+    /// The run directory, which must be new or empty; with several runs, their parent directory [default: under
+    /// .trialnet/runs].
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    run_dir: Option<PathBuf>,
+
+    /// When to keep node data in the run directory after the run (local backend only). Logs are always kept. To keep a
+    /// whole network, on any backend, use `trialnet up`.
+    #[arg(long, value_enum, value_name = "WHEN", default_value_t)]
+    keep: Keep,
+
+    /// Start no more scenarios after one does not pass.
+    #[arg(long)]
+    fail_fast: bool,
+
+    /// Serve a live report on localhost and print its URL; without PORT, use any free port.
+    #[arg(long, value_name = "PORT", num_args = 0..=1, require_equals = true, default_missing_value = "0")]
+    serve: Option<u16>,
+
+    /// Create a kind cluster for this run, and delete it afterwards.
+    #[arg(long, conflicts_with_all = ["context", "allow_remote"], help_heading = "Cluster")]
+    create: bool,
+
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+/// When to keep node data after a run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+enum Keep {
+    /// Always delete the data.
+    #[default]
+    Never,
+    /// Keep the data unless the run passed or was interrupted.
+    OnFailure,
+    /// Always keep the data.
+    Always,
+}
+
+/// Runs scenarios and returns the worst exit code.
+pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
+    let Context { ui, cancel, .. } = context;
+    let options = run_options(args, context)?;
     // Validate all files first, so that a typo in the last one is reported before the first one runs.
-    let first = match runs::load(&args.files, args.backend.into(), args.seed, &args.load, ui) {
-        Ok(runs) => runs,
-        Err(code) => return code,
-    };
-    let mut times = match (args.repeat, args.until_fail) {
-        (Some(times), _) => times.get(),
-        (None, true) => usize::MAX,
-        (None, false) => 1,
-    };
-    let repeated = times > 1;
-    let several = first.len() > 1 || (repeated && args.jobs.get() > 1);
-    let mut dirs = args
-        .run_dir
-        .as_ref()
-        .map(|dir| RunDirAllocator::new(dir, several || repeated));
-    let mut waiting: VecDeque<FileRun> = first.iter().cloned().collect();
-    let mut repetition = 1;
-    let mut running = JoinSet::new();
-    let mut worst = exit::PASSED;
-    let (mut ended, mut compared) = (Vec::new(), Vec::new());
+    let runs = args.load.load(&args.files, args.backend.into(), args.seed, ui)?;
+    let default_times = if args.until_fail { usize::MAX } else { 1 };
+    let mut times = args.repeat.map_or(default_times, NonZeroUsize::get);
+    let is_repeated = times > 1;
+    let prefix_lines = runs.len() > 1 || (is_repeated && args.jobs.get() > 1);
+    let mut run_dirs = (args.run_dir.as_ref()).map(|dir| RunDirAllocator::new(dir, runs.len() > 1 || is_repeated));
+    let mut waiting = VecDeque::from(runs.clone());
+    let (mut repetition, mut worst) = (1, exit::PASSED);
+    let (mut running, mut reports, mut metrics) = (JoinSet::new(), Vec::new(), Vec::new());
     loop {
-        let enough = (args.fail_fast || args.until_fail) && worst != exit::PASSED;
-        let stop = cancel.stop.is_cancelled() || enough;
+        let stop = cancel.stop.is_cancelled() || ((args.fail_fast || args.until_fail) && worst != exit::PASSED);
         while running.len() < args.jobs.get() && !stop {
             if waiting.is_empty() && repetition < times {
                 repetition += 1;
-                match first.iter().map(|run| reload(run, args)).collect() {
-                    Ok(runs) => waiting = runs,
+                match runs.iter().map(|run| reload(run, args)).collect() {
+                    Ok(reloaded) => waiting = reloaded,
                     Err(diagnostics) => {
-                        ui.err(&diagnostics.render(DIAGNOSTIC_STYLE));
-                        worst = exit::worst([worst, exit::SCENARIO_INVALID]);
-                        times = repetition;
+                        print_diagnostics(&diagnostics, ui);
+                        (worst, times) = (exit::worst([worst, exit::SCENARIO_INVALID]), repetition);
                     }
                 }
             }
             let Some((file, loaded)) = waiting.pop_front() else {
                 break;
             };
-            let options = RunOptions {
-                run_dir: dirs.as_mut().map(|dirs| dirs.allocate(&loaded.plan.scenario)),
-                keep: args.keep.into(),
-                exe: exe.to_owned(),
-                cluster: Flags {
-                    create: args.create,
-                    ..args.cluster.flags()
-                },
-                cancel: cancel.clone(),
-            };
-            let display = DisplayOptions {
-                ui: ui.clone(),
-                prefix_lines: several,
-                repetition: repeated.then_some(repetition),
-                serve: args.serve,
-            };
-            running.spawn(Box::pin(run_one(file, loaded, options, display)));
-        }
-        match running.join_next().await {
-            Some(Ok(RunResult {
-                code,
-                report,
-                metrics: once,
-            })) => {
-                worst = exit::worst([worst, code]);
-                ended.extend(report);
-                compared.extend(once);
+            let mut shown_plan = loaded.plan.clone();
+            if is_repeated {
+                shown_plan.scenario = format!("{} #{repetition}", shown_plan.scenario);
             }
-            Some(Err(_)) => worst = exit::worst([worst, exit::INTERNAL_ERROR]),
-            None => break,
+            let terminal = Terminal::new(ui, &shown_plan, &file, prefix_lines);
+            let run_dir = run_dirs.as_mut().map(|dirs| dirs.allocate(&loaded.plan.scenario));
+            let options = RunOptions {
+                run_dir,
+                ..options.clone()
+            };
+            running.spawn(Box::pin(run_one(loaded, options, terminal, args.serve, ui.clone())));
         }
+        let exit_code = match running.join_next().await {
+            None => break,
+            Some(Err(_panic)) => exit::INTERNAL_ERROR,
+            Some(Ok(Err(error))) => error.print(ui),
+            Some(Ok(Ok(outcome))) => {
+                let (exit_code, run_dir) = (exit::for_report(&outcome.report), relative_path(&outcome.run_dir));
+                match is_repeated {
+                    // Reading the records must not delay the concurrent runs.
+                    true => metrics.extend(spawn_blocking(move || RunMetrics::read(&run_dir)).await),
+                    false => reports.push((run_dir, outcome.report)),
+                }
+                exit_code
+            }
+        };
+        worst = exit::worst([worst, exit_code]);
     }
     if !waiting.is_empty() {
         ui.err(&format!("{} not started", count(waiting.len(), "scenario")));
@@ -107,151 +158,91 @@ pub async fn run(args: &RunArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
     if cancel.stop.is_cancelled() && (!waiting.is_empty() || repetition < times) {
         worst = exit::worst([worst, exit::INTERRUPTED]);
     }
-    if repeated {
-        ui.out(&format!("\n{}", repeated::summary(&compared)));
-    } else if ended.len() > 1 {
-        ui.out(&format!("\n{}", summarize_runs(&ended)));
+    if is_repeated {
+        let metrics: Vec<_> = metrics.into_iter().flatten().collect();
+        ui.out(&format!("\n{}", repeated::summary(&metrics)));
+    } else if reports.len() > 1 {
+        ui.out(&format!("\n{}", summarize_runs(&reports)));
     }
-    worst
+    Ok(worst)
 }
 
-/// The result of one run.
-#[derive(Default)]
-struct RunResult {
-    code: u8,
-    /// The run directory and report, if the run is not repeated.
-    report: Option<(PathBuf, Report)>,
-    /// The metrics to compare, if the run is repeated.
-    metrics: Option<Repetition>,
+/// Returns the options that all runs share.
+fn run_options(args: &RunArgs, context: Context<'_>) -> Result<RunOptions> {
+    if args.backend == Backend::Kubernetes && args.keep != Keep::Never {
+        let message = "--keep works only on the local backend: in a cluster, node data is deleted with the namespace";
+        let help = "use `trialnet up FILE --backend kubernetes` to keep a network for inspection";
+        return Err(CommandError::usage(message).with_help(help));
+    }
+    let mut options = context.run_options(None, args.cluster.flags());
+    options.cluster.create = args.create;
+    options.keep = match args.keep {
+        Keep::Never => trialnet_engine::Keep::Never,
+        Keep::OnFailure => trialnet_engine::Keep::OnFailure,
+        Keep::Always => trialnet_engine::Keep::Always,
+    };
+    Ok(options)
 }
 
 /// Reloads a run from the same text for another repetition. It gets a new seed unless one is set.
-fn reload((file, loaded): &FileRun, args: &RunArgs) -> Result<FileRun, trialnet_scenario::Diagnostics> {
+fn reload((file, loaded): &FileRun, args: &RunArgs) -> std::result::Result<FileRun, Diagnostics> {
     let options = run::options(args.backend.into(), args.seed);
     let runs = trialnet_scenario::load_all_text(&file.display().to_string(), &loaded.text, &options)?;
-    let same = |run: &LoadedScenario| run.plan.scenario == loaded.plan.scenario;
-    let run = runs.into_iter().find(same).unwrap_or_else(|| loaded.clone());
-    Ok((file.clone(), run))
+    let same = runs.into_iter().find(|run| run.plan.scenario == loaded.plan.scenario);
+    Ok((file.clone(), same.unwrap_or_else(|| loaded.clone())))
 }
 
-/// Display options for a run.
-struct DisplayOptions {
+/// Runs a scenario and shows its progress in the terminal and, with a `port`, as a live report.
+async fn run_one(
+    loaded: LoadedScenario,
+    options: RunOptions,
+    mut terminal: Terminal,
+    port: Option<u16>,
     ui: Ui,
-    /// Whether there are several runs, so that output lines need a prefix.
-    prefix_lines: bool,
-    /// The repetition number, from 1; `None` if the run is not repeated.
-    repetition: Option<usize>,
-    /// The port for the live report.
-    serve: Option<u16>,
-}
-
-/// Runs a scenario.
-async fn run_one(file: PathBuf, loaded: LoadedScenario, options: RunOptions, display: DisplayOptions) -> RunResult {
-    let DisplayOptions {
-        ui,
-        prefix_lines: several,
-        repetition: time,
-        serve,
-    } = display;
-    let mut terminal = None;
-    let mut live = None;
-    let mut plan = loaded.plan.clone();
-    if let Some(time) = time {
-        plan.scenario = format!("{} #{time}", plan.scenario);
-    }
-    let watch = |run_dir: &Path, event: &trialnet_model::record::Event| {
-        if let Some(port) = serve {
-            live.get_or_insert_with(|| tokio::spawn(watch::serve_live_report(run_dir.to_owned(), port, ui.clone())));
+) -> Result<RunOutcome> {
+    let mut server = None;
+    let show = |run_dir: &Path, event: &Event| {
+        if let Some(port) = port {
+            server.get_or_insert_with(|| tokio::spawn(watch::serve_live_report(run_dir.to_owned(), port, ui.clone())));
         }
-        terminal
-            .get_or_insert_with(|| Terminal::new(&ui, &plan, &file, several))
-            .event(run_dir, event);
+        terminal.event(run_dir, event);
     };
-    let done = Box::pin(run::run(loaded, options, watch)).await;
-    if let Some(live) = live
-        && let Err(panic) = live.await
+    let outcome = Box::pin(run::run(loaded, options, show)).await;
+    if let Some(server) = server
+        && let Err(panic) = server.await
     {
         tracing::warn!("the live report task failed: {panic}");
     }
-    match done {
-        Ok(done) => {
-            if let Some(text) = format_leftovers(&done.leftovers) {
-                ui.err(&paint::bad(&text));
-            }
-            let (code, run_dir) = (exit::for_report(&done.report), relative_path(&done.run_dir));
-            if time.is_none() {
-                let report = Some((run_dir, done.report));
-                return RunResult {
-                    code,
-                    report,
-                    metrics: None,
-                };
-            }
-            RunResult {
-                code,
-                report: None,
-                metrics: read_metrics(run_dir).await,
-            }
-        }
-        Err(error) => {
-            ui.error(&error, Some(error.help()));
-            RunResult {
-                code: run_dir_exit_code(&error),
-                ..RunResult::default()
-            }
-        }
-    }
+    let outcome = outcome.map_err(CommandError::during_run)?;
+    print_leftovers(&outcome.leftovers, &ui);
+    Ok(outcome)
 }
 
-/// Reads a run's metrics on a blocking thread, so that concurrent runs are not delayed.
-async fn read_metrics(run_dir: PathBuf) -> Option<Repetition> {
-    let read = move || {
-        let figures = compare::read(&[&run_dir]).ok()?.pop()?;
-        Some(Repetition {
-            run_dir,
-            metrics: figures,
-        })
-    };
-    tokio::task::spawn_blocking(read).await.ok().flatten()
-}
-
-/// Returns the exit code for a run whose directory could not be created.
-pub(super) const fn run_dir_exit_code(error: &RunDirError) -> u8 {
-    match error {
-        // Only `--run-dir` can name an existing directory.
-        RunDirError::Exists(_) => exit::USAGE,
-        _ => exit::INFRASTRUCTURE,
-    }
-}
-
-/// Returns `path` relative to the current directory if it is inside it, otherwise unchanged.
-pub(super) fn relative_path(path: &Path) -> PathBuf {
-    let here = std::env::current_dir().unwrap_or_default();
-    path.strip_prefix(&here).unwrap_or(path).to_owned()
-}
-
-impl From<Keep> for trialnet_engine::Keep {
-    fn from(keep: Keep) -> Self {
-        match keep {
-            Keep::Never => Self::Never,
-            Keep::OnFailure => Self::OnFailure,
-            Keep::Always => Self::Always,
-        }
+/// Prints the resources that teardown could not remove, if there are any.
+pub(super) fn print_leftovers(leftovers: &[String], ui: &Ui) {
+    if let Some(text) = format_leftovers(leftovers) {
+        ui.err(&paint::bad(&text));
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+    use trialnet_report::ui::Color;
+
     use super::*;
+    use crate::commands::{Cli, Command};
 
     #[test]
-    fn non_empty_run_directory_is_a_usage_error() {
-        let used = tempfile::tempdir().unwrap();
-        std::fs::write(used.path().join("evidence"), "").unwrap();
-        let plan = trialnet_report::sample::plan();
-        let error = trialnet_report::run_dir::RunDir::create(used.path(), &plan, "").unwrap_err();
-        assert_eq!(run_dir_exit_code(&error), exit::USAGE, "{error}");
-        let full = std::io::Error::from(std::io::ErrorKind::StorageFull);
-        assert_eq!(run_dir_exit_code(&full.into()), exit::INFRASTRUCTURE);
+    fn parses_run_arguments() {
+        let line = "trialnet run a.toml scenarios -j 4 --keep on-failure --seed 7 --fail-fast --color never";
+        let cli = Cli::try_parse_from(line.split(' ')).unwrap();
+        assert_eq!(cli.color, Color::Never);
+        let Command::Run(args) = cli.command else {
+            panic!("not run")
+        };
+        assert_eq!(args.files, ["a.toml", "scenarios"].map(PathBuf::from));
+        assert_eq!((args.jobs.get(), args.seed, args.keep), (4, Some(7), Keep::OnFailure));
+        assert!(args.fail_fast && args.run_dir.is_none());
     }
 }

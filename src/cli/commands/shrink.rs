@@ -1,35 +1,59 @@
 //! `trialnet shrink`: finds the smallest chaos schedule that still fails.
 
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
-use trialnet_engine::Cancel;
-use trialnet_model::ScheduledFault;
-use trialnet_report::describe;
-use trialnet_report::describe::{count, table};
+use clap::{Args, ValueHint};
+use trialnet_report::describe::count;
 use trialnet_report::run_dir::HOME;
-use trialnet_report::ui::{Ui, paint};
+use trialnet_report::ui::paint;
 
-use super::ShrinkArgs;
+use super::Context;
+use super::options::ClusterArgs;
+use super::plan::schedule_table;
+use crate::error::{CommandError, Result, UsageContext};
 use crate::exit;
-use crate::shrink::{self, Failure, ShrinkError, ShrinkOptions, ShrinkResult};
+use crate::shrink::{self, Failure, ShrinkOptions};
+
+/// The arguments of `trialnet shrink`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ShrinkArgs {
+    /// The directory of a failed chaos run (a scenario with `[chaos]`).
+    #[arg(value_name = "RUN_DIR", value_hint = ValueHint::DirPath)]
+    run_dir: PathBuf,
+
+    /// The file to write; must not exist [default: SCENARIO-smallest.toml].
+    #[arg(long, short, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    output: Option<PathBuf>,
+
+    /// The finding code to reproduce [default: that of the most severe finding].
+    #[arg(long, value_name = "CODE")]
+    code: Option<String>,
+
+    /// Maximum number of runs.
+    #[arg(long, value_name = "N", default_value = "200")]
+    tries: NonZeroUsize,
+
+    /// Number of times to run a candidate before concluding that it does not fail.
+    #[arg(long, value_name = "N", default_value = "2")]
+    repeat: NonZeroUsize,
+
+    /// Number of concurrent runs.
+    #[arg(long, short, value_name = "N", default_value = "2")]
+    jobs: NonZeroUsize,
+
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
 
 /// Shrinks a failed run. Exit code 0 means that the written scenario reproduced the failure.
-pub async fn run(args: &ShrinkArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
-    let failure = match shrink::read_failure(&args.run_dir, args.code.as_deref()) {
-        Ok(failure) => failure,
-        Err(error) => return report_error(ui, &error),
-    };
-    let output = args
-        .output
-        .clone()
-        .unwrap_or_else(|| PathBuf::from(format!("{}-smallest.toml", failure.plan.scenario)));
+pub(super) async fn run(args: &ShrinkArgs, context: Context<'_>) -> Result {
+    let (ui, help) = (context.ui, "choose another file with -o");
+    let failure = Failure::read(&args.run_dir, args.code.as_deref())?;
+    let (scenario, code, injected) = (&failure.plan.scenario, &failure.code, failure.schedule.len());
+    let output = (args.output.clone()).unwrap_or_else(|| format!("{scenario}-smallest.toml").into());
     if output.exists() {
-        ui.err(&format!(
-            "{} {} already exists\n help: choose another file with -o",
-            paint::bad("error:"),
-            output.display()
-        ));
-        return exit::USAGE;
+        return Err(CommandError::usage(format!("{} already exists", output.display())).with_help(help));
     }
     let options = ShrinkOptions {
         tries: args.tries.get(),
@@ -40,70 +64,36 @@ pub async fn run(args: &ShrinkArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 
         } else {
             args.jobs.get()
         },
-        exe: exe.to_owned(),
-        cluster: args.cluster.flags(),
         dir: Path::new(HOME).join(format!("shrink-{}", crate::run::run_id())),
-        cancel: cancel.clone(),
+        run: context.run_options(None, args.cluster.flags()),
     };
     ui.err(&format!(
-        "shrinking {} of {}, which failed with {}",
-        count(failure.schedule.len(), "fault"),
-        failure.plan.scenario,
-        failure.code
+        "shrinking {} of {scenario}, which failed with {code}",
+        count(injected, "fault")
     ));
-    let done = Box::pin(shrink::shrink(&failure, &options, &mut |line| ui.err(&line))).await;
+    let smallest = Box::pin(shrink::shrink(&failure, &options, ui)).await;
     if options.dir.exists()
         && let Err(error) = fs_err::remove_dir_all(&options.dir)
     {
         ui.err(&format!("{} {error}", paint::warn("left behind:")));
     }
-    match done {
-        Ok(smallest) => write_result(ui, &failure, &smallest, &output),
-        Err(error) => report_error(ui, &error),
-    }
-}
-
-fn write_result(ui: &Ui, failure: &Failure, smallest: &ShrinkResult, output: &Path) -> u8 {
-    if let Err(error) = fs_err::write(output, &smallest.text) {
-        ui.error(&error, Some("choose another file with -o"));
-        return exit::USAGE;
-    }
-    let runs = count(smallest.runs, "run");
-    let left = count(smallest.schedule.len(), "fault");
-    ui.out(&format!("kept {left} of {}, after {runs}:", failure.schedule.len()));
-    let row = |timed: &ScheduledFault| {
-        [
-            timed.at.to_string(),
-            timed.fault.id.clone(),
-            describe::describe_fault(&timed.fault),
-        ]
+    let smallest = smallest?;
+    fs_err::write(&output, &smallest.text).usage_error(help)?;
+    let (kept, runs) = (count(smallest.schedule.len(), "fault"), count(smallest.runs, "run"));
+    ui.out(&format!("kept {kept} of {injected}, after {runs}:"));
+    ui.out(&schedule_table(&smallest.schedule));
+    let form = match smallest.steps_only {
+        true => "as ordinary steps",
+        false => "as a chaos schedule, because ordinary steps did not reproduce the failure",
     };
-    ui.out(&table("  ", &smallest.schedule.iter().map(row).collect::<Vec<_>>()));
-    let how = if smallest.steps_only {
-        "as ordinary steps"
-    } else {
-        "as a chaos schedule, because ordinary steps did not reproduce the failure"
-    };
-    ui.out(&format!("written to {} {how}", output.display()));
+    ui.out(&format!("written to {} {form}", output.display()));
     if smallest.confirmed {
-        ui.out(&format!("confirmed: the new scenario fails with {}", failure.code));
-        return exit::PASSED;
+        ui.out(&format!("confirmed: the new scenario fails with {code}"));
+        return Ok(exit::PASSED);
     }
+    let note = paint::warn("note:");
     ui.err(&format!(
-        "{} the written scenario did not reproduce {}: the failure is flaky, or --tries was too low",
-        paint::warn("note:"),
-        failure.code
+        "{note} the written scenario did not reproduce {code}: the failure is flaky, or --tries was too low"
     ));
-    exit::INCONCLUSIVE
-}
-
-fn report_error(ui: &Ui, error: &ShrinkError) -> u8 {
-    ui.error(error, Some(error.help()));
-    match error {
-        ShrinkError::RunDir(_) | ShrinkError::NoChaos | ShrinkError::NotFailed(_) | ShrinkError::NoFaults => {
-            exit::USAGE
-        }
-        ShrinkError::NotReproduced { .. } | ShrinkError::Unwritable(_) => exit::INCONCLUSIVE,
-        ShrinkError::Interrupted => exit::INTERRUPTED,
-    }
+    Ok(exit::INCONCLUSIVE)
 }

@@ -1,70 +1,57 @@
-//! `trialnet validate` and `trialnet plan`: static checks that start nothing.
+//! `trialnet validate`: checks scenario files without starting anything.
 
-use trialnet_model::Plan;
+use std::path::PathBuf;
+
+use clap::{Args, ValueHint};
+use itertools::Itertools;
 use trialnet_report::describe::count;
 use trialnet_report::ui::Ui;
-use trialnet_scenario::{LoadedScenario, RenderStyle};
+use trialnet_scenario::LoadedScenario;
 
-use super::{PlanArgs, ValidateArgs, plan, runs};
+use super::load::{find_files, load_file};
+use super::options::Backend;
+use crate::error::Result;
 use crate::exit;
 
-/// Checks scenario files.
-#[must_use]
-pub fn run(args: &ValidateArgs, ui: &Ui) -> u8 {
-    let files = match runs::files(&args.files, ui) {
-        Ok(files) => files,
-        Err(code) => return code,
-    };
-    let mut code = exit::PASSED;
-    for file in files {
-        match runs::load_file(&file, args.backend.into(), None, args.deny_warnings, ui) {
-            Some(runs) => ui.out(&format!("{}: {}", file.display(), format_valid(&runs))),
-            None => code = exit::SCENARIO_INVALID,
-        }
-    }
-    code
+/// The arguments of `trialnet validate`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ValidateArgs {
+    /// Scenario files, or directories to search recursively for *.toml.
+    #[arg(required = true, value_name = "FILES", value_hint = ValueHint::AnyPath)]
+    files: Vec<PathBuf>,
+
+    /// The backend to validate against.
+    #[arg(long, value_enum, value_name = "BACKEND", default_value_t)]
+    backend: Backend,
+
+    /// Treat warnings as errors.
+    #[arg(long)]
+    deny_warnings: bool,
 }
 
-/// Formats `valid (4 nodes, 5 steps)`; for a `[matrix]`, the number of runs and then one line per run.
-fn format_valid(runs: &[LoadedScenario]) -> String {
-    let size = |plan: &Plan| {
-        let (nodes, steps) = (plan.network.nodes.len(), plan.steps.len());
+/// Checks every file, also after an invalid one.
+pub(super) fn run(args: &ValidateArgs, ui: &Ui) -> Result {
+    let mut exit_code = exit::PASSED;
+    for file in find_files(&args.files)? {
+        match load_file(&file, args.backend.into(), None, args.deny_warnings, ui) {
+            Ok(runs) => ui.out(&format!("{}: valid {}", file.display(), format_sizes(&runs))),
+            Err(error) => exit_code = error.print(ui),
+        }
+    }
+    Ok(exit_code)
+}
+
+/// Formats `(4 nodes, 5 steps)`; for a `[matrix]`, the number of runs and then one line per run.
+fn format_sizes(runs: &[LoadedScenario]) -> String {
+    let size = |run: &LoadedScenario| {
+        let (nodes, steps) = (run.plan.network.nodes.len(), run.plan.steps.len());
         format!("({}, {})", count(nodes, "node"), count(steps, "step"))
     };
     match runs {
-        [LoadedScenario { plan, .. }] if plan.matrix.is_empty() => format!("valid {}", size(plan)),
+        [run] if run.plan.matrix.is_empty() => size(run),
         runs => {
-            let each = runs
-                .iter()
-                .map(|LoadedScenario { plan, .. }| format!("\n  {} {}", plan.scenario, size(plan)));
-            format!("valid ({}){}", count(runs.len(), "run"), each.collect::<String>())
+            let mut lines = runs.iter().map(|run| format!("{} {}", run.plan.scenario, size(run)));
+            format!("({})\n  {}", count(runs.len(), "run"), lines.join("\n  "))
         }
     }
 }
-
-/// Prints the plan of each run of a scenario.
-#[must_use]
-pub fn plan(args: &PlanArgs, ui: &Ui) -> u8 {
-    let files = std::slice::from_ref(&args.file);
-    let runs = match runs::load(files, args.backend.into(), args.seed, &args.load, ui) {
-        Ok(runs) => runs,
-        Err(code) => return code,
-    };
-    for (at, (_, LoadedScenario { plan, .. })) in runs.iter().enumerate() {
-        if args.json {
-            ui.out(&serde_json::to_string_pretty(plan).expect("a plan has only text keys and finite numbers"));
-            continue;
-        }
-        if at > 0 {
-            ui.out("");
-        }
-        ui.out(&plan::render_plan(plan));
-    }
-    exit::PASSED
-}
-
-/// The style of diagnostics. [`Ui`] strips the colors when they are disabled.
-pub(super) const DIAGNOSTIC_STYLE: RenderStyle = RenderStyle {
-    color: true,
-    ..RenderStyle::PLAIN
-};

@@ -2,65 +2,61 @@
 
 use std::path::{Path, PathBuf};
 
-use trialnet_engine::Cancel;
-use trialnet_report::run_dir::RunDirError;
+use clap::{Args, ValueHint};
+use trialnet_report::run_dir::{RunDirError, relative_path};
+use trialnet_report::stored_run::StoredRun;
 use trialnet_report::ui::{Ui, paint};
-use trialnet_report::{live, page, run_dir};
+use trialnet_report::{live, page};
 
-use super::WatchArgs;
-use super::run::relative_path;
+use super::Context;
+use crate::error::{CommandError, Result};
 use crate::exit;
+
+/// The arguments of `trialnet watch`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct WatchArgs {
+    /// The directory of a run in progress.
+    #[arg(value_name = "RUN_DIR", value_hint = ValueHint::DirPath)]
+    run_dir: PathBuf,
+
+    /// The localhost port to serve on [default: any free port].
+    #[arg(long, value_name = "PORT", default_value = "0", hide_default_value = true)]
+    port: u16,
+}
 
 /// Serves a run's live report until the run ends or the command is interrupted. Prints the verdict, but does not use it
 /// as the exit code.
-pub async fn run(args: &WatchArgs, ui: &Ui, cancel: &Cancel) -> u8 {
-    match ended_message(&args.run_dir) {
-        Ok(None) => {}
-        Ok(Some(message)) => {
-            ui.err(&message);
-            return exit::PASSED;
-        }
-        Err(error) => {
-            ui.error(&error, Some(error.help()));
-            return exit::USAGE;
+pub(super) async fn run(args: &WatchArgs, Context { ui, cancel, .. }: Context<'_>) -> Result {
+    let mut message = ended_message(&args.run_dir)?;
+    if message.is_none() {
+        let server = live::serve(&args.run_dir, args.port).await;
+        let server = server.map_err(|error| CommandError::wrap(exit::USAGE, &error).with_help(error.help()))?;
+        ui.out(&server.url);
+        if let Some(finished) = cancel.stop.run_until_cancelled(server.finished()).await {
+            message = (finished.and_then(|()| ended_message(&args.run_dir))).map_err(CommandError::during_run)?;
         }
     }
-    let live = match live::serve(&args.run_dir, args.port).await {
-        Ok(live) => live,
-        Err(error) => {
-            ui.error(&error, Some(error.help()));
-            return exit::USAGE;
-        }
-    };
-    ui.out(&live.url);
-    let finished = live.finished();
-    let Some(finished) = cancel.stop.run_until_cancelled(finished).await else {
-        return exit::PASSED;
-    };
-    match finished.and_then(|()| ended_message(&args.run_dir)) {
-        Ok(message) => {
-            ui.err(&message.unwrap_or_default());
-            exit::PASSED
-        }
-        Err(error) => {
-            ui.error(&error, Some(error.help()));
-            exit::INFRASTRUCTURE
-        }
+    if let Some(message) = message {
+        ui.err(&message);
     }
+    Ok(exit::PASSED)
 }
 
 /// Returns the message for a run that has ended; `None` if it is still in progress.
-fn ended_message(path: &Path) -> Result<Option<String>, RunDirError> {
-    let (_, records) = run_dir::read(path)?;
+fn ended_message(path: &Path) -> std::result::Result<Option<String>, RunDirError> {
+    let run = StoredRun::open(path)?;
     // Check the lock first: the verdict may appear between the two checks, but never after the lock is released.
-    let written = records.is_being_written();
-    Ok(match run_dir::verdict(path)? {
-        Some(report) => Some(format!(
-            "the run has finished: {}; report: {}",
-            report.verdict,
-            path.join(page::FILE).display()
-        )),
-        None if written => None,
+    let in_progress = run.is_being_written();
+    Ok(match run.stored_report()? {
+        Some(report) => {
+            let page = path.join(page::FILE);
+            Some(format!(
+                "the run has finished: {}; report: {}",
+                report.verdict,
+                page.display()
+            ))
+        }
+        None if in_progress => None,
         None => Some(format!(
             "the run ended without a verdict; `trialnet report {}` writes its report",
             path.display()
@@ -71,18 +67,16 @@ fn ended_message(path: &Path) -> Result<Option<String>, RunDirError> {
 /// Serves the live report of a run in this process and prints its URL. Returns once the run has ended and all clients
 /// are notified. An error is printed and does not affect the run.
 pub(super) async fn serve_live_report(run_dir: PathBuf, port: u16, ui: Ui) {
-    let served = match live::serve(&run_dir, port).await {
-        Ok(live) => {
-            ui.err(&format!("{} {}", paint::bold("live report:"), live.url));
-            live.finished().await.map_err(Into::into)
-        }
-        Err(error) => Err(error),
+    let served = async {
+        let server = live::serve(&run_dir, port).await?;
+        ui.err(&format!("{} {}", paint::bold("live report:"), server.url));
+        server.finished().await.map_err(live::LiveError::from)
     };
-    if let Err(error) = served {
+    if let Err(error) = served.await {
+        let (note, run_dir) = (paint::warn("note:"), relative_path(&run_dir));
         ui.err(&format!(
-            "{} cannot serve the live report of {}: {error}",
-            paint::warn("note:"),
-            relative_path(&run_dir).display()
+            "{note} cannot serve the live report of {}: {error}",
+            run_dir.display()
         ));
     }
 }

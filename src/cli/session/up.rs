@@ -1,225 +1,103 @@
 //! Starts a session.
 
 use std::path::Path;
-use std::sync::Arc;
-use std::time::SystemTime;
 
-use tokio::sync::mpsc;
 use trialnet_agent::registry;
-use trialnet_chain::adapter;
-use trialnet_engine::Setup;
-use trialnet_engine::backend::{Deployer, Teardown};
-use trialnet_kubernetes::{Kubernetes, KubernetesOptions};
-use trialnet_local::{Local, LocalOptions};
-use trialnet_model::error::{InfraError, infra_error};
+use trialnet_engine::{FaultSet, Finished};
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::Event;
-use trialnet_model::{AgentRequirements, BackendKind, FORMAT, Ms, Plan};
-use trialnet_report::run_dir::{RunDir, RunDirError, default_path};
+use trialnet_model::{FORMAT, Ms, Plan};
+use trialnet_report::terminal::Terminal;
 use trialnet_scenario::LoadedScenario;
 
-use super::{Session, SessionState, save_file, unix_now};
-use crate::run::{RunOptions, RunOutcome};
-
-/// Options for starting a session.
-#[derive(Clone, Debug)]
-pub struct UpOptions {
-    /// The options shared with runs. Node data is not kept afterwards.
-    pub run: RunOptions,
-    /// The time after which the session expires.
-    pub lifetime: Ms,
-}
+use super::state::{SessionState, unix_now};
+use super::{Session, teardown};
+use crate::backend::Backend;
+use crate::error::CommandError;
+use crate::run::{Launch, RunOptions};
 
 /// The result of starting a session.
-#[derive(Debug)]
-pub enum UpOutcome {
+pub(crate) enum UpOutcome {
     /// The network is ready and keeps running.
-    Running(Session, Box<SessionState>),
+    Running(Session),
     /// The network did not become ready, and was removed.
-    Failed(Box<RunOutcome>),
+    Failed(Box<Finished>),
 }
 
-/// An error while starting a session.
-#[derive(Debug, thiserror::Error)]
-pub enum UpError {
-    /// The run directory is unusable.
-    #[error(transparent)]
-    RunDir(#[from] RunDirError),
-    /// The network became ready but could not be detached, and was removed.
-    #[error(transparent)]
-    Infra(#[from] InfraError),
-}
-
-/// Starts a scenario's network as a run does, and detaches from it once it is ready. Does not run the steps.
-///
-/// # Errors
-/// If the run directory is unusable, or detaching fails.
-pub async fn up(
-    loaded: LoadedScenario,
-    options: UpOptions,
-    mut watch: impl FnMut(&Path, &Event) + Send,
-) -> Result<UpOutcome, UpError> {
-    let (options, lifetime) = (options.run, options.lifetime);
-    let LoadedScenario { plan, text, .. } = loaded;
-    let plan = without_steps(plan);
-    let run = crate::run::run_id();
-    let path = match options.run_dir {
-        Some(path) => path,
-        None => default_path(Path::new("."), &plan.scenario, SystemTime::now(), &run)?,
-    };
-    let mut run_dir = RunDir::create(&path, &plan, &text)?;
-    let path = std::path::absolute(&path).unwrap_or(path);
-    let (records, events) = mpsc::unbounded_channel();
-    let backend = match plan.backend {
-        BackendKind::Kubernetes => {
-            let (voting, min_available) = crate::run::min_available(&plan).unzip();
-            let options = KubernetesOptions {
-                exe: options.exe,
-                run_dir: path.clone(),
-                run_id: run.clone(),
-                scenario: plan.scenario.clone(),
-                settings: plan.kubernetes.clone(),
-                flags: options.cluster,
-                persistence: plan.network.persistence,
-                // No process renews the lease between commands.
-                lease: lifetime,
-                start: plan.timeouts.start,
-                voting: voting.unwrap_or_default(),
-                min_available,
-                agent_requirements: AgentRequirements::default(),
-                dedicated: plan.dedicated_nodes(),
-                outages: false,
-            };
-            Backend::Kubernetes(Kubernetes::new(options, records.clone()))
-        }
-        BackendKind::Local | BackendKind::Memory => {
-            let local = LocalOptions {
-                scenario: plan.scenario.clone(),
-                ..LocalOptions::new(options.exe, path.clone(), run.clone())
-            };
-            Backend::Local(Local::new(local, records.clone()))
-        }
-    };
-    let (mut write_error, mut last) = (None, None);
-    let mut sink = |event: Event| {
-        // A session has no verdict.
-        if matches!(event, Event::Done(_)) {
-            last = Some(event);
-            return;
-        }
-        if let Err(error) = run_dir.event(&event) {
-            write_error.get_or_insert(error);
-        }
-        watch(&path, &event);
-    };
-    let plan = Arc::new(plan);
-    let setup = Setup {
-        plan: Arc::clone(&plan),
-        run: run.clone(),
-        deployer: backend.deployer(),
-        records,
-        events,
-        adapter: adapter(&plan.network.chain),
-        cancel: options.cancel.clone(),
-        // There are no faults to heal until a later command injects one.
-        heal_requests: trialnet_engine::heal_channel().1,
-        sink: &mut sink,
-        keep: options.keep,
-    };
-    let (finished, resources) = Box::pin(trialnet_engine::up(setup)).await;
-    if let Some(error) = write_error {
-        drop(backend.deployer().destroy(IMMEDIATE_TEARDOWN).await);
-        return Err(error.into());
+/// Starts a scenario's network as a run does, without its steps, and detaches from it once it is ready. The network
+/// expires after `lifetime`. After an error, nothing is left running.
+pub(crate) async fn up(
+    mut loaded: LoadedScenario,
+    options: RunOptions,
+    lifetime: Ms,
+    mut terminal: Terminal,
+) -> Result<UpOutcome, CommandError> {
+    if loaded.plan.network.attach.is_some() {
+        let message = "the scenario attaches to existing pods, so there is no network to start";
+        return Err(CommandError::usage(message));
     }
-    let Some(resources) = resources else {
-        if let Some(event) = last {
-            run_dir.event(&event)?;
-            watch(&path, &event);
-        }
-        return Ok(UpOutcome::Failed(Box::new(RunOutcome {
-            report: finished.report,
-            leftovers: finished.leftovers,
-            run_dir: path,
-        })));
-    };
-    let held = trialnet_engine::FaultSet::initial(&plan);
-    let state = SessionState {
-        format: FORMAT,
-        run: run.clone(),
-        plan: (*plan).clone(),
-        resources,
-        faults: Vec::new(),
-        present: held.present,
-        until: unix_now() + lifetime.0,
-    };
-    match Box::pin(backend.detach(&state, &path, lifetime)).await {
-        Ok(session) => Ok(UpOutcome::Running(session, Box::new(state))),
-        Err(error) => {
-            drop(backend.deployer().destroy(IMMEDIATE_TEARDOWN).await);
-            Err(error.into())
-        }
-    }
-}
-
-/// Strips everything from a plan except starting the network.
-fn without_steps(plan: Plan) -> Plan {
-    Plan {
+    let plan = Plan {
         steps: Vec::new(),
         repeats: Vec::new(),
         quorum: Vec::new(),
         chaos: None,
         outcome: None,
-        ..plan
+        ..loaded.plan
+    };
+    loaded.plan = plan.clone();
+    // No process renews the lease between commands.
+    let (launch, mut store) = Launch::prepare(loaded, options, lifetime).map_err(CommandError::during_run)?;
+    let (run, run_dir, backend) = (launch.run_id.clone(), launch.run_dir.clone(), launch.backend.clone());
+    let mut sink = |event: Event| match event {
+        // A network that keeps running has no verdict.
+        Event::Done(_) => {}
+        event => terminal.event(&run_dir, &store.store(event)),
+    };
+    // There are no faults to heal until a later command injects one.
+    let setup = launch.into_setup(trialnet_engine::heal_channel().1, &mut sink);
+    let (mut finished, resources) = Box::pin(trialnet_engine::up(setup)).await;
+    let Some(resources) = resources else {
+        let done = store.store(Event::Done(finished.report.clone()));
+        terminal.event(&run_dir, &done);
+        finished.report = store.with_write_error(finished.report);
+        return Ok(UpOutcome::Failed(Box::new(finished)));
+    };
+    let state = SessionState {
+        format: FORMAT,
+        run,
+        present: FaultSet::initial(&plan).present,
+        plan,
+        resources,
+        faults: Vec::new(),
+        until: unix_now() + lifetime.0,
+    };
+    let session = match store.write_error {
+        Some(error) => Err(CommandError::during_run(error)),
+        None => Box::pin(detach(&backend, &state, &run_dir, lifetime))
+            .await
+            .map_err(Into::into),
+    };
+    if session.is_err() {
+        drop(backend.deployer().destroy(teardown(Ms(0))).await);
     }
+    session.map(UpOutcome::Running)
 }
 
-enum Backend {
-    Local(Local),
-    Kubernetes(Kubernetes),
-}
-
-impl Backend {
-    fn deployer(&self) -> Arc<dyn Deployer> {
-        match self {
-            Self::Local(local) => Arc::new(local.clone()),
-            Self::Kubernetes(kubernetes) => Arc::new(kubernetes.clone()),
+/// Saves the state and detaches, leaving the network running for `lifetime`.
+async fn detach(backend: &Backend, state: &SessionState, run_dir: &Path, lifetime: Ms) -> Result<Session, InfraError> {
+    match backend {
+        Backend::Local(local) => {
+            state.save_file(run_dir)?;
+            local.detach(lifetime).await?;
+            let entry = registry::list_runs().into_iter().find(|entry| entry.run == state.run);
+            let message = format!("cannot find run {} in the registry", state.run);
+            let entry = entry.ok_or_else(|| InfraError::new(InfraCode::SessionState, message))?;
+            Ok(Session::Local(Box::new(entry)))
         }
-    }
-
-    /// Saves the state and detaches, leaving the network running for `time`.
-    async fn detach(&self, state: &SessionState, run_dir: &Path, time: Ms) -> Result<Session, InfraError> {
-        match self {
-            Self::Local(local) => {
-                save_file(run_dir, state)?;
-                local.detach(time).await?;
-                let mut entries = registry::list_runs().into_iter();
-                let entry = entries.find(|entry| entry.run == state.run);
-                let missing = || {
-                    let detail = format!("no entry for run {}", state.run);
-                    infra_error("infra/session-state", "cannot find the session in the registry", detail)
-                };
-                Ok(Session::Local(Box::new(entry.ok_or_else(missing)?)))
-            }
-            Self::Kubernetes(kubernetes) => {
-                let session = kubernetes.detach(&super::state_json(state)?, time).await?;
-                Ok(Session::Cluster(Box::new(session)))
-            }
+        Backend::Kubernetes(kubernetes) => {
+            let namespace = kubernetes.detach(&state.to_json(), lifetime).await?;
+            Ok(Session::Cluster(Box::new(namespace)))
         }
+        Backend::Attached(_) => unreachable!("`up` rejects attached pods"),
     }
-}
-
-/// Teardown for a network that could not be detached.
-const IMMEDIATE_TEARDOWN: Teardown = Teardown {
-    grace: Ms(0),
-    keep_homes: false,
-};
-
-/// Checks that the plan's network can run as a session.
-///
-/// # Errors
-/// The reason why it cannot.
-pub fn check_supported(plan: &Plan) -> Result<(), String> {
-    if plan.network.attach.is_some() {
-        return Err("the scenario attaches to existing pods, so there is no network to start".to_owned());
-    }
-    Ok(())
 }

@@ -13,7 +13,8 @@ use trialnet_model::{Ms, Node, NodeName, Plan, Role, Targets, codes};
 use super::super::describe;
 use super::super::excerpt::{self, Excerpt};
 use super::super::view::phase_name;
-use super::serialized_name;
+use crate::run_dir::RunDirError;
+use crate::stored_run::StoredRun;
 
 /// Maximum number of points across all curves; more could not be distinguished.
 const MAX_POINTS: usize = 60_000;
@@ -142,14 +143,14 @@ struct LoadPoint {
 
 /// Collects the report data. Times here are in milliseconds from the start of the run.
 pub(crate) struct Collector {
-    pub(super) plan: Plan,
-    pub(super) judge: Judge,
+    pub(crate) plan: Plan,
+    pub(crate) judge: Judge,
     begin: Option<(String, String, u64)>,
     now: i64,
     phase: Option<Phase>,
-    pub(super) ready: Option<i64>,
+    pub(crate) ready: Option<i64>,
     settling: Option<i64>,
-    pub(super) teardown: Option<i64>,
+    pub(crate) teardown: Option<i64>,
     /// One per node, in plan order.
     tracks: Vec<Track>,
     by_name: BTreeMap<NodeName, usize>,
@@ -159,7 +160,7 @@ pub(crate) struct Collector {
     last_check: i64,
     /// The intervals in which the quorum height was unknown, in ascending order.
     unobserved: Vec<(i64, i64)>,
-    pub(super) blocks: Vec<HeightIncrease>,
+    pub(crate) blocks: Vec<HeightIncrease>,
     /// Validator sets, as (time, reported height, voting powers).
     validators: Vec<(i64, u64, BTreeMap<String, u64>)>,
     load: BTreeMap<String, Vec<LoadPoint>>,
@@ -168,11 +169,11 @@ pub(crate) struct Collector {
 
 /// One observed increase of the quorum height. A poll can find several new blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct HeightIncrease {
-    pub(super) at: i64,
+pub(crate) struct HeightIncrease {
+    pub(crate) at: i64,
     /// The average block interval, in milliseconds.
-    pub(super) interval: i64,
-    pub(super) blocks: u64,
+    pub(crate) interval: i64,
+    pub(crate) blocks: u64,
 }
 
 /// The data collected for one node.
@@ -225,6 +226,13 @@ impl Collector {
             delays: Vec::new(),
             plan,
         }
+    }
+
+    /// Collects all records of a run.
+    pub(crate) fn read(run: &mut StoredRun) -> Result<Self, RunDirError> {
+        let mut collector = Self::new(run.plan.clone());
+        run.read_all(|record| collector.feed(&record))?;
+        Ok(collector)
     }
 
     /// Returns the run ID, once known.
@@ -406,7 +414,7 @@ impl Collector {
 
     /// Returns the longest time without a block between *ready* and teardown (or now), as (start, duration). Unobserved
     /// time does not count.
-    pub(super) fn longest_stall(&self) -> Option<(i64, i64)> {
+    pub(crate) fn longest_stall(&self) -> Option<(i64, i64)> {
         let (from, to, gaps) = (self.ready?, self.end(), self.gaps());
         let grew = self.quorum.iter().map(|(at, _)| *at).filter(|at| *at < to);
         let ends: Vec<i64> = grew.chain([to]).collect();
@@ -493,7 +501,7 @@ impl Collector {
             run,
             scenario: self.plan.scenario.clone(),
             description: self.plan.description.clone(),
-            backend: serialized_name(&self.plan.backend),
+            backend: describe::keyword(&self.plan.backend),
             seed: self.plan.seed.to_string(),
             wall,
             progress,
@@ -661,7 +669,7 @@ impl Track {
         let shift = |(at, value): &(i64, u64)| (at - zero, *value);
         NodeData {
             name: node.name.clone(),
-            role: serialized_name(&node.role),
+            role: describe::keyword(&node.role),
             version: node.version.clone(),
             heights: (self.segments.iter())
                 .map(|piece| flatten_points(&downsample(&piece.points, width), zero))

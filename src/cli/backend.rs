@@ -1,0 +1,161 @@
+//! Creates the backend for a plan.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use tokio::sync::mpsc::UnboundedSender;
+use trialnet_engine::backend::Deployer;
+use trialnet_kubernetes::attach::Attached;
+use trialnet_kubernetes::provider::Flags;
+use trialnet_kubernetes::{Kubernetes, KubernetesOptions};
+use trialnet_local::{Local, LocalOptions};
+use trialnet_model::effects::nets_of;
+use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::record::Record;
+use trialnet_model::{BackendKind, Ms, NodeName, Plan, Start, quorum};
+
+/// The inputs of a backend.
+pub(crate) struct BackendOptions<'a> {
+    pub(crate) plan: &'a Plan,
+    pub(crate) run_id: &'a str,
+    pub(crate) run_dir: &'a Path,
+    /// The binary that implements the internal subcommands.
+    pub(crate) exe: &'a Path,
+    pub(crate) cluster: Flags,
+    /// How long faults in a cluster stay active without a renewal.
+    pub(crate) lease: Ms,
+}
+
+impl BackendOptions<'_> {
+    pub(crate) fn for_kubernetes(self) -> KubernetesOptions {
+        let plan = self.plan;
+        let (voting, min_available) = min_available(plan).unzip();
+        KubernetesOptions {
+            exe: self.exe.to_owned(),
+            run_dir: self.run_dir.to_owned(),
+            run_id: self.run_id.to_owned(),
+            scenario: plan.scenario.clone(),
+            settings: plan.kubernetes.clone(),
+            flags: self.cluster,
+            persistence: plan.network.persistence,
+            lease: self.lease,
+            start: plan.timeouts.start,
+            voting: voting.unwrap_or_default(),
+            min_available,
+            agent_requirements: plan.agent_requirements(),
+            dedicated: plan.dedicated_nodes(),
+            outages: plan.has_cluster_outage(),
+        }
+    }
+}
+
+/// A backend. Clones control the same network.
+#[derive(Clone)]
+pub(crate) enum Backend {
+    Local(Local),
+    Kubernetes(Kubernetes),
+    Attached(Arc<Attached>),
+}
+
+impl Backend {
+    /// Creates the plan's backend, which sends its records to `records`. Starts nothing.
+    pub(crate) fn new(options: BackendOptions<'_>, records: UnboundedSender<Record>) -> Self {
+        let plan = options.plan;
+        match (plan.backend, plan.network.attach.clone()) {
+            (BackendKind::Kubernetes, None) => Self::Kubernetes(Kubernetes::new(options.for_kubernetes(), records)),
+            (BackendKind::Kubernetes, Some(attach)) => {
+                Self::Attached(Arc::new(Attached::new(options.for_kubernetes(), attach, records)))
+            }
+            (BackendKind::Local | BackendKind::Memory, _) => {
+                let mut local = LocalOptions::new(options.exe.into(), options.run_dir.into(), options.run_id.into());
+                local.scenario.clone_from(&plan.scenario);
+                Self::Local(Local::new(local, records))
+            }
+        }
+    }
+
+    pub(crate) fn deployer(&self) -> Arc<dyn Deployer> {
+        match self.clone() {
+            Self::Local(local) => Arc::new(local),
+            Self::Kubernetes(kubernetes) => Arc::new(kubernetes),
+            Self::Attached(attached) => attached,
+        }
+    }
+}
+
+/// Returns the validators that the disruption budget covers, and how many of them must stay available. The number
+/// preserves a quorum even if the most powerful validators are evicted, for every validator set that the steps produce.
+/// Validators that start only in a step count as unavailable. `None` if there are no validators or the consensus model
+/// is unknown.
+pub(crate) fn min_available(plan: &Plan) -> Option<(Vec<NodeName>, u32)> {
+    let nodes = &plan.network.nodes;
+    // The quorum size is unknown.
+    if plan.network.consensus == ConsensusModel::Unknown {
+        return None;
+    }
+    let votes = |index: &usize| plan.ever_validates(&nodes[*index]) && nodes[*index].start == Start::Auto;
+    let voting: Vec<usize> = (0..nodes.len()).filter(votes).collect();
+    if voting.is_empty() {
+        return None;
+    }
+    let nets = nets_of(plan, plan.network.consensus);
+    let spare = nets
+        .iter()
+        .map(|net| quorum::fault_tolerance(net, &voting).unwrap_or(0))
+        .min();
+    let required = voting.len() - spare.unwrap_or(0);
+    let names = voting.iter().map(|index| nodes[*index].name.clone()).collect();
+    Some((names, u32::try_from(required).unwrap_or(u32::MAX)))
+}
+
+#[cfg(test)]
+mod tests {
+    use trialnet_chain::sample::plan;
+
+    use super::*;
+
+    fn budget(powers: &[u64], manual: &[usize]) -> (usize, u32) {
+        let mut plan = plan("devnode", powers.len(), 2);
+        for (node, power) in plan.network.nodes.iter_mut().zip(powers) {
+            node.power = *power;
+        }
+        for index in manual {
+            plan.network.nodes[*index].start = Start::Manual;
+        }
+        let (voting, available) = min_available(&plan).unwrap();
+        (voting.len(), available)
+    }
+
+    #[test]
+    fn disruption_budget_always_preserves_quorum() {
+        assert_eq!(budget(&[10; 1], &[]), (1, 1));
+        assert_eq!(budget(&[10; 3], &[]), (3, 3), "20 of 30 is not more than two thirds");
+        assert_eq!(budget(&[10; 4], &[]), (4, 3), "never two of four");
+        assert_eq!(budget(&[10; 7], &[]), (7, 5));
+        assert_eq!(
+            budget(&[10, 10, 10, 30], &[]),
+            (4, 4),
+            "without the heavy one, 30 of 60"
+        );
+        assert_eq!(
+            budget(&[1, 1, 1, 1, 10, 10, 10, 10], &[]),
+            (8, 7),
+            "two low-power validators could be evicted, but not two high-power ones"
+        );
+        assert_eq!(
+            budget(&[10; 4], &[3]),
+            (3, 3),
+            "a validator that starts later counts as unavailable"
+        );
+        assert_eq!(
+            budget(&[10; 4], &[2, 3]),
+            (2, 2),
+            "without an initial quorum, no eviction is allowed"
+        );
+    }
+
+    #[test]
+    fn without_voters_there_is_no_budget() {
+        assert_eq!(min_available(&plan("devnode", 0, 2)), None);
+    }
+}

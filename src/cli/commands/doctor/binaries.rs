@@ -1,0 +1,103 @@
+//! The checks that chain binaries or their images are available.
+
+use itertools::Itertools;
+use trialnet_agent::binary::find_binary;
+use trialnet_model::spec::Program;
+use trialnet_model::{BackendKind, Node, Plan};
+
+use super::Check;
+
+/// Chain binaries to look for when no scenario is given.
+const CHAIN_BINARIES: &[&str] = &[
+    "cometbft-0.37.18",
+    "cometbft-0.38.17",
+    "cometbft-0.38.26",
+    "cometbft-1.0.1",
+    "geth-1.12.2",
+    "geth-1.13.15",
+    "simd-0.45.16",
+    "simd-0.46.16",
+];
+
+/// Returns one optional check per binary in [`CHAIN_BINARIES`].
+pub(super) fn check_known_binaries() -> impl Iterator<Item = Check> {
+    CHAIN_BINARIES.iter().map(|binary| {
+        if let Some(path) = find_binary(binary) {
+            return Check::pass(binary, path.to_string_lossy());
+        }
+        let (name, version) = binary.split_once('-').unwrap_or((binary, ""));
+        let install = match name {
+            "geth" => format!("go install github.com/ethereum/go-ethereum/cmd/geth@v{version}"),
+            // Its go.mod has `replace` directives, which `go install` rejects.
+            "simd" => format!("go build ./simapp/simd in github.com/cosmos/cosmos-sdk at v{version}"),
+            _ => format!("go install github.com/cometbft/cometbft/cmd/cometbft@v{version}"),
+        };
+        let help = format!("{install}, and name the binary {binary}; only scenarios with this version need it");
+        Check::fail(binary, "not on PATH", help).optional()
+    })
+}
+
+/// Returns one check per binary that the plans run, at the start or after an upgrade. `runs_host_binaries` is whether
+/// the backend can run a binary from this host.
+pub(super) fn check_plans(plans: &[Plan], runs_host_binaries: bool) -> impl Iterator<Item = Check> {
+    let mut checks = Vec::new();
+    for plan in plans.iter().filter(|plan| plan.network.attach.is_none()) {
+        let upgraded = plan.upgrades().filter_map(|(_, upgrade)| {
+            Some(Node {
+                version: upgrade.to.clone(),
+                ..plan.network.nodes.first()?.clone()
+            })
+        });
+        for node in plan.network.nodes.iter().cloned().chain(upgraded) {
+            match trialnet_chain::adapter(&plan.network.chain).programs(plan, &node) {
+                Ok(programs) => checks.extend(
+                    programs
+                        .iter()
+                        .filter_map(|(name, program)| check_program(name, program, plan.backend, runs_host_binaries)),
+                ),
+                Err(error) => checks.push(Check::fail(
+                    &format!("version {}", node.version),
+                    "no binary",
+                    error.reason,
+                )),
+            }
+        }
+    }
+    checks.into_iter().unique()
+}
+
+/// Checks that a binary or an image is available. Returns `None` for trialnet's own binary.
+fn check_program(name: &str, program: &Program, backend: BackendKind, runs_host_binaries: bool) -> Option<Check> {
+    let Program::Chain {
+        binary,
+        image,
+        hint,
+        table,
+        ..
+    } = program
+    else {
+        return None;
+    };
+    let path = binary.as_deref().filter(|_| runs_host_binaries).and_then(find_binary);
+    let missing = format!("the binary {} was not found", binary.as_deref().unwrap_or_default());
+    Some(match (path, image) {
+        (Some(path), _) => Check::pass(name, path.to_string_lossy()),
+        _ if backend != BackendKind::Kubernetes => Check::fail(name, missing, hint),
+        (None, Some(image)) => Check::pass(
+            name,
+            format!("image {image}, which the cluster must have or be able to pull"),
+        ),
+        (None, None) if runs_host_binaries => {
+            let help = format!("{hint}; or set `image` in {table}");
+            Check::fail(name, format!("{missing}, and there is no image"), help)
+        }
+        (None, None) => {
+            let help = format!("build one with `trialnet image`, push it, and set `image` in {table}");
+            Check::fail(
+                name,
+                "there is no image, and a binary cannot be loaded into this cluster",
+                help,
+            )
+        }
+    })
+}

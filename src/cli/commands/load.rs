@@ -1,0 +1,192 @@
+//! Loads the runs of the scenario files on the command line, filtered by `--only`.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use itertools::Itertools;
+use trialnet_model::BackendKind;
+use trialnet_report::describe::count;
+use trialnet_report::ui::Ui;
+use trialnet_scenario::{Diagnostics, LoadedScenario, RenderStyle};
+
+use super::files::expand;
+use crate::error::{CommandError, Result, UsageContext};
+use crate::exit;
+
+/// Maximum number of run names in a message.
+const MAX_NAMES: usize = 20;
+
+/// A run and its scenario file.
+pub(super) type FileRun = (PathBuf, LoadedScenario);
+
+/// Options for loading scenario files.
+#[derive(Clone, Debug, Default, Args)]
+pub(super) struct LoadArgs {
+    /// Select the run with this name, or else the runs whose names contain it. A file with a `[matrix]` has several
+    /// runs; `trialnet list` shows their names.
+    #[arg(long, value_name = "NAME")]
+    only: Option<String>,
+
+    /// Treat warnings in the scenario files as errors.
+    #[arg(long)]
+    deny_warnings: bool,
+}
+
+impl LoadArgs {
+    /// Loads the selected runs. Prints the diagnostics of all files before it fails because of an invalid one.
+    pub(super) fn load(
+        &self,
+        paths: &[PathBuf],
+        backend: BackendKind,
+        seed: Option<u64>,
+        ui: &Ui,
+    ) -> Result<Vec<FileRun>> {
+        let (mut runs, mut invalid) = (Vec::new(), false);
+        for file in find_files(paths)? {
+            match load_file(&file, backend, seed, self.deny_warnings, ui) {
+                Ok(loaded) => runs.extend(loaded.into_iter().map(|loaded| (file.clone(), loaded))),
+                Err(error) => {
+                    error.print(ui);
+                    invalid = true;
+                }
+            }
+        }
+        match &self.only {
+            _ if invalid => Err(CommandError::already_printed(exit::SCENARIO_INVALID)),
+            Some(name) => select_runs(runs, name),
+            None => Ok(runs),
+        }
+    }
+
+    /// Loads exactly one run, for commands that work on a single network.
+    pub(super) fn load_one(
+        &self,
+        file: &Path,
+        backend: BackendKind,
+        seed: Option<u64>,
+        ui: &Ui,
+    ) -> Result<LoadedScenario> {
+        let mut runs = self.load(&[file.to_owned()], backend, seed, ui)?;
+        if runs.len() == 1 {
+            return Ok(runs.remove(0).1);
+        }
+        let (file, number) = (file.display(), count(runs.len(), "run"));
+        let error = CommandError::usage(format!("{file} has {number}, but this command needs exactly one"));
+        Err(error.with_help(format!("choose one with --only: {}", list_names(&runs))))
+    }
+}
+
+/// Returns the scenario files under `paths`; fails if there are none.
+pub(super) fn find_files(paths: &[PathBuf]) -> Result<Vec<PathBuf>> {
+    let files = expand(paths).usage_error("pass scenario files, or directories that contain them")?;
+    if files.is_empty() {
+        return Err(no_scenario_found());
+    }
+    Ok(files)
+}
+
+pub(super) fn no_scenario_found() -> CommandError {
+    CommandError::new(exit::NOTHING_SELECTED, "no scenario found")
+}
+
+/// Loads the runs of one file and prints its diagnostics.
+pub(super) fn load_file(
+    file: &Path,
+    backend: BackendKind,
+    seed: Option<u64>,
+    deny_warnings: bool,
+    ui: &Ui,
+) -> Result<Vec<LoadedScenario>> {
+    let runs = crate::run::load_all(file, backend, seed).map_err(|errors| {
+        print_diagnostics(&errors, ui);
+        CommandError::already_printed(exit::SCENARIO_INVALID)
+    })?;
+    if let Some(run) = runs.first().filter(|run| !run.warnings.is_empty()) {
+        print_diagnostics(&run.warnings, ui);
+        if deny_warnings {
+            let message = "warnings are treated as errors (--deny-warnings); nothing was started";
+            return Err(CommandError::new(exit::SCENARIO_INVALID, message));
+        }
+    }
+    Ok(runs)
+}
+
+/// Prints diagnostics in color. [`Ui`] strips the colors when they are disabled.
+pub(crate) fn print_diagnostics(diagnostics: &Diagnostics, ui: &Ui) {
+    let style = RenderStyle {
+        color: true,
+        ..RenderStyle::PLAIN
+    };
+    ui.err(&diagnostics.render(style));
+}
+
+/// Selects the runs with this name or, if there are none, those whose names contain it.
+fn select_runs(mut runs: Vec<FileRun>, name: &str) -> Result<Vec<FileRun>> {
+    let available = list_names(&runs);
+    let is_exact = runs.iter().any(|(_, run)| run.plan.scenario == name);
+    runs.retain(|(_, run)| run.plan.scenario == name || !is_exact && run.plan.scenario.contains(name));
+    if runs.is_empty() {
+        let error = CommandError::new(exit::NOTHING_SELECTED, format!("no run matches {name}"));
+        return Err(error.with_help(format!("available runs: {available}")));
+    }
+    Ok(runs)
+}
+
+fn list_names(runs: &[FileRun]) -> String {
+    let shown = runs
+        .iter()
+        .take(MAX_NAMES)
+        .map(|(_, run)| &run.plan.scenario)
+        .join(", ");
+    match runs.len().saturating_sub(MAX_NAMES) {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILE: &str = "format = 2\nname = \"sized\"\n[network]\nchain = \"devnode\"\ngroups.v.role = \"validator\"\n\
+        [matrix]\n\"groups.v.count\" = [1, 10]\n[[steps]]\nwait = \"1s\"\n";
+
+    fn names_of(only: Option<&str>) -> (std::result::Result<Vec<String>, u8>, String) {
+        let temp = tempfile::tempdir().unwrap();
+        let file = temp.path().join("sized.toml");
+        std::fs::write(&file, FILE).unwrap();
+        let (ui, captured) = Ui::memory();
+        let only = LoadArgs {
+            deny_warnings: false,
+            only: only.map(str::to_owned),
+        };
+        let runs = only
+            .load(&[file], BackendKind::Local, Some(1), &ui)
+            .map_err(|error| error.print(&ui));
+        let names = runs.map(|runs| runs.into_iter().map(|(_, loaded)| loaded.plan.scenario).collect());
+        (names, captured.err())
+    }
+
+    #[test]
+    fn only_matches_name_or_substring() {
+        let all = vec!["sized-v-1".to_owned(), "sized-v-10".to_owned()];
+        assert_eq!(names_of(None).0, Ok(all.clone()));
+        assert_eq!(names_of(Some("v-1")).0, Ok(all.clone()));
+        assert_eq!(names_of(Some("sized-v-1")).0, Ok(all[..1].to_vec()));
+        let (none, stderr) = names_of(Some("v-4"));
+        assert_eq!(none, Err(exit::NOTHING_SELECTED));
+        assert_eq!(
+            stderr,
+            "error: no run matches v-4\n help: available runs: sized-v-1, sized-v-10\n"
+        );
+    }
+
+    #[test]
+    fn missing_path_is_a_usage_error() {
+        let (ui, captured) = Ui::memory();
+        let paths = [PathBuf::from("no/such.toml")];
+        let none = LoadArgs::default().load(&paths, BackendKind::Local, None, &ui);
+        assert_eq!(none.unwrap_err().print(&ui), exit::USAGE);
+        assert!(captured.err().contains("no such file or directory: no/such.toml"));
+    }
+}

@@ -1,0 +1,123 @@
+//! The arguments that select a backend and a cluster.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum, ValueHint};
+use trialnet_kubernetes::provider::Flags;
+use trialnet_model::{BackendKind, Provider};
+
+/// A backend that can be chosen on the command line.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub(super) enum Backend {
+    /// Processes on this host.
+    #[default]
+    Local,
+    /// Pods in a namespace of a Kubernetes cluster.
+    Kubernetes,
+}
+
+impl From<Backend> for BackendKind {
+    fn from(backend: Backend) -> Self {
+        match backend {
+            Backend::Local => Self::Local,
+            Backend::Kubernetes => Self::Kubernetes,
+        }
+    }
+}
+
+/// Selects the cluster for a command. Ignored by the local backend.
+#[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "Cluster")]
+pub(super) struct ClusterArgs {
+    /// The kubeconfig context [default: the scenario's, else the current context if it is local].
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
+
+    /// The name of the kind cluster or minikube profile.
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
+
+    /// The type of cluster [default: detected from the context].
+    #[arg(long, value_enum, value_name = "PROVIDER")]
+    provider: Option<ProviderName>,
+
+    /// The kubeconfig file [default: $KUBECONFIG, else ~/.kube/config].
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    kubeconfig: Option<PathBuf>,
+
+    /// Allow --context to name a remote cluster.
+    #[arg(long, requires = "context")]
+    allow_remote: bool,
+}
+
+impl ClusterArgs {
+    pub(super) fn flags(&self) -> Flags {
+        Flags {
+            context: self.context.clone(),
+            cluster: self.cluster.clone(),
+            provider: self.provider.map(|name| match name {
+                ProviderName::Kind => Provider::Kind,
+                ProviderName::Minikube => Provider::Minikube,
+                ProviderName::Existing => Provider::Existing,
+            }),
+            kubeconfig: self.kubeconfig.clone(),
+            allow_remote: self.allow_remote,
+            create: false,
+        }
+    }
+}
+
+/// A cluster type that can be chosen on the command line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum ProviderName {
+    /// Kubernetes in Docker: images are loaded into the cluster nodes.
+    Kind,
+    /// Images are loaded with the minikube CLI.
+    Minikube,
+    /// Any other cluster: images are pulled from a registry.
+    Existing,
+}
+
+/// Selects the cluster for a read-only command that also works without one.
+#[derive(Clone, Debug, Default, Args)]
+pub(super) struct ReadClusterArgs {
+    /// The kubeconfig context [default: the current context if it is local and reachable].
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
+
+    /// The kubeconfig file [default: $KUBECONFIG, else ~/.kube/config].
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    kubeconfig: Option<PathBuf>,
+}
+
+impl ReadClusterArgs {
+    pub(super) fn flags(&self) -> Flags {
+        Flags {
+            context: self.context.clone(),
+            kubeconfig: self.kubeconfig.clone(),
+            // Read-only commands may use a remote cluster.
+            allow_remote: self.context.is_some(),
+            ..Flags::default()
+        }
+    }
+}
+
+/// Selects the cluster for a command that modifies it and also works without one.
+#[derive(Clone, Debug, Default, Args)]
+pub(super) struct WriteClusterArgs {
+    #[command(flatten)]
+    pub(super) read_only: ReadClusterArgs,
+
+    /// Allow --context to name a remote cluster.
+    #[arg(long, requires = "context")]
+    allow_remote: bool,
+}
+
+impl WriteClusterArgs {
+    pub(super) fn flags(&self) -> Flags {
+        Flags {
+            allow_remote: self.allow_remote,
+            ..self.read_only.flags()
+        }
+    }
+}

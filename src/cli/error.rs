@@ -1,0 +1,120 @@
+//! The error type of all commands.
+
+use std::error::Error;
+
+use trialnet_model::error::{InfraCode, InfraError, with_causes};
+use trialnet_report::run_dir::RunDirError;
+use trialnet_report::ui::Ui;
+
+use crate::exit;
+
+/// The result of a command: its exit code, or an error that has not been printed yet.
+pub(crate) type Result<T = u8> = std::result::Result<T, CommandError>;
+
+/// The reason why a command failed, with its exit code.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct CommandError {
+    pub(crate) exit_code: u8,
+    /// Empty if the command has already printed the reason.
+    message: String,
+    help: Option<String>,
+}
+
+impl CommandError {
+    /// Creates an error with a code from [`exit`].
+    pub(crate) fn new(exit_code: u8, message: impl Into<String>) -> Self {
+        let (message, help) = (message.into(), None);
+        Self {
+            exit_code,
+            message,
+            help,
+        }
+    }
+
+    /// Creates an error for an invalid command line.
+    pub(crate) fn usage(message: impl Into<String>) -> Self {
+        Self::new(exit::USAGE, message)
+    }
+
+    /// Creates an error whose reason is already printed, such as the diagnostics of a scenario.
+    pub(crate) fn already_printed(exit_code: u8) -> Self {
+        Self::new(exit_code, "")
+    }
+
+    /// Wraps another error and its causes.
+    pub(crate) fn wrap(exit_code: u8, error: &dyn Error) -> Self {
+        Self::new(exit_code, with_causes(error))
+    }
+
+    /// Converts an error of a run in progress. Unlike a failure to open a run directory, it is not the user's mistake,
+    /// unless `--run-dir` names a directory that is not empty.
+    pub(crate) fn during_run(error: RunDirError) -> Self {
+        let exit_code = match error {
+            RunDirError::Exists(_) => exit::USAGE,
+            _ => exit::INFRASTRUCTURE,
+        };
+        Self {
+            exit_code,
+            ..error.into()
+        }
+    }
+
+    /// Adds the advice on how to fix the error.
+    pub(crate) fn with_help(mut self, help: impl Into<String>) -> Self {
+        self.help = Some(help.into());
+        self
+    }
+
+    /// Prints the error and returns its exit code.
+    pub(crate) fn print(&self, ui: &Ui) -> u8 {
+        if !self.message.is_empty() {
+            ui.error(self, self.help.as_deref());
+        }
+        self.exit_code
+    }
+}
+
+impl From<InfraError> for CommandError {
+    fn from(error: InfraError) -> Self {
+        let exit_code = match error.code() {
+            InfraCode::SessionNotFound | InfraCode::SessionAmbiguous | InfraCode::SessionFault => exit::USAGE,
+            _ => exit::INFRASTRUCTURE,
+        };
+        Self::wrap(exit_code, &error).with_help(format!("run `trialnet explain {}` for details", error.code()))
+    }
+}
+
+impl From<RunDirError> for CommandError {
+    fn from(error: RunDirError) -> Self {
+        Self::wrap(exit::USAGE, &error).with_help(error.help())
+    }
+}
+
+/// Converts the error of an operation on a path or a port that the user named.
+pub(crate) trait UsageContext<T> {
+    /// Makes the error a usage error with this advice.
+    fn usage_error(self, help: &str) -> Result<T>;
+}
+
+impl<T, E: Error> UsageContext<T> for std::result::Result<T, E> {
+    fn usage_error(self, help: &str) -> Result<T> {
+        self.map_err(|error| CommandError::wrap(exit::USAGE, &error).with_help(help))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn non_empty_run_directory_is_a_usage_error() {
+        let used = tempfile::tempdir().unwrap();
+        std::fs::write(used.path().join("evidence"), "").unwrap();
+        let plan = trialnet_report::sample::plan();
+        let error = trialnet_report::run_dir::RunDir::create(used.path(), &plan, "").unwrap_err();
+        assert_eq!(CommandError::during_run(error).exit_code, exit::USAGE);
+        let full = std::io::Error::from(std::io::ErrorKind::StorageFull);
+        assert_eq!(CommandError::during_run(full.into()).exit_code, exit::INFRASTRUCTURE);
+    }
+}

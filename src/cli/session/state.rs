@@ -1,0 +1,143 @@
+//! The state that the commands of a session share.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use serde::{Deserialize, Serialize};
+use trialnet_chain::{Chain, Registry};
+use trialnet_engine::{FaultSet, RenderInputs, StoredFault};
+use trialnet_model::error::{Context, InfraCode, InfraError};
+use trialnet_model::{FORMAT, Ms, NodeName, Plan};
+use trialnet_report::run_dir::write_atomically;
+
+/// The persistent state of a session.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct SessionState {
+    /// Always [`FORMAT`].
+    pub(super) format: u32,
+    /// The run ID.
+    pub(super) run: String,
+    /// The network's plan, without steps.
+    pub(crate) plan: Plan,
+    /// The resources reserved and created for the network.
+    pub(super) resources: RenderInputs,
+    /// The active faults.
+    pub(super) faults: Vec<SessionFault>,
+    /// The nodes that were started.
+    pub(super) present: BTreeSet<NodeName>,
+    /// When the session expires, as Unix time in milliseconds.
+    pub(super) until: u64,
+}
+
+/// An active fault and its timing.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct SessionFault {
+    /// The fault.
+    #[serde(flatten)]
+    pub(super) stored: StoredFault,
+    /// When it was injected, as Unix time in milliseconds.
+    pub(super) since: u64,
+    /// When the injecting command will revert it, as Unix time in milliseconds; `None` if it stays active until healed.
+    pub(super) ends: Option<u64>,
+}
+
+/// The reason why a stored state cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StateError {
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("it has format {0}, and this version reads format {FORMAT}; remove the network with `trialnet down`")]
+    Format(u32),
+    #[error("this build does not have the chain `{0}`")]
+    UnknownChain(String),
+}
+
+impl SessionState {
+    pub(super) fn parse(text: &str) -> Result<Self, StateError> {
+        #[derive(Deserialize)]
+        struct Header {
+            format: u32,
+        }
+
+        // Check the format first: another version may differ in any other field.
+        let Header { format } = serde_json::from_str(text)?;
+        if format != FORMAT {
+            return Err(StateError::Format(format));
+        }
+        let state: Self = serde_json::from_str(text)?;
+        match Registry::current().get(&state.plan.network.chain) {
+            Some(_) => Ok(state),
+            None => Err(StateError::UnknownChain(state.plan.network.chain)),
+        }
+    }
+
+    pub(super) fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("the state has only text keys")
+    }
+
+    pub(super) fn save_file(&self, run_dir: &Path) -> Result<(), InfraError> {
+        write_atomically(&run_dir.join(super::STATE_FILE), self.to_json().as_bytes())
+            .context(InfraCode::SessionState, "cannot save the session state")
+    }
+
+    pub(crate) fn chain(&self) -> &'static dyn Chain {
+        trialnet_chain::adapter(&self.plan.network.chain)
+    }
+
+    pub(super) fn fault_set(&self) -> FaultSet {
+        FaultSet {
+            on: self.faults.iter().map(|fault| fault.stored.clone()).collect(),
+            present: self.present.clone(),
+        }
+    }
+
+    /// Updates the state from the fault controller. A new fault starts now and lasts for `duration`.
+    pub(super) fn update(&mut self, FaultSet { on, present }: FaultSet, duration: Option<Ms>) {
+        let with_timing = |stored: StoredFault| match self.faults.iter().find(|known| known.id() == stored.fault.id) {
+            Some(known) => SessionFault { stored, ..*known },
+            None => SessionFault::starting_now(stored, duration),
+        };
+        self.faults = on.into_iter().map(with_timing).collect();
+        self.present = present;
+    }
+}
+
+impl SessionFault {
+    pub(super) fn starting_now(stored: StoredFault, duration: Option<Ms>) -> Self {
+        let since = unix_now();
+        let ends = duration.map(|duration| since + duration.0);
+        Self { stored, since, ends }
+    }
+
+    pub(super) fn id(&self) -> &str {
+        &self.stored.fault.id
+    }
+
+    /// Returns the targets that the fault still affects, because no step has started them again.
+    pub(super) fn remaining_targets(&self) -> Vec<NodeName> {
+        let targets = self.stored.targets.iter();
+        targets
+            .filter(|node| !self.stored.started.contains(*node))
+            .cloned()
+            .collect()
+    }
+}
+
+/// Returns the Unix time in milliseconds.
+pub(super) fn unix_now() -> u64 {
+    Ms::from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()).0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_state_of_another_format_is_rejected() {
+        let other = SessionState::parse(r#"{ "format": 1, "plan": "another shape" }"#);
+        assert!(matches!(other, Err(StateError::Format(1))), "{other:?}");
+        let damaged = SessionState::parse(&format!(r#"{{ "format": {FORMAT} }}"#));
+        assert!(matches!(damaged, Err(StateError::Json(_))), "{damaged:?}");
+    }
+}

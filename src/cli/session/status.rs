@@ -1,0 +1,188 @@
+//! The status of a session's nodes and faults.
+
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+use serde::Serialize;
+use tokio::time::timeout;
+use trialnet_engine::SessionClient;
+use trialnet_model::error::InfraError;
+use trialnet_model::process::RunState;
+use trialnet_model::{BackendKind, Ms, NodeName};
+use trialnet_report::describe::{describe_fault, format_seconds, table_with_header};
+
+use super::Session;
+use super::state::unix_now;
+
+/// Timeout for the RPC requests to a node.
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time after a fault's end at which its revert counts as overdue.
+const REVERT_GRACE: Ms = Ms::secs(5);
+
+/// The current status of a session.
+#[derive(Serialize)]
+pub(crate) struct Status {
+    /// The scenario's name.
+    scenario: String,
+    /// The run ID.
+    run: String,
+    /// The backend.
+    backend: BackendKind,
+    /// The run directory or, in a cluster, the namespace.
+    location: String,
+    /// When the session expires, as Unix time in milliseconds.
+    until: u64,
+    /// The nodes, in plan order.
+    nodes: Vec<NodeStatus>,
+    /// The active faults, in injection order.
+    faults: Vec<FaultStatus>,
+}
+
+/// The current status of a node.
+#[derive(Default, Serialize)]
+struct NodeStatus {
+    /// The node name.
+    name: NodeName,
+    /// `running`, `paused`, `down`, `not started` or `unknown`; with several components, the worst state.
+    state: &'static str,
+    /// The PID of its first component.
+    pid: Option<u32>,
+    /// Its pod's UID.
+    pod: Option<String>,
+    /// The reported height.
+    height: Option<u64>,
+    /// The reported number of peers.
+    peers: Option<u64>,
+    /// The reported version.
+    version: Option<String>,
+    /// The RPC URL from this host. A port-forward is valid only while this process runs.
+    rpc: Option<String>,
+    /// The error that left some fields unknown.
+    reason: Option<String>,
+}
+
+/// The status of an active fault.
+#[derive(Serialize)]
+struct FaultStatus {
+    /// The fault ID.
+    id: String,
+    /// A description of the fault.
+    description: String,
+    /// The nodes that are still affected.
+    targets: Vec<NodeName>,
+    /// Time since injection, in milliseconds.
+    since: Ms,
+    /// Time until the injecting command reverts it; `None` if it has no duration.
+    ends_in: Option<Ms>,
+    /// Whether the revert is overdue: the injecting command is gone, so only `heal` will revert the fault.
+    overdue: bool,
+}
+
+impl Session {
+    /// Queries the nodes. Fails if the network is unreachable.
+    pub(crate) async fn status(&self, exe: &Path) -> Result<Status, InfraError> {
+        let state = self.load_state().await?;
+        let (records, _receiver) = tokio::sync::mpsc::unbounded_channel();
+        let attachment = Box::pin(self.attach(exe, &state, records)).await?;
+        let nodes = state.plan.network.nodes.iter();
+        let nodes = nodes.map(|node| query_node(&attachment.client, &node.name, state.present.contains(&node.name)));
+        let nodes = futures::future::join_all(nodes).await;
+        let now = unix_now();
+        let faults = state.faults.iter().map(|fault| FaultStatus {
+            id: fault.id().to_owned(),
+            description: describe_fault(&fault.stored.fault),
+            targets: fault.remaining_targets(),
+            since: Ms(now.saturating_sub(fault.since)),
+            ends_in: fault.ends.map(|ends| Ms(ends.saturating_sub(now))),
+            overdue: fault.ends.is_some_and(|ends| ends + REVERT_GRACE.0 < now),
+        });
+        Ok(Status {
+            scenario: self.scenario().to_owned(),
+            run: self.run().to_owned(),
+            backend: state.plan.backend,
+            location: self.location(),
+            until: state.until,
+            nodes,
+            faults: faults.collect(),
+        })
+    }
+}
+
+async fn query_node(client: &SessionClient, name: &str, was_started: bool) -> NodeStatus {
+    let mut status = NodeStatus {
+        name: name.to_owned(),
+        state: "unknown",
+        rpc: client.address(name).map(|address| format!("http://{address}")),
+        ..NodeStatus::default()
+    };
+    match client.ops().nodes.state(name).await {
+        Ok(node) => {
+            let any = |run| node.components.iter().any(|component| component.run == run);
+            status.state = match () {
+                () if !was_started => "not started",
+                () if any(RunState::Gone) => "down",
+                () if any(RunState::Paused) => "paused",
+                () => "running",
+            };
+            if let Some(first) = node.components.first() {
+                status.pid = first.pid.filter(|_| first.run != RunState::Gone);
+                status.pod = first.container.as_ref().map(|container| container.pod_uid.clone());
+            }
+        }
+        Err(error) => status.reason = Some(error.to_string()),
+    }
+    let Some(rpc) = client.rpc(name).filter(|_| status.state == "running") else {
+        return status;
+    };
+    let (reported, peers) = tokio::join!(timeout(RPC_TIMEOUT, rpc.status()), timeout(RPC_TIMEOUT, rpc.peers()));
+    match reported {
+        Ok(Ok(reported)) => (status.height, status.version) = (Some(reported.height), Some(reported.version)),
+        Ok(Err(error)) => status.reason = Some(error.to_string()),
+        Err(_) => status.reason = Some(format!("no response within {RPC_TIMEOUT:?}")),
+    }
+    status.peers = peers.ok().and_then(Result::ok).map(|peers| peers.count);
+    status
+}
+
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rows = self.nodes.iter().map(|node| {
+            let pod = node.pod.as_ref().map(|uid| uid.chars().take(8).collect());
+            let cells = [
+                Some(node.name.clone()),
+                Some(node.state.to_owned()),
+                pod.or(node.pid.map(|pid| pid.to_string())),
+                node.height.map(|height| height.to_string()),
+                node.peers.map(|peers| peers.to_string()),
+                node.version.clone(),
+                node.rpc.clone(),
+            ];
+            cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
+        });
+        let table = table_with_header(
+            "",
+            ["NODE", "STATE", "PROCESS", "HEIGHT", "PEERS", "VERSION", "RPC"],
+            rows,
+        );
+        write!(f, "{} (run {}), {}\n{table}", self.scenario, self.run, self.location)?;
+        for node in &self.nodes {
+            if let Some(reason) = &node.reason {
+                write!(f, "\n  {}: {reason}", node.name)?;
+            }
+        }
+        if self.faults.is_empty() {
+            f.write_str("\nno active faults")?;
+        }
+        for fault in &self.faults {
+            let since = format_seconds(fault.since.0);
+            write!(f, "\nfault {}: {}, active for {since}", fault.id, fault.description)?;
+            match fault.ends_in {
+                _ if fault.overdue => f.write_str("; overdue, revert it with `trialnet heal`")?,
+                Some(time) => write!(f, ", ends in {}", format_seconds(time.0))?,
+                None => {}
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,172 @@
+//! Reads a run directory. The run may be finished, incomplete or still in progress.
+
+use std::io::{BufRead, BufReader, ErrorKind, Read};
+use std::path::{Path, PathBuf};
+
+use fs_err as fs;
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, Error as _};
+use trialnet_judge::Judge;
+use trialnet_model::record::{Record, TimedRecord};
+use trialnet_model::verdict::Report;
+use trialnet_model::{FORMAT, Plan};
+
+use crate::run_dir::{PLAN, RECORDS, RunDirError, SCENARIO, VERDICT};
+
+/// Maximum length of a record, in bytes.
+const MAX_LINE_BYTES: usize = 16 * 1024 * 1024;
+
+/// An open run directory, with a read position in its records.
+#[derive(Debug)]
+pub struct StoredRun {
+    /// The directory.
+    pub path: PathBuf,
+    /// The run's plan.
+    pub plan: Plan,
+    records: BufReader<fs::File>,
+    /// The beginning of the next line, if the run has not completed it yet.
+    line: Vec<u8>,
+    lines_read: usize,
+}
+
+impl StoredRun {
+    /// Opens a run directory and reads its plan.
+    ///
+    /// # Errors
+    /// If `path` is not a run directory, or has an unsupported format.
+    pub fn open(path: &Path) -> Result<Self, RunDirError> {
+        if !path.is_dir() {
+            return Err(RunDirError::Missing(path.to_owned()));
+        }
+        let plan: Plan = read_json(&path.join(PLAN))?.ok_or_else(|| RunDirError::NoPlan(path.to_owned()))?;
+        // The judge uses a step's index as its position.
+        if let Some((position, step)) = plan.steps.iter().enumerate().find(|(at, step)| step.index != *at) {
+            return Err(RunDirError::BadPlan {
+                path: path.join(PLAN),
+                source: serde_json::Error::custom(format!("the step at position {position} has index {}", step.index)),
+            });
+        }
+        let records = fs::File::open(path.join(RECORDS)).map_err(|error| match error.kind() {
+            ErrorKind::NotFound => RunDirError::NoRecords(path.to_owned()),
+            _ => error.into(),
+        })?;
+        Ok(Self {
+            path: path.to_owned(),
+            plan,
+            records: BufReader::with_capacity(256 * 1024, records),
+            line: Vec::new(),
+            lines_read: 0,
+        })
+    }
+
+    /// Reads the text of the scenario.
+    ///
+    /// # Errors
+    /// If the file cannot be read.
+    pub fn scenario_text(&self) -> Result<String, RunDirError> {
+        Ok(fs::read_to_string(self.path.join(SCENARIO))?)
+    }
+
+    /// Reads the report that the run wrote at its end; `None` if it has not written one.
+    ///
+    /// # Errors
+    /// If the file exists but cannot be read.
+    pub fn stored_report(&self) -> Result<Option<Report>, RunDirError> {
+        read_json(&self.path.join(VERDICT))
+    }
+
+    /// Recomputes the report from only the plan and the records.
+    ///
+    /// # Errors
+    /// If a record cannot be read.
+    pub fn judge(&mut self) -> Result<Report, RunDirError> {
+        let mut judge = Judge::new(&self.plan);
+        self.read_all(|record| judge.feed(&record))?;
+        Ok(judge.report())
+    }
+
+    /// Returns whether the run still holds its lock on the records.
+    #[must_use]
+    pub fn is_being_written(&self) -> bool {
+        let file = self.records.get_ref().file();
+        let is_locked = file.try_lock_shared().is_err();
+        // If unlocking fails, closing the file releases the lock.
+        drop(file.unlock());
+        is_locked
+    }
+
+    /// Passes all remaining records to `consume`. Ignores a last line that was truncated because trialnet was killed.
+    ///
+    /// # Errors
+    /// If a complete line is not a valid record.
+    pub fn read_all<T>(&mut self, mut consume: impl FnMut(TimedRecord) -> T) -> Result<(), RunDirError> {
+        while let Some(record) = self.read_next()? {
+            consume(record);
+        }
+        // A record that lacks only its newline is complete.
+        if let Ok(last) = serde_json::from_slice(&std::mem::take(&mut self.line)) {
+            consume(self.check_format(last)?);
+        }
+        Ok(())
+    }
+
+    /// Returns the next record of a run that may still be writing; `None` if there is none yet.
+    pub(crate) fn read_next(&mut self) -> Result<Option<TimedRecord>, RunDirError> {
+        let room = (MAX_LINE_BYTES - self.line.len()) as u64;
+        (&mut self.records).take(room).read_until(b'\n', &mut self.line)?;
+        let parsed = match (self.line.ends_with(b"\n"), self.line.len()) {
+            // Validating UTF-8 once per line is much cheaper than once per JSON string.
+            (true, _) => str::from_utf8(&self.line).map_err(serde_json::Error::custom),
+            (false, MAX_LINE_BYTES) => Err(serde_json::Error::custom("line too long")),
+            (false, _) => return Ok(None),
+        };
+        self.lines_read += 1;
+        let record = parsed
+            .and_then(serde_json::from_str)
+            .map_err(|source| RunDirError::BadRecord {
+                path: self.path.join(RECORDS),
+                line: self.lines_read,
+                source,
+            })?;
+        self.line.clear();
+        self.check_format(record).map(Some)
+    }
+
+    /// Rejects a `Begin` record with an unsupported format; passes other records through.
+    fn check_format(&self, timed: TimedRecord) -> Result<TimedRecord, RunDirError> {
+        match timed.record {
+            Record::Begin { format, .. } if format != FORMAT => Err(RunDirError::Format {
+                path: self.path.join(RECORDS),
+                found: format.into(),
+            }),
+            _ => Ok(timed),
+        }
+    }
+}
+
+/// Reads a JSON file that has a `format` key; `None` if it does not exist.
+fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, RunDirError> {
+    #[derive(Deserialize)]
+    struct Head {
+        format: u64,
+    }
+
+    let bytes = match fs::read(path) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+    let bad = |source| RunDirError::BadPlan {
+        path: path.to_owned(),
+        source,
+    };
+    // Check the format first: another version may differ in any other field.
+    let Head { format } = serde_json::from_slice(&bytes).map_err(bad)?;
+    if format != u64::from(FORMAT) {
+        return Err(RunDirError::Format {
+            path: path.to_owned(),
+            found: format,
+        });
+    }
+    serde_json::from_slice(&bytes).map(Some).map_err(bad)
+}
