@@ -7,7 +7,7 @@ use trialnet_model::upgrade::Proposal;
 use trialnet_model::{Load, Ms, Network, Plan};
 
 use crate::rpc::Rpc;
-use crate::{Balances, ChainError, ConfigProblem, MembershipMethod, PathError, RpcFuture, ValidatorKey};
+use crate::{ChainError, ConfigProblem, MembershipMethod, PathError, RpcFuture, ValidatorKey};
 
 /// The optional capabilities of a chain.
 #[derive(Clone, Copy, Default)]
@@ -36,7 +36,7 @@ pub struct ChainCapabilities {
 
 /// The rules for the keys under `config`.
 pub trait Configuration: Send + Sync {
-    /// Validates one configuration key and its value, as far as the adapter knows them.
+    /// Validates one configuration key and its value, as far as the chain knows them.
     ///
     /// # Errors
     /// If the key or the value is invalid.
@@ -60,7 +60,7 @@ pub trait Configuration: Send + Sync {
         Vec::new()
     }
 
-    /// The height of the first block of a network that trialnet creates; `None` if the adapter cannot know it.
+    /// The height of the first block of a network that trialnet creates; `None` if the chain cannot know it.
     fn initial_height(&self, _network: &Network) -> Option<u64> {
         Some(1)
     }
@@ -77,11 +77,8 @@ pub(crate) struct NoConfiguration;
 
 impl Configuration for NoConfiguration {
     fn check_config(&self, _version: &str, key: &str, _value: &serde_json::Value) -> Result<(), ConfigProblem> {
-        Err(ConfigProblem {
-            message: format!("unknown key `{key}`: this chain has no settings"),
-            help: None,
-            key: true,
-        })
+        let message = format!("unknown key `{key}`: this chain has no settings");
+        Err(ConfigProblem::of_key(message))
     }
 }
 
@@ -127,6 +124,15 @@ pub trait BalanceQueries: Send + Sync {
 
     /// Queries a node for the sum of all balances and the supply after the block at `height`.
     fn balances<'a>(&'a self, plan: &'a Plan, rpc: &'a Rpc, height: u64) -> RpcFuture<'a, Balances>;
+}
+
+/// The token totals at one height, in the token's smallest unit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Balances {
+    /// The sum of all account balances.
+    pub sum: u128,
+    /// The supply according to the chain's rules.
+    pub supply: u128,
 }
 
 /// Descriptions of the genesis settings that an upgrade can change.

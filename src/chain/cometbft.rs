@@ -1,7 +1,7 @@
-//! Adapter for CometBFT 0.37, 0.38 and 1.0, with the built-in kvstore application or an external application in a
+//! CometBFT 0.37, 0.38 and 1.0, with the built-in kvstore application or an external application in a
 //! second component.
 //!
-//! The adapter generates all node files. Peers are fixed, and both sides of a pair dial, so that a restarted node
+//! Trialnet generates all node files. Peers are fixed, and both sides of a pair dial, so that a restarted node
 //! reconnects at once (a dialer retries only every 5 to 8 seconds). The address book and peer exchange are disabled, so
 //! the links are exactly those of the plan. A node never dials the address that an inbound peer reports, because it is
 //! not a persistent peer (`p2p/transport.go`, `wrapPeer`). All traffic therefore stays on the reserved links.
@@ -9,30 +9,31 @@
 //! After a cut, a link recovers at once if its connection survived (CometBFT closes it after 60 s + 45 s without a
 //! pong), and otherwise within about 8 s. Only cuts longer than about 8 minutes reach the dialer's exponential backoff.
 
-mod config;
+pub(crate) mod config;
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use trialnet_model::membership::PowerChange;
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::spec::{
-    Addresses, Component, File, Job, JobOutput, NodeAddresses, NodeSpec, Placement, Program, SOCKETS, WritePolicy,
-};
-use trialnet_model::{App, Keys, Ms, Network, Node, Plan, Role, Start, Version};
+use trialnet_model::spec::{Addresses, Component, File, Job, JobOutput, NodeSpec, Program, SOCKETS, WritePolicy};
+use trialnet_model::{App, Keys, Ms, Network, Node, Plan, Role, Version};
 
-use super::keys::{Key, Purpose};
+use super::keys::{Key, Purpose, ed25519};
 use super::membership::kvstore_tx;
+use super::render::{
+    GENESIS_TIME, NodeContext, file, genesis_validators, json_file, last_segment, named_by_version, render_nodes,
+    secret_file, toml_table, user, volume_path,
+};
 use super::rpc::{CometClient, Connection, NodeClient};
 use super::tx::Kvstore;
 use super::{
-    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Dialect, ExternalKeys, GENESIS_TIME,
-    HOME, MembershipMethod, NodeLayout, P2P, PathError, PowerTransactions, RPC, Rendered, SetupJobs, ValidatorKey,
-    addresses_of, chain_id, comet_ports, dialed_peers, genesis, genesis_validators, home, insert, json_file,
-    listen_address, resolve_program, tolerated_failures, validator_key,
+    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Dialect, ExternalKeys, HOME,
+    MembershipMethod, NodeLayout, P2P, PathError, PowerTransactions, RPC, Rendered, SetupJobs, ValidatorKey,
+    addresses_of, chain_id, comet_ports, genesis, home, resolve_program,
 };
 
-/// The CometBFT adapter.
+/// The CometBFT chain.
 #[derive(Clone, Copy, Debug)]
 pub struct Cometbft;
 
@@ -72,13 +73,7 @@ impl Family {
 
 /// Returns the family of a plan's version, from its name or else from the version that it reports. Defaults to 0.38.
 pub(crate) fn family_of(plan: &Plan, version: &str) -> Family {
-    let reports = || {
-        plan.versions
-            .get(version)?
-            .reported_version
-            .as_deref()
-            .and_then(Family::of)
-    };
+    let reports = || Family::of(plan.versions.get(version)?.reported_version.as_deref()?);
     Family::of(version).or_else(reports).unwrap_or(Family::V0_38)
 }
 
@@ -137,18 +132,13 @@ impl Chain for Cometbft {
         }
     }
 
-    /// With f validators down, up to f consecutive proposers may be down (rarely more than five), and each costs the
-    /// timeouts of one round. `max_stall` is twice that, plus three block times and five seconds for a busy host.
     fn default_invariants(&self, network: &Network) -> (Ms, u64) {
         let timeouts = ConsensusTimeouts::of(network);
-        let rounds = tolerated_failures(network).min(5);
-        let dead: u64 = (0..rounds).map(|round| timeouts.failed_round_ms(round)).sum();
-        let stall = Ms(2 * dead + 3 * network.block_time.0 + 5_000);
-        (stall, super::default_lag(network.block_time))
+        super::bft_invariants(network, |round| timeouts.failed_round_ms(round))
     }
 
     fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
-        let mut programs = vec![super::named_by_version(node, program(plan, node)?)];
+        let mut programs = vec![named_by_version(node, program(plan, node)?)];
         programs.extend((plan.network.app.iter()).map(|app| ("application".to_owned(), app_program(app))));
         Ok(programs)
     }
@@ -168,13 +158,8 @@ impl Chain for Cometbft {
             return Err(error.into());
         }
         let genesis = json_file(&document);
-        let nodes = plan.network.nodes.iter().enumerate();
-        let nodes = nodes.map(|(index, node)| node_spec(plan, addresses, index, node, &genesis));
-        Ok(Rendered {
-            nodes: nodes.collect::<Result<_, _>>()?,
-            keys,
-            ..Rendered::default()
-        })
+        let rendered = render_nodes(plan, addresses, |context| node_spec(context, &genesis))?;
+        Ok(Rendered { keys, ..rendered })
     }
 
     fn client(&self, connection: Connection, _dialect: Option<&Dialect>) -> Box<dyn NodeClient> {
@@ -187,7 +172,7 @@ impl Chain for Cometbft {
 
     fn capabilities(&self) -> ChainCapabilities {
         ChainCapabilities {
-            derive_key: Some(super::keys::ed25519),
+            derive_key: Some(ed25519),
             setup: Some(&Self),
             transactions: Some(&Kvstore),
             membership: Some(MembershipMethod::Transaction(&Self)),
@@ -246,12 +231,12 @@ impl SetupJobs for Cometbft {
     /// Uses the keys derived from the seed as placeholders.
     fn placeholder_outputs(&self, plan: &Plan) -> BTreeMap<String, JobOutput> {
         let output = |node: &Node| {
-            let key = validator_key(plan, &ExternalKeys::new(), &node.name)?;
-            let shown = json!({ "type": "tendermint/PubKeyEd25519", "value": key.public });
-            let stdout = shown.to_string().into_bytes();
-            Some((key_job(node), JobOutput { stdout }))
+            let stdout = public_key_json(&ed25519(plan.seed, &node.name))
+                .to_string()
+                .into_bytes();
+            (key_job(node), JobOutput { stdout })
         };
-        validators_in_place(plan).filter_map(output).collect()
+        validators_in_place(plan).map(output).collect()
     }
 }
 
@@ -284,25 +269,18 @@ fn key_job(node: &Node) -> String {
 /// Parses the public key from a job's output. CometBFT's `show-validator` prints
 /// `{"type":"tendermint/PubKeyEd25519","value":"…"}`.
 fn generated_key(node: &Node, outputs: &BTreeMap<String, JobOutput>) -> Result<ValidatorKey, ChainError> {
-    let failed = |reason: String| ChainError {
-        subject: format!("the key of {}", node.name),
-        reason,
-    };
+    let failed = |reason: &str| ChainError::new(format!("the key of {}", node.name), reason);
     let output = outputs
         .get(&key_job(node))
-        .ok_or_else(|| failed("the job that generates it on the node has not run".into()))?;
+        .ok_or_else(|| failed("the job that generates it on the node has not run"))?;
     let text = String::from_utf8_lossy(&output.stdout);
     let shown: Value = serde_json::from_str(text.trim()).unwrap_or_default();
     let public = match (shown["type"].as_str(), shown["value"].as_str()) {
         (Some("tendermint/PubKeyEd25519"), Some(public)) => ValidatorKey::from_base64(public),
         _ => None,
     };
-    public.ok_or_else(|| {
-        failed(format!(
-            "`show-validator` printed {:?} instead of an ed25519 key",
-            text.trim()
-        ))
-    })
+    let reason = format!("`show-validator` printed {:?} instead of an ed25519 key", text.trim());
+    public.ok_or_else(|| failed(&reason))
 }
 
 /// The consensus timeouts in milliseconds, named after their configuration keys.
@@ -361,49 +339,24 @@ impl ConsensusTimeouts {
     }
 }
 
-fn node_spec(
-    plan: &Plan,
-    addresses: &Addresses,
-    index: usize,
-    node: &Node,
-    genesis: &[u8],
-) -> Result<NodeSpec, ChainError> {
-    let reserved = addresses_of(addresses, node)?;
-    let settings = plan.network.config.iter().chain(&node.config);
-    let settings = settings.filter(|(key, _)| !Cometbft.is_shared(key));
-    let config = core_toml(plan, addresses, index, family_of(plan, &node.version), settings)?;
-    let mut files = vec![
-        file("config/config.toml", config.into_bytes(), false, WritePolicy::Always),
-        file("config/genesis.json", genesis.to_vec(), false, WritePolicy::Always),
-    ];
+fn node_spec(context: &NodeContext<'_>, genesis: &[u8]) -> Result<NodeSpec, ChainError> {
+    let NodeContext { plan, node, home, .. } = context;
+    let settings = context.settings().filter(|(key, _)| !Cometbft.is_shared(key));
+    let config = core_config(context, family_of(plan, &node.version), settings)?;
+    let mut files = vec![config, file("config/genesis.json", genesis)];
     files.extend(key_files(plan, node));
-    let mut components = Vec::new();
-    if let Some(app) = &plan.network.app {
-        components.push(app_component(app, node, reserved)?);
-    }
-    components.push(Component {
-        name: if components.is_empty() {
-            SINGLE_COMPONENT
-        } else {
-            App::CORE
-        }
-        .into(),
-        program: program(plan, node)?,
-        version: node.version.clone(),
-        args: vec!["start".into(), "--home".into(), home(node, reserved)?],
-        env: BTreeMap::new(),
-        ports: vec![P2P.into(), RPC.into()],
+    let mut spec = context.spec(
+        SINGLE_COMPONENT,
+        program(plan, node)?,
+        &["start", "--home", home],
         files,
-        user: user(plan, node),
-        resources: node.resources.clone(),
-    });
-    Ok(NodeSpec {
-        name: node.name.clone(),
-        placement: Placement::default(),
-        components,
-        volumes: Cometbft.layout(&plan.network).volumes,
-        started: node.start == Start::Auto,
-    })
+    );
+    if let Some(app) = &plan.network.app {
+        spec.components[0].name = App::CORE.into();
+        spec.components.insert(0, app_component(context, app)?);
+        spec.volumes.push(SOCKETS.into());
+    }
+    Ok(spec)
 }
 
 /// Returns a node's identity key, consensus key and signing state files.
@@ -412,39 +365,31 @@ pub(super) fn key_files(plan: &Plan, node: &Node) -> Vec<File> {
     let public = key.validator();
     let validator_key = json!({
         "address": public.address,
-        "pub_key": { "type": "tendermint/PubKeyEd25519", "value": public.public },
+        "pub_key": public_key_json(&public),
         "priv_key": private_key_json(&key),
     });
     let node_key = json!({ "priv_key": private_key_json(&Key::derive(plan.seed, Purpose::Node, &node.name)) });
     let state = json!({ "height": "0", "round": 0, "step": 0 });
     let mut files = vec![
-        file("config/node_key.json", json_file(&node_key), true, WritePolicy::Always),
+        secret_file("config/node_key.json", json_file(&node_key)),
         // Resetting this file would allow double-signing.
-        file(SIGNING_STATE_FILE, json_file(&state), false, WritePolicy::Once),
+        File {
+            write: WritePolicy::Once,
+            ..file(SIGNING_STATE_FILE, json_file(&state))
+        },
     ];
     if plan.network.keys == Keys::Seed || node.role != Role::Validator {
-        let key = json_file(&validator_key);
-        files.push(file("config/priv_validator_key.json", key, true, WritePolicy::Always));
+        files.push(secret_file("config/priv_validator_key.json", json_file(&validator_key)));
     }
     files
 }
 
-fn file(path: &str, content: Vec<u8>, secret: bool, write: WritePolicy) -> File {
-    File {
-        volume: HOME.into(),
-        path: path.into(),
-        content,
-        secret,
-        write,
-    }
-}
-
 /// Builds a node's application component. It removes the socket that a killed instance leaves, which would block the
 /// next one from listening.
-fn app_component(app: &App, node: &Node, reserved: &NodeAddresses) -> Result<Component, ChainError> {
-    let socket = socket(node, reserved)?;
+fn app_component(context: &NodeContext<'_>, app: &App) -> Result<Component, ChainError> {
+    let socket = socket(context)?;
     let source = app.binary.as_deref().or(app.image.as_deref());
-    let version = source.map(last_segment).unwrap_or_default();
+    let version = source.map(last_segment).unwrap_or_default().to_owned();
     Ok(Component {
         name: App::COMPONENT.into(),
         program: app_program(app),
@@ -454,18 +399,16 @@ fn app_component(app: &App, node: &Node, reserved: &NodeAddresses) -> Result<Com
         ports: Vec::new(),
         files: vec![File {
             volume: SOCKETS.into(),
-            path: SOCKET.into(),
-            content: Vec::new(),
-            secret: false,
             write: WritePolicy::Absent,
+            ..file(SOCKET, "")
         }],
         user: None,
-        resources: node.resources.clone(),
+        resources: context.node.resources.clone(),
     })
 }
 
 fn app_program(app: &App) -> Program {
-    let of_binary = || app.binary.as_deref().map(last_segment);
+    let of_binary = || app.binary.as_deref().map(|path| last_segment(path).to_owned());
     Program::Chain {
         binary: app.binary.clone(),
         image: app.image.clone(),
@@ -476,26 +419,18 @@ fn app_program(app: &App) -> Program {
     }
 }
 
-fn last_segment(path: &str) -> String {
-    path.rsplit('/').next().unwrap_or(path).to_owned()
-}
-
 /// Returns the path of the application's socket, as both components see it.
-fn socket(node: &Node, reserved: &NodeAddresses) -> Result<String, ChainError> {
-    let directory = reserved.volumes.get(SOCKETS).ok_or_else(|| ChainError {
-        subject: node.name.clone(),
-        reason: format!("no volume `{SOCKETS}` was reserved for it"),
-    })?;
+fn socket(context: &NodeContext<'_>) -> Result<String, ChainError> {
+    let directory = volume_path(context.node, context.reserved, SOCKETS)?;
     Ok(directory.join(SOCKET).display().to_string())
-}
-
-/// Returns the UID that runs a node's version, if the scenario sets one.
-fn user(plan: &Plan, node: &Node) -> Option<u32> {
-    plan.versions.get(&node.version).and_then(|version| version.user)
 }
 
 fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
     resolve_program(&Cometbft, plan, node, "cometbft", overriding_env)
+}
+
+fn public_key_json(key: &ValidatorKey) -> Value {
+    json!({ "type": "tendermint/PubKeyEd25519", "value": key.public })
 }
 
 fn private_key_json(key: &Key) -> Value {
@@ -508,11 +443,11 @@ fn private_key_json(key: &Key) -> Value {
 fn genesis_document(plan: &Plan, keys: &ExternalKeys) -> (Value, Vec<PathError>) {
     let validators: Vec<Value> = genesis_validators(plan)
         .map(|node| {
-            let own = || Key::derive(plan.seed, Purpose::Validator, &node.name).validator();
+            let own = || ed25519(plan.seed, &node.name);
             let key = keys.get(&node.name).cloned().unwrap_or_else(own);
             json!({
                 "address": key.address,
-                "pub_key": { "type": "tendermint/PubKeyEd25519", "value": key.public },
+                "pub_key": public_key_json(&key),
                 "power": node.power.to_string(),
                 "name": node.name,
             })
@@ -544,42 +479,24 @@ fn genesis_document(plan: &Plan, keys: &ExternalKeys) -> (Value, Vec<PathError>)
     (document, errors)
 }
 
-/// Checks a key of `config.toml` for any family.
-pub(super) fn check_core(key: &str, value: &Value) -> Result<(), ConfigProblem> {
-    config::check(None, key, value).map(|_| ())
-}
-
 /// Renders a node's `config.toml`: the settings that a test network needs, overridden by the scenario's. All other keys
 /// keep CometBFT's defaults.
-pub(super) fn core_toml<'a>(
-    plan: &Plan,
-    addresses: &Addresses,
-    index: usize,
+pub(super) fn core_config<'a>(
+    context: &NodeContext<'_>,
     family: Family,
     given: impl Iterator<Item = (&'a String, &'a Value)>,
-) -> Result<String, ChainError> {
-    let node = &plan.network.nodes[index];
-    let reserved = addresses_of(addresses, node)?;
-    let peers: Vec<String> = dialed_peers(plan, addresses, index)?
-        .into_iter()
-        .map(|(peer, address)| {
-            let id = Key::derive(plan.seed, Purpose::Node, &peer.name).id();
-            format!("{id}@{address}")
-        })
-        .collect();
+) -> Result<File, ChainError> {
+    let NodeContext { plan, node, .. } = context;
+    let id = |peer: &Node| Key::derive(plan.seed, Purpose::Node, &peer.name).id();
+    let peers = context.peers.iter();
+    let peers = Vec::from_iter(peers.map(|(peer, address)| format!("{}@{address}", id(peer))));
     let many = toml::Value::from(1_000);
     let mut settings: BTreeMap<&str, toml::Value> = BTreeMap::from([
         ("moniker", node.name.as_str().into()),
         ("proxy_app", "persistent_kvstore".into()),
         ("db_backend", "goleveldb".into()),
-        (
-            "rpc.laddr",
-            format!("tcp://{}", listen_address(node, reserved, RPC)?).into(),
-        ),
-        (
-            "p2p.laddr",
-            format!("tcp://{}", listen_address(node, reserved, P2P)?).into(),
-        ),
+        ("rpc.laddr", format!("tcp://{}", context.listen_address(RPC)?).into()),
+        ("p2p.laddr", format!("tcp://{}", context.listen_address(P2P)?).into()),
         ("p2p.persistent_peers", peers.join(",").into()),
         ("p2p.pex", false.into()),
         ("p2p.addr_book_strict", false.into()),
@@ -592,23 +509,14 @@ pub(super) fn core_toml<'a>(
     ]);
     settings.extend(ConsensusTimeouts::of(&plan.network).settings());
     for (key, value) in given {
-        let value = config::check(Some(family), key, value).map_err(|problem| ChainError {
-            subject: format!("the configuration of {}", node.name),
-            reason: format!("`{key}`: {}", problem.message),
-        })?;
+        let value =
+            config::check(Some(family), key, value).map_err(|problem| context.invalid_setting(key, &problem))?;
         settings.insert(key, value);
     }
     if plan.network.app.is_some() {
-        settings.insert("proxy_app", format!("unix://{}", socket(node, reserved)?).into());
+        settings.insert("proxy_app", format!("unix://{}", socket(context)?).into());
     }
-    let mut document = toml::Table::new();
-    for (key, value) in settings {
-        insert(&mut document, key, value);
-    }
-    toml::to_string(&document).map_err(|error| ChainError {
-        subject: format!("the configuration of {}", node.name),
-        reason: error.to_string(),
-    })
+    context.toml_file("config/config.toml", &toml_table(settings))
 }
 
 #[cfg(test)]

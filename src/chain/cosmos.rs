@@ -1,7 +1,7 @@
-//! Adapter for Cosmos SDK chains: the SDK's own `simd`, or any binary built with the SDK.
+//! Cosmos SDK chains: the SDK's own `simd`, or any binary built with the SDK.
 //!
 //! Consensus, keys, configuration and most of the RPC are CometBFT's. The initial state of each module comes from the
-//! binary's `init` command. The adapter adds accounts, balances and validators with keys derived from the seed, so no
+//! binary's `init` command. Trialnet adds accounts, balances and validators with keys derived from the seed, so no
 //! keyring is needed and the same plan always has the same genesis.
 //!
 //! One unit of voting power is a stake of a million tokens. Every node's operator has an account, as does every step
@@ -19,24 +19,27 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde_json::{Value, json};
 use trialnet_model::membership::{ChangeMethod, PowerChange};
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::spec::{Addresses, File, Job, JobOutput, NodeAddresses, NodeSpec, Program, WritePolicy};
+use trialnet_model::spec::{Addresses, Job, JobOutput, NodeSpec, Program};
 use trialnet_model::upgrade::KeyMove;
 use trialnet_model::{Action, Load, Ms, Network, Node, Plan, Role, Step, SyncMode, Version};
 use tx::{Account, Candidate, STAKE, SignerData, restake, send, signed_tx, unjail};
 
 use super::cometbft::{self, Cometbft, Family};
+use super::config::ValueKind;
 use super::genesis::PREFIX as GENESIS;
+use super::keys::ed25519;
 use super::membership::has_action_id;
 use super::path::{self, PathError};
+use super::render::{NodeContext, file, insert, json_file, named_by_version, render_nodes, toml_table, user};
 use super::rpc::{CometClient, Connection, NodeClient, Rpc, RpcError};
+use super::tx::{sender, senders};
 use super::{
     BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Dialect,
-    ExternalKeys, HOME, Jailing, MembershipMethod, NodeLayout, PowerTransactions, Rendered, RpcFuture, SENDERS,
-    SetupJobs, Transactions, TrustOptions, ValidatorKey, addresses_of, chain_id, comet_ports, home, insert, json_file,
-    resolve_program, single_component_spec, validator_key,
+    Jailing, MembershipMethod, NodeLayout, PowerTransactions, Rendered, RpcFuture, SENDERS, SetupJobs, Transactions,
+    TrustOptions, ValidatorKey, chain_id, comet_ports, resolve_program,
 };
 
-/// The Cosmos SDK adapter.
+/// The Cosmos SDK chain.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CosmosSdk;
 
@@ -104,7 +107,7 @@ impl Chain for CosmosSdk {
     }
 
     fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
-        Ok(vec![super::named_by_version(node, program(plan, node)?)])
+        Ok(vec![named_by_version(node, program(plan, node)?)])
     }
 
     fn render(
@@ -113,18 +116,10 @@ impl Chain for CosmosSdk {
         addresses: &Addresses,
         outputs: &BTreeMap<String, JobOutput>,
     ) -> Result<Rendered, ChainError> {
-        let printed = outputs.get(INIT).ok_or_else(|| ChainError {
-            subject: "the genesis".into(),
-            reason: "the `init` job that generates it has not run".into(),
-        })?;
+        let missing = || genesis::error("the `init` job that generates it has not run");
+        let printed = outputs.get(INIT).ok_or_else(missing)?;
         let genesis = json_file(&genesis::document(plan, printed)?);
-        let nodes = plan.network.nodes.iter().enumerate();
-        let nodes = nodes.map(|(index, node)| node_spec(plan, addresses, index, node, &genesis));
-        Ok(Rendered {
-            nodes: nodes.collect::<Result<_, _>>()?,
-            keys: ExternalKeys::new(),
-            ..Rendered::default()
-        })
+        render_nodes(plan, addresses, |context| node_spec(context, &genesis))
     }
 
     fn client(&self, connection: Connection, _dialect: Option<&Dialect>) -> Box<dyn NodeClient> {
@@ -137,7 +132,7 @@ impl Chain for CosmosSdk {
 
     fn capabilities(&self) -> ChainCapabilities {
         ChainCapabilities {
-            derive_key: Some(super::keys::ed25519),
+            derive_key: Some(ed25519),
             setup: Some(&Self),
             transactions: Some(&Self),
             membership: Some(MembershipMethod::Transaction(&Self)),
@@ -153,25 +148,14 @@ impl Chain for CosmosSdk {
 impl Configuration for CosmosSdk {
     fn check_config(&self, _version: &str, key: &str, value: &Value) -> Result<(), ConfigProblem> {
         // Bech32 allows 83 characters, including the suffix `valoper`.
-        let lower = |text: &str| (1..=76).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_lowercase());
-        if key == BECH32_PREFIX_KEY && !value.as_str().is_some_and(lower) {
-            return Err(ConfigProblem {
-                message: format!("`{key}` takes up to 76 lower-case letters such as \"cosmos\", not {value}"),
-                help: None,
-                key: false,
-            });
+        let prefix = ValueKind::Matching("up to 76 lower-case letters such as \"cosmos\"", |text| {
+            (1..=76).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_lowercase())
+        });
+        match key {
+            BECH32_PREFIX_KEY => prefix.check(key, value).map(drop),
+            _ if is_sdk_key(key) => Ok(()),
+            _ => cometbft::config::check(None, key, value).map(drop),
         }
-        if is_sdk_key(key) {
-            return Ok(());
-        }
-        cometbft::check_core(key, value).map_err(|mut problem| {
-            if problem.key && problem.help.is_none() {
-                problem.help = Some(format!(
-                    "app.toml keys start with `{APP}`, and genesis keys with `{GENESIS}`"
-                ));
-            }
-            problem
-        })
     }
 
     fn check_paths(&self, plan: &Plan, own: &BTreeMap<String, Value>) -> Vec<PathError> {
@@ -194,20 +178,10 @@ impl Configuration for CosmosSdk {
 impl SetupJobs for CosmosSdk {
     /// Runs `init` to get the initial state of each module, which only the binary knows.
     fn prepare(&self, plan: &Plan, _addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
-        let Some(node) = plan
-            .network
-            .nodes
-            .iter()
-            .find(|node| node.version == plan.network.version)
-        else {
-            return Err(ChainError {
-                subject: "the genesis".into(),
-                reason: format!(
-                    "no node runs version {}, whose binary generates it",
-                    plan.network.version
-                ),
-            });
-        };
+        let version = &plan.network.version;
+        let missing = || genesis::error(&format!("no node runs version {version}, whose binary generates it"));
+        let node = plan.network.nodes.iter().find(|node| node.version == *version);
+        let node = node.ok_or_else(missing)?;
         let args = ["init", "trialnet", "--chain-id", &chain_id(plan), "--home", INIT];
         Ok(vec![Job {
             name: INIT.into(),
@@ -288,10 +262,10 @@ fn is_sdk_key(key: &str) -> bool {
     key == BECH32_PREFIX_KEY || key.starts_with(APP) || key.starts_with(GENESIS)
 }
 
-/// Returns the chain's address prefix.
-fn bech32_prefix(plan: &Plan) -> &str {
-    let given = plan.network.config.get(BECH32_PREFIX_KEY).and_then(Value::as_str);
-    given.unwrap_or("cosmos")
+/// Returns the named account, with the chain's address prefix.
+fn account(plan: &Plan, name: &str) -> Account {
+    let prefix = plan.network.config.get(BECH32_PREFIX_KEY).and_then(Value::as_str);
+    Account::derive(plan.seed, name, prefix.unwrap_or("cosmos"))
 }
 
 /// Returns the name of the operator account that stakes for a node.
@@ -303,55 +277,30 @@ fn operator(node: &str) -> String {
 /// steps.
 fn accounts(plan: &Plan) -> Vec<String> {
     let mut names: Vec<String> = plan.network.nodes.iter().map(|node| operator(&node.name)).collect();
-    for step in &plan.steps {
-        match &step.action {
-            Action::Tx(tx) => names.push(tx.id.clone()),
-            Action::Load(load) => names.extend((0..SENDERS).map(|slot| sender(load, slot))),
-            _ => {}
-        }
-    }
+    names.extend(senders(plan));
     names.extend(plan.proposals().map(|(_, id, _)| id.to_owned()));
     names
 }
 
-fn sender(load: &Load, slot: u64) -> String {
-    format!("{}/{slot}", load.id)
-}
-
-fn node_spec(
-    plan: &Plan,
-    addresses: &Addresses,
-    index: usize,
-    node: &Node,
-    genesis: &[u8],
-) -> Result<NodeSpec, ChainError> {
-    let reserved = addresses_of(addresses, node)?;
-    let file = |path: &str, content: Vec<u8>| File {
-        volume: HOME.into(),
-        path: path.into(),
-        content,
-        secret: false,
-        write: WritePolicy::Always,
-    };
-    let config = plan.network.config.iter().chain(&node.config);
-    let core = config.filter(|(key, _)| !is_sdk_key(key));
-    let core = cometbft::core_toml(plan, addresses, index, Family::V0_37, core)?;
+fn node_spec(context: &NodeContext<'_>, genesis: &[u8]) -> Result<NodeSpec, ChainError> {
+    let NodeContext { plan, node, home, .. } = context;
+    let core = context.settings().filter(|(key, _)| !is_sdk_key(key));
+    let mut app = app_defaults(plan, context.reserved.ip);
+    for (key, value) in context.settings() {
+        set_app_key(&mut app, key, value)?;
+    }
     let mut files = vec![
-        file("config/config.toml", core.into_bytes()),
-        file("config/app.toml", app_toml(plan, node, reserved)?.into_bytes()),
-        file("config/genesis.json", genesis.to_vec()),
+        cometbft::core_config(context, Family::V0_37, core)?,
+        context.toml_file("config/app.toml", &app)?,
+        file("config/genesis.json", genesis),
     ];
     files.extend(cometbft::key_files(plan, node));
-    let args = ["start".to_owned(), "--home".to_owned(), home(node, reserved)?];
-    let mut spec = single_component_spec(node, COMPONENT, program(plan, node)?, args.into(), files);
-    spec.components[0].user = user(plan, node);
-    Ok(spec)
+    Ok(context.spec(COMPONENT, program(plan, node)?, &["start", "--home", home], files))
 }
 
 /// Returns the `app.toml` settings that trialnet needs. All other keys keep the binary's defaults.
 fn app_defaults(plan: &Plan, ip: IpAddr) -> Value {
-    let mut document = toml::Table::new();
-    let settings: [(&str, toml::Value); 7] = [
+    let mut document = toml_table([
         ("minimum-gas-prices", format!("0{STAKE}").into()),
         ("api.enable", false.into()),
         ("api.address", format!("tcp://{ip}:1317").into()),
@@ -359,10 +308,7 @@ fn app_defaults(plan: &Plan, ip: IpAddr) -> Value {
         ("grpc.address", format!("{ip}:9090").into()),
         ("grpc-web.enable", false.into()),
         ("grpc-web.address", format!("{ip}:9091").into()),
-    ];
-    for (key, value) in settings {
-        insert(&mut document, key, value);
-    }
+    ]);
     if plan.network.nodes.iter().any(|node| node.sync == SyncMode::State) {
         // SDK 0.45 refuses to snapshot a height that it will prune. A `snapshot-keep-recent` of 0 keeps all snapshots.
         insert(&mut document, "pruning", "nothing".into());
@@ -382,22 +328,6 @@ fn set_app_key(document: &mut Value, key: &str, value: &Value) -> Result<(), Pat
     Ok(())
 }
 
-fn app_toml(plan: &Plan, node: &Node, reserved: &NodeAddresses) -> Result<String, ChainError> {
-    let mut document = app_defaults(plan, reserved.ip);
-    for (key, value) in plan.network.config.iter().chain(&node.config) {
-        set_app_key(&mut document, key, value)?;
-    }
-    toml::to_string(&document).map_err(|error| ChainError {
-        subject: format!("the configuration of {}", node.name),
-        reason: error.to_string(),
-    })
-}
-
-/// Returns the UID that runs a node's version, if the scenario sets one.
-fn user(plan: &Plan, node: &Node) -> Option<u32> {
-    plan.versions.get(&node.version).and_then(|version| version.user)
-}
-
 fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
     resolve_program(&CosmosSdk, plan, node, "simd", overriding_env)
 }
@@ -405,7 +335,7 @@ fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
 /// Sends the `n`th transaction of a load, a transfer with a memo of `size` bytes. If an earlier transaction of the
 /// account was rejected or lost, the node's error supplies the correct sequence.
 async fn send_load(plan: &Plan, load: &Load, rpc: &Rpc, n: u64) -> Result<String, RpcError> {
-    let sender = sender(load, n % SENDERS);
+    let sender = sender(load, n);
     let memo = "x".repeat(load.size);
     send_with_sequence(rpc, n / SENDERS, |sequence| transfer(plan, &sender, sequence, &memo)).await
 }
@@ -430,8 +360,7 @@ fn expected_sequence(error: &RpcError) -> Option<u64> {
 
 /// Builds a transfer of one token, with a memo, from the named account.
 fn transfer(plan: &Plan, from: &str, sequence: u64, memo: &str) -> Vec<u8> {
-    let account = |name: &str| Account::derive(plan.seed, name, bech32_prefix(plan));
-    let (sender, receiver) = (account(from), account(&format!("to {from}")));
+    let (sender, receiver) = (account(plan, from), account(plan, &format!("to {from}")));
     sign(plan, from, &sender, sequence, &send(&sender, &receiver), memo)
 }
 
@@ -463,14 +392,14 @@ fn staking_tx(plan: &Plan, id: &str, PowerChange { validator, power }: &PowerCha
         .collect();
     let before = earlier.last().copied().or(in_genesis.map(|node| node.power));
     let name = operator(owner);
-    let account = Account::derive(plan.seed, &name, bech32_prefix(plan));
-    let key = validator_key(plan, &ExternalKeys::new(), owner).map(|key| key.public);
+    let account = account(plan, &name);
+
     let message = match before {
         _ if plan.steps.get(here).map(change_method) == Some(ChangeMethod::Unjail) => unjail(&account),
         Some(before) => restake(&account, before, *power),
         None => Candidate {
             moniker: owner,
-            key: &key.unwrap_or_default(),
+            key: &ed25519(plan.seed, owner).public,
             power: *power,
         }
         .message(&account),
@@ -512,7 +441,7 @@ mod tests {
 
     use super::*;
     use crate::sample::{addresses, plan, set_tx_steps};
-    use crate::tx_bytes;
+    use crate::{ExternalKeys, tx_bytes};
 
     fn text<'a>(spec: &'a NodeSpec, path: &str) -> &'a str {
         let files = &spec.components[0].files;

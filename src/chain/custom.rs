@@ -1,6 +1,6 @@
-//! Adapter for a chain that the scenario defines (`chain = "custom"`): any binary, and how to query its nodes.
+//! A chain that the scenario defines (`chain = "custom"`): any binary, and how to query its nodes.
 //!
-//! Trialnet knows only what the scenario declares, and judges nothing else. The adapter fills in the placeholders for
+//! Trialnet knows only what the scenario declares, and judges nothing else. Trialnet fills in the placeholders for
 //! listen addresses, peers and file paths. As with the other third-party chains, both sides of a pair dial, so that a
 //! restarted node reconnects at once.
 
@@ -9,17 +9,18 @@ use std::net::SocketAddr;
 
 use serde_json::Value;
 use trialnet_model::custom::{Custom as Described, fill};
-use trialnet_model::spec::{Addresses, File, JobOutput, NodeSpec, Port, Program, WritePolicy};
+use trialnet_model::spec::{Addresses, File, JobOutput, NodeSpec, Port, Program};
 use trialnet_model::{Network, Node, Plan, Version};
 
+use super::render::{NodeContext, file, last_segment, named_by_version, render_nodes, version_table};
 use super::rpc::{CometClient, Connection, EthClient, NodeClient, QueryClient};
 use super::tx::Kvstore;
 use super::{
-    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Dialect, ExternalKeys, HOME,
-    NodeLayout, Rendered, addresses_of, chain_id, dialed_peers, ethereum, home, single_component_spec,
+    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Dialect, NodeLayout, Rendered,
+    chain_id, ethereum,
 };
 
-/// The custom chain adapter.
+/// The chain that `[network.custom]` defines.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Custom;
 
@@ -51,7 +52,7 @@ impl Chain for Custom {
     }
 
     fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
-        Ok(vec![super::named_by_version(node, program(plan, node)?.0)])
+        Ok(vec![named_by_version(node, program(plan, node)?)])
     }
 
     fn render(
@@ -60,21 +61,12 @@ impl Chain for Custom {
         addresses: &Addresses,
         _outputs: &BTreeMap<String, JobOutput>,
     ) -> Result<Rendered, ChainError> {
-        let described = plan.network.custom.as_ref().ok_or_else(|| ChainError {
-            subject: "the network".into(),
-            reason: "`[network.custom]` is missing".into(),
-        })?;
-        let nodes = plan.network.nodes.iter();
-        let handshakes = nodes
-            .clone()
-            .filter_map(|node| Some((node.name.clone(), handshake_payload(plan, described, node)?)));
+        let missing = || ChainError::new("the network", "`[network.custom]` is missing");
+        let described = plan.network.custom.as_ref().ok_or_else(missing)?;
+        let handshake = |node: &Node| Some((node.name.clone(), handshake_payload(plan, described, node)?));
         Ok(Rendered {
-            nodes: nodes
-                .enumerate()
-                .map(|(index, node)| node_spec(plan, described, addresses, index, node))
-                .collect::<Result<_, _>>()?,
-            keys: ExternalKeys::new(),
-            handshakes: handshakes.collect(),
+            handshakes: plan.network.nodes.iter().filter_map(handshake).collect(),
+            ..render_nodes(plan, addresses, |context| node_spec(context, described))?
         })
     }
 
@@ -109,26 +101,19 @@ impl Configuration for Custom {
     }
 }
 
-fn node_spec(
-    plan: &Plan,
-    described: &Described,
-    addresses: &Addresses,
-    index: usize,
-    node: &Node,
-) -> Result<NodeSpec, ChainError> {
-    let reserved = addresses_of(addresses, node)?;
-    let home = home(node, reserved)?;
-    let peers: Vec<String> = dialed_peers(plan, addresses, index)?
-        .into_iter()
-        .map(|(peer, address)| peer_text(plan, described, peer, address))
-        .collect();
+fn node_spec(context: &NodeContext<'_>, described: &Described) -> Result<NodeSpec, ChainError> {
+    let NodeContext {
+        plan, node, reserved, ..
+    } = context;
+    let peers = context.peers.iter();
+    let peers = Vec::from_iter(peers.map(|(peer, address)| peer_text(plan, described, peer, *address)));
     let block = plan.network.block_time.0;
     let value = |placeholder: &str| {
         Some(match placeholder {
             "name" => node.name.clone(),
-            "index" => index.to_string(),
+            "index" => context.index.to_string(),
             "ip" => reserved.ip.to_string(),
-            "home" => home.clone(),
+            "home" => context.home.clone(),
             "version" => node.version.clone(),
             "chain_id" => chain_id(plan),
             "seed" => plan.seed.to_string(),
@@ -136,11 +121,7 @@ fn node_spec(
             "block_time_ms" => block.to_string(),
             "nodekey" => ethereum::node_key(plan.seed, &node.name).0,
             "peers" => peers.join(&described.separator),
-            placeholder => match node
-                .config
-                .get(placeholder)
-                .or_else(|| plan.network.config.get(placeholder))
-            {
+            placeholder => match context.setting(placeholder) {
                 Some(Value::String(text)) => text.clone(),
                 Some(value) => value.to_string(),
                 None => reserved.ports.get(placeholder)?.to_string(),
@@ -152,31 +133,27 @@ fn node_spec(
             return vec![fill(arg, value)];
         }
         let with = |peer: &String| {
-            fill(arg, |placeholder| {
-                if placeholder == "peer" {
+            fill(arg, |name| {
+                if name == "peer" {
                     Some(peer.clone())
                 } else {
-                    value(placeholder)
+                    value(name)
                 }
             })
         };
         peers.iter().map(with).collect()
     });
     let files = described.files.iter().map(|(path, text)| File {
-        volume: HOME.into(),
-        path: path.into(),
-        content: fill(text, value).into_bytes(),
         secret: text.contains("{nodekey}"),
-        write: WritePolicy::Always,
+        ..file(path, fill(text, value))
     });
-    let (program, user) = program(plan, node)?;
-    let mut spec = single_component_spec(node, COMPONENT, program, args.collect(), files.collect());
+    let mut spec = context.spec(COMPONENT, program(plan, node)?, &Vec::from_iter(args), files.collect());
     let component = &mut spec.components[0];
     component.env = (described.env.iter())
         .map(|(name, text)| (name.clone(), fill(text, value)))
         .collect();
     component.ports = described.ports.keys().cloned().collect();
-    component.user = user;
+
     Ok(spec)
 }
 
@@ -212,33 +189,23 @@ fn seconds(ms: u64) -> String {
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// Returns the binary of a node's version and the UID that runs it.
-fn program(plan: &Plan, node: &Node) -> Result<(Program, Option<u32>), ChainError> {
-    let Version {
-        binary,
-        image,
-        program,
-        user,
-        reported_version: _,
-    } = plan.versions.get(&node.version).cloned().unwrap_or_default();
-    let of_binary = binary
-        .as_ref()
-        .map(|path| path.rsplit('/').next().unwrap_or(path).to_owned());
-    let (Some(program), true) = (program.or(of_binary), binary.is_some() || image.is_some()) else {
-        return Err(ChainError {
-            subject: node.name.clone(),
-            reason: format!("no binary is set for version {}", node.version),
-        });
+/// Returns the binary of a node's version.
+fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
+    let version = plan.versions.get(&node.version).cloned().unwrap_or_default();
+    let file_name = version.binary.as_deref().map(|path| last_segment(path).to_owned());
+    let has_source = version.binary.is_some() || version.image.is_some();
+    let Some(program) = version.program.or(file_name).filter(|_| has_source) else {
+        let reason = format!("no binary is set for version {}", node.version);
+        return Err(ChainError::new(&node.name, reason));
     };
-    let program = Program::Chain {
-        binary,
-        image,
+    Ok(Program::Chain {
+        binary: version.binary,
+        image: version.image,
         program,
         hint: "set `binary` in `[network.custom]` to a name on PATH or to a path".into(),
-        table: format!("`[network.custom]` or {}", super::version_table(&node.version)),
+        table: format!("`[network.custom]` or {}", version_table(&node.version)),
         unset_env: Vec::new(),
-    };
-    Ok((program, user))
+    })
 }
 
 #[cfg(test)]

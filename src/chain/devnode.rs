@@ -1,4 +1,4 @@
-//! Adapter for trialnet's built-in BFT chain, `trialnet devnode`.
+//! Trialnet's built-in BFT chain, `trialnet devnode`.
 //!
 //! In each pair, only the node that comes later in the plan dials. Devnodes redial within a second, so a second link
 //! would gain nothing.
@@ -10,42 +10,54 @@ use serde_json::{Value, json};
 use trialnet_model::membership::PowerChange;
 use trialnet_model::misbehave::Spec;
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::spec::{Addresses, File, JobOutput, NodeSpec, Program, WritePolicy};
+use trialnet_model::spec::{Addresses, JobOutput, NodeSpec, Program};
 use trialnet_model::{BackendKind, Ms, Network, Node, Plan, Version};
 
-use super::keys::{Key, Purpose};
+use super::config::ValueKind::{self, AtLeast, Managed, Matching, Text};
+use super::config::{BLOCK_TIME, LISTENS, NODE_NAME, PEERS};
+use super::keys::{Key, Purpose, ed25519};
 use super::membership::kvstore_tx;
+use super::render::{
+    GENESIS_TIME, NodeContext, file, genesis_validators, json_file, named_by_version, render_nodes, secret_file,
+    version_table,
+};
 use super::rpc::{CometClient, Connection, NodeClient};
 use super::tx::Kvstore;
 use super::{
-    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Dialect, ExternalKeys, GENESIS_TIME,
-    HOME, MAX_MESH_NODES, MembershipMethod, NodeLayout, P2P, PowerTransactions, RPC, Rendered, ValidatorKey,
-    addresses_of, chain_id, comet_ports, dialed_peers, genesis_validators, home, json_file, listen_address,
-    single_component_spec, tolerated_failures, topology,
+    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Dialect, MAX_MESH_NODES,
+    MembershipMethod, NodeLayout, P2P, PowerTransactions, RPC, Rendered, ValidatorKey, chain_id, comet_ports, topology,
 };
 
-/// The devnode adapter.
+/// The devnode chain.
 #[derive(Clone, Copy, Debug)]
 pub struct Devnode;
 
 /// The name of a node's only component.
 const COMPONENT: &str = "devnode";
 
-/// The duration keys that a scenario may set.
-const DURATION_KEYS: [&str; 4] = ["timeout_propose", "timeout_prevote", "timeout_precommit", "start_delay"];
 const MISBEHAVE: &str = "misbehave";
 /// The key for the height at which a node exits.
 const HALT: &str = "halt_height";
 
-/// The keys of `config.json` that trialnet sets.
-const MANAGED_KEYS: [&str; 7] = [
-    "name",
-    "chain_id",
-    "p2p_listen",
-    "rpc_listen",
-    "peers",
-    "block_time",
-    "version",
+const DURATION: &str = "a duration such as \"500ms\"";
+/// With a zero timeout a node would never agree on a proposal.
+const TIMEOUT: ValueKind = Matching(DURATION, |text| duration(text).is_some_and(|time| !time.is_zero()));
+
+/// The keys of `config.json`.
+const KEYS: &[(&str, ValueKind)] = &[
+    ("timeout_propose", TIMEOUT),
+    ("timeout_prevote", TIMEOUT),
+    ("timeout_precommit", TIMEOUT),
+    ("start_delay", Matching(DURATION, |text| duration(text).is_some())),
+    (HALT, AtLeast(1)),
+    (MISBEHAVE, Text),
+    ("name", Managed(NODE_NAME)),
+    ("chain_id", Managed("it derives from the scenario name and the seed")),
+    ("p2p_listen", Managed(LISTENS)),
+    ("rpc_listen", Managed(LISTENS)),
+    ("peers", Managed(PEERS)),
+    ("block_time", Managed(BLOCK_TIME)),
+    ("version", Managed("it is the `version` of the network or the group")),
 ];
 
 static INFO: ChainInfo = ChainInfo {
@@ -87,8 +99,6 @@ impl Chain for Devnode {
         pairs.into_iter().map(|(earlier, later)| (later, earlier)).collect()
     }
 
-    /// Uses CometBFT's formula: twice the rounds of up to f (at most five) consecutive dead proposers, plus three block
-    /// times and five seconds for a busy host.
     fn default_invariants(&self, network: &Network) -> (Ms, u64) {
         let time = |key: &str, default: u64| {
             let given = network.config.get(key).and_then(Value::as_str);
@@ -98,13 +108,11 @@ impl Chain for Devnode {
         // The devnode's defaults. Each further round adds half of the base timeouts.
         let propose = time("timeout_propose", (2 * block + 200).max(400));
         let vote = time("timeout_precommit", block.max(200));
-        let rounds = tolerated_failures(network).min(5);
-        let dead: u64 = (0..rounds).map(|round| (propose + vote) * (2 + round) / 2).sum();
-        (Ms(2 * dead + 3 * block + 5_000), super::default_lag(network.block_time))
+        super::bft_invariants(network, |round| (propose + vote) * (2 + round) / 2)
     }
 
     fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
-        Ok(vec![super::named_by_version(node, program(plan, node))])
+        Ok(vec![named_by_version(node, program(plan, node))])
     }
 
     fn render(
@@ -114,13 +122,7 @@ impl Chain for Devnode {
         _outputs: &BTreeMap<String, JobOutput>,
     ) -> Result<Rendered, ChainError> {
         let genesis = json_file(&genesis(plan));
-        let nodes = plan.network.nodes.iter().enumerate();
-        let nodes = nodes.map(|(index, node)| node_spec(plan, addresses, index, node, &genesis));
-        Ok(Rendered {
-            nodes: nodes.collect::<Result<_, _>>()?,
-            keys: ExternalKeys::new(),
-            ..Rendered::default()
-        })
+        render_nodes(plan, addresses, |context| node_spec(context, &genesis))
     }
 
     fn client(&self, connection: Connection, _dialect: Option<&Dialect>) -> Box<dyn NodeClient> {
@@ -133,7 +135,7 @@ impl Chain for Devnode {
 
     fn capabilities(&self) -> ChainCapabilities {
         ChainCapabilities {
-            derive_key: Some(super::keys::ed25519),
+            derive_key: Some(ed25519),
             transactions: Some(&Kvstore),
             membership: Some(MembershipMethod::Transaction(&Self)),
             ..ChainCapabilities::default()
@@ -153,36 +155,15 @@ impl PowerTransactions for Devnode {
     }
 }
 
-fn node_spec(
-    plan: &Plan,
-    addresses: &Addresses,
-    index: usize,
-    node: &Node,
-    genesis: &[u8],
-) -> Result<NodeSpec, ChainError> {
-    let reserved = addresses_of(addresses, node)?;
+fn node_spec(context: &NodeContext<'_>, genesis: &[u8]) -> Result<NodeSpec, ChainError> {
+    let NodeContext { plan, node, home, .. } = context;
     let key = Key::derive(plan.seed, Purpose::Validator, &node.name);
-    let file = |path: &str, content: Vec<u8>, secret| File {
-        volume: HOME.into(),
-        path: path.into(),
-        content,
-        secret,
-        write: WritePolicy::Always,
-    };
     let files = vec![
-        file("config.json", json_file(&config(plan, addresses, index, node)?), false),
-        file("genesis.json", genesis.to_vec(), false),
-        file(
-            "key.json",
-            json_file(&json!({ "private_key": key.seed_base64() })),
-            true,
-        ),
+        file("config.json", json_file(&config(context)?)),
+        file("genesis.json", genesis),
+        secret_file("key.json", json_file(&json!({ "private_key": key.seed_base64() }))),
     ];
-    let version = plan.versions.get(&node.version);
-    let args = vec!["devnode".into(), "--home".into(), home(node, reserved)?];
-    let mut spec = single_component_spec(node, COMPONENT, program(plan, node), args, files);
-    spec.components[0].user = version.and_then(|version| version.user);
-    Ok(spec)
+    Ok(context.spec(COMPONENT, program(plan, node), &["devnode", "--home", home], files))
 }
 
 /// Returns the trialnet build that the node's version names, or else the running one.
@@ -195,7 +176,7 @@ fn program(plan: &Plan, node: &Node) -> Program {
             image: image.clone(),
             program: program.clone().unwrap_or_else(|| "trialnet".into()),
             hint: "it must be a build of trialnet; omit `binary` to use the running one".into(),
-            table: super::version_table(&node.version),
+            table: version_table(&node.version),
             unset_env: Vec::new(),
         },
         _ => Program::Trialnet,
@@ -203,45 +184,37 @@ fn program(plan: &Plan, node: &Node) -> Program {
 }
 
 /// Builds the node's `config.json`.
-fn config(plan: &Plan, addresses: &Addresses, index: usize, node: &Node) -> Result<Value, ChainError> {
-    let reserved = addresses_of(addresses, node)?;
-    let peers: Vec<Value> = dialed_peers(plan, addresses, index)?
-        .into_iter()
-        .map(|(peer, address)| {
-            let key = Key::derive(plan.seed, Purpose::Validator, &peer.name).validator();
-            json!({ "name": peer.name, "public_key": key.public, "address": address.to_string() })
-        })
-        .collect();
-    let reports = plan
-        .versions
-        .get(&node.version)
-        .and_then(|version| version.reported_version.clone());
+fn config(context: &NodeContext<'_>) -> Result<Value, ChainError> {
+    let NodeContext { plan, node, .. } = context;
+    let peers = context.peers.iter().map(|(peer, address)| {
+        let key = ed25519(plan.seed, &peer.name);
+        json!({ "name": peer.name, "public_key": key.public, "address": address.to_string() })
+    });
+    let version = plan.versions.get(&node.version);
+    let reported = version.and_then(|version| version.reported_version.as_ref());
     let mut config = json!({
         "name": node.name,
         "chain_id": chain_id(plan),
-        "p2p_listen": listen_address(node, reserved, P2P)?.to_string(),
-        "rpc_listen": listen_address(node, reserved, RPC)?.to_string(),
-        "peers": peers,
+        "p2p_listen": context.listen_address(P2P)?.to_string(),
+        "rpc_listen": context.listen_address(RPC)?.to_string(),
+        "peers": Value::from_iter(peers),
         "block_time": format!("{}ms", plan.network.block_time.0),
-        "version": reports.unwrap_or_else(|| node.version.clone()),
+        "version": reported.unwrap_or(&node.version),
     });
-    for (key, value) in plan.network.config.iter().chain(&node.config) {
-        check(key, value).map_err(|problem| ChainError {
-            subject: format!("the configuration of {}", node.name),
-            reason: format!("`{key}`: {}", problem.message),
-        })?;
-        if let Some(unknown_peer) = unknown_peers(plan, key, value).next() {
-            return Err(ChainError {
-                subject: format!("the configuration of {}", node.name),
-                reason: format!("`{key}` names the unknown node {unknown_peer}"),
-            });
+    for (key, value) in context.settings() {
+        let invalid = |problem| context.invalid_setting(key, &problem);
+        check(key, value).map_err(invalid)?;
+        config[key] = value.clone();
+        if key == MISBEHAVE {
+            let mut peers = misbehaviors(value)
+                .map_err(invalid)?
+                .into_iter()
+                .flat_map(|spec| spec.peers);
+            if let Some(unknown) = peers.find(|peer| plan.node_index(peer).is_none()) {
+                return Err(context.config_error(format!("`{key}` names the unknown node {unknown}")));
+            }
+            config[key] = list(value).into();
         }
-        // A single misbehavior may be written without list brackets.
-        let value = match value {
-            Value::String(one) if key == MISBEHAVE => json!([one]),
-            other => other.clone(),
-        };
-        config[key] = value;
     }
     Ok(config)
 }
@@ -249,7 +222,7 @@ fn config(plan: &Plan, addresses: &Addresses, index: usize, node: &Node) -> Resu
 fn genesis(plan: &Plan) -> Value {
     let validators: Vec<Value> = genesis_validators(plan)
         .map(|node| {
-            let key = Key::derive(plan.seed, Purpose::Validator, &node.name).validator();
+            let key = ed25519(plan.seed, &node.name);
             json!({ "name": node.name, "public_key": key.public, "power": node.power })
         })
         .collect();
@@ -257,53 +230,17 @@ fn genesis(plan: &Plan) -> Value {
 }
 
 fn check(key: &str, value: &Value) -> Result<(), ConfigProblem> {
-    if MANAGED_KEYS.contains(&key) {
-        return Err(ConfigProblem {
-            message: format!("`{key}` is set by trialnet"),
-            help: Some(match key {
-                "block_time" => "set `block_time` in [network]".into(),
-                "version" => "set `version` in [network] or in the group".into(),
-                _ => "remove the key".into(),
-            }),
-            key: true,
-        });
+    match KEYS.iter().find(|(known, _)| *known == key) {
+        Some((MISBEHAVE, _)) => misbehaviors(value).map(drop),
+        Some((_, kind)) => kind.check(key, value).map(drop),
+        None => {
+            let settable = KEYS.iter().filter(|(_, kind)| kind.is_settable());
+            let known: Vec<&str> = settable.map(|(known, _)| *known).collect();
+            let problem = ConfigProblem::of_key(format!("the devnode has no configuration key `{key}`"));
+            let help = format!("valid keys: {}", known.join(", "));
+            Err(problem.with_help(help).with_suggestion(key, &known))
+        }
     }
-    let wrong = |what: &str| ConfigProblem {
-        message: format!("`{key}` takes {what}, not {value}"),
-        help: None,
-        key: false,
-    };
-    if DURATION_KEYS.contains(&key) {
-        let time = value.as_str().and_then(duration);
-        // With a zero timeout a node would never agree on a proposal.
-        let fits = time.is_some_and(|time| !time.is_zero() || key == "start_delay");
-        return if fits {
-            Ok(())
-        } else {
-            Err(wrong("a duration such as \"500ms\""))
-        };
-    }
-    if key == HALT {
-        let fits = value.as_u64().is_some_and(|height| height > 0);
-        return if fits { Ok(()) } else { Err(wrong("a height above 0")) };
-    }
-    if key == MISBEHAVE {
-        return check_misbehaviors(value).map_err(|what| wrong(&what));
-    }
-    let known = DURATION_KEYS.iter().copied().chain([HALT, MISBEHAVE]);
-    let near = known
-        .clone()
-        .map(|known| (strsim::damerau_levenshtein(known, key), known))
-        .min()
-        .filter(|(distance, _)| *distance <= 1 + key.len() / 4);
-    Err(ConfigProblem {
-        message: format!("the devnode has no configuration key `{key}`"),
-        help: Some(match near {
-            Some((_, near)) => format!("did you mean `{near}`?"),
-            None => format!("valid keys: {}", known.collect::<Vec<_>>().join(", ")),
-        }),
-        key: true,
-    })
 }
 
 /// Returns the elements of a list, or a single value as a one-element slice.
@@ -314,24 +251,14 @@ fn list(value: &Value) -> &[Value] {
     }
 }
 
-/// Returns the peers that a misbehavior targets but that are not in the plan.
-fn unknown_peers<'a>(plan: &'a Plan, key: &str, value: &'a Value) -> impl Iterator<Item = String> + 'a {
-    let list = if key == MISBEHAVE { list(value) } else { &[] };
-    let specs = list.iter().filter_map(|one| one.as_str()?.parse::<Spec>().ok());
-    let peers = specs.flat_map(|spec| spec.peers);
-    peers.filter(|peer| plan.node_index(peer).is_none())
-}
-
-/// Checks that `value` is a valid misbehavior or a list of them.
-fn check_misbehaviors(value: &Value) -> Result<(), String> {
-    for one in list(value) {
-        let text = one
-            .as_str()
-            .ok_or("a misbehavior such as \"crash@15\", or a list of them")?;
-        text.parse::<Spec>()
-            .map_err(|error| format!("valid misbehaviors ({error})"))?;
-    }
-    Ok(())
+/// Parses a misbehavior or a list of them.
+fn misbehaviors(value: &Value) -> Result<Vec<Spec>, ConfigProblem> {
+    let wrong = |expected: &str| ConfigProblem::wrong_value(MISBEHAVE, expected, value);
+    let parse = |one: &Value| match one.as_str().map(str::parse) {
+        Some(spec) => spec.map_err(|error| wrong(&format!("valid misbehaviors ({error})"))),
+        None => Err(wrong("a misbehavior such as \"crash@15\", or a list of them")),
+    };
+    list(value).iter().map(parse).collect()
 }
 
 fn duration(text: &str) -> Option<Duration> {
@@ -343,7 +270,7 @@ mod tests {
 
     use super::*;
     use crate::sample::{addresses, plan};
-    use crate::validator_key;
+    use crate::{ExternalKeys, validator_key};
 
     fn parsed(spec: &NodeSpec, path: &str) -> Value {
         let files = &spec.components[0].files;

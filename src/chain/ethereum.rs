@@ -1,6 +1,6 @@
-//! Adapter for standalone geth 1.12 and 1.13 with Clique proof of authority (EIP-225).
+//! Standalone geth 1.12 and 1.13 with Clique proof of authority (EIP-225).
 //!
-//! Validators are the sealers, each with one vote. The adapter generates all node files, including keys. The genesis is
+//! Validators are the sealers, each with one vote. Trialnet generates all node files, including keys. The genesis is
 //! part of the node's configuration, and geth writes it to an empty database at startup, so no setup job is needed.
 //!
 //! Peers are fixed and discovery is disabled. Both sides of a pair dial, so that a restarted node reconnects at once;
@@ -21,26 +21,28 @@ mod tx;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(super) use handshake::auth as handshake_payload;
 use keys::Key;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::spec::{Addresses, File, JobOutput, NodeSpec, Program, WritePolicy};
-use trialnet_model::{Action, Call, Load, Ms, Network, Node, Plan, Role, Version};
+use trialnet_model::spec::{Addresses, JobOutput, NodeSpec, Port, Program};
+use trialnet_model::{Call, Load, Ms, Network, Node, Plan, Role, Version};
 use tx::Transaction;
 
-use super::balances::Balances;
 use super::keys::Purpose;
+use super::render::{
+    NodeContext, genesis_validators, insert, json_file, named_by_version, render_nodes, secret_file, toml_table,
+};
 use super::rpc::{Connection, EthClient, NodeClient, Rpc, RpcError};
-use super::tx::SENDERS;
+use super::tx::{sender, senders};
 use super::{
-    BalanceQueries, Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Contracts, Dialect,
-    ExternalKeys, GenesisReports, HOME, MembershipMethod, NodeLayout, P2P, RPC, Rendered, RpcFuture, Transactions,
-    ValidatorKey, ValidatorVotes, addresses_of, chain_id, dialed_peers, genesis_validators, home, insert, json_file,
-    listen_address, port_list, resolve_program, single_component_spec,
+    BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Contracts,
+    Dialect, GenesisReports, MembershipMethod, NodeLayout, P2P, RPC, Rendered, RpcFuture, Transactions, ValidatorKey,
+    ValidatorVotes, chain_id, resolve_program,
 };
 
-/// The Ethereum adapter.
+/// The Ethereum chain.
 #[derive(Clone, Copy, Debug)]
 pub struct Ethereum;
 
@@ -114,7 +116,7 @@ impl Chain for Ethereum {
     }
 
     fn layout(&self, _network: &Network) -> NodeLayout {
-        NodeLayout::single(COMPONENT, port_list([(P2P, 30303), (RPC, 8545)]))
+        NodeLayout::single(COMPONENT, vec![Port::new(P2P, 30303), Port::new(RPC, 8545)])
     }
 
     /// A block takes its interval, plus the out-of-turn delay if the in-turn sealer is down. Sealers on different forks
@@ -129,7 +131,7 @@ impl Chain for Ethereum {
     }
 
     fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
-        Ok(vec![super::named_by_version(node, program(plan, node)?)])
+        Ok(vec![named_by_version(node, program(plan, node)?)])
     }
 
     fn render(
@@ -139,15 +141,10 @@ impl Chain for Ethereum {
         _outputs: &BTreeMap<String, JobOutput>,
     ) -> Result<Rendered, ChainError> {
         let genesis = genesis(plan);
-        let names = plan.network.nodes.iter().map(|node| &node.name);
-        let nodes = plan.network.nodes.iter().enumerate();
-        let nodes = nodes.map(|(index, node)| node_spec(plan, addresses, index, node, &genesis));
+        let handshake = |node: &Node| (node.name.clone(), handshake_payload(plan.seed, &node.name));
         Ok(Rendered {
-            nodes: nodes.collect::<Result<_, _>>()?,
-            keys: ExternalKeys::new(),
-            handshakes: names
-                .map(|name| (name.clone(), handshake::auth(plan.seed, name)))
-                .collect(),
+            handshakes: plan.network.nodes.iter().map(handshake).collect(),
+            ..render_nodes(plan, addresses, |context| node_spec(context, &genesis))?
         })
     }
 
@@ -231,9 +228,8 @@ impl GenesisReports for Ethereum {
 
     fn reported_genesis<'a>(&'a self, rpc: &'a Rpc) -> RpcFuture<'a, String> {
         Box::pin(async {
-            Ok(forks::describe_reported(
-                &EthClient::new(rpc.connection()).chain_config().await?,
-            ))
+            let config = EthClient::new(rpc.connection()).chain_config().await?;
+            Ok(forks::describe_reported(&config))
         })
     }
 }
@@ -247,11 +243,6 @@ fn overriding_env(_binary: &str) -> Vec<String> {
 pub(super) fn node_key(seed: u64, node: &str) -> (String, String) {
     let key = Key::derive(seed, Purpose::Node, node);
     (key.private(), key.public())
-}
-
-/// Returns the RLPx handshake payload for a node.
-pub(super) fn handshake_payload(seed: u64, node: &str) -> Vec<u8> {
-    handshake::auth(seed, node)
 }
 
 /// Returns the account with which a node seals, or would seal once authorized.
@@ -279,7 +270,7 @@ fn deploy_or_call(plan: &Plan, from: &str, nonce: u64, of: Option<&str>, data: &
 /// Sends the `n`th transaction of a load: a call, or a transfer with `size` bytes of data. The nonce is queried from
 /// the node, because a rejected or lost transaction would leave a gap that blocks all later ones.
 async fn send_load(plan: &Plan, load: &Load, rpc: &Rpc, n: u64) -> Result<String, RpcError> {
-    let sender = sender(load, n % SENDERS);
+    let sender = sender(load, n);
     let account = Key::derive(plan.seed, Purpose::Account, &sender).address();
     let nonce = EthClient::new(rpc.connection()).nonce(&account).await?;
     let bytes = match &load.call {
@@ -287,10 +278,6 @@ async fn send_load(plan: &Plan, load: &Load, rpc: &Rpc, n: u64) -> Result<String
         None => transfer(plan, &sender, nonce, &vec![b'x'; load.size]),
     };
     rpc.send_tx(&bytes).await
-}
-
-fn sender(load: &Load, slot: u64) -> String {
-    format!("{}/{slot}", load.id)
 }
 
 fn transfer(plan: &Plan, from: &str, nonce: u64, data: &[u8]) -> Vec<u8> {
@@ -325,19 +312,6 @@ async fn balances(plan: &Plan, rpc: &Rpc, height: u64) -> Result<Balances, RpcEr
 /// Returns the recipient of an account's transfers.
 fn receiver(plan: &Plan, from: &str) -> Key {
     Key::derive(plan.seed, Purpose::Account, &format!("to {from}"))
-}
-
-/// Returns the names of the accounts that steps send from.
-fn senders(plan: &Plan) -> Vec<String> {
-    let mut names = Vec::new();
-    for step in &plan.steps {
-        match &step.action {
-            Action::Tx(tx) => names.push(tx.id.clone()),
-            Action::Load(load) => names.extend((0..SENDERS).map(|slot| sender(load, slot))),
-            _ => {}
-        }
-    }
-    names
 }
 
 /// Returns the accounts that the genesis funds: the senders of steps, and the sealers.
@@ -400,109 +374,56 @@ fn genesis(plan: &Plan) -> Vec<(String, toml::Value)> {
     keys
 }
 
-fn node_spec(
-    plan: &Plan,
-    addresses: &Addresses,
-    index: usize,
-    node: &Node,
-    genesis: &[(String, toml::Value)],
-) -> Result<NodeSpec, ChainError> {
-    let reserved = addresses_of(addresses, node)?;
-    let home = home(node, reserved)?;
-    let file = |path: &str, content: Vec<u8>, secret| File {
-        volume: HOME.into(),
-        path: path.into(),
-        content,
-        secret,
-        write: WritePolicy::Always,
-    };
-    let node_key = Key::derive(plan.seed, Purpose::Node, &node.name);
-    let config = config_toml(plan, addresses, index, node, genesis)?;
+fn node_spec(context: &NodeContext<'_>, genesis: &[(String, toml::Value)]) -> Result<NodeSpec, ChainError> {
+    let NodeContext { plan, node, home, .. } = context;
     let mut files = vec![
-        file(CONFIG, config.into_bytes(), false),
-        file("nodekey", node_key.private().into_bytes(), true),
+        context.toml_file(CONFIG, &config_table(context, genesis)?)?,
+        secret_file("nodekey", node_key(plan.seed, &node.name).0),
     ];
-    let mut args: Vec<String> = [
-        "--config",
-        &format!("{home}/{CONFIG}"),
-        "--nodekey",
-        &format!("{home}/nodekey"),
-        "--networkid",
-        &network_id(plan).to_string(),
-        "--cache",
-        "64",
-        "--nat",
-        "none",
-        "--nodiscover",
-        "--ipcdisable",
-        "--verbosity",
-        &verbosity(plan, node),
-    ]
-    .map(str::to_owned)
-    .into();
+    let (config, node_key, password) = (
+        format!("{home}/{CONFIG}"),
+        format!("{home}/nodekey"),
+        format!("{home}/password"),
+    );
+    let network = network_id(plan).to_string();
+    let verbosity = context.setting(config::VERBOSITY).and_then(Value::as_u64);
+    let verbosity = verbosity.unwrap_or(3).to_string();
+    let mut args = vec!["--config", &config, "--nodekey", &node_key, "--networkid", &network];
+    args.extend(["--cache", "64", "--nat", "none", "--nodiscover", "--ipcdisable"]);
+    args.extend(["--verbosity", &verbosity]);
+    let key = Key::derive(plan.seed, Purpose::Validator, node.key_owner());
+    let account = key.address();
     // A future sealer has its key from the start. Other nodes reject its blocks until it is voted in.
     if plan.ever_validates(node) {
-        let key = Key::derive(plan.seed, Purpose::Validator, node.key_owner());
-        files.push(file(
-            "keystore/sealer.json",
-            json_file(&key.keystore_file(seals_first_block(plan, &key))),
-            true,
-        ));
-        files.push(file("password", keys::PASSWORD.into(), true));
-        let unlock = [
-            "--mine",
-            "--unlock",
-            &key.address(),
-            "--password",
-            &format!("{home}/password"),
-        ];
-        args.extend(unlock.map(str::to_owned));
+        let keystore = key.keystore_file(seals_first_block(plan, &key));
+        files.push(secret_file("keystore/sealer.json", json_file(&keystore)));
+        files.push(secret_file("password", keys::PASSWORD));
+        args.extend(["--mine", "--unlock", &account, "--password", &password]);
     }
-    let mut spec = single_component_spec(node, COMPONENT, program(plan, node)?, args, files);
-    spec.components[0].user = plan.versions.get(&node.version).and_then(|version| version.user);
-    Ok(spec)
+    Ok(context.spec(COMPONENT, program(plan, node)?, &args, files))
 }
 
 fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
     resolve_program(&Ethereum, plan, node, "geth", overriding_env)
 }
 
-/// Returns geth's log level for a node.
-fn verbosity(plan: &Plan, node: &Node) -> String {
-    let given = |config: &BTreeMap<String, Value>| config.get(config::VERBOSITY).and_then(Value::as_u64);
-    given(&node.config)
-        .or_else(|| given(&plan.network.config))
-        .unwrap_or(3)
-        .to_string()
-}
-
-fn config_toml(
-    plan: &Plan,
-    addresses: &Addresses,
-    index: usize,
-    node: &Node,
-    genesis: &[(String, toml::Value)],
-) -> Result<String, ChainError> {
-    let reserved = addresses_of(addresses, node)?;
-    let peers: Vec<toml::Value> = dialed_peers(plan, addresses, index)?
-        .into_iter()
-        .map(|(peer, address)| {
-            let id = Key::derive(plan.seed, Purpose::Node, &peer.name).public();
-            format!("enode://{id}@{address}").into()
-        })
-        .collect();
-    let rpc = listen_address(node, reserved, RPC)?;
+fn config_table(context: &NodeContext<'_>, genesis: &[(String, toml::Value)]) -> Result<toml::Table, ChainError> {
+    let NodeContext { plan, node, home, .. } = context;
+    let enode = |peer: &Node| Key::derive(plan.seed, Purpose::Node, &peer.name).public();
+    let peers = context.peers.iter();
+    let peers = Vec::from_iter(peers.map(|(peer, address)| format!("enode://{}@{address}", enode(peer))));
+    let max_peers = i64::try_from(peers.len().max(1)).unwrap_or(1);
+    let (rpc, p2p) = (context.listen_address(RPC)?, context.listen_address(P2P)?);
     let account = Key::derive(plan.seed, Purpose::Validator, node.key_owner()).address();
     let id = i64::try_from(network_id(plan)).unwrap_or(1);
     let modules = ["admin", "clique", "eth", "net", "txpool", "web3"];
-    let mut document = toml::Table::new();
-    let settings: [(&str, toml::Value); 20] = [
+    let mut document = toml_table([
         ("Eth.NetworkId", id.into()),
         ("Eth.SyncMode", "full".into()),
         // Write every state to disk at once. Otherwise a killed node would restart many blocks behind.
         ("Eth.NoPruning", true.into()),
         ("Eth.Miner.Etherbase", format!("0x{account}").into()),
-        ("Node.DataDir", home(node, reserved)?.into()),
+        ("Node.DataDir", home.as_str().into()),
         ("Node.UserIdent", node.name.as_str().into()),
         ("Node.IPCPath", "".into()),
         ("Node.InsecureUnlockAllowed", true.into()),
@@ -513,39 +434,24 @@ fn config_toml(
         // The Engine API is unused but cannot be disabled.
         ("Node.AuthAddr", "127.0.0.1".into()),
         ("Node.AuthPort", 0.into()),
-        (
-            "Node.P2P.ListenAddr",
-            listen_address(node, reserved, P2P)?.to_string().into(),
-        ),
+        ("Node.P2P.ListenAddr", p2p.to_string().into()),
         ("Node.P2P.NoDiscovery", true.into()),
-        (
-            "Node.P2P.MaxPeers",
-            i64::try_from(peers.len().max(1)).unwrap_or(1).into(),
-        ),
+        ("Node.P2P.MaxPeers", max_peers.into()),
         // Allow all peer slots to be used for outbound connections.
         ("Node.P2P.DialRatio", 1.into()),
         ("Node.P2P.StaticNodes", peers.clone().into()),
         ("Node.P2P.TrustedNodes", peers.into()),
-    ];
-    for (key, value) in settings {
-        insert(&mut document, key, value);
-    }
+    ]);
     for (key, value) in genesis.iter().chain(&forks::keys(&plan.network.config, &node.config)) {
         insert(&mut document, key, value.clone());
     }
-    for (key, value) in plan.network.config.iter().chain(&node.config) {
-        let value = config::check(key, value).map_err(|problem| ChainError {
-            subject: format!("the configuration of {}", node.name),
-            reason: format!("`{key}`: {}", problem.message),
-        })?;
+    for (key, value) in context.settings() {
+        let value = config::check(key, value).map_err(|problem| context.invalid_setting(key, &problem))?;
         if key != config::VERBOSITY && !forks::is_scheduled(key) {
             insert(&mut document, key, value);
         }
     }
-    toml::to_string(&document).map_err(|error| ChainError {
-        subject: format!("the configuration of {}", node.name),
-        reason: error.to_string(),
-    })
+    Ok(document)
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ pub struct ValidatorKey {
 }
 
 /// Returns a node's consensus key, whether or not the node is a validator yet, or `None` if the node or its key is
-/// unknown. A key that is not in `foreign` depends only on the key type, the seed and the node name.
+/// unknown. A key that is not in `external` depends only on the key type, the seed and the node name.
 #[must_use]
 pub fn validator_key(plan: &Plan, external: &ExternalKeys, node: &str) -> Option<ValidatorKey> {
     plan.node_index(node)?;

@@ -1,12 +1,11 @@
 //! Transactions that change a chain's validator set.
 
-use std::fmt::Write as _;
-
 use trialnet_model::membership::PowerChange;
 use trialnet_model::{Action, Plan, Step};
 
 use super::keys::{ValidatorKey, validator_key};
 use super::rpc::Rpc;
+use super::tx::transaction_error;
 use super::{Chain, ChainError, ExternalKeys, RpcFuture};
 
 /// The way in which a chain's validator set is changed at runtime.
@@ -47,20 +46,16 @@ pub fn power_tx(
     version: &str,
 ) -> Result<Vec<u8>, ChainError> {
     let validator = &change.validator;
-    let key = validator_key(plan, keys, validator).ok_or_else(|| ChainError {
-        subject: format!("the transaction `{id}`"),
-        reason: format!("the network has no node `{validator}`"),
-    })?;
+    let key = validator_key(plan, keys, validator);
+    let key = key.ok_or_else(|| transaction_error(id, &format!("the network has no node `{validator}`")))?;
     let Some(MembershipMethod::Transaction(encoder)) = chain.capabilities().membership else {
-        return Err(ChainError {
-            subject: format!("the transaction `{id}`"),
-            reason: "this chain has no transaction that changes voting power".to_owned(),
-        });
+        let reason = "this chain has no transaction that changes voting power";
+        return Err(transaction_error(id, reason));
     };
     Ok(encoder.power_tx(plan, id, change, &key, version))
 }
 
-/// Encodes a power change for a kvstore application, which recognizes it by the prefix `begins`.
+/// Encodes a power change for a kvstore application, which recognizes it by `prefix`.
 ///
 /// Nodes reject transactions that they have seen recently. A change that the plan repeats therefore gets leading zeros
 /// in the power, which the applications ignore.
@@ -70,12 +65,7 @@ pub(super) fn kvstore_tx(prefix: &str, plan: &Plan, id: &str, change: &PowerChan
         .take_while(|(step, ..)| !has_action_id(step, id))
         .filter(|(_, other, to)| (*other, *to) == (validator, *power))
         .count();
-    let mut text = prefix.to_owned();
-    text.push_str(&key.public);
-    text.push('!');
-    text.extend(std::iter::repeat_n('0', before));
-    write!(text, "{power}").expect("writing to a string does not fail");
-    text.into_bytes()
+    format!("{prefix}{}!{}{power}", key.public, "0".repeat(before)).into_bytes()
 }
 
 /// Returns whether `step` is the transaction or membership action with this ID. The step itself may have no ID in the

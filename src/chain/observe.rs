@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::{Record, RpcFailure, Sample};
 use trialnet_model::{Ms, NodeName};
 
@@ -74,16 +75,10 @@ pub fn observe(config: Config, clock: Clock, out: mpsc::Sender<Record>, cancel: 
     tokio::spawn(async move {
         let output = Output { out, clock };
         match Client::new() {
-            Ok(client) => Box::pin(observe_all(config, &client, output, cancel)).await,
+            Ok(client) => drop(cancel.run_until_cancelled(observe_all(config, &client, output)).await),
             Err(error) => {
-                let record = Record::InfraError {
-                    code: "infra/rpc".into(),
-                    node: None,
-                    expected: "an RPC client for the nodes".into(),
-                    observed: error.to_string(),
-                };
-                // Ignore a closed channel.
-                let _end = output.write(record).await;
+                let error = InfraError::new(InfraCode::Rpc, "cannot observe the nodes").caused_by(error);
+                let _closed = output.write(error.into()).await;
             }
         }
     })
@@ -125,67 +120,41 @@ struct NodeView {
     epoch: u32,
 }
 
-async fn observe_all(config: Config, client: &Client, output: Output, cancel: CancellationToken) {
-    let Config {
-        targets,
-        interval,
-        timeout,
-        validators,
-        depth,
-        initial_height,
-    } = config;
+/// Runs the tasks of all nodes until the output is closed. Dropping the future aborts them.
+async fn observe_all(mut config: Config, client: &Client, output: Output) {
+    let targets = std::mem::take(&mut config.targets);
+    let (interval, config) = (config.interval, Arc::new(config));
     let mut tasks = JoinSet::new();
     let max_delay = Arc::new(AtomicU64::new(0));
-    let validators = Arc::new(validators);
-    let count = u64::try_from(targets.len()).unwrap_or(u64::MAX).max(1);
+    let count = targets.len() as u64;
     // With many nodes, fetch headers less often and in larger batches.
     let pause = Duration::from_millis((5 * count).clamp(100, 1_000));
-    tasks.spawn(run_until_stopped(
-        cancel.clone(),
-        record_poll_delays(max_delay.clone(), interval, output.clone()),
-    ));
+    let eager = if count <= EAGER_MAX_NODES {
+        EAGER_INTERVAL.min(interval)
+    } else {
+        interval
+    };
+    tasks.spawn(record_poll_delays(max_delay.clone(), interval, output.clone()));
     for (target, index) in targets.into_iter().zip(0_u64..) {
         let (sender, receiver) = watch::channel(NodeView::default());
         // Stagger the polls, in groups, so that this process wakes up less often.
         let offset = Ms(interval.0 * index / count / OFFSET_STEP.0 * OFFSET_STEP.0).duration();
-        let rpc = client.node(target.endpoint, target.client, timeout);
-        let details = details::Details::new(
-            target.node.clone(),
-            rpc.clone(),
-            validators.clone(),
-            depth,
-            initial_height,
-            output.clone(),
-        );
-        tasks.spawn(run_until_stopped(cancel.clone(), details.run(receiver, pause, offset)));
+        let rpc = client.node(target.endpoint, target.client, config.timeout);
+        let details = details::Details::new(target.node.clone(), rpc.clone(), config.clone(), output.clone());
+        tasks.spawn(details.run(receiver, pause, offset));
         let poller = Poller {
             node: target.node,
             rpc,
             interval,
-            eager: if count <= EAGER_MAX_NODES {
-                EAGER_INTERVAL.min(interval)
-            } else {
-                interval
-            },
+            eager,
             output: output.clone(),
             max_delay: max_delay.clone(),
             view: sender,
             written: None,
         };
-        tasks.spawn(run_until_stopped(cancel.clone(), poller.run(offset)));
+        tasks.spawn(poller.run(offset));
     }
-    let ended = async { while tasks.join_next().await.is_some() {} };
-    tokio::select! {
-        () = ended => {}
-        // Dropping the set aborts the remaining tasks.
-        () = output.out.closed() => {}
-    }
-}
-
-/// Runs a task until it is cancelled or the output is closed.
-async fn run_until_stopped(cancel: CancellationToken, task: impl Future<Output = Result<(), Closed>>) {
-    // Neither outcome is an error.
-    let _end = Box::pin(cancel.run_until_cancelled(task)).await;
+    output.out.closed().await;
 }
 
 /// Polls the status of one node.
@@ -213,17 +182,17 @@ impl Poller {
     async fn run(mut self, offset: Duration) -> Result<(), Closed> {
         let began = Instant::now();
         let mut due = began + offset.min(self.eager.duration());
-        let mut answered = false;
+        let mut responded = false;
         loop {
             sleep_until(due).await;
             let max_delay = Ms::from(Instant::now().saturating_duration_since(due));
             self.max_delay.fetch_max(max_delay.0, Ordering::Relaxed);
             let sent = self.output.now();
             let response = self.rpc.status().await;
-            answered |= response.is_ok();
+            responded |= response.is_ok();
             self.publish(&response);
             self.write(sent, response).await?;
-            let pause = if answered || began.elapsed() > EAGER_FOR {
+            let pause = if responded || began.elapsed() > EAGER_FOR {
                 self.interval
             } else {
                 self.eager
@@ -244,11 +213,8 @@ impl Poller {
         };
         // Allow half an interval, so that heartbeats do not slip to the next poll.
         let due = |at: &Ms| sent.since(*at).0 + self.interval.0 / 2 >= HEARTBEAT.0;
-        if self
-            .written
-            .as_ref()
-            .is_some_and(|(last, at)| *last == outcome && !due(at))
-        {
+        let last = self.written.as_ref();
+        if last.is_some_and(|(last, at)| *last == outcome && !due(at)) {
             return Ok(());
         }
         self.written = Some((outcome.clone(), sent));

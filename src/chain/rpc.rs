@@ -5,48 +5,26 @@
 //! JSON numbers or strings, and every request has a timeout.
 
 mod comet;
+mod connection;
 mod custom;
 mod eth;
+mod json;
 
-use std::error::Error as _;
-use std::net::SocketAddr;
+use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::time::Duration;
-use std::{fmt, io};
 
 pub use comet::CometClient;
+pub use connection::{Client, Connection, MAX_BODY};
 pub(crate) use custom::QueryClient;
 pub use eth::EthClient;
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use trialnet_model::Ms;
 use trialnet_model::record::{Header, RpcFailure};
 
 use super::{Chain, Dialect, RpcFuture};
-use crate::endpoint::{Endpoint, PortForwardStatus};
-
-/// The maximum size of a response body, in bytes.
-pub const MAX_BODY: usize = 8 * 1024 * 1024;
-
-/// The maximum size of a status response, in bytes. It is lower because status is polled many times a second.
-const MAX_STATUS: usize = 256 * 1024;
-
-/// The largest number accepted from a node. Chains use signed integers, and the limit leaves room to increment without
-/// overflow.
-const MAX_NUMBER: u64 = i64::MAX.unsigned_abs();
 
 /// The maximum number of headers per request.
 pub const MAX_HEADERS: u64 = 20;
-
-/// The HTTP clients for all nodes. Created once per run and cheap to clone.
-#[derive(Clone, Debug)]
-pub struct Client {
-    /// Reuses connections.
-    pooled: reqwest::Client,
-    /// Opens a new connection for each request.
-    unpooled: reqwest::Client,
-}
 
 /// The requests that trialnet sends to a node of any chain. Hashes and addresses are in upper-case hex.
 ///
@@ -135,20 +113,6 @@ pub struct Rpc {
     client: Arc<dyn NodeClient>,
     connection: Connection,
     factory: ClientFactory,
-}
-
-/// The HTTP transport to one node's RPC port, with a request timeout.
-#[derive(Clone, Debug)]
-pub struct Connection {
-    client: reqwest::Client,
-    /// Opens a new connection for each request.
-    unpooled: reqwest::Client,
-    address: SocketAddr,
-    base: reqwest::Url,
-    status: reqwest::Url,
-    timeout: Duration,
-    /// The port-forward to the node, if the node does not run on the host.
-    port_forward: Option<PortForwardStatus>,
 }
 
 /// The failure of an RPC request.
@@ -251,61 +215,6 @@ pub struct Committed {
     pub confirmations: u64,
 }
 
-impl Client {
-    /// Creates a client.
-    ///
-    /// # Errors
-    /// If the HTTP client cannot be initialized.
-    pub fn new() -> Result<Self, RpcError> {
-        Ok(Self {
-            pooled: http_client(4)?,
-            unpooled: http_client(0)?,
-        })
-    }
-
-    /// Returns a client for the node at `endpoint`, with the given request timeout.
-    #[must_use]
-    pub fn node(&self, endpoint: impl Into<Endpoint>, factory: impl Into<ClientFactory>, timeout: Ms) -> Rpc {
-        let Endpoint {
-            address,
-            port_forward,
-            client,
-        } = endpoint.into();
-        let base: reqwest::Url = format!("http://{address}/")
-            .parse()
-            .expect("a socket address makes a URL");
-        let mut status = base.clone();
-        status.set_path("status");
-        let connection = Connection {
-            client: self.pooled.clone(),
-            unpooled: self.unpooled.clone(),
-            address,
-            base,
-            status,
-            timeout: timeout.duration(),
-            port_forward,
-        };
-        Rpc::new(connection, client.unwrap_or_else(|| factory.into()))
-    }
-}
-
-/// Builds an HTTP client that keeps up to `idle` idle connections per node.
-fn http_client(idle: usize) -> Result<reqwest::Client, RpcError> {
-    reqwest::Client::builder()
-        // Nodes are reached on local addresses, so ignore any proxy in the environment.
-        .no_proxy()
-        .redirect(reqwest::redirect::Policy::none())
-        .tcp_nodelay(true)
-        .pool_max_idle_per_host(idle)
-        // CometBFT closes idle connections after ten seconds. Closing them first avoids a race.
-        .pool_idle_timeout(Duration::from_secs(8))
-        .build()
-        .map_err(|error| RpcError::Failed {
-            cause: RpcFailure::PortForward,
-            detail: format!("cannot create an HTTP client: {error}"),
-        })
-}
-
 impl RpcError {
     /// Returns the kind of failure and its description. An error returned by the node counts as an invalid response.
     #[must_use]
@@ -319,17 +228,30 @@ impl RpcError {
     /// Returns the error for a request that the chain's RPC does not have.
     #[must_use]
     pub fn unsupported(request: &str) -> Self {
-        Self::Refused {
-            code: -32601,
-            message: format!("this chain's RPC has no {request}"),
-        }
+        Self::refused(-32601, format!("this chain's RPC has no {request}"))
+    }
+
+    fn failed(cause: RpcFailure, detail: impl fmt::Display) -> Self {
+        let detail = detail.to_string();
+        Self::Failed { cause, detail }
     }
 
     pub(super) fn invalid_response(detail: impl fmt::Display) -> Self {
-        Self::Failed {
-            cause: RpcFailure::InvalidResponse,
-            detail: detail.to_string(),
-        }
+        Self::failed(RpcFailure::InvalidResponse, detail)
+    }
+
+    /// Returns the error for a value from a node that is not `expected`, such as "a hash".
+    fn invalid_value(value: impl fmt::Display, expected: &str) -> Self {
+        Self::invalid_response(format!("`{}` is not {expected}", json::truncate(value.to_string())))
+    }
+
+    fn refused(code: impl TryInto<i64>, message: String) -> Self {
+        let (code, message) = (code.try_into().unwrap_or(i64::MAX), json::truncate(message));
+        Self::Refused { code, message }
+    }
+
+    fn no_block(height: u64) -> Self {
+        Self::refused(0, format!("it has no block {height}"))
     }
 }
 
@@ -346,12 +268,7 @@ impl Rpc {
     /// may be stale: a port-forward reports a close a second after the node closed it.
     #[must_use]
     pub fn with_fresh_connections(&self, timeout: Ms) -> Self {
-        let connection = Connection {
-            client: self.connection.unpooled.clone(),
-            timeout: timeout.duration(),
-            ..self.connection()
-        };
-        Self::new(connection, self.factory.clone())
+        Self::new(self.connection.unpooled(timeout), self.factory.clone())
     }
 
     /// Returns the node's connection, from which a chain builds its concrete client for protocol-specific requests.
@@ -371,212 +288,7 @@ impl Deref for Rpc {
 
 impl fmt::Debug for Rpc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Rpc").field(&self.connection.address).finish()
-    }
-}
-
-impl Connection {
-    /// Returns the address of the RPC port, for clients that bring their own transport.
-    #[must_use]
-    pub fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    /// Sends a GET request for a path and parses the response as JSON.
-    ///
-    /// # Errors
-    /// If the node does not respond in time, or the response is too large or not a `T`.
-    pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, RpcError> {
-        let url = format!("{}{}", self.base, path.trim_start_matches('/'));
-        self.exchange(self.client.get(url), MAX_BODY, from_json).await
-    }
-
-    /// Sends a JSON-RPC request and returns its result.
-    async fn send_json_rpc<T: DeserializeOwned>(&self, request: reqwest::RequestBuilder) -> Result<T, RpcError> {
-        self.exchange(request, MAX_BODY, parse).await
-    }
-
-    /// Sends a request and decodes the body of its response, which may have at most `max_bytes` bytes. If the response
-    /// is invalid, the error quotes it.
-    async fn exchange<T>(
-        &self,
-        request: reqwest::RequestBuilder,
-        max_bytes: usize,
-        decode: impl FnOnce(&[u8]) -> Result<T, RpcError>,
-    ) -> Result<T, RpcError> {
-        let fetched = self.with_timeout(fetch(request, max_bytes)).await;
-        let (response, body) = fetched.map_err(|error| self.attribute_error(error))?;
-        decode(&body).map_err(|error| match error {
-            RpcError::Failed { detail, .. } => {
-                let (status, path) = (response.status(), response.url().path());
-                RpcError::invalid_response(format!(
-                    "HTTP {status} for {path}: {}; received {}",
-                    truncate(detail),
-                    quote(&body)
-                ))
-            }
-            RpcError::Refused { .. } => error,
-        })
-    }
-
-    /// Applies the request timeout to a future.
-    ///
-    /// # Errors
-    /// If the future fails or does not finish in time.
-    pub async fn with_timeout<T>(&self, future: impl Future<Output = Result<T, RpcError>>) -> Result<T, RpcError> {
-        let result = tokio::time::timeout(self.timeout, future).await;
-        result.unwrap_or_else(|_| {
-            Err(RpcError::Failed {
-                cause: RpcFailure::Timeout,
-                detail: format!("no response within {}", Ms::from(self.timeout)),
-            })
-        })
-    }
-
-    /// Replaces a connection error with the port-forward's last failure, if there is one, because that is the more
-    /// accurate cause.
-    fn attribute_error(&self, error: RpcError) -> RpcError {
-        let RpcError::Failed {
-            cause: RpcFailure::Refused | RpcFailure::Broken | RpcFailure::Timeout,
-            ..
-        } = error
-        else {
-            return error;
-        };
-        let known = self.port_forward.as_ref().and_then(PortForwardStatus::last_failure);
-        known.map_or(error, |(cause, detail)| RpcError::Failed {
-            cause,
-            detail: truncate(detail),
-        })
-    }
-}
-
-/// Returns a response and its body regardless of the HTTP status, because CometBFT sends its errors with status 500.
-async fn fetch(request: reqwest::RequestBuilder, max_bytes: usize) -> Result<(reqwest::Response, Vec<u8>), RpcError> {
-    let mut response = request.send().await.map_err(|error| transport_error(&error))?;
-    if response.status().is_redirection() {
-        return Err(RpcError::invalid_response(format!(
-            "a redirect ({})",
-            response.status()
-        )));
-    }
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(|error| transport_error(&error))? {
-        if body.len() + chunk.len() > max_bytes {
-            return Err(RpcError::invalid_response(format!(
-                "a response of more than {max_bytes} bytes"
-            )));
-        }
-        body.extend_from_slice(&chunk);
-    }
-    Ok((response, body))
-}
-
-fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError> {
-    from_json::<Envelope<T>>(body)?.into_result()
-}
-
-fn from_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError> {
-    serde_json::from_slice(body).map_err(|error| match error.is_data() {
-        true => RpcError::invalid_response(error),
-        false => RpcError::invalid_response("not valid JSON"),
-    })
-}
-
-/// Returns the start of a response body on one line, for an error message.
-fn quote(body: &[u8]) -> String {
-    const BYTES: usize = 200;
-    let text = String::from_utf8_lossy(&body[..body.len().min(BYTES)]).replace(char::is_control, " ");
-    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    match body.len() {
-        0 => "an empty body".to_owned(),
-        1..=BYTES => format!("`{text}`"),
-        _ => format!("`{text}…`"),
-    }
-}
-
-fn transport_error(error: &reqwest::Error) -> RpcError {
-    let mut kind = None;
-    let mut message = error.to_string();
-    let mut source = error.source();
-    while let Some(inner) = source {
-        if let Some(io) = inner.downcast_ref::<io::Error>() {
-            kind = Some(io.kind());
-        }
-        message = inner.to_string();
-        source = inner.source();
-    }
-    let cause = match kind {
-        _ if error.is_timeout() => RpcFailure::Timeout,
-        Some(io::ErrorKind::ConnectionRefused) => RpcFailure::Refused,
-        Some(io::ErrorKind::TimedOut) => RpcFailure::Timeout,
-        _ => RpcFailure::Broken,
-    };
-    RpcError::Failed {
-        cause,
-        detail: truncate(message),
-    }
-}
-
-/// Validates a hex hash or address of at most 64 bytes and converts it to upper case. An empty string means none.
-fn normalize_hex(mut text: String) -> Result<String, RpcError> {
-    if text.len() > 128 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return Err(RpcError::invalid_response(format!(
-            "`{}` is not a hash",
-            truncate(text)
-        )));
-    }
-    text.make_ascii_uppercase();
-    Ok(text)
-}
-
-/// Truncates text from a node to 400 characters, because it is stored in records.
-fn truncate(mut text: String) -> String {
-    if let Some((end, _)) = text.char_indices().nth(400) {
-        text.truncate(end);
-    }
-    text
-}
-
-/// A JSON-RPC response envelope.
-#[derive(Deserialize)]
-struct Envelope<T> {
-    result: Option<T>,
-    error: Option<NodeError>,
-}
-
-#[derive(Deserialize)]
-struct NodeError {
-    #[serde(default)]
-    code: i64,
-    #[serde(default)]
-    message: String,
-    data: Option<String>,
-}
-
-impl<T> Envelope<T> {
-    fn into_result(self) -> Result<T, RpcError> {
-        match self {
-            Self { error: Some(error), .. } => Err(error.into()),
-            Self {
-                result: Some(result), ..
-            } => Ok(result),
-            Self { .. } => Err(RpcError::invalid_response("a response with neither result nor error")),
-        }
-    }
-}
-
-impl From<NodeError> for RpcError {
-    fn from(error: NodeError) -> Self {
-        let mut message = error.message;
-        if let Some(data) = error.data {
-            message.push_str(": ");
-            message.push_str(&data);
-        }
-        Self::Refused {
-            code: error.code,
-            message: truncate(message),
-        }
+        f.debug_tuple("Rpc").field(&self.connection.address()).finish()
     }
 }
 

@@ -2,10 +2,13 @@
 #![allow(clippy::unwrap_used, reason = "only tests use this module")]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use indexmap::IndexMap;
 use trialnet_model::{Action, BackendKind, Invariants, Persistence, Start, Step, Timeouts, Tx};
+
+use trialnet_model::link::LinkId;
+use trialnet_model::spec::NodeAddresses;
 
 use super::*;
 

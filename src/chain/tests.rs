@@ -1,4 +1,4 @@
-//! Shared helpers for the adapter tests, and tests that apply to all adapters.
+//! Shared helpers for the chain tests, and tests that apply to all chains.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,7 +81,9 @@ fn tolerated_counts_less_than_a_third() {
         for (node, power) in plan.network.nodes.iter_mut().zip(powers) {
             node.power = *power;
         }
-        tolerated_failures(&plan.network)
+        // Each tolerated failure adds one round, which counts twice.
+        let stall = |round_ms| bft_invariants(&plan.network, |_| round_ms).0.0;
+        (stall(1) - stall(0)) / 2
     };
     assert_eq!(of(&[10, 10, 10]), 0);
     assert_eq!(of(&[10, 10, 10, 10]), 1);

@@ -5,7 +5,7 @@ use trialnet_model::{Node, Role};
 /// The largest number of validators that form a full mesh.
 const MAX_MESH_VALIDATORS: usize = 20;
 
-/// Returns the pairs of peers, lower index first. Up to `small` nodes form a full mesh. In larger networks only the
+/// Returns the pairs of peers, lower index first. Up to `max_mesh` nodes form a full mesh. In larger networks only the
 /// validators do; with more than 20, each connects to those 1, 2, 4, 8… positions after it. Each full node then
 /// connects to two validators and two earlier full nodes, so that no validator serves them all.
 pub(crate) fn pairs(nodes: &[Node], max_mesh: usize) -> Vec<(usize, usize)> {

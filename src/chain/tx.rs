@@ -3,7 +3,7 @@
 
 use sha2::{Digest, Sha256};
 use trialnet_model::membership::PowerChange;
-use trialnet_model::{Call, Load, Plan, Tx, TxBody};
+use trialnet_model::{Action, Call, Load, Plan, Tx, TxBody};
 
 use super::membership::power_tx;
 use super::rpc::Rpc;
@@ -21,10 +21,7 @@ pub fn tx_bytes(
     version: &str,
 ) -> Result<Vec<u8>, ChainError> {
     let capabilities = chain.capabilities();
-    let unsupported = |feature: &str| ChainError {
-        subject: format!("the transaction `{}`", tx.id),
-        reason: format!("this chain does not support {feature}"),
-    };
+    let unsupported = |feature| transaction_error(&tx.id, &format!("this chain does not support {feature}"));
     let contract = |of, data| {
         let contracts = capabilities.contracts.ok_or_else(|| unsupported("contracts"))?;
         Ok(contracts.contract_tx(plan, &tx.id, of, data))
@@ -61,6 +58,28 @@ impl Transactions for Kvstore {
 
 /// The maximum number of a load's transactions in flight. Each sender slot always uses the same node.
 pub const SENDERS: u64 = 64;
+
+/// Returns the name of the account that sends the `n`th transaction of a load.
+pub(crate) fn sender(load: &Load, n: u64) -> String {
+    format!("{}/{}", load.id, n % SENDERS)
+}
+
+/// Returns the names of the accounts that steps send from.
+pub(crate) fn senders(plan: &Plan) -> Vec<String> {
+    let mut names = Vec::new();
+    for step in &plan.steps {
+        match &step.action {
+            Action::Tx(tx) => names.push(tx.id.clone()),
+            Action::Load(load) => names.extend((0..SENDERS).map(|slot| sender(load, slot))),
+            _ => {}
+        }
+    }
+    names
+}
+
+pub(crate) fn transaction_error(id: &str, reason: &str) -> ChainError {
+    ChainError::new(format!("the transaction `{id}`"), reason)
+}
 
 /// Returns the `n`th transaction of a kvstore load: a `key=value` that is unique in the run, padded to at least `size`
 /// bytes.

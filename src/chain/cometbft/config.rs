@@ -6,43 +6,22 @@ use trialnet_model::Ms;
 
 use super::Family::{self, V0_37, V0_38, V1};
 use crate::ConfigProblem;
+use crate::config::ValueKind::{self, AtLeast, Flag, Managed, Matching, OneOf, Text, TextList, True};
+use crate::config::{BLOCK_TIME, FILES, LISTENS, NODE_NAME, PEERS, PORT};
 
-/// The type of a key's value.
-#[derive(Clone, Copy, Debug)]
-enum ValueKind {
-    /// A string.
-    Text,
-    /// `true` or `false`.
-    Flag,
-    /// A non-negative integer. CometBFT itself writes some of these as strings.
-    Integer,
-    /// A duration in Go's format.
-    Duration,
-    /// A list of strings.
-    TextList,
-    /// One of these strings.
-    OneOf(&'static [&'static str]),
-    /// Must be `true`, for the given reason.
-    True(&'static str),
-    /// Set by trialnet, for the given reason.
-    Managed(&'static str),
-}
-
-use ValueKind::{Duration, Flag, Integer, Managed, OneOf, Text, TextList, True};
+const INTEGER: ValueKind = AtLeast(0);
+const DURATION: ValueKind = Matching("a duration such as \"500ms\" or \"3s\"", |text| {
+    parse_duration(text).is_some()
+});
 
 const ALL: &[Family] = &[V0_37, V0_38, V1];
 const LEGACY: &[Family] = &[V0_37, V0_38];
 const RECENT: &[Family] = &[V0_38, V1];
 
-const PEERS: &str = "peers are determined by the network's topology";
-const FILES: &str = "trialnet writes the node's files";
-const LISTENS: &str = "the node listens on addresses that the backend reserves";
-const PORT: &str = "it needs an extra port, and none is reserved";
-
 /// Every key, with its type and the versions that have it.
 const KEYS: &[(&str, ValueKind, &[Family])] = &[
     ("proxy_app", OneOf(&["persistent_kvstore", "kvstore", "noop"]), ALL),
-    ("moniker", Managed("it is the node's name"), ALL),
+    ("moniker", Managed(NODE_NAME), ALL),
     ("version", Managed("the binary determines it"), RECENT),
     ("block_sync", Flag, &[V0_37]),
     ("db_backend", OneOf(&["goleveldb", "pebbledb"]), ALL),
@@ -61,18 +40,18 @@ const KEYS: &[(&str, ValueKind, &[Family])] = &[
     ("rpc.cors_allowed_methods", TextList, ALL),
     ("rpc.cors_allowed_headers", TextList, ALL),
     ("rpc.grpc_laddr", Managed(PORT), LEGACY),
-    ("rpc.grpc_max_open_connections", Integer, LEGACY),
+    ("rpc.grpc_max_open_connections", INTEGER, LEGACY),
     ("rpc.unsafe", Flag, ALL),
-    ("rpc.max_open_connections", Integer, ALL),
-    ("rpc.max_subscription_clients", Integer, ALL),
-    ("rpc.max_subscriptions_per_client", Integer, ALL),
-    ("rpc.experimental_subscription_buffer_size", Integer, ALL),
-    ("rpc.experimental_websocket_write_buffer_size", Integer, ALL),
+    ("rpc.max_open_connections", INTEGER, ALL),
+    ("rpc.max_subscription_clients", INTEGER, ALL),
+    ("rpc.max_subscriptions_per_client", INTEGER, ALL),
+    ("rpc.experimental_subscription_buffer_size", INTEGER, ALL),
+    ("rpc.experimental_websocket_write_buffer_size", INTEGER, ALL),
     ("rpc.experimental_close_on_slow_client", Flag, ALL),
-    ("rpc.timeout_broadcast_tx_commit", Duration, ALL),
-    ("rpc.max_request_batch_size", Integer, RECENT),
-    ("rpc.max_body_bytes", Integer, ALL),
-    ("rpc.max_header_bytes", Integer, ALL),
+    ("rpc.timeout_broadcast_tx_commit", DURATION, ALL),
+    ("rpc.max_request_batch_size", INTEGER, RECENT),
+    ("rpc.max_body_bytes", INTEGER, ALL),
+    ("rpc.max_header_bytes", INTEGER, ALL),
     ("rpc.tls_cert_file", Managed("trialnet only uses plain HTTP"), ALL),
     ("rpc.tls_key_file", Managed("trialnet only uses plain HTTP"), ALL),
     ("rpc.pprof_laddr", Managed(PORT), ALL),
@@ -88,149 +67,117 @@ const KEYS: &[(&str, ValueKind, &[Family])] = &[
     ("p2p.persistent_peers", Managed(PEERS), ALL),
     ("p2p.addr_book_file", Managed(FILES), ALL),
     ("p2p.addr_book_strict", Managed(PEERS), ALL),
-    ("p2p.max_num_inbound_peers", Integer, ALL),
-    ("p2p.max_num_outbound_peers", Integer, ALL),
+    ("p2p.max_num_inbound_peers", INTEGER, ALL),
+    ("p2p.max_num_outbound_peers", INTEGER, ALL),
     ("p2p.unconditional_peer_ids", Text, ALL),
-    ("p2p.persistent_peers_max_dial_period", Duration, ALL),
-    ("p2p.flush_throttle_timeout", Duration, ALL),
-    ("p2p.max_packet_msg_payload_size", Integer, ALL),
-    ("p2p.send_rate", Integer, ALL),
-    ("p2p.recv_rate", Integer, ALL),
+    ("p2p.persistent_peers_max_dial_period", DURATION, ALL),
+    ("p2p.flush_throttle_timeout", DURATION, ALL),
+    ("p2p.max_packet_msg_payload_size", INTEGER, ALL),
+    ("p2p.send_rate", INTEGER, ALL),
+    ("p2p.recv_rate", INTEGER, ALL),
     ("p2p.pex", Managed(PEERS), ALL),
     ("p2p.seed_mode", Managed(PEERS), ALL),
     ("p2p.private_peer_ids", Text, ALL),
     ("p2p.allow_duplicate_ip", Managed(PEERS), ALL),
-    ("p2p.handshake_timeout", Duration, ALL),
-    ("p2p.dial_timeout", Duration, ALL),
+    ("p2p.handshake_timeout", DURATION, ALL),
+    ("p2p.dial_timeout", DURATION, ALL),
     ("mempool.version", OneOf(&["v0", "v1"]), &[V0_37]),
     ("mempool.type", OneOf(&["flood", "nop"]), ALL),
     ("mempool.recheck", Flag, ALL),
-    ("mempool.recheck_timeout", Duration, RECENT),
+    ("mempool.recheck_timeout", DURATION, RECENT),
     ("mempool.broadcast", Flag, ALL),
     ("mempool.wal_dir", Text, ALL),
-    ("mempool.size", Integer, ALL),
-    ("mempool.max_txs_bytes", Integer, ALL),
-    ("mempool.cache_size", Integer, ALL),
+    ("mempool.size", INTEGER, ALL),
+    ("mempool.max_txs_bytes", INTEGER, ALL),
+    ("mempool.cache_size", INTEGER, ALL),
     ("mempool.keep-invalid-txs-in-cache", Flag, ALL),
-    ("mempool.max_tx_bytes", Integer, ALL),
-    ("mempool.max_batch_bytes", Integer, LEGACY),
-    ("mempool.ttl-duration", Duration, &[V0_37]),
-    ("mempool.ttl-num-blocks", Integer, &[V0_37]),
+    ("mempool.max_tx_bytes", INTEGER, ALL),
+    ("mempool.max_batch_bytes", INTEGER, LEGACY),
+    ("mempool.ttl-duration", DURATION, &[V0_37]),
+    ("mempool.ttl-num-blocks", INTEGER, &[V0_37]),
     (
         "mempool.experimental_max_gossip_connections_to_persistent_peers",
-        Integer,
+        INTEGER,
         ALL,
     ),
     (
         "mempool.experimental_max_gossip_connections_to_non_persistent_peers",
-        Integer,
+        INTEGER,
         ALL,
     ),
     ("statesync.enable", Flag, ALL),
     ("statesync.rpc_servers", Text, ALL),
-    ("statesync.trust_height", Integer, ALL),
+    ("statesync.trust_height", INTEGER, ALL),
     ("statesync.trust_hash", Text, ALL),
-    ("statesync.trust_period", Duration, ALL),
-    ("statesync.discovery_time", Duration, ALL),
+    ("statesync.trust_period", DURATION, ALL),
+    ("statesync.discovery_time", DURATION, ALL),
     ("statesync.temp_dir", Text, ALL),
-    ("statesync.chunk_request_timeout", Duration, ALL),
-    ("statesync.chunk_fetchers", Integer, ALL),
-    ("statesync.max_snapshot_chunks", Integer, &[V0_37]),
+    ("statesync.chunk_request_timeout", DURATION, ALL),
+    ("statesync.chunk_fetchers", INTEGER, ALL),
+    ("statesync.max_snapshot_chunks", INTEGER, &[V0_37]),
     ("blocksync.version", OneOf(&["v0"]), ALL),
     ("consensus.wal_file", Managed(FILES), ALL),
-    ("consensus.timeout_propose", Duration, ALL),
-    ("consensus.timeout_propose_delta", Duration, ALL),
-    ("consensus.timeout_prevote", Duration, ALL),
-    ("consensus.timeout_prevote_delta", Duration, ALL),
-    ("consensus.timeout_precommit", Duration, ALL),
-    ("consensus.timeout_precommit_delta", Duration, ALL),
-    ("consensus.timeout_commit", Duration, ALL),
-    ("consensus.double_sign_check_height", Integer, ALL),
+    ("consensus.timeout_propose", DURATION, ALL),
+    ("consensus.timeout_propose_delta", DURATION, ALL),
+    ("consensus.timeout_prevote", DURATION, ALL),
+    ("consensus.timeout_prevote_delta", DURATION, ALL),
+    ("consensus.timeout_precommit", DURATION, ALL),
+    ("consensus.timeout_precommit_delta", DURATION, ALL),
+    ("consensus.timeout_commit", DURATION, ALL),
+    ("consensus.double_sign_check_height", INTEGER, ALL),
     ("consensus.skip_timeout_commit", Flag, ALL),
     (
         "consensus.create_empty_blocks",
         True("a chain without empty blocks cannot be distinguished from a stalled one"),
         ALL,
     ),
-    (
-        "consensus.create_empty_blocks_interval",
-        Managed("the block interval is set by `block_time`"),
-        ALL,
-    ),
-    ("consensus.peer_gossip_sleep_duration", Duration, ALL),
-    ("consensus.peer_gossip_intraloop_sleep_duration", Duration, &[V1]),
-    ("consensus.peer_query_maj23_sleep_duration", Duration, ALL),
+    ("consensus.create_empty_blocks_interval", Managed(BLOCK_TIME), ALL),
+    ("consensus.peer_gossip_sleep_duration", DURATION, ALL),
+    ("consensus.peer_gossip_intraloop_sleep_duration", DURATION, &[V1]),
+    ("consensus.peer_query_maj23_sleep_duration", DURATION, ALL),
     ("storage.discard_abci_responses", Flag, ALL),
     ("storage.experimental_db_key_layout", OneOf(&["v1", "v2"]), &[V1]),
     ("storage.compact", Flag, &[V1]),
-    ("storage.compaction_interval", Integer, &[V1]),
-    ("storage.pruning.interval", Duration, &[V1]),
+    ("storage.compaction_interval", INTEGER, &[V1]),
+    ("storage.pruning.interval", DURATION, &[V1]),
     ("storage.pruning.data_companion.enabled", Flag, &[V1]),
     (
         "storage.pruning.data_companion.initial_block_retain_height",
-        Integer,
+        INTEGER,
         &[V1],
     ),
     (
         "storage.pruning.data_companion.initial_block_results_retain_height",
-        Integer,
+        INTEGER,
         &[V1],
     ),
     ("tx_index.indexer", OneOf(&["kv", "null"]), ALL),
     ("tx_index.psql-conn", Text, ALL),
     ("instrumentation.prometheus", Managed(PORT), ALL),
     ("instrumentation.prometheus_listen_addr", Managed(PORT), ALL),
-    ("instrumentation.max_open_connections", Integer, ALL),
+    ("instrumentation.max_open_connections", INTEGER, ALL),
     ("instrumentation.namespace", Text, ALL),
 ];
 
 /// Validates a key and its value for a family (`None`: any family), and returns the value as TOML.
-pub(super) fn check(family: Option<Family>, key: &str, value: &Value) -> Result<toml::Value, ConfigProblem> {
-    let (_, kind, families) = KEYS
-        .iter()
-        .find(|(known, _, _)| *known == key)
-        .ok_or_else(|| unknown_key(family, key))?;
-    if family.is_some_and(|family| !families.contains(&family)) {
-        let of: Vec<&str> = families.iter().map(|family| series_name(*family)).collect();
-        return Err(ConfigProblem {
-            message: format!("this version of CometBFT has no key `{key}`"),
-            help: Some(format!("CometBFT {} has it", of.join(" and "))),
-            key: true,
-        });
-    }
-    let wrong = |what: &str| ConfigProblem {
-        message: format!("`{key}` takes {what}, not {value}"),
-        help: None,
-        key: false,
-    };
-    match (kind, value) {
-        (Managed(reason), _) => Err(ConfigProblem {
-            message: format!("`{key}` is set by trialnet: {reason}"),
-            help: Some("remove the key".into()),
-            key: true,
-        }),
-        (True(_), Value::Bool(true)) => Ok(true.into()),
-        (True(reason), _) => Err(ConfigProblem {
-            help: Some((*reason).to_owned()),
-            ..wrong("`true`")
-        }),
-        (Text, Value::String(text)) => Ok(text.as_str().into()),
-        (Text, _) => Err(wrong("a string")),
-        (Flag, Value::Bool(flag)) => Ok((*flag).into()),
-        (Flag, _) => Err(wrong("`true` or `false`")),
-        (Integer, value) => {
-            let number = value.as_i64().filter(|number| *number >= 0);
-            number.map(Into::into).ok_or_else(|| wrong("a non-negative integer"))
+pub(crate) fn check(family: Option<Family>, key: &str, value: &Value) -> Result<toml::Value, ConfigProblem> {
+    let applies = |families: &[Family]| family.is_none_or(|family| families.contains(&family));
+    match KEYS.iter().find(|(known, ..)| *known == key) {
+        Some((_, kind, families)) if applies(families) => kind.check(key, value),
+        Some((.., families)) => {
+            let series: Vec<&str> = families.iter().copied().map(series_name).collect();
+            let problem = ConfigProblem::of_key(format!("this version of CometBFT has no key `{key}`"));
+            Err(problem.with_help(format!("CometBFT {} has it", series.join(" and "))))
         }
-        (Duration, value) => {
-            let text = value.as_str().filter(|text| parse_duration(text).is_some());
-            text.map(Into::into)
-                .ok_or_else(|| wrong("a duration such as \"500ms\" or \"3s\""))
-        }
-        (TextList, value) => string_list(value).ok_or_else(|| wrong("a list of strings")),
-        (OneOf(choices), value) => {
-            let choice = value.as_str().filter(|text| choices.contains(text));
-            choice.map(Into::into).ok_or_else(|| wrong(&one_of(choices)))
+        None => {
+            let settable = KEYS
+                .iter()
+                .filter(|(_, kind, families)| kind.is_settable() && applies(families));
+            let known: Vec<&str> = settable.map(|(known, ..)| *known).collect();
+            let help = "keys are written as `section.key`, as in CometBFT's config.toml, for example \
+                        `consensus.timeout_propose`";
+            let problem = ConfigProblem::of_key(format!("CometBFT has no configuration key `{key}`"));
+            Err(problem.with_help(help).with_suggestion(key, &known))
         }
     }
 }
@@ -270,50 +217,11 @@ pub(super) fn parse_duration(text: &str) -> Option<Ms> {
     Some(whole.into())
 }
 
-fn string_list(value: &Value) -> Option<toml::Value> {
-    let list = value.as_array()?.iter().map(Value::as_str);
-    let list: Option<Vec<&str>> = list.collect();
-    list.map(Into::into)
-}
-
-fn one_of(choices: &[&str]) -> String {
-    let quoted: Vec<String> = choices.iter().map(|choice| format!("\"{choice}\"")).collect();
-    quoted.join(" or ")
-}
-
 fn series_name(family: Family) -> &'static str {
     match family {
         V0_37 => "0.37",
         V0_38 => "0.38",
         V1 => "1.x",
-    }
-}
-
-fn unknown_key(family: Option<Family>, key: &str) -> ConfigProblem {
-    let known: Vec<&str> = KEYS
-        .iter()
-        .filter(|(_, kind, families)| {
-            !matches!(kind, Managed(_)) && family.is_none_or(|family| families.contains(&family))
-        })
-        .map(|(known, _, _)| *known)
-        .collect();
-    // The most likely mistake is a missing section, followed by a typo.
-    let same_end = known.iter().find(|known| known.rsplit('.').next() == Some(key));
-    let near = known
-        .iter()
-        .map(|known| (strsim::damerau_levenshtein(known, key), *known))
-        .min()
-        .filter(|(distance, _)| *distance <= 1 + key.len() / 5);
-    let guess = same_end.copied().or(near.map(|(_, known)| known));
-    ConfigProblem {
-        message: format!("CometBFT has no configuration key `{key}`"),
-        help: Some(match guess {
-            Some(guess) => format!("did you mean `{guess}`?"),
-            None => "keys are written as `section.key`, as in CometBFT's config.toml, for example \
-                 `consensus.timeout_propose`"
-                .into(),
-        }),
-        key: true,
     }
 }
 

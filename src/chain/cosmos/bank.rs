@@ -4,7 +4,7 @@ use prost::Message as _;
 
 use super::proto;
 use super::tx::STAKE;
-use crate::balances::Balances;
+use crate::Balances;
 use crate::rpc::{CometClient, Rpc, RpcError};
 
 /// The number of holders per page.
@@ -12,12 +12,11 @@ const PAGE: u64 = 500;
 
 /// Returns the sum of all balances, including module accounts, and the bank's supply after the block at `height`.
 pub(crate) async fn balances(rpc: &Rpc, height: u64) -> Result<Balances, RpcError> {
+    let client = CometClient::new(rpc.connection());
     let denom = || STAKE.to_owned();
     let request = proto::QuerySupplyOfRequest { denom: denom() };
     let path = "/cosmos.bank.v1beta1.Query/SupplyOf";
-    let response = CometClient::new(rpc.connection())
-        .query(path, &request.encode_to_vec(), Some(height))
-        .await?;
+    let response = client.query(path, &request.encode_to_vec(), Some(height)).await?;
     let supply = parse_supply(&response).ok_or_else(|| unreadable("the supply"))?;
     let mut sum: u128 = 0;
     let mut next = Vec::new();
@@ -27,9 +26,7 @@ pub(crate) async fn balances(rpc: &Rpc, height: u64) -> Result<Balances, RpcErro
             pagination: proto::PageRequest { key: next, limit: PAGE },
         };
         let path = "/cosmos.bank.v1beta1.Query/DenomOwners";
-        let response = CometClient::new(rpc.connection())
-            .query(path, &request.encode_to_vec(), Some(height))
-            .await?;
+        let response = client.query(path, &request.encode_to_vec(), Some(height)).await?;
         let (page_sum, after) = parse_holders_page(&response).ok_or_else(|| unreadable("a page of holders"))?;
         sum = sum
             .checked_add(page_sum)

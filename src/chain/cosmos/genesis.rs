@@ -6,9 +6,11 @@ use trialnet_model::spec::JobOutput;
 use trialnet_model::{Node, Plan};
 
 use super::governance::VOTING_PERIOD;
-use super::tx::{Account, Candidate, STAKE, TOKENS_PER_POWER};
-use super::{GENESIS, accounts, bech32_prefix, operator};
-use crate::{ChainError, GENESIS_TIME, PathError, chain_id, genesis, genesis_validators, path, validator_key};
+use super::tx::{Candidate, STAKE, TOKENS_PER_POWER};
+use super::{GENESIS, account, accounts, operator};
+use crate::keys::ed25519;
+use crate::render::{GENESIS_TIME, genesis_validators};
+use crate::{ChainError, PathError, chain_id, genesis, path};
 
 /// The path of the window, in blocks, in which a validator must sign enough blocks to avoid jail.
 pub(super) const SIGNED_WINDOW: &str = "app_state.slashing.params.signed_blocks_window";
@@ -18,17 +20,16 @@ const BALANCE: u128 = 1_000_000_000_000;
 
 /// Builds the `genesis.json` of a plan from the output of the binary's `init` command.
 pub(super) fn document(plan: &Plan, printed: &JobOutput) -> Result<Value, ChainError> {
-    let mut state = app_state(&printed.stdout).ok_or_else(|| ChainError {
-        subject: "the genesis".into(),
-        reason: "the output of the binary's `init` command has no `app_message`".into(),
-    })?;
+    let missing = || error("the output of the binary's `init` command has no `app_message`");
+    let mut state = app_state(&printed.stdout).ok_or_else(missing)?;
     let placeholder = state == placeholder_state();
     add_accounts_and_validators(plan, &mut state)?;
     let (document, errors) = assemble(plan, state, placeholder);
-    errors
-        .into_iter()
-        .next()
-        .map_or(Ok(document), |error| Err(error.into()))
+    errors.first().map_or(Ok(document), |error| Err(error.clone().into()))
+}
+
+pub(super) fn error(reason: &str) -> ChainError {
+    ChainError::new("the genesis", reason)
 }
 
 /// Returns a placeholder for the application state, used until the chain's binary has printed it.
@@ -99,7 +100,6 @@ fn app_state(printed: &[u8]) -> Option<Value> {
 
 /// Adds the plan's accounts, balances and validators to the application state.
 fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), ChainError> {
-    let prefix = bech32_prefix(plan);
     let stake = |name: &String| {
         let staked = |node: &&Node| operator(&node.name) == *name;
         genesis_validators(plan)
@@ -114,7 +114,7 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
     let mut known = Vec::new();
     let mut balances = Vec::new();
     for (number, name) in accounts(plan).iter().enumerate() {
-        let address = Account::derive(plan.seed, name, prefix).address();
+        let address = account(plan, name).address();
         known.push(json!({
             "@type": "/cosmos.auth.v1beta1.BaseAccount",
             "address": address,
@@ -129,36 +129,24 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
     // The SDK verifies signatures with account number 0 only at height 0, which it skips if the chain starts higher.
     let numbered = genesis::initial_height(&plan.network.config) > Some(1);
     let gen_txs = genesis_validators(plan).map(|node| {
-        let key = validator_key(plan, &crate::ExternalKeys::new(), &node.name)?;
+        let key = ed25519(plan.seed, &node.name);
         let candidate = Candidate {
             moniker: &node.name,
             key: &key.public,
             power: node.power,
         };
         // The operators are the first accounts, in the order of their nodes.
-        let number = if numbered {
-            plan.node_index(&node.name)? as u64
-        } else {
-            0
-        };
-        Some(candidate.genesis_tx(
-            &Account::derive(plan.seed, &operator(&node.name), prefix),
-            number,
-            &chain,
-        ))
+        let number = plan.node_index(&node.name).filter(|_| numbered).unwrap_or(0);
+        candidate.genesis_tx(&account(plan, &operator(&node.name)), number as u64, &chain)
     });
-    let gen_txs: Vec<Value> = gen_txs.flatten().collect();
     for (module, key, value) in [
         ("auth", "accounts", Value::from(known)),
         ("bank", "balances", balances.into()),
-        ("genutil", "gen_txs", gen_txs.into()),
+        ("genutil", "gen_txs", gen_txs.collect()),
     ] {
         let of_module = state.get_mut(module).and_then(Value::as_object_mut);
-        let of_module = of_module.ok_or_else(|| ChainError {
-            subject: "the genesis".into(),
-            reason: format!("the chain has no module `{module}`, which is required for accounts and validators"),
-        })?;
-        of_module.insert(key.to_owned(), value);
+        let reason = format!("the chain has no module `{module}`, which is required for accounts and validators");
+        of_module.ok_or_else(|| error(&reason))?.insert(key.to_owned(), value);
     }
     Ok(())
 }
@@ -166,6 +154,9 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
 /// Returns overrides for the SDK defaults that suit long-lived chains but not a test network.
 fn test_network_overrides(plan: &Plan) -> Vec<(&'static str, Value)> {
     let validators = plan.network.nodes.len().max(100);
+    let zero = || json!("0.000000000000000000");
+    let deposit = || json!([{ "denom": STAKE, "amount": "1" }]);
+    let period = || json!(VOTING_PERIOD.to_string());
     vec![
         ("app_state.staking.params.max_validators", validators.into()),
         // Allow practically unlimited undelegations.
@@ -174,33 +165,18 @@ fn test_network_overrides(plan: &Plan) -> Vec<(&'static str, Value)> {
         // its full power at once.
         (SIGNED_WINDOW, "100000".into()),
         ("app_state.slashing.params.downtime_jail_duration", "1s".into()),
-        (
-            "app_state.slashing.params.slash_fraction_downtime",
-            "0.000000000000000000".into(),
-        ),
+        ("app_state.slashing.params.slash_fraction_downtime", zero()),
         // Without inflation the supply is constant, so it can be compared with the sum of balances.
-        ("app_state.mint.minter.inflation", "0.000000000000000000".into()),
-        (
-            "app_state.mint.params.inflation_rate_change",
-            "0.000000000000000000".into(),
-        ),
-        ("app_state.mint.params.inflation_max", "0.000000000000000000".into()),
-        ("app_state.mint.params.inflation_min", "0.000000000000000000".into()),
+        ("app_state.mint.minter.inflation", zero()),
+        ("app_state.mint.params.inflation_rate_change", zero()),
+        ("app_state.mint.params.inflation_max", zero()),
+        ("app_state.mint.params.inflation_min", zero()),
         // Proposals must be decided within a run.
-        (
-            "app_state.gov.voting_params.voting_period",
-            VOTING_PERIOD.to_string().into(),
-        ),
-        (
-            "app_state.gov.deposit_params.min_deposit",
-            json!([{ "denom": STAKE, "amount": "1" }]),
-        ),
-        ("app_state.gov.params.voting_period", VOTING_PERIOD.to_string().into()),
+        ("app_state.gov.voting_params.voting_period", period()),
+        ("app_state.gov.deposit_params.min_deposit", deposit()),
+        ("app_state.gov.params.voting_period", period()),
         ("app_state.gov.params.expedited_voting_period", "5s".into()),
-        (
-            "app_state.gov.params.min_deposit",
-            json!([{ "denom": STAKE, "amount": "1" }]),
-        ),
+        ("app_state.gov.params.min_deposit", deposit()),
         // Load transactions are padded to their size with the memo.
         ("app_state.auth.params.max_memo_characters", "70000".into()),
     ]

@@ -8,8 +8,8 @@ use trialnet_model::{Ms, Network, Plan};
 
 use super::proto::{self, Any, any};
 use super::tx::{Account, coins};
-use super::{GENESIS, bech32_prefix, operator, send_with_sequence, sign};
-use crate::rpc::{CometClient, Rpc, RpcError};
+use super::{GENESIS, account, operator, send_with_sequence, sign};
+use crate::rpc::{CometClient, Rpc};
 use crate::{Governance, ProposalStatus, RpcFuture};
 
 /// The deposit for a proposal, equal to the SDK's default minimum.
@@ -29,36 +29,46 @@ pub(super) struct Gov;
 
 impl Governance for Gov {
     fn voting_period(&self, network: &Network) -> Ms {
-        voting_period(network)
+        let given = VOTING_KEYS.iter().find_map(|key| {
+            let value = network.config.get(&format!("{GENESIS}{key}"))?;
+            trialnet_model::duration::parse(value.as_str()?).ok()
+        });
+        given.map_or(VOTING_PERIOD, Ms::from)
     }
 
+    /// Submits the proposal from the step's own account.
     fn propose<'a>(&'a self, plan: &'a Plan, step: &'a str, proposal: &'a Proposal, rpc: &'a Rpc) -> RpcFuture<'a, ()> {
-        Box::pin(propose(plan, step, proposal, rpc))
+        Box::pin(async move {
+            let account = account(plan, step);
+            let message = build_submission(&account, &proposal.plan, proposal.height);
+            let sent = send_with_sequence(rpc, 0, |sequence| sign(plan, step, &account, sequence, &message, "")).await;
+            sent.map(drop)
+        })
     }
 
+    /// Votes yes with every operator. Votes of operators without a stake have no weight.
     fn vote<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, ()> {
-        Box::pin(vote(plan, step, rpc))
+        Box::pin(async move {
+            for node in &plan.network.nodes {
+                let name = operator(&node.name);
+                let account = account(plan, &name);
+                let message = build_vote(&account, proposal_id(plan, step));
+                // Genesis validators have used sequence 0 for their genesis transaction.
+                send_with_sequence(rpc, 1, |sequence| sign(plan, &name, &account, sequence, &message, "")).await?;
+            }
+            Ok(())
+        })
     }
 
     fn proposal_status<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, ProposalStatus> {
-        Box::pin(query_status(plan, step, rpc))
+        Box::pin(async move {
+            let proposal_id = proposal_id(plan, step);
+            let request = proto::QueryProposalRequest { proposal_id }.encode_to_vec();
+            let path = "/cosmos.gov.v1beta1.Query/Proposal";
+            let response = CometClient::new(rpc.connection()).query(path, &request, None).await?;
+            Ok(parse_status(&response))
+        })
     }
-}
-
-fn voting_period(network: &Network) -> Ms {
-    let given = VOTING_KEYS.iter().find_map(|key| {
-        let value = network.config.get(&format!("{GENESIS}{key}"))?;
-        trialnet_model::duration::parse(value.as_str()?).ok()
-    });
-    given.map_or(VOTING_PERIOD, Ms::from)
-}
-
-/// Submits the proposal from the step's own account.
-async fn propose(plan: &Plan, step: &str, proposal: &Proposal, rpc: &Rpc) -> Result<(), RpcError> {
-    let account = Account::derive(plan.seed, step, bech32_prefix(plan));
-    let message = build_submission(&account, &proposal.plan, proposal.height);
-    let sent = send_with_sequence(rpc, 0, |sequence| sign(plan, step, &account, sequence, &message, "")).await;
-    sent.map(drop)
 }
 
 /// Builds the message that proposes the upgrade `name` at `height`.
@@ -79,18 +89,6 @@ fn build_submission(proposer: &Account, name: &str, height: u64) -> Any {
     any("/cosmos.gov.v1beta1.MsgSubmitProposal", &submit)
 }
 
-/// Votes yes with every operator. Votes of operators without a stake have no weight.
-async fn vote(plan: &Plan, step: &str, rpc: &Rpc) -> Result<(), RpcError> {
-    for node in &plan.network.nodes {
-        let name = operator(&node.name);
-        let account = Account::derive(plan.seed, &name, bech32_prefix(plan));
-        let message = build_vote(&account, proposal_id(plan, step));
-        // Genesis validators have used sequence 0 for their genesis transaction.
-        send_with_sequence(rpc, 1, |sequence| sign(plan, &name, &account, sequence, &message, "")).await?;
-    }
-    Ok(())
-}
-
 /// Builds the message that votes yes on a proposal.
 fn build_vote(voter: &Account, proposal_id: u64) -> Any {
     let vote = proto::MsgVote {
@@ -99,14 +97,6 @@ fn build_vote(voter: &Account, proposal_id: u64) -> Any {
         option: YES,
     };
     any("/cosmos.gov.v1beta1.MsgVote", &vote)
-}
-
-async fn query_status(plan: &Plan, step: &str, rpc: &Rpc) -> Result<ProposalStatus, RpcError> {
-    let proposal_id = proposal_id(plan, step);
-    let request = proto::QueryProposalRequest { proposal_id }.encode_to_vec();
-    let path = "/cosmos.gov.v1beta1.Query/Proposal";
-    let response = CometClient::new(rpc.connection()).query(path, &request, None).await?;
-    Ok(parse_status(&response))
 }
 
 /// Returns the proposal ID of a step. IDs start at 1, and only trialnet submits proposals on this chain.
@@ -160,9 +150,9 @@ mod tests {
     #[test]
     fn voting_period_follows_the_genesis() {
         let mut network = plan("cosmos-sdk", 4, 0).network;
-        assert_eq!(voting_period(&network), VOTING_PERIOD);
+        assert_eq!(Gov.voting_period(&network), VOTING_PERIOD);
         let key = format!("{GENESIS}{}", VOTING_KEYS[0]);
         network.config.insert(key, "15s".into());
-        assert_eq!(voting_period(&network), Ms::secs(15));
+        assert_eq!(Gov.voting_period(&network), Ms::secs(15));
     }
 }

@@ -4,72 +4,48 @@
 use serde_json::Value;
 
 use crate::ConfigProblem;
+use crate::config::ValueKind::{self, AtLeast, Between, Flag, Height, Managed, Number};
+use crate::config::{BLOCK_TIME, FILES, LISTENS, NODE_NAME, PEERS, PORT};
 
 /// The key for the log level, from 0 to 5. It is passed as a flag instead of in the file.
 pub(super) const VERBOSITY: &str = "verbosity";
 
-/// The type of a key's value.
-#[derive(Clone, Copy, Debug)]
-enum ValueKind {
-    /// `true` or `false`.
-    Flag,
-    /// An integer in this inclusive range.
-    Integer(i64, i64),
-    /// A non-negative number.
-    Number,
-    /// A height, or `false` for never.
-    Height,
-    /// Set by trialnet, for the given reason.
-    Managed(&'static str),
-}
-
-use ValueKind::{Flag, Height, Integer, Managed, Number};
-
-/// The largest TOML integer.
-const MAX_INTEGER: i64 = i64::MAX;
-
 const GENESIS: &str = "it is part of the genesis, which trialnet generates";
 const NO_PRUNING: &str = "with pruning, a killed node would restart many blocks behind";
-const LISTENS: &str = "the node listens on addresses that the backend reserves";
-const PEERS: &str = "peers are determined by the network's topology";
-const FILES: &str = "trialnet writes the node's files";
 
 /// Every key, with its type.
 const KEYS: &[(&str, ValueKind)] = &[
-    (VERBOSITY, Integer(0, 5)),
+    (VERBOSITY, Between(0, 5)),
     ("Eth.NetworkId", Managed(GENESIS)),
     ("Eth.SyncMode", Managed("each node executes every block")),
     ("Eth.NoPruning", Managed(NO_PRUNING)),
     ("Eth.NoPrefetch", Flag),
-    ("Eth.DatabaseCache", Integer(16, 1 << 20)),
-    ("Eth.TrieCleanCache", Integer(0, 1 << 20)),
-    ("Eth.TrieDirtyCache", Integer(0, 1 << 20)),
-    ("Eth.SnapshotCache", Integer(0, 1 << 20)),
-    ("Eth.RPCGasCap", Integer(0, MAX_INTEGER)),
+    ("Eth.DatabaseCache", Between(16, 1 << 20)),
+    ("Eth.TrieCleanCache", Between(0, 1 << 20)),
+    ("Eth.TrieDirtyCache", Between(0, 1 << 20)),
+    ("Eth.SnapshotCache", Between(0, 1 << 20)),
+    ("Eth.RPCGasCap", AtLeast(0)),
     ("Eth.RPCTxFeeCap", Number),
     ("Eth.Genesis.Timestamp", Managed(GENESIS)),
     ("Eth.Genesis.Difficulty", Managed(GENESIS)),
     ("Eth.Genesis.ExtraData", Managed(GENESIS)),
-    ("Eth.Genesis.GasLimit", Integer(5_000, MAX_INTEGER)),
+    ("Eth.Genesis.GasLimit", AtLeast(5_000)),
     ("Eth.Genesis.Config.ChainID", Managed(GENESIS)),
-    (
-        "Eth.Genesis.Config.Clique.Period",
-        Managed("the block interval is set by `block_time`"),
-    ),
-    ("Eth.Genesis.Config.Clique.Epoch", Integer(1, MAX_INTEGER)),
+    ("Eth.Genesis.Config.Clique.Period", Managed(BLOCK_TIME)),
+    ("Eth.Genesis.Config.Clique.Epoch", AtLeast(1)),
     ("Eth.Genesis.Config.BerlinBlock", Height),
     ("Eth.Genesis.Config.LondonBlock", Height),
     ("Eth.Miner.Etherbase", Managed("each sealer has its own account")),
-    ("Eth.Miner.GasCeil", Integer(5_000, MAX_INTEGER)),
-    ("Eth.Miner.GasPrice", Integer(0, MAX_INTEGER)),
-    ("Eth.TxPool.PriceLimit", Integer(1, MAX_INTEGER)),
-    ("Eth.TxPool.PriceBump", Integer(1, 10_000)),
-    ("Eth.TxPool.AccountSlots", Integer(1, MAX_INTEGER)),
-    ("Eth.TxPool.GlobalSlots", Integer(1, MAX_INTEGER)),
-    ("Eth.TxPool.AccountQueue", Integer(1, MAX_INTEGER)),
-    ("Eth.TxPool.GlobalQueue", Integer(1, MAX_INTEGER)),
+    ("Eth.Miner.GasCeil", AtLeast(5_000)),
+    ("Eth.Miner.GasPrice", AtLeast(0)),
+    ("Eth.TxPool.PriceLimit", AtLeast(1)),
+    ("Eth.TxPool.PriceBump", Between(1, 10_000)),
+    ("Eth.TxPool.AccountSlots", AtLeast(1)),
+    ("Eth.TxPool.GlobalSlots", AtLeast(1)),
+    ("Eth.TxPool.AccountQueue", AtLeast(1)),
+    ("Eth.TxPool.GlobalQueue", AtLeast(1)),
     ("Node.DataDir", Managed(FILES)),
-    ("Node.UserIdent", Managed("it is the node's name")),
+    ("Node.UserIdent", Managed(NODE_NAME)),
     ("Node.IPCPath", Managed(LISTENS)),
     ("Node.HTTPHost", Managed(LISTENS)),
     ("Node.HTTPPort", Managed(LISTENS)),
@@ -78,8 +54,8 @@ const KEYS: &[(&str, ValueKind)] = &[
         "Node.HTTPModules",
         Managed("trialnet enables the modules that it needs"),
     ),
-    ("Node.WSHost", Managed("it needs an extra port, and none is reserved")),
-    ("Node.WSPort", Managed("it needs an extra port, and none is reserved")),
+    ("Node.WSHost", Managed(PORT)),
+    ("Node.WSPort", Managed(PORT)),
     ("Node.AuthAddr", Managed(LISTENS)),
     ("Node.AuthPort", Managed(LISTENS)),
     ("Node.P2P.ListenAddr", Managed(LISTENS)),
@@ -94,72 +70,17 @@ const KEYS: &[(&str, ValueKind)] = &[
 
 /// Validates a key and its value, and returns the value as TOML.
 pub(super) fn check(key: &str, value: &Value) -> Result<toml::Value, ConfigProblem> {
-    let known = KEYS.iter().find(|(known, _)| *known == key);
-    let (_, kind) = known.ok_or_else(|| unknown_key(key))?;
-    let wrong = |what: String| ConfigProblem {
-        message: format!("`{key}` takes {what}, not {value}"),
-        help: None,
-        key: false,
-    };
-    match *kind {
-        Managed(reason) => Err(ConfigProblem {
-            message: format!("`{key}` is set by trialnet: {reason}"),
-            help: Some("remove the key".into()),
-            key: true,
-        }),
-        Flag => {
-            let flag = value.as_bool().ok_or_else(|| wrong("true or false".into()))?;
-            Ok(flag.into())
-        }
-        Integer(min, max) => {
-            let number = value.as_i64().filter(|number| (min..=max).contains(number));
-            let range = || {
-                if max == MAX_INTEGER {
-                    format!("{min} or more")
-                } else {
-                    format!("{min} to {max}")
-                }
-            };
-            Ok(number.ok_or_else(|| wrong(format!("an integer, {}", range())))?.into())
-        }
-        Height => match value.as_i64() {
-            Some(height @ 0..) => Ok(height.into()),
-            _ if *value == false => Ok(false.into()),
-            _ => Err(wrong("a height, or false for never".into())),
-        },
-        Number => {
-            let number = value.as_f64().filter(|number| *number >= 0.0);
-            Ok(number.ok_or_else(|| wrong("a non-negative number".into()))?.into())
-        }
+    if let Some((_, kind)) = KEYS.iter().find(|(known, _)| *known == key) {
+        return kind.check(key, value);
     }
-}
-
-fn unknown_key(key: &str) -> ConfigProblem {
-    let known: Vec<&str> = KEYS
-        .iter()
-        .filter(|(_, kind)| !matches!(kind, Managed(_)))
-        .map(|(known, _)| *known)
-        .collect();
-    // The most likely mistake is a missing section, followed by a typo.
-    let same_end = known.iter().find(|known| known.rsplit('.').next() == Some(key));
-    let near = known
-        .iter()
-        .map(|known| (strsim::damerau_levenshtein(known, key), *known))
-        .min()
-        .filter(|(distance, _)| *distance <= 1 + key.len() / 5);
-    let guess = same_end.copied().or(near.map(|(_, known)| known));
-    ConfigProblem {
-        message: format!("`{key}` is not a supported geth configuration key"),
-        help: Some(match guess {
-            Some(guess) => format!("did you mean `{guess}`?"),
-            None => {
-                "keys are written as in geth's config.toml, for example `Eth.TxPool.GlobalSlots`; supported keys: "
-                    .to_owned()
-                    + &known.join(", ")
-            }
-        }),
-        key: true,
-    }
+    let settable = KEYS.iter().filter(|(_, kind)| kind.is_settable());
+    let known: Vec<&str> = settable.map(|(known, _)| *known).collect();
+    let help = format!(
+        "keys are written as in geth's config.toml, for example `Eth.TxPool.GlobalSlots`; supported keys: {}",
+        known.join(", ")
+    );
+    let problem = ConfigProblem::of_key(format!("`{key}` is not a supported geth configuration key"));
+    Err(problem.with_help(help).with_suggestion(key, &known))
 }
 
 #[cfg(test)]

@@ -41,19 +41,11 @@ pub(super) fn keys(network: &Config, own: &Config) -> Vec<(String, toml::Value)>
 
 /// Checks that geth would start with these forks on the chain that the network's configuration creates.
 pub(super) fn check(network: &Config, own: &Config) -> Result<(), ConfigProblem> {
-    let problem = |message, help| ConfigProblem {
-        message,
-        help: Some(help),
-        key: false,
-    };
+    let problem = |message, help: String| ConfigProblem::of_value(message).with_help(help);
     let now = heights(network, own);
     for ((fork, first), (_, height)) in heights(network, &Config::new()).into_iter().zip(now) {
-        if first != height
-            && first
-                .into_iter()
-                .chain(height)
-                .any(|height| height < MIN_CHANGEABLE_HEIGHT)
-        {
+        let is_early = |height: Option<i64>| height.is_some_and(|height| height < MIN_CHANGEABLE_HEIGHT);
+        if first != height && (is_early(first) || is_early(height)) {
             return Err(problem(
                 format!("whether {fork} is active from genesis must be the same for all nodes and cannot change later"),
                 format!(

@@ -16,7 +16,7 @@ const ECIES_OVERHEAD: usize = 65 + 16 + 32;
 
 /// Builds the auth message for a node, from an identity that no node knows. The node responds with its ack and then
 /// waits for a Hello.
-pub(super) fn auth(seed: u64, node: &str) -> Vec<u8> {
+pub(crate) fn auth(seed: u64, node: &str) -> Vec<u8> {
     let target = Key::derive(seed, Purpose::Node, node);
     let own = |what: &str| Key::derive(seed, Purpose::Account, &format!("{what} at {node}"));
     let (initiator, session, ephemeral) = (own("initiator"), own("session"), own("cover"));

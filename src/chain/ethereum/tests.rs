@@ -2,12 +2,12 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 use trialnet_model::spec::Component;
-use trialnet_model::{Step, Tx, TxBody};
+use trialnet_model::{Action, Step, Tx, TxBody};
 
 use super::*;
 use crate::rpc::Client;
 use crate::sample::{addresses, plan, set_tx_steps};
-use crate::{tx_bytes, validator_key};
+use crate::{ExternalKeys, tx_bytes, validator_key};
 
 fn network() -> Plan {
     let mut plan = plan("ethereum", 3, 1);

@@ -10,7 +10,7 @@ use trialnet_model::record::{Query, Record, RpcFailure};
 use trialnet_model::{Ms, NodeName};
 
 use super::hash_history::HashHistory;
-use super::{Closed, NodeView, Output};
+use super::{Closed, Config, NodeView, Output};
 use crate::rpc::{MAX_HEADERS, Peers, Rpc, RpcError};
 
 /// The polling interval for peers, validators and application states.
@@ -32,9 +32,7 @@ const HISTORY: u64 = 1000;
 pub(super) struct Details {
     node: NodeName,
     rpc: Rpc,
-    validators: Arc<BTreeMap<String, NodeName>>,
-    /// The number of blocks at the tip that are not read yet.
-    depth: u64,
+    config: Arc<Config>,
     /// The lowest height to read; `None` until it has been found.
     first: Option<u64>,
     /// The queries whose invalid response is recorded, and which have not succeeded since.
@@ -58,20 +56,12 @@ pub(super) struct Details {
 }
 
 impl Details {
-    pub(super) fn new(
-        node: NodeName,
-        rpc: Rpc,
-        validators: Arc<BTreeMap<String, NodeName>>,
-        depth: u64,
-        initial_height: Option<u64>,
-        output: Output,
-    ) -> Self {
+    pub(super) fn new(node: NodeName, rpc: Rpc, config: Arc<Config>, output: Output) -> Self {
         Self {
             node,
             rpc,
-            validators,
-            depth,
-            first: initial_height,
+            first: config.initial_height,
+            config,
             failing: BTreeSet::new(),
             output,
             epoch: 0,
@@ -113,11 +103,8 @@ impl Details {
         }
     }
 
-    async fn poll(&mut self, view: NodeView, slow_due: bool) -> Result<(), Closed> {
-        let view = NodeView {
-            height: view.height.saturating_sub(self.depth),
-            ..view
-        };
+    async fn poll(&mut self, mut view: NodeView, slow_due: bool) -> Result<(), Closed> {
+        view.height = view.height.saturating_sub(self.config.depth);
         if view.epoch != self.epoch {
             self.epoch = view.epoch;
             self.reset(view.height);
@@ -129,10 +116,7 @@ impl Details {
         if self.first.is_none() && view.height > 0 {
             self.first = self.find_first(view).await?;
         }
-        let view = NodeView {
-            earliest: view.earliest.max(self.first.unwrap_or(view.height)),
-            ..view
-        };
+        view.earliest = view.earliest.max(self.first.unwrap_or(view.height));
         if self.first.is_some() {
             self.poll_headers(view).await?;
         }
@@ -148,16 +132,11 @@ impl Details {
     /// Finds the lowest of the last [`HISTORY`] heights whose header the node has, by bisection: most dialects do not
     /// report it. `None` if the node does not give its latest header.
     async fn find_first(&mut self, view: NodeView) -> Result<Option<u64>, Closed> {
-        let (mut low, mut high) = (
-            view.height.saturating_sub(HISTORY).max(view.earliest).max(1),
-            view.height,
-        );
-        let latest = self.rpc.headers(high, high).await;
-        if self
-            .check(Query::Headers, latest)
-            .await?
-            .is_none_or(|headers| headers.is_empty())
-        {
+        let mut high = view.height;
+        let mut low = high.saturating_sub(HISTORY).max(view.earliest).max(1);
+        let response = self.rpc.headers(high, high).await;
+        let latest = self.check(Query::Headers, response).await?;
+        if latest.is_none_or(|headers| headers.is_empty()) {
             return Ok(None);
         }
         while low < high {
@@ -178,9 +157,8 @@ impl Details {
             None => drop(self.failing.remove(&query)),
             Some((RpcFailure::InvalidResponse, detail)) if self.failing.insert(query) => {
                 let node = self.node.clone();
-                self.output
-                    .write(Record::InvalidResponse { node, query, detail })
-                    .await?;
+                let record = Record::InvalidResponse { node, query, detail };
+                self.output.write(record).await?;
             }
             Some(_) => {}
         }
@@ -197,10 +175,8 @@ impl Details {
     }
 
     fn rewind(&mut self, height: u64) {
-        self.next = self
-            .next
-            .min(height.saturating_add(1).saturating_sub(REREAD_COUNT))
-            .max(1);
+        let recent = height.saturating_add(1).saturating_sub(REREAD_COUNT);
+        self.next = self.next.min(recent).max(1);
         self.last_reread = Instant::now();
     }
 
@@ -327,14 +303,13 @@ impl Details {
         self.last_peers = Some(peers.clone());
         let Peers { count, names } = peers;
         let node = self.node.clone();
-        self.output
-            .write(Record::Peers {
-                node,
-                sent,
-                count,
-                names,
-            })
-            .await
+        let record = Record::Peers {
+            node,
+            sent,
+            count,
+            names,
+        };
+        self.output.write(record).await
     }
 
     async fn poll_validators(&mut self) -> Result<(), Closed> {
@@ -344,7 +319,7 @@ impl Details {
             return Ok(());
         };
         let named = set.validators.into_iter().map(|validator| {
-            let name = self.validators.get(&validator.address).cloned();
+            let name = self.config.validators.get(&validator.address).cloned();
             (name.unwrap_or(validator.key), validator.power)
         });
         let powers: BTreeMap<String, u64> = named.collect();

@@ -12,14 +12,16 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use nix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::codec::{FramedRead, LinesCodec};
 use tokio_util::sync::CancellationToken;
 use trialnet_model::record::{Record, json_line};
 use trialnet_model::spec::ObserverFile;
@@ -37,6 +39,8 @@ pub const PROTOCOL: u32 = 4;
 const WATERMARK_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of bytes of records per write.
 const CHUNK: usize = 64 * 1024;
+/// The maximum length of a request.
+const MAX_REQUEST: usize = 1024;
 /// How long a write may block before the connection is closed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to retry resolving a node's name.
@@ -151,7 +155,7 @@ pub enum ObserverMessage {
 
 /// An observer that spools its records until they are fetched.
 pub struct PodObserver {
-    spool: Spool,
+    pub(super) spool: Spool,
     id: String,
 }
 
@@ -192,10 +196,11 @@ impl PodObserver {
     pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin) -> io::Result<()> {
         let (read, write) = tokio::io::split(stream);
         let (request_tx, mut requests) = mpsc::unbounded_channel();
+        // Requests are read while a write blocks, or both sides could wait for each other.
         let listen = async move {
-            let mut lines = BufReader::new(read).lines();
-            while let Some(line) = lines.next_line().await? {
-                let request = serde_json::from_str::<ObserverRequest>(&line)?;
+            let mut lines = FramedRead::new(read, LinesCodec::new_with_max_length(MAX_REQUEST));
+            while let Some(line) = lines.next().await {
+                let request = serde_json::from_str::<ObserverRequest>(&line.map_err(io::Error::other)?)?;
                 if request_tx.send(request).is_err() {
                     break;
                 }
@@ -206,12 +211,6 @@ impl PodObserver {
             ended = listen => ended,
             ended = self.respond(write, &mut requests) => ended,
         }
-    }
-
-    /// Stores a record as if it had been observed.
-    #[cfg(test)]
-    pub(super) async fn store(&self, record: Record) {
-        self.spool.write(record).await.unwrap();
     }
 
     async fn respond(
@@ -242,7 +241,10 @@ impl PodObserver {
                         let observer_id = self.id.clone();
                         send_message(&mut write, &ObserverMessage::Hello { protocol: PROTOCOL, observer_id }).await?;
                     }
-                    Some(ObserverRequest::Clock { id }) => send_message(&mut write, &ObserverMessage::Clock { id, now: self.spool.mark().at }).await?,
+                    Some(ObserverRequest::Clock { id }) => {
+                        let now = self.spool.mark().at;
+                        send_message(&mut write, &ObserverMessage::Clock { id, now }).await?;
+                    }
                     Some(ObserverRequest::Follow { after }) => reader = Some(self.spool.reader(after)?),
                     Some(ObserverRequest::Have { number }) => self.spool.acknowledge(number),
                 },
@@ -297,16 +299,11 @@ pub fn run(ObservePodArgs { config }: &ObservePodArgs) -> ExitCode {
     match try_run(config) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            log(&error);
+            // There is nowhere to report a failure to log.
+            drop(writeln!(io::stderr(), "trialnet observe-pod: {error}"));
             ExitCode::FAILURE
         }
     }
-}
-
-/// Writes a line to standard error, which is the container's log.
-fn log(what: impl std::fmt::Display) {
-    // There is nowhere to report a failure to log.
-    drop(writeln!(io::stderr(), "trialnet observe-pod: {what}"));
 }
 
 fn try_run(config: &Path) -> io::Result<()> {
@@ -331,16 +328,10 @@ async fn observe_and_serve(file: ObserverFile, settings: Settings) -> io::Result
     // PID 1 ignores these signals unless it installs handlers.
     let mut term = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let ObserverFile {
-        listen,
-        spool,
-        targets,
-        settings: _,
-    } = file;
-    let listener = TcpListener::bind(("127.0.0.1", listen)).await?;
+    let listener = TcpListener::bind(("127.0.0.1", file.listen)).await?;
     let client = settings.client_factory()?;
     let mut resolved = Vec::new();
-    for (node, host_port) in targets {
+    for (node, host_port) in file.targets {
         resolved.push(Target {
             endpoint: resolve(&node, &host_port).await?.into(),
             node,
@@ -355,7 +346,7 @@ async fn observe_and_serve(file: ObserverFile, settings: Settings) -> io::Result
         depth: settings.depth,
         initial_height: settings.initial_height,
     };
-    let (pod, mut writer) = PodObserver::start(config, &spool, CancellationToken::new())?;
+    let (pod, mut writer) = PodObserver::start(config, &file.spool, CancellationToken::new())?;
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
@@ -381,18 +372,15 @@ async fn observe_and_serve(file: ObserverFile, settings: Settings) -> io::Result
 async fn resolve(node: &str, host_port: &str) -> io::Result<SocketAddr> {
     let deadline = Instant::now() + RESOLVE_TIMEOUT;
     loop {
-        let reason = match tokio::net::lookup_host(host_port).await {
-            Ok(mut found) => match found.next() {
-                Some(address) => return Ok(address),
-                None => "no address".to_owned(),
-            },
-            Err(error) => error.to_string(),
-        };
-        if Instant::now() > deadline {
-            return Err(io::Error::other(format!(
-                "cannot resolve {host_port} for {node}: {reason}"
-            )));
+        let found = tokio::net::lookup_host(host_port).await;
+        match found.and_then(|mut found| found.next().ok_or_else(|| io::Error::other("no address"))) {
+            Ok(address) => return Ok(address),
+            Err(_) if Instant::now() <= deadline => sleep(RETRY_INTERVAL).await,
+            Err(error) => {
+                return Err(io::Error::other(format!(
+                    "cannot resolve {host_port} for {node}: {error}"
+                )));
+            }
         }
-        sleep(RETRY_INTERVAL).await;
     }
 }

@@ -6,9 +6,9 @@
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use tokio::sync::{Notify, watch};
 use trialnet_model::Ms;
@@ -115,24 +115,21 @@ impl Spool {
             }
             space_freed.await;
         }
-        let mut inner = self.lock();
+        let mut guard = self.lock();
+        let inner = &mut *guard;
         let number = inner.next;
         // Take the timestamp under the lock, so that any later watermark covers this record.
         let at = (self.now)();
         let line = json_line(&ObserverMessage::Record { number, at, record })?;
         inner.written.write_all(&line)?;
         inner.next += 1;
-        let next = inner.next;
         if let Some(segment) = inner.files.back_mut() {
             segment.bytes += line.len() as u64;
             if segment.bytes >= self.segment_size {
-                let Inner {
-                    dir, files, written, ..
-                } = &mut *inner;
-                *written = create_segment(dir, files, next)?;
+                inner.written = create_segment(&inner.dir, &mut inner.files, inner.next)?;
             }
         }
-        drop(inner);
+        drop(guard);
         self.last.send_replace(number);
         Ok(())
     }
@@ -175,16 +172,15 @@ impl Spool {
         };
         let mut lines = BufReader::new(File::open(path)?);
         let mut next = first;
-        let mut passed = Vec::new();
-        while next < start && lines.read_until(b'\n', &mut passed)? > 0 {
-            passed.clear();
+
+        while next < start && lines.skip_until(b'\n')? > 0 {
             next += 1;
         }
         Ok(Reader { lines, next })
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        trialnet_model::sync::lock(&self.inner)
     }
 }
 
@@ -229,15 +225,10 @@ fn create_segment(dir: &Path, files: &mut VecDeque<Segment>, first: u64) -> io::
 
 /// Counts the complete lines of a segment, and truncates a partial last line left by a crash.
 fn recover_segment(segment: &mut Segment) -> io::Result<u64> {
-    let mut content = Vec::new();
-    File::open(&segment.path)?.read_to_end(&mut content)?;
+    let content = std::fs::read(&segment.path)?;
     let whole = content.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-    if whole < content.len() {
-        OpenOptions::new()
-            .write(true)
-            .open(&segment.path)?
-            .set_len(whole as u64)?;
-    }
+    let file = OpenOptions::new().write(true).open(&segment.path)?;
+    file.set_len(whole as u64)?;
     segment.bytes = whole as u64;
     Ok(content[..whole].iter().filter(|byte| **byte == b'\n').count() as u64)
 }

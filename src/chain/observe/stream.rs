@@ -6,20 +6,23 @@
 //! bounds are intersected. A converted time is off by at most half the shortest round trip, plus the drift since the
 //! last reading.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, Lines};
+use futures::{SinkExt as _, StreamExt as _};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
+use tokio_util::codec::{Framed, LinesCodec, LinesCodecError};
 use tokio_util::sync::CancellationToken;
 use trialnet_model::Ms;
 use trialnet_model::error::with_causes;
-use trialnet_model::record::{Record, json_line};
+use trialnet_model::record::Record;
 
 use super::pod::{ObserverMessage, ObserverRequest, PROTOCOL};
 use crate::clock::Clock;
 use crate::endpoint::{ByteStream, Dialer};
+use crate::rpc::MAX_BODY;
 
 /// The interval between connection attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -34,6 +37,8 @@ const INITIAL_CLOCK_QUERIES: u64 = 5;
 const CLOCK_QUERY_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval between acknowledgments of received records.
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
+/// The maximum length of a message. A record holds at most one response of a node.
+const MAX_LINE: usize = 2 * MAX_BODY;
 /// The maximum drift between the two clocks, as one part in this many.
 const DRIFT: i64 = 10_000;
 
@@ -75,10 +80,34 @@ enum Disconnect {
     Closed,
 }
 
-impl From<std::io::Error> for Disconnect {
-    fn from(error: std::io::Error) -> Self {
+impl From<LinesCodecError> for Disconnect {
+    fn from(error: LinesCodecError) -> Self {
         Self::Broken(error.to_string())
     }
+}
+
+/// A connection to the observer.
+struct Connection(Framed<Box<dyn ByteStream>, LinesCodec>);
+
+impl Connection {
+    /// Receives the next message. Cancel-safe.
+    async fn receive(&mut self) -> Result<ObserverMessage, Disconnect> {
+        let closed = || Disconnect::Broken("the connection was closed".to_owned());
+        let line = self.0.next().await.ok_or_else(closed)??;
+        let invalid = |error| Disconnect::Broken(format!("invalid message from the observer: {error}"));
+        serde_json::from_str(&line).map_err(invalid)
+    }
+
+    async fn send(&mut self, request: ObserverRequest) -> Result<(), Disconnect> {
+        let line = serde_json::json!(request).to_string();
+        Ok(within(IO_TIMEOUT, "could not write to the observer", self.0.send(line)).await??)
+    }
+}
+
+/// Applies a timeout. `failure` describes the state if it expires.
+async fn within<T>(limit: Duration, failure: &str, future: impl Future<Output = T>) -> Result<T, Disconnect> {
+    let result = timeout(limit, future).await;
+    result.map_err(|_| Disconnect::Broken(format!("{failure} within {}", Ms::from(limit))))
 }
 
 struct ObserverStream {
@@ -94,46 +123,26 @@ struct ObserverStream {
 impl ObserverStream {
     async fn run(mut self, dial: Dialer) {
         loop {
-            let ended = match timeout(DIAL_TIMEOUT, dial()).await {
-                Ok(Ok(bytes)) => Box::pin(self.run_connection(bytes)).await,
-                Ok(Err(error)) => Disconnect::Broken(with_causes(&*error)),
-                Err(_) => Disconnect::Broken(format!("no connection within {}", Ms::from(DIAL_TIMEOUT))),
-            };
-            let send_result = match ended {
+            let Err(disconnect) = Box::pin(self.stream_records(&dial)).await;
+            let (event, is_final) = match disconnect {
                 Disconnect::Closed => return,
-                Disconnect::Lost(reason) => {
-                    drop(self.out.send(StreamEvent::Lost(reason)).await);
-                    return;
-                }
-                Disconnect::Broken(reason) => self.out.send(StreamEvent::Disconnected(reason)).await,
+                Disconnect::Lost(reason) => (StreamEvent::Lost(reason), true),
+                Disconnect::Broken(reason) => (StreamEvent::Disconnected(reason), false),
             };
-            if send_result.is_err() {
+            if self.emit(event).await.is_err() || is_final {
                 return;
             }
             sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Runs a connection until it ends, and returns the reason.
-    async fn run_connection(&mut self, bytes: Box<dyn ByteStream>) -> Disconnect {
-        match self.stream_records(bytes).await {
-            Ok(never) => never,
-            Err(end) => end,
-        }
-    }
-
-    async fn stream_records(&mut self, bytes: Box<dyn ByteStream>) -> Result<Disconnect, Disconnect> {
-        let (read, mut write) = tokio::io::split(bytes);
-        let mut lines = BufReader::new(read).lines();
-        match timeout(HANDSHAKE_TIMEOUT, self.handshake(&mut lines, &mut write)).await {
-            Ok(greeted) => greeted?,
-            Err(_) => {
-                return Err(Disconnect::Broken(format!(
-                    "the observer did not complete the handshake within {}",
-                    Ms::from(HANDSHAKE_TIMEOUT)
-                )));
-            }
-        }
+    /// Connects and delivers records until the connection ends.
+    async fn stream_records(&mut self, dial: &Dialer) -> Result<Infallible, Disconnect> {
+        let bytes = within(DIAL_TIMEOUT, "no connection", dial()).await?;
+        let bytes = bytes.map_err(|error| Disconnect::Broken(with_causes(&*error)))?;
+        let mut connection = Connection(Framed::new(bytes, LinesCodec::new_with_max_length(MAX_LINE)));
+        let failure = "the observer did not complete the handshake";
+        within(HANDSHAKE_TIMEOUT, failure, self.handshake(&mut connection)).await??;
         let known = self.offset.as_ref().map_or(Ms(0), ClockOffset::error);
         self.emit(StreamEvent::Connected(format!("clock offset known to ±{known}")))
             .await?;
@@ -144,9 +153,9 @@ impl ObserverStream {
         let (mut id, mut sent_at) = (INITIAL_CLOCK_QUERIES, Ms(0));
         loop {
             tokio::select! {
-                line = lines.next_line() => {
+                message = connection.receive() => {
                     last_received = Instant::now();
-                    match parse_message(line)? {
+                    match message? {
                         ObserverMessage::Clock { id: of, now } => if of == id {
                             self.update_offset(sent_at, now);
                         },
@@ -156,9 +165,9 @@ impl ObserverStream {
                 _ = clock.tick() => {
                     id += 1;
                     sent_at = self.clock.now();
-                    send_request(&mut write, &ObserverRequest::Clock { id }).await?;
+                    connection.send(ObserverRequest::Clock { id }).await?;
                 }
-                _ = ack.tick() => send_request(&mut write, &ObserverRequest::Have { number: self.after }).await?,
+                _ = ack.tick() => connection.send(ObserverRequest::Have { number: self.after }).await?,
                 () = sleep_until(last_received + IO_TIMEOUT) => {
                     return Err(Disconnect::Broken(format!("no data from the observer for {}", Ms::from(IO_TIMEOUT))));
                 }
@@ -168,16 +177,10 @@ impl ObserverStream {
 
     /// Checks the observer's identity, measures its clock offset, and requests the records after the last delivered
     /// one.
-    async fn handshake<R, W>(&mut self, lines: &mut Lines<BufReader<R>>, write: &mut W) -> Result<(), Disconnect>
-    where
-        R: AsyncRead + Unpin,
-        W: AsyncWrite + Unpin,
-    {
-        send_request(write, &ObserverRequest::Hello { protocol: PROTOCOL }).await?;
-        let ObserverMessage::Hello { protocol, observer_id } = parse_message(lines.next_line().await)? else {
-            return Err(Disconnect::Broken(
-                "the observer's first message is not a hello".to_owned(),
-            ));
+    async fn handshake(&mut self, connection: &mut Connection) -> Result<(), Disconnect> {
+        connection.send(ObserverRequest::Hello { protocol: PROTOCOL }).await?;
+        let ObserverMessage::Hello { protocol, observer_id } = connection.receive().await? else {
+            return Err(Disconnect::Broken("the observer did not send a hello".into()));
         };
         if protocol != PROTOCOL {
             let reason = format!("the observer uses protocol version {protocol}, but this trialnet uses {PROTOCOL}");
@@ -191,28 +194,22 @@ impl ObserverStream {
         self.observer_id = Some(observer_id);
         for id in 1..=INITIAL_CLOCK_QUERIES {
             let sent_at = self.clock.now();
-            send_request(write, &ObserverRequest::Clock { id }).await?;
-            match parse_message(lines.next_line().await)? {
+            connection.send(ObserverRequest::Clock { id }).await?;
+            match connection.receive().await? {
                 ObserverMessage::Clock { id: of, now } if of == id => self.update_offset(sent_at, now),
-                other => {
-                    return Err(Disconnect::Broken(format!(
-                        "unexpected response to a clock query: {other:?}"
-                    )));
-                }
+                other => return Err(Disconnect::Broken(format!("expected a clock reading, got {other:?}"))),
             }
         }
-        send_request(write, &ObserverRequest::Follow { after: self.after }).await
+        connection.send(ObserverRequest::Follow { after: self.after }).await
     }
 
     async fn handle_message(&mut self, message: ObserverMessage) -> Result<(), Disconnect> {
         match message {
             ObserverMessage::Record { number, .. } if number <= self.after => Ok(()),
             ObserverMessage::Record { number, .. } if number > self.after + 1 => {
-                let first = self.after + 1;
-                Err(Disconnect::Lost(format!(
-                    "records {first} to {} are no longer available",
-                    number - 1
-                )))
+                let (first, last) = (self.after + 1, number - 1);
+                let reason = format!("records {first} to {last} are no longer available");
+                Err(Disconnect::Lost(reason))
             }
             ObserverMessage::Record { number, at, mut record } => {
                 self.after = number;
@@ -261,10 +258,8 @@ impl ClockOffset {
     /// Bounds the offset from one clock reading, taken between a request and its response. All times are rounded down
     /// to milliseconds.
     fn between(sent_at: Ms, remote_time: Ms, received_at: Ms) -> Self {
-        let (min, max) = (
-            signed(sent_at) - signed(remote_time) - 1,
-            signed(received_at) - signed(remote_time) + 1,
-        );
+        let min = signed(sent_at) - signed(remote_time) - 1;
+        let max = signed(received_at) - signed(remote_time) + 1;
         Self {
             min,
             max,
@@ -301,27 +296,6 @@ impl ClockOffset {
 
 fn signed(time: Ms) -> i64 {
     i64::try_from(time.0).unwrap_or(i64::MAX / 4)
-}
-
-fn parse_message(line: std::io::Result<Option<String>>) -> Result<ObserverMessage, Disconnect> {
-    let line = line?.ok_or_else(|| Disconnect::Broken("the connection was closed".to_owned()))?;
-    serde_json::from_str(&line)
-        .map_err(|error| Disconnect::Broken(format!("invalid message from the observer: {error}")))
-}
-
-async fn send_request(write: &mut (impl AsyncWrite + Unpin), request: &ObserverRequest) -> Result<(), Disconnect> {
-    let line = json_line(request).map_err(std::io::Error::from)?;
-    let sending = async {
-        write.write_all(&line).await?;
-        write.flush().await
-    };
-    match timeout(IO_TIMEOUT, sending).await {
-        Ok(sent) => Ok(sent?),
-        Err(_) => Err(Disconnect::Broken(format!(
-            "writing to the observer timed out after {}",
-            Ms::from(IO_TIMEOUT)
-        ))),
-    }
 }
 
 #[cfg(test)]
@@ -440,7 +414,7 @@ mod tests {
         /// Stores a record as if it had been observed.
         async fn observe(&self, number: u64) {
             let (by, interval) = (Ms(number), Ms(1));
-            self.pod.store(Record::PollDelay { by, interval }).await;
+            self.pod.spool.write(Record::PollDelay { by, interval }).await.unwrap();
         }
 
         async fn shut_down(&self) {

@@ -1,19 +1,21 @@
 //! CometBFT's RPC dialect (0.37, 0.38, 1.0), which the devnode also implements.
 
-use std::fmt;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use serde::de::{DeserializeOwned, Unexpected, Visitor};
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Deserializer};
+use serde_json::json;
 use trialnet_model::record::Header;
 
+use super::json::{Number, Response, check_height, from_json, normalize_hex, request, truncate};
 use super::{
-    AppState, Committed, Connection, Leader, MAX_NUMBER, MAX_STATUS, Misbehavior, NodeClient, Peers, RpcError, Status,
-    Validator, ValidatorSet, normalize_hex, parse, truncate,
+    AppState, Committed, Connection, Leader, MAX_BODY, Misbehavior, NodeClient, Peers, RpcError, Status, Validator,
+    ValidatorSet,
 };
 use crate::RpcFuture;
 
+/// The maximum size of a status response, in bytes. It is lower because status is polled many times a second.
+const MAX_STATUS: usize = 256 * 1024;
 /// The page size for `/validators`, and the maximum number of pages to read.
 const PAGE: usize = 100;
 const MAX_PAGES: usize = 100;
@@ -49,9 +51,9 @@ impl CometClient {
     /// # Errors
     /// See [`RpcError`].
     pub async fn abci_info(&self) -> Result<AppState, RpcError> {
-        let InfoResult { response } = get(&self.connection, "abci_info", &[]).await?;
+        let Abci::<Info> { response } = self.get("abci_info", &[]).await?;
         Ok(AppState {
-            height: response.last_block_height,
+            height: response.last_block_height.0,
             app_hash: bytes_as_hex(response.last_block_app_hash)?,
         })
     }
@@ -66,61 +68,167 @@ impl CometClient {
             ("data", format!("0x{}", hex::encode(data))),
         ];
         params.extend(height.map(|height| ("height", height.to_string())));
-        let QueryResult { response } = get(&self.connection, "abci_query", &params).await?;
-        if response.code != 0 {
-            return Err(RpcError::Refused {
-                code: i64::try_from(response.code).unwrap_or(i64::MAX),
-                message: truncate(response.log),
-            });
+        let Abci::<Query> { response } = self.get("abci_query", &params).await?;
+        if response.code.0 != 0 {
+            return Err(RpcError::refused(response.code.0, response.log));
         }
-        if let Some(height) = height.filter(|height| *height != response.height) {
-            return Err(RpcError::invalid_response(format!(
-                "requested the state at height {height}, but received height {}",
-                response.height
-            )));
+        if let Some(height) = height {
+            check_height("the state at height", height, response.height.0)?;
         }
-        let value = BASE64.decode(&response.value);
-        value.map_err(|error| {
-            RpcError::invalid_response(format!("`{}` is not valid base64: {error}", truncate(response.value)))
-        })
+        decode_base64(&response.value)
+    }
+
+    /// Returns the application's version if the status reports it instead of CometBFT's.
+    async fn app_version(&self) -> Result<Option<String>, RpcError> {
+        if !self.reports_app_version {
+            return Ok(None);
+        }
+        Ok(Some(self.get::<Abci<Info>>("abci_info", &[]).await?.response.version))
+    }
+
+    fn url(&self, path: &str, query: &[(&str, String)]) -> reqwest::Url {
+        let mut url = self.connection.base.clone();
+        url.set_path(path);
+        if !query.is_empty() {
+            url.query_pairs_mut().extend_pairs(query);
+        }
+        url
+    }
+
+    async fn get<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)]) -> Result<T, RpcError> {
+        let request = self.connection.get(self.url(path, query));
+        self.connection.exchange(request, MAX_BODY, parse).await
     }
 }
 
 impl NodeClient for CometClient {
     fn status(&self) -> RpcFuture<'_, Status> {
-        if self.reports_app_version {
-            Box::pin(status_with_app_version(&self.connection))
-        } else {
-            Box::pin(status(&self.connection))
-        }
+        Box::pin(async {
+            let request = self.connection.get(self.url("status", &[]));
+            let status = self.connection.exchange(request, MAX_STATUS, parse::<StatusResult>);
+            let (StatusResult { node_info, sync_info }, app_version) = tokio::try_join!(status, self.app_version())?;
+            Ok(Status {
+                height: sync_info.latest_block_height.0,
+                hash: normalize_hex(sync_info.latest_block_hash)?,
+                earliest: sync_info.earliest_block_height.0,
+                catching_up: sync_info.catching_up,
+                version: truncate(app_version.unwrap_or(node_info.version)),
+                chain: truncate(node_info.network),
+                moniker: truncate(node_info.moniker),
+            })
+        })
     }
 
     fn headers(&self, from: u64, to: u64) -> RpcFuture<'_, Vec<Header>> {
-        Box::pin(headers(&self.connection, from, to))
+        Box::pin(async move {
+            let heights = [("minHeight", from.to_string()), ("maxHeight", to.to_string())];
+            let result: BlockchainResult = self.get("blockchain", &heights).await?;
+            let mut headers = Vec::with_capacity(result.block_metas.len());
+            for BlockMeta { block_id, header } in result.block_metas {
+                let height = header.height.0;
+                if !(from..=to).contains(&height) {
+                    let detail = format!("requested headers {from} to {to}, but received header {height}");
+                    return Err(RpcError::invalid_response(detail));
+                }
+                headers.push(Header {
+                    height,
+                    hash: normalize_hex(block_id.hash)?,
+                    parent: normalize_hex(header.last_block_id.hash)?,
+                    time: truncate(header.time),
+                });
+            }
+            headers.sort_by_key(|header| header.height);
+            Ok(headers)
+        })
     }
 
     fn app_state(&self, height: u64) -> RpcFuture<'_, Option<String>> {
-        Box::pin(app_state(&self.connection, height))
+        Box::pin(async move {
+            let result: BlockResults = self.get("block_results", &[("height", height.to_string())]).await?;
+            check_height("the results of height", height, result.height.0)?;
+            result.app_hash.map(bytes_as_hex).transpose()
+        })
     }
 
     fn peers(&self) -> RpcFuture<'_, Peers> {
-        Box::pin(peers(&self.connection))
+        Box::pin(async {
+            let NetInfo {
+                n_peers: Number(count),
+                peers,
+            } = self.get("net_info", &[]).await?;
+            let mut names = Vec::from_iter(peers.into_iter().map(|peer| truncate(peer.node_info.moniker)));
+            names.sort();
+            Ok(Peers { count, names })
+        })
     }
 
     fn validators(&self, height: Option<u64>) -> RpcFuture<'_, ValidatorSet> {
-        Box::pin(validators(&self.connection, height))
+        Box::pin(async move {
+            let mut set = ValidatorSet {
+                height: height.unwrap_or(0),
+                validators: Vec::new(),
+            };
+            let mut at = height;
+            for page in 1..=MAX_PAGES {
+                let mut query = vec![("page", page.to_string()), ("per_page", PAGE.to_string())];
+                query.extend(at.map(|height| ("height", height.to_string())));
+                let result: ValidatorsResult = self.get("validators", &query).await?;
+                // Pin the height, so that later pages belong to the same set.
+                at = Some(result.block_height.0);
+                set.height = result.block_height.0;
+                let last = result.validators.len() < PAGE;
+                for validator in result.validators {
+                    set.validators.push(Validator {
+                        address: normalize_hex(validator.address)?,
+                        key: truncate(validator.pub_key.value),
+                        power: validator.voting_power.0,
+                    });
+                }
+                if last || set.validators.len() as u64 >= result.total.0 {
+                    break;
+                }
+            }
+            Ok(set)
+        })
     }
 
     fn leader(&self) -> RpcFuture<'_, Leader> {
-        Box::pin(leader(&self.connection))
+        Box::pin(async {
+            let ConsensusState { round_state } = self.get("consensus_state", &[]).await?;
+            let mut numbers = round_state.at.splitn(3, '/').map(str::parse);
+            let (Some(Ok(height)), Some(Ok(round))) = (numbers.next(), numbers.next()) else {
+                return Err(RpcError::invalid_value(&round_state.at, "height/round/step"));
+            };
+            let address = normalize_hex(round_state.proposer.address)?;
+            Ok(Leader { height, round, address })
+        })
     }
 
     fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> RpcFuture<'a, String> {
-        Box::pin(send_tx(&self.connection, bytes))
+        Box::pin(async move {
+            let body = request(1, "broadcast_tx_sync", &json!({ "tx": BASE64.encode(bytes) }));
+            let request = self.connection.post(&body);
+            let Broadcast { code, log, hash } = self.connection.exchange(request, MAX_BODY, parse).await?;
+            match code.0 {
+                0 => normalize_hex(hash),
+                code if log.is_empty() => Err(RpcError::refused(code, "no reason given".into())),
+                code => Err(RpcError::refused(code, log)),
+            }
+        })
     }
 
     fn tx<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, Option<Committed>> {
-        Box::pin(tx(&self.connection, hash))
+        Box::pin(async move {
+            match self.get("tx", &[("hash", format!("0x{hash}"))]).await {
+                Ok(TxResult { height, tx_result }) => Ok(Some(Committed {
+                    height: height.0,
+                    code: tx_result.code.0,
+                    confirmations: 0,
+                })),
+                Err(RpcError::Refused { message, .. }) if message.contains("not found") => Ok(None),
+                Err(error) => Err(error),
+            }
+        })
     }
 
     fn latest_app_state(&self) -> RpcFuture<'_, Option<AppState>> {
@@ -135,199 +243,13 @@ impl NodeClient for CometClient {
 /// Only devnodes have these endpoints.
 impl Misbehavior for CometClient {
     fn misbehave<'a>(&'a self, spec: &'a str) -> RpcFuture<'a, ()> {
-        Box::pin(misbehave(&self.connection, spec))
+        let query = [("spec", format!("\"{spec}\""))];
+        Box::pin(async move { self.get::<IgnoredAny>("misbehave", &query).await.map(drop) })
     }
 
     fn behave(&self) -> RpcFuture<'_, ()> {
-        Box::pin(behave(&self.connection))
+        Box::pin(async { self.get::<IgnoredAny>("behave", &[]).await.map(drop) })
     }
-}
-
-/// Returns the node's status.
-async fn status(rpc: &Connection) -> Result<Status, RpcError> {
-    let StatusResult {
-        node_info,
-        sync_info: sync,
-    } = rpc
-        .exchange(rpc.client.get(rpc.status.clone()), MAX_STATUS, parse)
-        .await?;
-    Ok(Status {
-        height: sync.latest_block_height,
-        hash: normalize_hex(sync.latest_block_hash)?,
-        earliest: sync.earliest_block_height,
-        catching_up: sync.catching_up,
-        version: truncate(node_info.version),
-        chain: truncate(node_info.network),
-        moniker: truncate(node_info.moniker),
-    })
-}
-
-/// Returns the node's status with the application's version, for Cosmos SDK chains.
-async fn status_with_app_version(rpc: &Connection) -> Result<Status, RpcError> {
-    let info = get(rpc, "abci_info", &[]);
-    let (status, InfoResult { response }) = tokio::try_join!(status(rpc), info)?;
-    Ok(Status {
-        version: truncate(response.version),
-        ..status
-    })
-}
-
-/// Returns the headers from `from` to `to` that the node has, in ascending order. Only the highest [`MAX_HEADERS`] are
-/// returned.
-async fn headers(rpc: &Connection, from: u64, to: u64) -> Result<Vec<Header>, RpcError> {
-    let heights = [("minHeight", from.to_string()), ("maxHeight", to.to_string())];
-    let result: BlockchainResult = get(rpc, "blockchain", &heights).await?;
-    let mut headers = Vec::with_capacity(result.block_metas.len());
-    for BlockMeta { block_id, header } in result.block_metas {
-        if !(from..=to).contains(&header.height) {
-            return Err(RpcError::invalid_response(format!(
-                "requested headers {from} to {to}, but received header {}",
-                header.height
-            )));
-        }
-        headers.push(Header {
-            height: header.height,
-            hash: normalize_hex(block_id.hash)?,
-            parent: normalize_hex(header.last_block_id.hash)?,
-            time: truncate(header.time),
-        });
-    }
-    headers.sort_by_key(|header| header.height);
-    Ok(headers)
-}
-
-/// Returns the application hash after the block at `height`, in upper-case hex. Returns `None` for versions whose
-/// `/block_results` lacks it (before CometBFT 0.38), where only [`CometClient::abci_info`] is available.
-async fn app_state(rpc: &Connection, height: u64) -> Result<Option<String>, RpcError> {
-    let result: BlockResults = get(rpc, "block_results", &[("height", height.to_string())]).await?;
-    if result.height != height {
-        return Err(RpcError::invalid_response(format!(
-            "requested the results of height {height}, but received those of height {}",
-            result.height
-        )));
-    }
-    result.app_hash.map(bytes_as_hex).transpose()
-}
-
-/// Returns the node's peers.
-async fn peers(rpc: &Connection) -> Result<Peers, RpcError> {
-    let result: NetInfo = get(rpc, "net_info", &[]).await?;
-    let mut names: Vec<String> = result
-        .peers
-        .into_iter()
-        .map(|peer| truncate(peer.node_info.moniker))
-        .collect();
-    names.sort();
-    Ok(Peers {
-        count: result.n_peers,
-        names,
-    })
-}
-
-/// Returns the validator set at a height, or the latest one for `None`.
-async fn validators(rpc: &Connection, height: Option<u64>) -> Result<ValidatorSet, RpcError> {
-    let mut set = ValidatorSet {
-        height: height.unwrap_or(0),
-        validators: Vec::new(),
-    };
-    let mut at = height;
-    for page in 1..=MAX_PAGES {
-        let mut query = vec![("page", page.to_string()), ("per_page", PAGE.to_string())];
-        query.extend(at.map(|height| ("height", height.to_string())));
-        let result: ValidatorsResult = get(rpc, "validators", &query).await?;
-        // Pin the height, so that later pages belong to the same set.
-        at = Some(result.block_height);
-        set.height = result.block_height;
-        let last = result.validators.len() < PAGE;
-        for validator in result.validators {
-            set.validators.push(Validator {
-                address: normalize_hex(validator.address)?,
-                key: truncate(validator.pub_key.value),
-                power: validator.voting_power,
-            });
-        }
-        if last || set.validators.len() as u64 >= result.total {
-            break;
-        }
-    }
-    Ok(set)
-}
-
-/// Returns the proposer of the node's current round.
-async fn leader(rpc: &Connection) -> Result<Leader, RpcError> {
-    let ConsensusState { round_state } = get(rpc, "consensus_state", &[]).await?;
-    let mut numbers = round_state.at.splitn(3, '/').map(str::parse);
-    let (Some(Ok(height)), Some(Ok(round))) = (numbers.next(), numbers.next()) else {
-        return Err(RpcError::invalid_response(format!(
-            "expected height/round/step, got `{}`",
-            truncate(round_state.at)
-        )));
-    };
-    Ok(Leader {
-        height,
-        round,
-        address: normalize_hex(round_state.proposer.address)?,
-    })
-}
-
-/// Submits a transaction and returns its hash (upper-case hex) once `CheckTx` has accepted it.
-///
-/// # Errors
-/// [`RpcError::Refused`] if `CheckTx` rejects it.
-async fn send_tx(rpc: &Connection, bytes: &[u8]) -> Result<String, RpcError> {
-    let body = serde_json::json!({
-        "jsonrpc": "2.0",
-        "id": 1,
-        "method": "broadcast_tx_sync",
-        "params": { "tx": BASE64.encode(bytes) },
-    });
-    let request = rpc.client.post(rpc.base.clone()).json(&body);
-    let Broadcast { code, log, hash } = rpc.send_json_rpc(request).await?;
-    if code == 0 {
-        return normalize_hex(hash);
-    }
-    Err(RpcError::Refused {
-        code: i64::try_from(code).unwrap_or(i64::MAX),
-        message: if log.is_empty() {
-            "no reason given".into()
-        } else {
-            truncate(log)
-        },
-    })
-}
-
-/// Looks up a committed transaction by its hash. Returns `None` if the node does not know it.
-async fn tx(rpc: &Connection, hash: &str) -> Result<Option<Committed>, RpcError> {
-    match get(rpc, "tx", &[("hash", format!("0x{hash}"))]).await {
-        Ok(TxResult { height, tx_result }) => Ok(Some(Committed {
-            height,
-            code: tx_result.code,
-            confirmations: 0,
-        })),
-        Err(RpcError::Refused { message, .. }) if message.contains("not found") => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
-/// Enables a misbehavior on a devnode.
-async fn misbehave(rpc: &Connection, spec: &str) -> Result<(), RpcError> {
-    get(rpc, "misbehave", &[("spec", format!("\"{spec}\""))])
-        .await
-        .map(|_: serde::de::IgnoredAny| ())
-}
-
-/// Clears all misbehaviors on a devnode.
-async fn behave(rpc: &Connection) -> Result<(), RpcError> {
-    get(rpc, "behave", &[]).await.map(|_: serde::de::IgnoredAny| ())
-}
-
-async fn get<T: DeserializeOwned>(rpc: &Connection, path: &str, query: &[(&str, String)]) -> Result<T, RpcError> {
-    let mut url = rpc.base.clone();
-    url.set_path(path);
-    if !query.is_empty() {
-        url.query_pairs_mut().extend_pairs(query);
-    }
-    rpc.send_json_rpc(rpc.client.get(url)).await
 }
 
 /// Converts CometBFT's base64 bytes to upper-case hex. A SHA-256 hash or an address that is already hex is also
@@ -336,10 +258,17 @@ fn bytes_as_hex(text: String) -> Result<String, RpcError> {
     if matches!(text.len(), 40 | 64) && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return normalize_hex(text);
     }
-    BASE64
-        .decode(&text)
-        .map(hex::encode_upper)
-        .map_err(|error| RpcError::invalid_response(format!("`{}` is not valid base64: {error}", truncate(text))))
+    decode_base64(&text).map(hex::encode_upper)
+}
+
+fn decode_base64(text: &str) -> Result<Vec<u8>, RpcError> {
+    let bytes = BASE64.decode(text);
+    bytes.map_err(|_| RpcError::invalid_value(text, "valid base64"))
+}
+
+fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError> {
+    let result = from_json::<Response<T>>(body)?.into_result()?;
+    result.ok_or_else(|| RpcError::invalid_response("a response with neither result nor error"))
 }
 
 #[derive(Deserialize)]
@@ -348,23 +277,20 @@ struct StatusResult {
     sync_info: SyncInfo,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct NodeInfo {
-    #[serde(default)]
     network: String,
-    #[serde(default)]
     version: String,
-    #[serde(default)]
     moniker: String,
 }
 
 #[derive(Deserialize)]
 struct SyncInfo {
     latest_block_hash: String,
-    #[serde(deserialize_with = "number")]
-    latest_block_height: u64,
-    #[serde(default, deserialize_with = "number")]
-    earliest_block_height: u64,
+    latest_block_height: Number,
+    #[serde(default)]
+    earliest_block_height: Number,
     catching_up: bool,
 }
 
@@ -387,56 +313,46 @@ struct BlockId {
 
 #[derive(Deserialize)]
 struct BlockHeader {
-    #[serde(deserialize_with = "number")]
-    height: u64,
+    height: Number,
     time: String,
     last_block_id: BlockId,
 }
 
 #[derive(Deserialize)]
 struct BlockResults {
-    #[serde(deserialize_with = "number")]
-    height: u64,
+    height: Number,
     app_hash: Option<String>,
 }
 
+/// The result of an ABCI request.
 #[derive(Deserialize)]
-struct InfoResult {
-    response: InfoResponse,
+struct Abci<T> {
+    response: T,
 }
 
 /// The `abci_info` response. Go omits zero values, so height and hash are absent before the first block.
-#[derive(Deserialize)]
-struct InfoResponse {
-    #[serde(default)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Info {
     version: String,
-    #[serde(default, deserialize_with = "number")]
-    last_block_height: u64,
-    #[serde(default, deserialize_with = "nullable")]
+    last_block_height: Number,
+    #[serde(deserialize_with = "nullable")]
     last_block_app_hash: String,
 }
 
-#[derive(Deserialize)]
-struct QueryResult {
-    response: QueryResponse,
-}
-
-#[derive(Deserialize)]
-struct QueryResponse {
-    #[serde(default, deserialize_with = "number")]
-    code: u64,
-    #[serde(default)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Query {
+    code: Number,
     log: String,
-    #[serde(default, deserialize_with = "number")]
-    height: u64,
-    #[serde(default, deserialize_with = "nullable")]
+    height: Number,
+    #[serde(deserialize_with = "nullable")]
     value: String,
 }
 
 #[derive(Deserialize)]
 struct NetInfo {
-    #[serde(deserialize_with = "number")]
-    n_peers: u64,
+    n_peers: Number,
     #[serde(default, deserialize_with = "nullable")]
     peers: Vec<Peer>,
 }
@@ -448,20 +364,17 @@ struct Peer {
 
 #[derive(Deserialize)]
 struct ValidatorsResult {
-    #[serde(deserialize_with = "number")]
-    block_height: u64,
+    block_height: Number,
     #[serde(deserialize_with = "nullable")]
     validators: Vec<ValidatorInfo>,
-    #[serde(deserialize_with = "number")]
-    total: u64,
+    total: Number,
 }
 
 #[derive(Deserialize)]
 struct ValidatorInfo {
     address: String,
     pub_key: PubKey,
-    #[serde(deserialize_with = "number")]
-    voting_power: u64,
+    voting_power: Number,
 }
 
 #[derive(Deserialize)]
@@ -488,8 +401,7 @@ struct Proposer {
 
 #[derive(Deserialize)]
 struct Broadcast {
-    #[serde(deserialize_with = "number")]
-    code: u64,
+    code: Number,
     #[serde(default)]
     log: String,
     hash: String,
@@ -497,45 +409,14 @@ struct Broadcast {
 
 #[derive(Deserialize)]
 struct TxResult {
-    #[serde(deserialize_with = "number")]
-    height: u64,
+    height: Number,
     tx_result: ExecResult,
 }
 
 #[derive(Deserialize)]
 struct ExecResult {
-    #[serde(default, deserialize_with = "number")]
-    code: u64,
-}
-
-/// Deserializes a number that may be a string, which is how Go encodes 64-bit integers.
-fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    struct Number;
-    impl Visitor<'_> for Number {
-        type Value = u64;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a number from 0 to 2^63, or a string that contains one")
-        }
-
-        fn visit_u64<E: serde::de::Error>(self, value: u64) -> Result<u64, E> {
-            if value <= MAX_NUMBER {
-                Ok(value)
-            } else {
-                Err(E::invalid_value(Unexpected::Unsigned(value), &self))
-            }
-        }
-
-        fn visit_i64<E: serde::de::Error>(self, value: i64) -> Result<u64, E> {
-            u64::try_from(value).map_err(|_| E::invalid_value(Unexpected::Signed(value), &self))
-        }
-
-        fn visit_str<E: serde::de::Error>(self, value: &str) -> Result<u64, E> {
-            let number = value.parse().ok().filter(|number| *number <= MAX_NUMBER);
-            number.ok_or_else(|| E::invalid_value(Unexpected::Str(&truncate(value.to_owned())), &self))
-        }
-    }
-    deserializer.deserialize_any(Number)
+    #[serde(default)]
+    code: Number,
 }
 
 /// Deserializes `null`, which Go writes for empty lists, as the default value.

@@ -1,15 +1,13 @@
 //! An RPC dialect that the scenario defines, with one query for each property of a node.
 
 use futures::{StreamExt as _, stream};
-use serde::Deserialize;
-use serde_json::{Value, json};
+
+use serde_json::Value;
 use trialnet_model::custom::{BlockQuery, HeightFormat, RpcQueries, RpcQuery, RpcRequest, fill};
 use trialnet_model::record::Header;
 
-use super::{
-    Committed, Connection, Leader, MAX_BODY, MAX_HEADERS, MAX_NUMBER, NodeClient, NodeError, Peers, RpcError, Status,
-    ValidatorSet, from_json, normalize_hex, truncate,
-};
+use super::json::{self, from_json, normalize_hex, number, parse_result, truncate};
+use super::{Committed, Connection, Leader, MAX_BODY, MAX_HEADERS, NodeClient, Peers, RpcError, Status, ValidatorSet};
 use crate::RpcFuture;
 
 /// The number of blocks requested concurrently.
@@ -25,23 +23,122 @@ impl QueryClient {
     pub(crate) fn new(connection: Connection, queries: RpcQueries) -> Self {
         Self { connection, queries }
     }
+
+    /// Sends a query, if the scenario defines it, and decodes the value at its JSON pointer.
+    async fn query<T>(
+        &self,
+        query: Option<&RpcQuery>,
+        decode: fn(&Value) -> Result<T, RpcError>,
+    ) -> Result<Option<T>, RpcError> {
+        let Some(query) = query else { return Ok(None) };
+        let decode = |response: &Value| decode(find(response, &query.at)?).map(Some);
+        self.request(&query.request, None, decode).await
+    }
+
+    /// Sends a request and decodes the result of a method, or the whole body for a path.
+    async fn request<T>(
+        &self,
+        template: &RpcRequest,
+        height: Option<u64>,
+        decode: impl FnOnce(&Value) -> Result<T, RpcError>,
+    ) -> Result<T, RpcError> {
+        let (connection, numbers) = (&self.connection, self.queries.numbers);
+        let request = match template {
+            RpcRequest::Get(path) => {
+                let path = fill(path, |placeholder| height_placeholder(placeholder, height, numbers));
+                let invalid = |error| RpcError::invalid_response(format!("`{path}` is not a valid path: {error}"));
+                connection.get(connection.base.join(&path).map_err(invalid)?)
+            }
+            RpcRequest::Call { method, params } => {
+                connection.post(&json::request(1, method, &with_height(params, height, numbers)))
+            }
+        };
+        let headers = self.queries.headers.iter();
+        let request = headers.fold(request, |request, (name, value)| request.header(name, value));
+        let decode_body = |body: &[u8]| match template {
+            RpcRequest::Get(_) => decode(&from_json(body)?),
+            RpcRequest::Call { .. } => decode(&parse_result(body)?),
+        };
+        connection.exchange(request, MAX_BODY, decode_body).await
+    }
 }
 
 impl NodeClient for QueryClient {
     fn status(&self) -> RpcFuture<'_, Status> {
-        Box::pin(status(&self.connection, &self.queries))
+        Box::pin(async {
+            // Some chains return their sync progress instead of `true`.
+            let is_set = |value: &Value| Ok(!matches!(value, Value::Null | Value::Bool(false)));
+            let (height, version, syncing) = tokio::try_join!(
+                self.query(Some(&self.queries.height), number),
+                self.query(self.queries.version.as_ref(), text),
+                self.query(self.queries.syncing.as_ref(), is_set),
+            )?;
+            let height = height.unwrap_or_default();
+            Ok(Status {
+                height,
+                hash: String::new(),
+                earliest: height.min(1),
+                catching_up: syncing.unwrap_or_default(),
+                version: version.unwrap_or_default(),
+                chain: String::new(),
+                moniker: String::new(),
+            })
+        })
     }
 
     fn headers(&self, from: u64, to: u64) -> RpcFuture<'_, Vec<Header>> {
-        Box::pin(headers(&self.connection, &self.queries, from, to))
+        Box::pin(async move {
+            let Some(block) = &self.queries.block else {
+                return Ok(Vec::new());
+            };
+            let from = from.max(to.saturating_sub(MAX_HEADERS - 1));
+            let fetch = |height| {
+                self.request(&block.request, Some(height), move |response| match response {
+                    Value::Null => Ok(None),
+                    _ => header(block, height, response).map(Some),
+                })
+            };
+            let mut responses = stream::iter(from..=to).map(fetch).buffered(CONCURRENT_REQUESTS);
+            let mut headers = Vec::new();
+            while let Some(response) = responses.next().await {
+                match response {
+                    Ok(Some(header)) => headers.push(header),
+                    Err(error) if headers.is_empty() => return Err(error),
+                    // Headers after a gap are requested again later.
+                    Ok(None) | Err(_) => break,
+                }
+            }
+            Ok(headers)
+        })
     }
 
     fn app_state(&self, height: u64) -> RpcFuture<'_, Option<String>> {
-        Box::pin(app_state(&self.connection, &self.queries, height))
+        Box::pin(async move {
+            let block = self.queries.block.as_ref();
+            let Some((block, at)) = block.and_then(|block| Some((block, block.state.as_ref()?))) else {
+                return Ok(None);
+            };
+            let state = |response: &Value| match response {
+                Value::Null => Err(RpcError::no_block(height)),
+                _ => hash(find(response, at)?).map(Some),
+            };
+            self.request(&block.request, Some(height), state).await
+        })
     }
 
     fn peers(&self) -> RpcFuture<'_, Peers> {
-        Box::pin(peers(&self.connection, &self.queries))
+        Box::pin(async move {
+            let count = |value: &Value| match value {
+                Value::Array(list) => Ok(list.len() as u64),
+                Value::Object(table) => Ok(table.len() as u64),
+                one => number(one),
+            };
+            let count = self.query(self.queries.peers.as_ref(), count).await?;
+            Ok(Peers {
+                count: count.ok_or_else(|| RpcError::unsupported("peers"))?,
+                names: Vec::new(),
+            })
+        })
     }
 
     fn validators(&self, _height: Option<u64>) -> RpcFuture<'_, ValidatorSet> {
@@ -61,59 +158,6 @@ impl NodeClient for QueryClient {
     }
 }
 
-async fn status(rpc: &Connection, queries: &RpcQueries) -> Result<Status, RpcError> {
-    let height = run_query(rpc, queries, &queries.height, number);
-    let version = async {
-        match &queries.version {
-            Some(version) => run_query(rpc, queries, version, text).await,
-            None => Ok(String::new()),
-        }
-    };
-    // Some chains return their sync progress instead of `true`.
-    let is_set = |value: &Value| Ok(!matches!(value, Value::Null | Value::Bool(false)));
-    let syncing = async {
-        match &queries.syncing {
-            Some(syncing) => run_query(rpc, queries, syncing, is_set).await,
-            None => Ok(false),
-        }
-    };
-    let (height, version, catching_up) = tokio::try_join!(height, version, syncing)?;
-    Ok(Status {
-        height,
-        hash: String::new(),
-        earliest: height.min(1),
-        catching_up,
-        version,
-        chain: String::new(),
-        moniker: String::new(),
-    })
-}
-
-async fn headers(rpc: &Connection, queries: &RpcQueries, from: u64, to: u64) -> Result<Vec<Header>, RpcError> {
-    let Some(block) = &queries.block else {
-        return Ok(Vec::new());
-    };
-    let from = from.max(to.saturating_sub(MAX_HEADERS - 1));
-    let fetch = |height| {
-        request(rpc, queries, &block.request, Some(height), move |response| {
-            (!response.is_null())
-                .then(|| header(block, height, response))
-                .transpose()
-        })
-    };
-    let mut responses = stream::iter(from..=to).map(fetch).buffered(CONCURRENT_REQUESTS);
-    let mut headers = Vec::new();
-    while let Some(response) = responses.next().await {
-        match response {
-            Ok(Some(header)) => headers.push(header),
-            Err(error) if headers.is_empty() => return Err(error),
-            // Headers after a gap are requested again later.
-            Ok(None) | Err(_) => break,
-        }
-    }
-    Ok(headers)
-}
-
 fn header(block: &BlockQuery, height: u64, response: &Value) -> Result<Header, RpcError> {
     Ok(Header {
         height,
@@ -124,95 +168,6 @@ fn header(block: &BlockQuery, height: u64, response: &Value) -> Result<Header, R
         },
         time: String::new(),
     })
-}
-
-/// Returns the state hash after a block, or `None` if the scenario defines no query for it.
-async fn app_state(rpc: &Connection, queries: &RpcQueries, height: u64) -> Result<Option<String>, RpcError> {
-    let Some(BlockQuery {
-        request: template,
-        state: Some(at),
-        ..
-    }) = &queries.block
-    else {
-        return Ok(None);
-    };
-    let state = |response: &Value| match response {
-        Value::Null => Err(RpcError::Refused {
-            code: 0,
-            message: format!("it has no block {height}"),
-        }),
-        _ => hash(find(response, at)?).map(Some),
-    };
-    request(rpc, queries, template, Some(height), state).await
-}
-
-async fn peers(rpc: &Connection, queries: &RpcQueries) -> Result<Peers, RpcError> {
-    let peers = queries.peers.as_ref().ok_or_else(|| RpcError::unsupported("peers"))?;
-    let count = |value: &Value| match value {
-        Value::Array(list) => Ok(list.len() as u64),
-        Value::Object(table) => Ok(table.len() as u64),
-        one => number(one),
-    };
-    let count = run_query(rpc, queries, peers, count).await?;
-    Ok(Peers {
-        count,
-        names: Vec::new(),
-    })
-}
-
-/// Sends a query and decodes the value at its JSON pointer.
-async fn run_query<T>(
-    rpc: &Connection,
-    queries: &RpcQueries,
-    query: &RpcQuery,
-    decode: impl FnOnce(&Value) -> Result<T, RpcError>,
-) -> Result<T, RpcError> {
-    request(rpc, queries, &query.request, None, |response| {
-        decode(find(response, &query.at)?)
-    })
-    .await
-}
-
-/// Sends a request and decodes the result of a method, or the whole body for a path.
-async fn request<T>(
-    rpc: &Connection,
-    queries: &RpcQueries,
-    template: &RpcRequest,
-    height: Option<u64>,
-    decode: impl FnOnce(&Value) -> Result<T, RpcError>,
-) -> Result<T, RpcError> {
-    let numbers = queries.numbers;
-    let request = match template {
-        RpcRequest::Get(path) => {
-            let path = fill(path, |placeholder| height_placeholder(placeholder, height, numbers));
-            let url = rpc.base.join(&path);
-            rpc.client
-                .get(url.map_err(|error| RpcError::invalid_response(format!("`{path}` is not a valid path: {error}")))?)
-        }
-        RpcRequest::Call { method, params } => {
-            let params = with_height(params, height, numbers);
-            let body = json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params });
-            rpc.client.post(rpc.base.clone()).json(&body)
-        }
-    };
-    let headers = queries.headers.iter();
-    let request = headers.fold(request, |request, (name, value)| request.header(name, value));
-    let decode_body = |body: &[u8]| match template {
-        RpcRequest::Get(_) => decode(&from_json(body)?),
-        RpcRequest::Call { .. } => {
-            let JsonRpcResponse { result, error } = from_json(body)?;
-            error.map_or_else(|| decode(&result), |error| Err(error.into()))
-        }
-    };
-    rpc.exchange(request, MAX_BODY, decode_body).await
-}
-
-#[derive(Deserialize)]
-struct JsonRpcResponse {
-    /// May be `null`, which means that the requested item does not exist.
-    #[serde(default)]
-    result: Value,
-    error: Option<NodeError>,
 }
 
 /// Returns the formatted height if `placeholder` is `height`.
@@ -241,28 +196,11 @@ fn find<'a>(response: &'a Value, at: &str) -> Result<&'a Value, RpcError> {
     response.pointer(at).ok_or_else(missing)
 }
 
-/// Parses a JSON number, or a string that is decimal or `0x` hex.
-fn number(value: &Value) -> Result<u64, RpcError> {
-    let number = match value {
-        Value::String(text) => match text.strip_prefix("0x") {
-            Some(digits) => u64::from_str_radix(digits, 16).ok(),
-            None => text.parse().ok(),
-        },
-        other => other.as_u64(),
-    };
-    number
-        .filter(|number| *number <= MAX_NUMBER)
-        .ok_or_else(|| RpcError::invalid_response(format!("`{}` is not a number", truncate(value.to_string()))))
-}
-
 fn text(value: &Value) -> Result<String, RpcError> {
     match value {
         Value::String(text) => Ok(truncate(text.clone())),
         Value::Number(number) => Ok(number.to_string()),
-        _ => Err(RpcError::invalid_response(format!(
-            "`{}` is not a string",
-            truncate(value.to_string())
-        ))),
+        _ => Err(RpcError::invalid_value(value, "a string")),
     }
 }
 
@@ -282,6 +220,7 @@ mod tests {
 
     use axum::body::Bytes;
     use axum::http::{HeaderMap, Uri};
+    use serde_json::json;
     use trialnet_testutil::HANG_GUARD;
 
     use super::*;

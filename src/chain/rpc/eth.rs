@@ -5,16 +5,21 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use trialnet_model::record::Header;
 
+use super::json::{
+    MAX_NUMBER, Response, check_height, from_json, normalize_hex, parse_result, quote, request, truncate,
+};
 use super::{
-    Committed, Connection, Leader, MAX_BODY, MAX_HEADERS, MAX_NUMBER, NodeClient, NodeError, Peers, RpcError, Status,
-    Validator, ValidatorSet, from_json, normalize_hex, quote, truncate,
+    Committed, Connection, Leader, MAX_BODY, MAX_HEADERS, NodeClient, Peers, RpcError, Status, Validator, ValidatorSet,
 };
 use crate::RpcFuture;
+
+/// The maximum number of calls per batch, which keeps responses small.
+const BATCH: usize = 100;
 
 /// A client for Ethereum's JSON-RPC with geth's `admin` and `clique` namespaces.
 #[derive(Clone, Debug)]
@@ -34,9 +39,8 @@ impl EthClient {
     /// # Errors
     /// See [`RpcError`].
     pub async fn nonce(&self, account: &str) -> Result<u64, RpcError> {
-        let account = format!("0x{account}");
-        let count: String = call(&self.connection, "eth_getTransactionCount", json!([account, "pending"])).await?;
-        quantity(&count)
+        let params = json!([format!("0x{account}"), "pending"]);
+        Ok(self.call::<Quantity>("eth_getTransactionCount", params).await?.0)
     }
 
     /// Returns the node's chain configuration, in the format of an Ethereum genesis `config`.
@@ -44,7 +48,7 @@ impl EthClient {
     /// # Errors
     /// See [`RpcError`].
     pub async fn chain_config(&self) -> Result<Value, RpcError> {
-        let mut info: Value = call(&self.connection, "admin_nodeInfo", json!([])).await?;
+        let mut info: Value = self.call("admin_nodeInfo", json!([])).await?;
         let config = info.pointer_mut("/protocols/eth/config").map(Value::take);
         config
             .filter(Value::is_object)
@@ -56,11 +60,11 @@ impl EthClient {
     /// # Errors
     /// See [`RpcError`].
     pub async fn total_balance(&self, accounts: &[String], height: u64) -> Result<u128, RpcError> {
-        let mut sum = 0;
+        let mut sum = 0_u128;
         for chunk in accounts.chunks(BATCH) {
             let call = |account: &String| ("eth_getBalance", json!([format!("0x{account}"), hex(height)]));
-            for response in send_batch(&self.connection, chunk.iter().map(call).collect()).await? {
-                sum = add(sum, amount(&decode_result::<String>(response?)?)?)?;
+            for Amount(balance) in self.batch::<Vec<_>>(chunk.iter().map(call).collect()).await? {
+                sum = sum.checked_add(balance).ok_or_else(overflow_error)?;
             }
         }
         Ok(sum)
@@ -72,23 +76,21 @@ impl EthClient {
     /// # Errors
     /// See [`RpcError`].
     pub async fn burned_fees(&self, height: u64) -> Result<u128, RpcError> {
-        let mut sum = 0;
+        let mut sum = 0_u128;
         // Use small batches, because each block lists all of its transactions.
         for first in (1..=height).step_by(MAX_HEADERS as usize) {
-            let chunk: Vec<u64> = (first..=height).take(MAX_HEADERS as usize).collect();
-            let call = |height: &u64| ("eth_getBlockByNumber", json!([hex(*height), false]));
-            let responses = send_batch(&self.connection, chunk.iter().map(call).collect()).await?;
-            for (height, response) in chunk.iter().zip(responses) {
-                let block: Option<Fees> = decode_result(response?)?;
-                let Fees {
-                    number,
-                    gas_used,
-                    base_fee_per_gas,
-                } = block.ok_or_else(|| no_block(*height))?;
-                check_height(&number, *height)?;
-                let fee = base_fee_per_gas.map_or(Ok(0), |fee| amount(&fee))?;
-                let burnt = amount(&gas_used)?.checked_mul(fee);
-                sum = add(sum, burnt.ok_or_else(overflow_error)?)?;
+            let chunk = (first..=height).take(MAX_HEADERS as usize);
+            let blocks: Vec<Option<Fees>> = self.batch(chunk.map(get_block).collect()).await?;
+            for (height, block) in (first..).zip(blocks) {
+                let block = block.ok_or_else(|| RpcError::no_block(height))?;
+                check_height("block", height, block.number.0)?;
+                let burned = block
+                    .gas_used
+                    .0
+                    .checked_mul(block.base_fee_per_gas.map_or(0, |fee| fee.0));
+                sum = burned
+                    .and_then(|burned| sum.checked_add(burned))
+                    .ok_or_else(overflow_error)?;
             }
         }
         Ok(sum)
@@ -100,13 +102,8 @@ impl EthClient {
     /// # Errors
     /// See [`RpcError`].
     pub async fn propose(&self, account: &str, authorize: bool) -> Result<(), RpcError> {
-        let _null: Value = call(
-            &self.connection,
-            "clique_propose",
-            json!([format!("0x{account}"), authorize]),
-        )
-        .await?;
-        Ok(())
+        let params = json!([format!("0x{account}"), authorize]);
+        self.call::<Value>("clique_propose", params).await.map(drop)
     }
 
     /// Withdraws a Clique proposal. Does nothing if there is none for the account.
@@ -114,341 +111,269 @@ impl EthClient {
     /// # Errors
     /// See [`RpcError`].
     pub async fn discard(&self, account: &str) -> Result<(), RpcError> {
-        let _null: Value = call(&self.connection, "clique_discard", json!([format!("0x{account}")])).await?;
-        Ok(())
+        let params = json!([format!("0x{account}")]);
+        self.call::<Value>("clique_discard", params).await.map(drop)
+    }
+
+    async fn call<T: DeserializeOwned>(&self, method: &str, params: Value) -> Result<T, RpcError> {
+        let request = self.connection.post(&request(0, method, &params));
+        decode_result(&self.connection.exchange(request, MAX_BODY, parse_result).await?)
+    }
+
+    /// Sends several calls at once. `T` is a tuple or a vector of their results, in call order.
+    async fn batch<T: DeserializeOwned>(&self, calls: Vec<(&str, Value)>) -> Result<T, RpcError> {
+        let numbered = calls.iter().enumerate();
+        let body = numbered
+            .map(|(id, (method, params))| request(id, method, params))
+            .collect();
+        let (request, parse) = (self.connection.post(&body), |body: &[u8]| {
+            parse_batch(body, calls.len())
+        });
+        decode_result(&self.connection.exchange(request, MAX_BODY, parse).await?)
+    }
+
+    /// Returns the latest height and its sealers.
+    async fn latest_signers(&self) -> Result<(Quantity, Vec<Hash>), RpcError> {
+        let signers = ("clique_getSigners", json!(["latest"]));
+        self.batch(vec![("eth_blockNumber", json!([])), signers]).await
     }
 }
 
 impl NodeClient for EthClient {
     fn status(&self) -> RpcFuture<'_, Status> {
-        Box::pin(status(&self.connection))
+        Box::pin(async {
+            let calls = vec![
+                ("eth_getBlockByNumber", json!(["latest", false])),
+                get_block(0),
+                ("eth_syncing", json!([])),
+                ("eth_chainId", json!([])),
+                ("web3_clientVersion", json!([])),
+            ];
+            let (latest, genesis, syncing, chain, client): (Block, Block, Value, Quantity, String) =
+                self.batch(calls).await?;
+            let (moniker, version) = name_and_version(&client);
+            let height = latest.number.0;
+            Ok(Status {
+                height,
+                hash: if height == 0 { String::new() } else { latest.hash.0 },
+                earliest: height.min(1),
+                catching_up: syncing != Value::Bool(false),
+                version,
+                // Two networks may share a chain ID, but not a genesis hash.
+                chain: format!("{}-{:.8}", chain.0, genesis.hash.0.to_lowercase()),
+                moniker,
+            })
+        })
     }
 
     fn headers(&self, from: u64, to: u64) -> RpcFuture<'_, Vec<Header>> {
-        Box::pin(headers(&self.connection, from, to))
+        Box::pin(async move {
+            let heights = from.max(to.saturating_sub(MAX_HEADERS - 1))..=to;
+            let blocks: Vec<Option<Block>> = self.batch(heights.clone().map(get_block).collect()).await?;
+            let blocks = heights.zip(blocks);
+            blocks
+                .filter_map(|(height, block)| Some(block?.header(height)))
+                .collect()
+        })
     }
 
+    /// Returns the state root.
     fn app_state(&self, height: u64) -> RpcFuture<'_, Option<String>> {
-        Box::pin(async move { app_state(&self.connection, height).await.map(Some) })
+        Box::pin(async move {
+            let (method, params) = get_block(height);
+            let block: Option<Block> = self.call(method, params).await?;
+            let block = block.ok_or_else(|| RpcError::no_block(height))?;
+            check_height("block", height, block.number.0)?;
+            Ok(Some(block.state_root.0))
+        })
     }
 
     fn peers(&self) -> RpcFuture<'_, Peers> {
-        Box::pin(peers(&self.connection))
+        Box::pin(async {
+            let (count, peers) = match self.call::<Vec<PeerInfo>>("admin_peers", json!([])).await {
+                Ok(peers) => (peers.len() as u64, peers),
+                // Many clients do not expose `admin_peers`.
+                Err(RpcError::Refused { .. }) => (self.call::<Quantity>("net_peerCount", json!([])).await?.0, vec![]),
+                Err(error) => return Err(error),
+            };
+            let mut names: Vec<String> = peers.iter().map(|peer| name_and_version(&peer.name).0).collect();
+            names.sort();
+            Ok(Peers { count, names })
+        })
     }
 
+    /// Returns the sealers, each with power 1.
     fn validators(&self, height: Option<u64>) -> RpcFuture<'_, ValidatorSet> {
-        Box::pin(validators(&self.connection, height))
+        Box::pin(async move {
+            let (Quantity(height), signers) = match height {
+                Some(height) => (
+                    Quantity(height),
+                    self.call("clique_getSigners", json!([hex(height)])).await?,
+                ),
+                None => self.latest_signers().await?,
+            };
+            let validator = |Hash(address)| Validator {
+                key: address.clone(),
+                address,
+                power: 1,
+            };
+            let validators = signers.into_iter().map(validator).collect();
+            Ok(ValidatorSet { height, validators })
+        })
     }
 
+    /// Returns the in-turn sealer of the next block. Sealers take turns in address order, but another may seal the
+    /// block out of turn.
     fn leader(&self) -> RpcFuture<'_, Leader> {
-        Box::pin(leader(&self.connection))
+        Box::pin(async {
+            let (Quantity(height), mut signers) = self.latest_signers().await?;
+            signers.sort_by(|one, other| one.0.cmp(&other.0));
+            let turn = usize::try_from(height + 1).unwrap_or(0) % signers.len().max(1);
+            let signer = signers.into_iter().nth(turn);
+            let Hash(address) = signer.ok_or_else(|| RpcError::invalid_response("the node reports no sealers"))?;
+            Ok(Leader {
+                height: height + 1,
+                round: 0,
+                address,
+            })
+        })
     }
 
     fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> RpcFuture<'a, String> {
-        Box::pin(send_tx(&self.connection, bytes))
+        let params = json!([format!("0x{}", ::hex::encode(bytes))]);
+        Box::pin(async { Ok(self.call::<Hash>("eth_sendRawTransaction", params).await?.0) })
     }
 
     fn tx<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, Option<Committed>> {
-        Box::pin(tx(&self.connection, hash))
-    }
-}
-
-async fn status(rpc: &Connection) -> Result<Status, RpcError> {
-    let calls = [
-        ("eth_getBlockByNumber", json!(["latest", false])),
-        ("eth_getBlockByNumber", json!(["0x0", false])),
-        ("eth_syncing", json!([])),
-        ("eth_chainId", json!([])),
-        ("web3_clientVersion", json!([])),
-    ];
-    let [latest, genesis, syncing, chain, client] = batch(rpc, calls).await?;
-    let (latest, genesis): (Block, Block) = (decode_result(latest?)?, decode_result(genesis?)?);
-    let (height, hash) = (quantity(&latest.number)?, parse_hash(latest.hash)?);
-    let client: String = decode_result(client?)?;
-    let (moniker, version) = name_and_version(&client);
-    let chain = quantity(&decode_result::<String>(chain?)?)?;
-    // Two networks may share a chain ID, but not a genesis hash.
-    let genesis: String = parse_hash(genesis.hash)?.chars().take(8).collect();
-    Ok(Status {
-        height,
-        hash: if height == 0 { String::new() } else { hash },
-        earliest: height.min(1),
-        catching_up: syncing? != Value::Bool(false),
-        version,
-        chain: format!("{chain}-{}", genesis.to_lowercase()),
-        moniker,
-    })
-}
-
-async fn headers(rpc: &Connection, from: u64, to: u64) -> Result<Vec<Header>, RpcError> {
-    let from = from.max(to.saturating_sub(MAX_HEADERS - 1));
-    let call = |height| ("eth_getBlockByNumber", json!([hex(height), false]));
-    let responses = send_batch(rpc, (from..=to).map(call).collect()).await?;
-    let mut headers = Vec::with_capacity(responses.len());
-    for (height, response) in (from..=to).zip(responses) {
-        let block: Option<Block> = decode_result(response?)?;
-        if let Some(block) = block {
-            headers.push(block.header(height)?);
-        }
-    }
-    Ok(headers)
-}
-
-/// Returns the state root after the block at `height`.
-async fn app_state(rpc: &Connection, height: u64) -> Result<String, RpcError> {
-    let block: Option<Block> = call(rpc, "eth_getBlockByNumber", json!([hex(height), false])).await?;
-    let block = block.ok_or_else(|| no_block(height))?;
-    check_height(&block.number, height)?;
-    parse_hash(block.state_root)
-}
-
-fn no_block(height: u64) -> RpcError {
-    RpcError::Refused {
-        code: 0,
-        message: format!("it has no block {height}"),
-    }
-}
-
-async fn peers(rpc: &Connection) -> Result<Peers, RpcError> {
-    let peers: Vec<PeerInfo> = match call(rpc, "admin_peers", json!([])).await {
-        // Many clients do not expose `admin_peers`.
-        Err(RpcError::Refused { .. }) => {
-            let count: String = call(rpc, "net_peerCount", json!([])).await?;
-            return Ok(Peers {
-                count: quantity(&count)?,
-                names: Vec::new(),
-            });
-        }
-        peers => peers?,
-    };
-    let mut names: Vec<String> = peers.iter().map(|peer| name_and_version(&peer.name).0).collect();
-    names.sort();
-    Ok(Peers {
-        count: names.len() as u64,
-        names,
-    })
-}
-
-/// Returns the sealers, each with power 1.
-async fn validators(rpc: &Connection, height: Option<u64>) -> Result<ValidatorSet, RpcError> {
-    let (height, signers) = match height {
-        Some(height) => (height, call(rpc, "clique_getSigners", json!([hex(height)])).await?),
-        None => latest_signers(rpc).await?,
-    };
-    let validator = |address: String| {
-        let address = parse_hash(address)?;
-        Ok::<_, RpcError>(Validator {
-            key: address.clone(),
-            address,
-            power: 1,
+        Box::pin(async move {
+            let receipt = ("eth_getTransactionReceipt", json!([format!("0x{hash}")]));
+            let calls = vec![receipt, ("eth_blockNumber", json!([]))];
+            let (Some(receipt), Quantity(tip)) = self.batch::<(Option<Receipt>, _)>(calls).await? else {
+                return Ok(None);
+            };
+            let height = receipt.block_number.0;
+            // geth 1.13 was observed to return a receipt from a block that it had replaced eight seconds earlier.
+            let canonical_hash = self.headers(height, height).await?.pop().map(|header| header.hash);
+            Ok((canonical_hash == Some(receipt.block_hash.0)).then_some(Committed {
+                height,
+                // A receipt's status is 1 on success.
+                code: u64::from(receipt.status.0 != 1),
+                confirmations: tip.saturating_sub(height),
+            }))
         })
-    };
-    Ok(ValidatorSet {
-        height,
-        validators: signers.into_iter().map(validator).collect::<Result<_, _>>()?,
-    })
-}
-
-/// Returns the in-turn sealer of the next block. Sealers take turns in address order, but another may seal the block
-/// out of turn.
-async fn leader(rpc: &Connection) -> Result<Leader, RpcError> {
-    let (height, signers) = latest_signers(rpc).await?;
-    let mut signers = signers.into_iter().map(parse_hash).collect::<Result<Vec<_>, _>>()?;
-    signers.sort();
-    let next = height.saturating_add(1);
-    let turn = usize::try_from(next).unwrap_or(0) % signers.len().max(1);
-    let address = signers.into_iter().nth(turn);
-    Ok(Leader {
-        height: next,
-        round: 0,
-        address: address.ok_or_else(|| RpcError::invalid_response("the node reports no sealers"))?,
-    })
-}
-
-async fn send_tx(rpc: &Connection, bytes: &[u8]) -> Result<String, RpcError> {
-    let raw = format!("0x{}", ::hex::encode(bytes));
-    parse_hash(call(rpc, "eth_sendRawTransaction", json!([raw])).await?)
-}
-
-async fn tx(rpc: &Connection, hash: &str) -> Result<Option<Committed>, RpcError> {
-    let calls = [
-        ("eth_getTransactionReceipt", json!([format!("0x{hash}")])),
-        ("eth_blockNumber", json!([])),
-    ];
-    let [receipt, tip] = batch(rpc, calls).await?;
-    let receipt: Option<Receipt> = decode_result(receipt?)?;
-    let tip = quantity(&decode_result::<String>(tip?)?)?;
-    let Some(receipt) = receipt else { return Ok(None) };
-    let height = quantity(&receipt.block_number)?;
-    // geth 1.13 was observed to return a receipt from a block that it had replaced eight seconds earlier.
-    let canonical_hash = headers(rpc, height, height).await?.pop().map(|header| header.hash);
-    if canonical_hash != Some(parse_hash(receipt.block_hash)?) {
-        return Ok(None);
     }
-    Ok(Some(Committed {
-        height,
-        // A receipt's status is 1 on success.
-        code: u64::from(quantity(&receipt.status)? != 1),
-        confirmations: tip.saturating_sub(height),
-    }))
 }
 
-/// The maximum number of calls per batch, which keeps responses small.
-const BATCH: usize = 100;
-
-fn add(one: u128, other: u128) -> Result<u128, RpcError> {
-    one.checked_add(other).ok_or_else(overflow_error)
+/// Returns the call that gets a block without the bodies of its transactions.
+fn get_block(height: u64) -> (&'static str, Value) {
+    ("eth_getBlockByNumber", json!([hex(height), false]))
 }
 
 fn overflow_error() -> RpcError {
     RpcError::invalid_response("amounts whose total overflows 128 bits")
 }
 
-async fn latest_signers(rpc: &Connection) -> Result<(u64, Vec<String>), RpcError> {
-    let calls = [("eth_blockNumber", json!([])), ("clique_getSigners", json!(["latest"]))];
-    let [height, signers] = batch(rpc, calls).await?;
-    Ok((quantity(&decode_result::<String>(height?)?)?, decode_result(signers?)?))
-}
-
-async fn call<T: DeserializeOwned>(rpc: &Connection, method: &str, params: Value) -> Result<T, RpcError> {
-    let decode = |body: &[u8]| from_json::<JsonRpcResponse>(body)?.into_result();
-    decode_result(
-        rpc.exchange(post(rpc, &request(0, method, params)), MAX_BODY, decode)
-            .await?,
-    )
-}
-
-/// The results of a batch, in call order.
-type BatchResults<const N: usize> = [Result<Value, RpcError>; N];
-
-async fn batch<const N: usize>(rpc: &Connection, calls: [(&str, Value); N]) -> Result<BatchResults<N>, RpcError> {
-    let responses = send_batch(rpc, calls.into()).await?;
-    responses
-        .try_into()
-        .map_err(|_| RpcError::invalid_response("a batch response of the wrong length"))
-}
-
-async fn send_batch(rpc: &Connection, calls: Vec<(&str, Value)>) -> Result<Vec<Result<Value, RpcError>>, RpcError> {
-    let count = calls.len();
-    let numbered = calls.into_iter().enumerate();
-    let requests: Vec<Value> = numbered
-        .map(|(id, (method, params))| request(id, method, params))
-        .collect();
-    let request = post(rpc, &Value::Array(requests));
-    rpc.exchange(request, MAX_BODY, |body| decode_batch(body, count)).await
-}
-
-fn decode_batch(body: &[u8], count: usize) -> Result<Vec<Result<Value, RpcError>>, RpcError> {
+/// Parses the response to a batch of `count` calls, and returns the array of their results.
+fn parse_batch(body: &[u8], count: usize) -> Result<Value, RpcError> {
     // A node that rejects the batch responds with a single error.
     if body.trim_ascii_start().starts_with(b"{") {
-        return match from_json::<JsonRpcResponse>(body)?.into_result() {
-            Err(error) => Err(error),
-            Ok(_) => Err(RpcError::invalid_response("a single response to a batch request")),
-        };
+        parse_result(body)?;
+        return Err(RpcError::invalid_response("a single response to a batch request"));
     }
-    let responses: Vec<JsonRpcResponse> = from_json(body)?;
-    let mut by_id: BTreeMap<usize, JsonRpcResponse> = responses
-        .into_iter()
-        .filter_map(|response| Some((response.id?, response)))
-        .collect();
+    let responses = from_json::<Vec<Response>>(body)?.into_iter();
+    let mut by_id = BTreeMap::from_iter(responses.map(|response| (response.id.as_u64(), response)));
     let missing = |id| RpcError::invalid_response(format!("no response to request {id} in a batch of {count}"));
-    (0..count)
-        .map(|id| Ok(by_id.remove(&id).ok_or_else(|| missing(id))?.into_result()))
-        .collect()
+    let results = (0..count as u64).map(|id| by_id.remove(&Some(id)).ok_or_else(|| missing(id))?.into_result());
+    results.collect()
 }
 
-fn request(id: usize, method: &str, params: Value) -> Value {
-    json!({ "jsonrpc": "2.0", "id": id, "method": method, "params": params })
-}
-
-fn post(rpc: &Connection, body: &Value) -> reqwest::RequestBuilder {
-    rpc.client.post(rpc.base.clone()).json(body)
-}
-
-/// A JSON-RPC response. A `null` result means that the requested item does not exist.
-#[derive(Deserialize)]
-struct JsonRpcResponse {
-    id: Option<usize>,
-    #[serde(default)]
-    result: Value,
-    error: Option<NodeError>,
-}
-
-impl JsonRpcResponse {
-    fn into_result(self) -> Result<Value, RpcError> {
-        self.error.map_or(Ok(self.result), |error| Err(error.into()))
-    }
-}
-
-/// Deserializes the result of a method.
-fn decode_result<T: DeserializeOwned>(value: Value) -> Result<T, RpcError> {
-    T::deserialize(&value).map_err(|error| {
-        RpcError::invalid_response(format!(
-            "the result {}: {}",
-            quote(value.to_string().as_bytes()),
-            truncate(error.to_string())
-        ))
+fn decode_result<T: DeserializeOwned>(result: &Value) -> Result<T, RpcError> {
+    T::deserialize(result).map_err(|error| {
+        let (result, error) = (quote(result.to_string().as_bytes()), truncate(error.to_string()));
+        RpcError::invalid_response(format!("the result {result}: {error}"))
     })
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Block {
-    number: String,
-    hash: String,
-    parent_hash: String,
-    state_root: String,
-    timestamp: String,
+    number: Quantity,
+    hash: Hash,
+    parent_hash: Hash,
+    state_root: Hash,
+    timestamp: Quantity,
+}
+
+impl Block {
+    fn header(self, height: u64) -> Result<Header, RpcError> {
+        check_height("block", height, self.number.0)?;
+        let time = match self.timestamp.0 {
+            // RFC 3339 cannot represent times after the year 9999.
+            seconds @ 253_402_300_800.. => hex(seconds),
+            seconds => humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string(),
+        };
+        Ok(Header {
+            height,
+            hash: self.hash.0,
+            parent: self.parent_hash.0,
+            time,
+        })
+    }
 }
 
 /// The fee fields of a block.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Fees {
-    number: String,
-    gas_used: String,
-    base_fee_per_gas: Option<String>,
-}
-
-fn check_height(number: &str, height: u64) -> Result<(), RpcError> {
-    let number = quantity(number)?;
-    if number == height {
-        return Ok(());
-    }
-    let message = format!("requested block {height}, but received block {number}");
-    Err(RpcError::invalid_response(message))
-}
-
-impl Block {
-    fn header(self, height: u64) -> Result<Header, RpcError> {
-        check_height(&self.number, height)?;
-        let seconds = quantity(&self.timestamp)?;
-        let time = UNIX_EPOCH.checked_add(Duration::from_secs(seconds));
-        // RFC 3339 cannot represent times after the year 9999.
-        let time = time.filter(|_| seconds < 253_402_300_800);
-        Ok(Header {
-            height,
-            hash: parse_hash(self.hash)?,
-            parent: parse_hash(self.parent_hash)?,
-            time: time.map_or(self.timestamp, |time| {
-                humantime::format_rfc3339_seconds(time).to_string()
-            }),
-        })
-    }
+    number: Quantity,
+    gas_used: Amount,
+    base_fee_per_gas: Option<Amount>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Receipt {
-    block_number: String,
-    block_hash: String,
-    status: String,
+    block_number: Quantity,
+    block_hash: Hash,
+    status: Quantity,
 }
 
 #[derive(Deserialize)]
 struct PeerInfo {
     #[serde(default)]
     name: String,
+}
+
+/// An Ethereum quantity up to [`MAX_NUMBER`].
+#[derive(Deserialize)]
+struct Quantity(#[serde(deserialize_with = "quantity")] u64);
+
+/// An Ethereum quantity of wei, which may need more than 64 bits.
+#[derive(Deserialize)]
+struct Amount(#[serde(deserialize_with = "amount")] u128);
+
+/// A hash or address, in upper case and without the `0x` that it must have in JSON.
+#[derive(Deserialize)]
+struct Hash(#[serde(deserialize_with = "hash")] String);
+
+fn quantity<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    let amount = amount(deserializer)?;
+    let number = u64::try_from(amount).ok().filter(|number| *number <= MAX_NUMBER);
+    number.ok_or_else(|| D::Error::custom(format!("the number {amount:#x} is too large")))
+}
+
+fn amount<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u128, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    let digits = text.strip_prefix("0x").filter(|digits| !digits.starts_with('+'));
+    let number = digits.and_then(|digits| u128::from_str_radix(digits, 16).ok());
+    number.ok_or_else(|| D::Error::custom(RpcError::invalid_value(text, "a hex number")))
+}
+
+fn hash<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    let digits = text.strip_prefix("0x").filter(|digits| !digits.is_empty());
+    let hash = digits.and_then(|digits| normalize_hex(digits.to_owned()).ok());
+    hash.ok_or_else(|| D::Error::custom(RpcError::invalid_value(text, "a hash")))
 }
 
 /// Parses a client version. `Geth/validator-0/v1.13.15-stable/linux-amd64/go1.21` gives the name `validator-0` and the
@@ -465,37 +390,8 @@ fn name_and_version(client: &str) -> (String, String) {
     (truncate(name.to_owned()), truncate(number.to_owned()))
 }
 
-/// Parses an Ethereum quantity: `0x` followed by hex digits.
-fn quantity(text: &str) -> Result<u64, RpcError> {
-    let number = amount(text)?;
-    let number = u64::try_from(number).ok().filter(|number| *number <= MAX_NUMBER);
-    number.ok_or_else(|| invalid_number(text))
-}
-
-/// Parses a quantity of wei, which may need more than 64 bits.
-fn amount(text: &str) -> Result<u128, RpcError> {
-    let digits = text.strip_prefix("0x").filter(|digits| !digits.starts_with('+'));
-    let number = digits.and_then(|digits| u128::from_str_radix(digits, 16).ok());
-    number.ok_or_else(|| invalid_number(text))
-}
-
-fn invalid_number(text: &str) -> RpcError {
-    RpcError::invalid_response(format!("`{}` is not a hex number", truncate(text.to_owned())))
-}
-
 fn hex(number: u64) -> String {
     format!("{number:#x}")
-}
-
-/// Strips the required `0x` from a hash or address and converts it to upper case.
-fn parse_hash(text: String) -> Result<String, RpcError> {
-    match text.strip_prefix("0x") {
-        Some(digits) if !digits.is_empty() => normalize_hex(digits.to_owned()),
-        _ => Err(RpcError::invalid_response(format!(
-            "`{}` is not a hash",
-            truncate(text)
-        ))),
-    }
 }
 
 #[cfg(test)]

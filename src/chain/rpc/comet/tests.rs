@@ -1,3 +1,4 @@
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,7 +11,7 @@ use trialnet_testutil::{HANG_GUARD, reserve_port};
 
 use super::super::*;
 use super::*;
-use crate::rpc::Rpc;
+use crate::endpoint::{Endpoint, PortForwardStatus};
 
 /// The versions with recorded responses (one validator, one transaction `a=b`).
 const VERSIONS: [&str; 3] = ["0.37.18", "0.38.17", "1.0.1"];
@@ -329,7 +330,7 @@ proptest! {
             drop(parse::<BlockchainResult>(&bytes));
             drop(parse::<ValidatorsResult>(&bytes));
             drop(parse::<TxResult>(&bytes));
-            drop(parse::<InfoResult>(&bytes));
+            drop(parse::<Abci<Info>>(&bytes));
         }
     }
 }

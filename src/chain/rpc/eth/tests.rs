@@ -58,7 +58,7 @@ fn geth(method: &str, params: &Value) -> Option<Value> {
     let result = match method {
         "eth_blockNumber" => json!("0x6"),
         "eth_getBlockByNumber" if params[0] == "latest" => block(6),
-        "eth_getBlockByNumber" => match quantity(params[0].as_str()?).ok()? {
+        "eth_getBlockByNumber" => match quantity(&params[0]).ok()? {
             height @ 0..=6 => block(height),
             _ => Value::Null,
         },
@@ -216,14 +216,14 @@ async fn rpc_of(respond: impl Fn(&str, &Value) -> Option<Value> + Clone + Send +
 proptest! {
     #[test]
     fn numbers_and_names_never_panic(text in "\\PC*") {
-        let _number = quantity(&text);
-        let _hash = parse_hash(text.clone());
+        let _number = quantity(json!(text));
+        let _hash = hash(json!(text));
         let (name, version) = name_and_version(&text);
         prop_assert!(name.chars().count() <= 400 && version.chars().count() <= 400);
     }
 
     #[test]
     fn numbers_round_trip(number in 0..=MAX_NUMBER) {
-        prop_assert_eq!(quantity(&hex(number)), Ok(number));
+        prop_assert_eq!(quantity(json!(hex(number))).ok(), Some(number));
     }
 }

@@ -1,0 +1,130 @@
+//! Validation of the keys under `config`, for chains that list their keys in a table.
+
+use serde_json::Value;
+
+pub(crate) const PEERS: &str = "peers are determined by the network's topology";
+pub(crate) const FILES: &str = "trialnet writes the node's files";
+pub(crate) const LISTENS: &str = "the node listens on addresses that the backend reserves";
+pub(crate) const PORT: &str = "it needs an extra port, and none is reserved";
+pub(crate) const BLOCK_TIME: &str = "the block interval is set by `block_time`";
+pub(crate) const NODE_NAME: &str = "it is the node's name";
+
+/// A configuration key or value that the chain would reject.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConfigProblem {
+    /// A description of the problem.
+    pub message: String,
+    /// A suggested fix.
+    pub help: Option<String>,
+    /// Whether the problem is the key itself rather than its value.
+    pub key: bool,
+}
+
+impl ConfigProblem {
+    pub(crate) fn of_key(message: String) -> Self {
+        Self {
+            message,
+            help: None,
+            key: true,
+        }
+    }
+
+    pub(crate) fn of_value(message: String) -> Self {
+        Self {
+            key: false,
+            ..Self::of_key(message)
+        }
+    }
+
+    /// Reports that `key` takes an `expected` kind of value instead of `value`.
+    pub(crate) fn wrong_value(key: &str, expected: &str, value: &Value) -> Self {
+        Self::of_value(format!("`{key}` takes {expected}, not {value}"))
+    }
+
+    pub(crate) fn with_help(mut self, help: impl Into<String>) -> Self {
+        self.help = Some(help.into());
+        self
+    }
+
+    /// Suggests the `known` key that the scenario probably meant by `key`, if there is one.
+    pub(crate) fn with_suggestion(self, key: &str, known: &[&str]) -> Self {
+        // The most likely mistake is a missing section, followed by a typo.
+        let same_end = known.iter().find(|known| known.rsplit('.').next() == Some(key));
+        let distances = known
+            .iter()
+            .map(|known| (strsim::damerau_levenshtein(known, key), known));
+        let nearest = distances.min().filter(|(distance, _)| *distance <= 1 + key.len() / 5);
+        match same_end.or(nearest.map(|(_, known)| known)) {
+            Some(guess) => self.with_help(format!("did you mean `{guess}`?")),
+            None => self,
+        }
+    }
+}
+
+/// The type of a key's value.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ValueKind {
+    Text,
+    /// A string that passes a test, with a description of such strings.
+    Matching(&'static str, fn(&str) -> bool),
+    OneOf(&'static [&'static str]),
+    TextList,
+    Flag,
+    /// Must be `true`, for the given reason.
+    True(&'static str),
+    /// An integer of at least this value.
+    AtLeast(i64),
+    /// An integer in this inclusive range.
+    Between(i64, i64),
+    /// A non-negative number.
+    Number,
+    /// A height, or `false` for never.
+    Height,
+    /// Set by trialnet, for the given reason.
+    Managed(&'static str),
+}
+
+impl ValueKind {
+    /// Returns whether a scenario may set a key of this kind.
+    pub(crate) fn is_settable(self) -> bool {
+        !matches!(self, Self::Managed(_))
+    }
+
+    /// Validates the value of `key` and returns it as TOML.
+    pub(crate) fn check(self, key: &str, value: &Value) -> Result<toml::Value, ConfigProblem> {
+        let (text, integer) = (value.as_str(), value.as_i64());
+        let (fits, expected) = match self {
+            Self::Managed(reason) => {
+                let message = format!("`{key}` is set by trialnet: {reason}");
+                return Err(ConfigProblem::of_key(message).with_help("remove the key"));
+            }
+            Self::Text => (text.is_some(), "a string".into()),
+            Self::Matching(description, test) => (text.is_some_and(test), description.into()),
+            Self::OneOf(choices) => {
+                let fits = text.is_some_and(|text| choices.contains(&text));
+                (fits, format!("\"{}\"", choices.join("\" or \"")))
+            }
+            Self::TextList => {
+                let fits = value.as_array().is_some_and(|list| list.iter().all(Value::is_string));
+                (fits, "a list of strings".into())
+            }
+            Self::Flag => (value.is_boolean(), "`true` or `false`".into()),
+            Self::True(reason) => (*value == true, format!("only `true` ({reason})")),
+            Self::AtLeast(min) => (integer >= Some(min), format!("an integer, {min} or more")),
+            Self::Between(min, max) => {
+                let fits = integer.is_some_and(|integer| (min..=max).contains(&integer));
+                (fits, format!("an integer, {min} to {max}"))
+            }
+            Self::Number => match value.as_f64() {
+                Some(number @ 0.0..) => return Ok(number.into()),
+                _ => (false, "a non-negative number".into()),
+            },
+            Self::Height => (
+                integer >= Some(0) || *value == false,
+                "a height, or false for never".into(),
+            ),
+        };
+        let converted = toml::Value::try_from(value).ok().filter(|_| fits);
+        converted.ok_or_else(|| ConfigProblem::wrong_value(key, &expected, value))
+    }
+}

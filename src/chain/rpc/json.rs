@@ -1,0 +1,121 @@
+//! JSON-RPC messages, and lenient but bounded parsing of the values in a node's response.
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::RpcError;
+
+/// The largest number accepted from a node. Chains use signed integers, and the limit leaves room to increment without
+/// overflow.
+pub(super) const MAX_NUMBER: u64 = i64::MAX.unsigned_abs();
+
+pub(super) fn from_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError> {
+    serde_json::from_slice(body).map_err(|error| match error.is_data() {
+        true => RpcError::invalid_response(error),
+        false => RpcError::invalid_response("not valid JSON"),
+    })
+}
+
+/// Returns the start of a response body on one line, for an error message.
+pub(super) fn quote(body: &[u8]) -> String {
+    const BYTES: usize = 200;
+    let text = String::from_utf8_lossy(&body[..body.len().min(BYTES)]).replace(char::is_control, " ");
+    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    match body.len() {
+        0 => "an empty body".to_owned(),
+        1..=BYTES => format!("`{text}`"),
+        _ => format!("`{text}…`"),
+    }
+}
+
+/// Validates a hex hash or address of at most 64 bytes and converts it to upper case. An empty string means none.
+pub(super) fn normalize_hex(mut text: String) -> Result<String, RpcError> {
+    if text.len() > 128 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Err(RpcError::invalid_value(text, "a hash"));
+    }
+    text.make_ascii_uppercase();
+    Ok(text)
+}
+
+/// Truncates text from a node to 400 characters, because it is stored in records.
+pub(super) fn truncate(mut text: String) -> String {
+    if let Some((end, _)) = text.char_indices().nth(400) {
+        text.truncate(end);
+    }
+    text
+}
+
+#[derive(Deserialize)]
+struct NodeError {
+    #[serde(default)]
+    code: i64,
+    #[serde(default)]
+    message: String,
+    data: Option<String>,
+}
+
+/// Builds a JSON-RPC request.
+pub(super) fn request(id: usize, method: &str, params: &Value) -> Value {
+    json!({ "jsonrpc": "2.0", "id": id, "method": method, "params": params })
+}
+
+/// A JSON-RPC response.
+#[derive(Deserialize)]
+pub(super) struct Response<T = Value> {
+    #[serde(default)]
+    pub(super) id: Value,
+    result: Option<T>,
+    error: Option<NodeError>,
+}
+
+impl<T> Response<T> {
+    /// Returns the result. `None` is a `null` result, which means that the requested item does not exist.
+    pub(super) fn into_result(self) -> Result<Option<T>, RpcError> {
+        let Some(NodeError { code, message, data }) = self.error else {
+            return Ok(self.result);
+        };
+        let data = data.map(|data| format!(": {data}")).unwrap_or_default();
+        Err(RpcError::refused(code, message + &data))
+    }
+}
+
+/// Parses a JSON-RPC response and returns its result, which may be `null`.
+pub(super) fn parse_result(body: &[u8]) -> Result<Value, RpcError> {
+    Ok(from_json::<Response>(body)?.into_result()?.unwrap_or_default())
+}
+
+/// A number up to [`MAX_NUMBER`]: a JSON number, or a string that is decimal (as Go writes 64-bit integers) or `0x` hex.
+#[derive(Default, Deserialize)]
+#[serde(try_from = "Value")]
+pub(super) struct Number(pub(super) u64);
+
+impl TryFrom<Value> for Number {
+    type Error = RpcError;
+
+    fn try_from(value: Value) -> Result<Self, RpcError> {
+        number(&value).map(Self)
+    }
+}
+
+/// Parses a [`Number`].
+pub(super) fn number(value: &Value) -> Result<u64, RpcError> {
+    let number = match value {
+        Value::String(text) => match text.strip_prefix("0x") {
+            Some(digits) => u64::from_str_radix(digits, 16).ok(),
+            None => text.parse().ok(),
+        },
+        other => other.as_u64(),
+    };
+    let number = number.filter(|number| *number <= MAX_NUMBER);
+    number.ok_or_else(|| RpcError::invalid_value(value, "a number"))
+}
+
+/// Checks that a node returned the `item` of the requested height.
+pub(super) fn check_height(item: &str, requested: u64, received: u64) -> Result<(), RpcError> {
+    if requested == received {
+        return Ok(());
+    }
+    let detail = format!("requested {item} {requested}, but received {item} {received}");
+    Err(RpcError::invalid_response(detail))
+}
