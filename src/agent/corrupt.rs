@@ -5,7 +5,7 @@ use std::path::Path;
 
 use sha2::{Digest as _, Sha256};
 use trialnet_model::Corrupt;
-use trialnet_model::error::{InfraError, node_infra_error};
+use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::volume::{Damage, Digest};
 
 use super::snapshots::NOT_DATA;
@@ -14,7 +14,7 @@ use super::snapshots::NOT_DATA;
 ///
 /// # Errors
 /// `infra/home`, with the pattern and the OS error.
-pub fn digests(node: &str, root: &Path, pattern: &str) -> Result<Vec<Digest>, InfraError> {
+pub fn digests(root: &Path, pattern: &str) -> Result<Vec<Digest>, InfraError> {
     let read = || -> io::Result<Vec<Digest>> {
         let mut found = Vec::new();
         for file in matching_files(root, pattern)? {
@@ -23,31 +23,13 @@ pub fn digests(node: &str, root: &Path, pattern: &str) -> Result<Vec<Digest>, In
         }
         Ok(found)
     };
-    read().map_err(|error| {
-        node_infra_error(
-            "infra/home",
-            node,
-            format!("{pattern} to be readable"),
-            error.to_string(),
-        )
-    })
+    read().context(InfraCode::Home, format!("cannot read {pattern}"))
 }
 
 /// Inverts the bytes at the given offsets. Skips files whose hash no longer matches, so that a retry is harmless.
-///
-/// # Errors
-/// `infra/home`, with the file and the OS error.
-pub(crate) fn corrupt_files(node: &str, root: &Path, damages: &[Damage]) -> Result<(), InfraError> {
-    damages.iter().try_for_each(|damage| {
-        flip_bytes(root, damage).map_err(|error| {
-            node_infra_error(
-                "infra/home",
-                node,
-                format!("{} to be corrupted", damage.file),
-                error.to_string(),
-            )
-        })
-    })
+pub(crate) fn corrupt_files(root: &Path, damages: &[Damage]) -> Result<(), InfraError> {
+    let corrupt = |damage| flip_bytes(root, damage).context(InfraCode::Home, format!("cannot corrupt {}", damage.file));
+    damages.iter().try_for_each(corrupt)
 }
 
 fn flip_bytes(root: &Path, Damage { file, sha256, offsets }: &Damage) -> io::Result<()> {
@@ -173,7 +155,7 @@ mod tests {
     #[test]
     fn corruption_is_idempotent() {
         let dir = files();
-        let current = || digests("n", dir.path(), "data/*.ldb").unwrap();
+        let current = || digests(dir.path(), "data/*.ldb").unwrap();
         let before = current();
         assert_eq!(before[0].size, 3);
         assert_eq!(
@@ -186,7 +168,7 @@ mod tests {
             offsets: vec![0, 2],
         }];
         for _ in 0..2 {
-            corrupt_files("n", dir.path(), &damages).unwrap();
+            corrupt_files(dir.path(), &damages).unwrap();
             assert_eq!(
                 std::fs::read(dir.path().join("data/a.ldb")).unwrap(),
                 [!b'o', b'n', !b'e']
@@ -198,7 +180,7 @@ mod tests {
             file: "data/d.ldb".to_owned(),
             ..damages[0].clone()
         }];
-        let error = corrupt_files("n", dir.path(), &elsewhere).unwrap_err();
-        assert_eq!(error.code, "infra/home");
+        let error = corrupt_files(dir.path(), &elsewhere).unwrap_err();
+        assert_eq!(error.code(), InfraCode::Home);
     }
 }

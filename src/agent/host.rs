@@ -5,10 +5,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
+use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 use nix::sys::statvfs::statvfs;
 use tokio::time::{Duration, Instant};
-use trialnet_model::error::{InfraError, infra_error};
-use trialnet_model::exhaustion::Resource;
+use trialnet_model::error::{InfraCode, InfraError};
 
 use crate::process_table;
 
@@ -16,6 +16,19 @@ use crate::process_table;
 const MIN_FREE_BYTES: u128 = 1 << 20;
 /// An exit is attributed to an OOM kill that was observed at most this long before it.
 const OOM_WINDOW: Duration = Duration::from_secs(3);
+/// The desired open file limit. The usual 1024 is too low for 100 nodes.
+const MAX_OPEN_FILES: rlim_t = 65_536;
+
+/// Raises this process's open file limit, up to the hard limit. Each proxied connection needs two descriptors in the
+/// supervisor, and each observed node several in trialnet.
+pub fn raise_file_limit() {
+    if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE)
+        && soft < MAX_OPEN_FILES
+    {
+        // On failure, small networks still work and large ones fail with a clear error.
+        let _: nix::Result<()> = setrlimit(Resource::RLIMIT_NOFILE, hard.min(MAX_OPEN_FILES), hard);
+    }
+}
 
 /// The capacity of a file system. A total of 0 means that it has no such limit.
 #[derive(Clone, Copy, Debug)]
@@ -76,14 +89,12 @@ pub fn check_write_error(directory: &Path, error: &io::Error) -> Option<InfraErr
 }
 
 fn disk_full(directory: &Path, state: &str, details: &str) -> InfraError {
-    infra_error(
-        Resource::Disk.code(),
-        format!("free disk space and inodes for {}", directory.display()),
-        format!(
-            "the file system {} {state}; {details}; free some, or choose another --run-dir",
-            mount_point(directory).display()
-        ),
-    )
+    let (mount, directory) = (mount_point(directory), directory.display());
+    let message = format!(
+        "the file system {} {state}; {details}; it holds {directory}",
+        mount.display()
+    );
+    InfraError::new(InfraCode::DiskFull, message).with_help("free some, or choose another --run-dir")
 }
 
 /// The topmost ancestor of `path` on the same device.
@@ -104,15 +115,7 @@ pub async fn check(directories: Vec<PathBuf>, supervisor: Option<(u32, String)>)
             .or_else(|| {
                 let (supervisor, run) = supervisor?;
                 let mut processes = std::iter::once(supervisor).chain(process_table::descendants(supervisor));
-                processes.find_map(|pid| {
-                    let node = || {
-                        process_table::members(&run, &[])
-                            .into_iter()
-                            .find(|one| one.pid == pid)?
-                            .node
-                    };
-                    check_descriptors(pid, node)
-                })
+                processes.find_map(|pid| check_descriptors(pid, || process_table::node_of(pid, &run)))
             })
     };
     tokio::task::spawn_blocking(measure).await.ok().flatten()
@@ -133,15 +136,17 @@ fn check_descriptors(pid: u32, node: impl FnOnce() -> Option<String>) -> Option<
         }
         Err(_) => return None,
     };
-    let node = node();
-    let observed = format!(
-        "{} is out of file descriptors; {details}; raise the limit with `ulimit -n`",
-        node.as_deref().unwrap_or("trialnet")
-    );
-    Some(InfraError {
-        node,
-        ..infra_error(Resource::FileDescriptors.code(), "enough file descriptors", observed)
-    })
+    let message = |owner: &str| format!("{owner} is out of file descriptors; {details}");
+    let error = exhausted(InfraCode::OutOfFileDescriptors, node().as_deref(), message);
+    Some(error.with_help("raise the limit with `ulimit -n`"))
+}
+
+/// Builds an error about a process of `node`, or of trialnet itself. `message` receives that name.
+fn exhausted(code: InfraCode, node: Option<&str>, message: impl FnOnce(&str) -> String) -> InfraError {
+    match node {
+        Some(node) => InfraError::new(code, message(node)).on_node(node),
+        None => InfraError::new(code, message("trialnet")),
+    }
 }
 
 /// The soft limit of open files of a process, if the process has reached it.
@@ -191,15 +196,8 @@ impl OomKills {
 /// Reports that the OOM killer has killed a process of `node`, or of trialnet itself.
 #[must_use]
 pub fn oom_killed(node: Option<&str>) -> InfraError {
-    let observed = format!(
-        "the host is out of memory and its OOM killer killed a process of {}; run fewer nodes, or raise the memory \
-         limit",
-        node.unwrap_or("trialnet")
-    );
-    InfraError {
-        node: node.map(str::to_owned),
-        ..infra_error(Resource::Memory.code(), "enough memory", observed)
-    }
+    let message = |owner: &str| format!("the host is out of memory and its OOM killer killed a process of {owner}");
+    exhausted(InfraCode::OutOfMemory, node, message).with_help("run fewer nodes, or raise the memory limit")
 }
 
 #[cfg(test)]
@@ -230,7 +228,10 @@ mod tests {
     fn a_failed_write_names_the_file_system_only_if_it_is_full() {
         let check = |kind: io::ErrorKind| check_write_error(Path::new("/proc/self"), &kind.into());
         let full = check(io::ErrorKind::StorageFull).unwrap();
-        assert!(full.observed.starts_with("the file system /proc is full;"), "{full:?}");
+        assert!(
+            full.to_string().starts_with("the file system /proc is full;"),
+            "{full:?}"
+        );
         assert_eq!(check(io::ErrorKind::PermissionDenied), None);
     }
 

@@ -19,6 +19,11 @@ pub const NOT_FOUND_CODE: u8 = 127;
 /// Precedes the reason in the last line that such a container writes.
 pub const NOT_FOUND_PREFIX: &str = "trialnet: no binary to run: ";
 
+/// The reason why an image has no usable binary, and how to fix that.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct NotFound(String);
+
 /// Arguments of the hidden subcommand `launch-job`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct LaunchJobArgs {
@@ -49,16 +54,16 @@ pub fn run_job(args: &LaunchJobArgs) -> ExitCode {
     };
     let binary = match find_binary(Path::new(program), &env, &args.table) {
         Ok(binary) => binary,
-        Err(reason) => return report_not_found(&reason).into(),
+        Err(reason) => return report_not_found(reason).into(),
     };
     let mut command = Command::new(&binary);
     unset_inherited(&mut command, &args.unset);
     let error = command.args(arguments).envs(env).current_dir(&args.home).exec();
-    report_not_found(&format!("{} cannot be executed: {error}", binary.display())).into()
+    report_not_found(format!("{} cannot be executed: {error}", binary.display())).into()
 }
 
 /// Writes the line by which the backend recognises a missing binary, and returns the container's exit code.
-pub(super) fn report_not_found(reason: &str) -> u8 {
+pub(super) fn report_not_found(reason: impl std::fmt::Display) -> u8 {
     // If the log cannot be written, the exit code is all that is left.
     drop(writeln!(io::stderr(), "{NOT_FOUND_PREFIX}{reason}"));
     NOT_FOUND_CODE
@@ -77,7 +82,7 @@ pub(super) fn unset_inherited(command: &mut Command, prefixes: &[String]) {
 ///
 /// # Errors
 /// Where it was searched for, and which key of `table` fixes that.
-pub(super) fn find_binary(binary: &Path, env: &BTreeMap<String, String>, table: &str) -> Result<PathBuf, String> {
+pub(super) fn find_binary(binary: &Path, env: &BTreeMap<String, String>, table: &str) -> Result<PathBuf, NotFound> {
     let path = env.get("PATH").map(OsString::from).or_else(|| std::env::var_os("PATH"));
     let working_dir = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"));
     search(binary, &path.unwrap_or_default(), &working_dir).map_err(|denied| {
@@ -100,7 +105,7 @@ pub(super) fn find_binary(binary: &Path, env: &BTreeMap<String, String>, table: 
                 }
             );
         }
-        reason
+        NotFound(reason)
     })
 }
 

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::Instant;
 use trialnet_model::Ms;
-use trialnet_model::error::{InfraError, infra_error};
-use trialnet_model::link::{LinkEvidence, LinkId};
+use trialnet_model::error::{Context, InfraCode, InfraError};
+use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions};
 use trialnet_model::traffic::Socket;
 
 use super::proxy::connect;
@@ -38,21 +38,28 @@ pub struct LinkProbe {
     pub accepts: Option<(SocketAddr, IpAddr)>,
 }
 
+impl LinkProbe {
+    /// Creates the probe of a link whose proxy is at `address` and whose dialed node is at `direct`.
+    #[must_use]
+    pub fn new(link: &LinkId, address: SocketAddr, direct: String, options: &LinkProbeOptions) -> Self {
+        Self {
+            link: link.clone(),
+            address,
+            direct: options.baseline.then_some(direct),
+            handshake: options.handshakes.get(&link.to).cloned().unwrap_or_default(),
+            accepts: None,
+        }
+    }
+}
+
 /// Probes links. The kernel counters are read first, so that two consecutive samples of a cut link are at least
 /// `timeout` apart.
 ///
 /// # Errors
 /// Only on an internal failure; an unresponsive link is a valid result.
 pub async fn probe_links(probes: Vec<LinkProbe>, source: Source, timeout: Ms) -> Result<Vec<LinkEvidence>, InfraError> {
-    let connections = tokio::task::spawn_blocking(move || connections(source))
-        .await
-        .map_err(|error| {
-            infra_error(
-                "infra/internal",
-                "a list of the node's open connections",
-                error.to_string(),
-            )
-        })?;
+    let connections = tokio::task::spawn_blocking(move || connections(source)).await;
+    let connections = connections.context(InfraCode::Internal, "cannot list the open connections")?;
     let attempts = probes.into_iter().map(|probe| {
         let (open, accepted) = match &connections {
             Some(all) => (

@@ -37,6 +37,12 @@ impl ProcessId {
         })
     }
 
+    /// Identifies a child that was just started. If it has already exited, the result is never alive.
+    #[must_use]
+    pub fn of_child(pid: u32) -> Self {
+        Self::from_pid(pid).unwrap_or(Self { pid, start: 0 })
+    }
+
     /// Returns whether this process is still running or paused.
     #[must_use]
     pub fn is_alive(self) -> bool {
@@ -159,7 +165,29 @@ fn run_state(state: char) -> RunState {
 /// `/proc`.
 #[must_use]
 pub fn pids_of_run(run: &str) -> Vec<u32> {
-    pids_with_env(&[format!("{RUN_VARIABLE}={run}")])
+    let is_other = |pid: &u32| *pid != std::process::id();
+    (list_pids()
+        .filter(is_other)
+        .filter(|&pid| environment_in_run(pid, run).is_some()))
+    .collect()
+}
+
+/// Returns the NUL-separated environment of a process, if it has this run ID.
+fn environment_in_run(pid: u32, run: &str) -> Option<String> {
+    // The environment of an exited process, a zombie or another user's process is unreadable or empty.
+    let environment = String::from_utf8_lossy(&std::fs::read(format!("/proc/{pid}/environ")).ok()?).into_owned();
+    (variable(&environment, RUN_VARIABLE) == Some(run)).then_some(environment)
+}
+
+fn variable<'a>(environment: &'a str, name: &str) -> Option<&'a str> {
+    let mut entries = environment.split('\0');
+    entries.find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='))
+}
+
+/// Returns the node of this run that a process's environment names.
+#[must_use]
+pub fn node_of(pid: u32, run: &str) -> Option<String> {
+    variable(&environment_in_run(pid, run)?, NODE_VARIABLE).map(str::to_owned)
 }
 
 /// A live process of a run.
@@ -177,13 +205,8 @@ pub struct Member {
 /// Empty on a system without `/proc`.
 #[must_use]
 pub fn members(run: &str, groups: &[u32]) -> Vec<Member> {
-    let (of_run, of_node) = (format!("{RUN_VARIABLE}={run}"), format!("{NODE_VARIABLE}="));
     let member = |(pid, Stat { group, .. })| {
-        let environ = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        let environ = String::from_utf8_lossy(&environ);
-        let node = (environ.split('\0').any(|variable| variable == of_run))
-            .then(|| environ.split('\0').find_map(|variable| variable.strip_prefix(&of_node)));
-        let node = node.flatten().map(str::to_owned);
+        let node = node_of(pid, run);
         (node.is_some() || groups.contains(&group)).then_some(Member { pid, group, node })
     };
     list_live_processes().filter_map(member).collect()
@@ -199,22 +222,9 @@ pub fn group_of(pid: u32) -> Option<u32> {
 /// Kills all processes of a run and blocks for up to `timeout` until they have exited. Returns the survivors.
 #[must_use]
 pub fn kill_run(run: &str, timeout: Duration) -> Vec<u32> {
-    kill_with_env(&[format!("{RUN_VARIABLE}={run}")], timeout)
-}
-
-/// Like [`kill_run`], but for one node of the run.
-#[must_use]
-pub fn kill_node(run: &str, node: &str, timeout: Duration) -> Vec<u32> {
-    kill_with_env(
-        &[format!("{RUN_VARIABLE}={run}"), format!("{NODE_VARIABLE}={node}")],
-        timeout,
-    )
-}
-
-fn kill_with_env(variables: &[String], timeout: Duration) -> Vec<u32> {
     let deadline = Instant::now() + timeout;
     loop {
-        let left = pids_with_env(variables);
+        let left = pids_of_run(run);
         if left.is_empty() || Instant::now() >= deadline {
             return left;
         }
@@ -223,24 +233,6 @@ fn kill_with_env(variables: &[String], timeout: Duration) -> Vec<u32> {
         }
         std::thread::sleep(Duration::from_millis(5));
     }
-}
-
-fn pids_with_env(variables: &[String]) -> Vec<u32> {
-    list_pids()
-        .filter(|&pid| pid != std::process::id() && has_env(pid, variables))
-        .collect()
-}
-
-fn has_env(pid: u32, variables: &[String]) -> bool {
-    // The environment of an exited process, a zombie or another user's process is unreadable or empty.
-    std::fs::read(format!("/proc/{pid}/environ")).is_ok_and(|environ| {
-        let has = |wanted: &String| {
-            environ
-                .split(|&byte| byte == 0)
-                .any(|variable| variable == wanted.as_bytes())
-        };
-        variables.iter().all(has)
-    })
 }
 
 /// Sends a signal to a process, ignoring errors.

@@ -9,6 +9,9 @@
 //! ones, then for the delay. A connection with a full queue is no longer read, which applies backpressure to the
 //! sender.
 
+#[cfg(test)]
+mod tests;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -17,18 +20,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::link::{LinkId, LinkShape, STREAM_HEADERS, TYPICAL_MTU, rate_burst, rate_queue, wire_size};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName};
 
-use super::protocol::{LinkDef, ThroughputProbe};
 use super::supervise::protocol::SpecLink;
 
 /// The buffer limit in bytes for one direction of a delayed connection. Allows 40 MB/s at 100 ms.
@@ -51,19 +56,55 @@ thread_local! {
     static BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; 256 << 10].into_boxed_slice());
 }
 
+/// The definition of a link proxy.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LinkDef {
+    /// The link ID.
+    pub link: LinkId,
+    /// The proxy address that the dialing node connects to.
+    pub listen: SocketAddr,
+    /// The listen address of the dialed node.
+    pub target: SocketAddr,
+    /// The source address that the dialed node sees.
+    pub source: Option<IpAddr>,
+    /// The addresses for throughput probes; `None` if the link cannot be measured.
+    pub throughput_probe: Option<ThroughputProbe>,
+}
+
+/// The addresses of a throughput probe. Its connections are shaped like the nodes', but the proxy routes them back to
+/// the probe, at their source port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ThroughputProbe {
+    /// The probe's source address.
+    pub from: IpAddr,
+    /// The probe's listen address.
+    pub to: IpAddr,
+}
+
+/// A rate limit from one node to another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkRateLimit {
+    /// The sending node.
+    pub from: NodeName,
+    /// The receiving node.
+    pub to: NodeName,
+    /// The maximum rate in bits per second, including headers.
+    pub rate: u64,
+}
+
 /// The state of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Shape {
+struct Shape {
     /// Whether all traffic is blocked.
-    pub cut: bool,
+    cut: bool,
     /// The one-way latency.
-    pub latency: Ms,
+    latency: Ms,
     /// The maximum deviation from the latency, uniformly distributed.
-    pub jitter: Ms,
+    jitter: Ms,
     /// The rate limit from the dialing node to the target, in bits per second including headers; `None` for unlimited.
-    pub forward_rate: Option<u64>,
+    forward_rate: Option<u64>,
     /// The rate limit from the target to the dialing node.
-    pub reverse_rate: Option<u64>,
+    reverse_rate: Option<u64>,
 }
 
 impl Shape {
@@ -85,26 +126,6 @@ impl Shape {
     /// Returns the latest possible delivery time of a byte that arrives at the given instant.
     fn latest_due(self, arrival: Instant) -> Instant {
         arrival + (self.latency + self.jitter).duration()
-    }
-}
-
-impl From<&LinkShape> for Shape {
-    fn from(
-        LinkShape {
-            link: _,
-            cut,
-            latency,
-            jitter,
-            drops: _,
-        }: &LinkShape,
-    ) -> Self {
-        Self {
-            cut: *cut,
-            latency: *latency,
-            jitter: *jitter,
-            forward_rate: None,
-            reverse_rate: None,
-        }
     }
 }
 
@@ -194,13 +215,7 @@ pub struct Links {
 struct Link {
     shape: watch::Sender<Shape>,
     directions: [Direction; 2],
-    task: AbortHandle,
-}
-
-impl Drop for Link {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
+    _task: AbortOnDropHandle<()>,
 }
 
 impl Links {
@@ -218,21 +233,14 @@ impl Links {
     ///
     /// # Errors
     /// If the listen address is in use.
-    pub fn open(&mut self, def: LinkDef) -> io::Result<()> {
-        let LinkDef {
-            link,
-            listen,
-            target,
-            source,
-            throughput_probe: meter,
-        } = def;
+    pub fn open(&mut self, def: LinkDef) -> Result<(), InfraError> {
         let route = Route {
-            target: Target::Address(target),
-            source,
-            meter,
+            target: Target::Address(def.target),
+            source: def.source,
+            throughput_probe: def.throughput_probe,
             reached: AtomicBool::new(true),
         };
-        self.add(link, listen, route)
+        self.add(def.link, def.listen, route)
     }
 
     /// Opens the proxy of a link to a host name, which is resolved on each dial. Until the target is first reached, the
@@ -241,55 +249,44 @@ impl Links {
     ///
     /// # Errors
     /// If the listen address is in use.
-    pub fn open_named(&mut self, link: SpecLink) -> io::Result<()> {
-        let SpecLink {
-            link,
-            listen,
-            host,
-            port,
-        } = link;
+    pub fn open_named(&mut self, link: SpecLink) -> Result<(), InfraError> {
         let route = Route {
-            target: Target::Name(host, port),
+            target: Target::Name(link.host, link.port),
             source: None,
-            meter: None,
+            throughput_probe: None,
             reached: AtomicBool::new(false),
         };
-        self.add(link, listen, route)
+        self.add(link.link, link.listen, route)
     }
 
-    fn add(&mut self, link: LinkId, listen: SocketAddr, route: Route) -> io::Result<()> {
-        let _on = self.runtime.enter();
-        let socket = if listen.is_ipv4() {
-            TcpSocket::new_v4()?
-        } else {
-            TcpSocket::new_v6()?
+    fn add(&mut self, id: LinkId, address: SocketAddr, route: Route) -> Result<(), InfraError> {
+        let _entered = self.runtime.enter();
+        let listen = |socket: TcpSocket| {
+            socket.set_reuseaddr(true)?;
+            socket.bind(address)?;
+            socket.listen(128)
         };
-        socket.set_reuseaddr(true)?;
-        socket.bind(listen)?;
-        let listener = socket.listen(128)?;
+        let failure = format!("cannot listen on {address} for the link {} -> {}", id.from, id.to);
+        let listener = socket_for(address)
+            .and_then(listen)
+            .context(InfraCode::Address, failure)?;
         let (shape, watched) = watch::channel(Shape::default());
-        let lanes = [false, true].map(|back| {
-            let (from, to) = if back {
-                (&link.to, &link.from)
-            } else {
-                (&link.from, &link.to)
-            };
-            let pacer = self.pacers.entry((from.clone(), to.clone())).or_default();
-            Direction {
-                pacer: Arc::clone(pacer),
-                reverse: back,
-            }
+        let directions = [(&id.from, &id.to, false), (&id.to, &id.from, true)].map(|(from, to, reverse)| {
+            let pacer = Arc::clone(self.pacers.entry((from.clone(), to.clone())).or_default());
+            Direction { pacer, reverse }
         });
-        let task = self
-            .runtime
-            .spawn(serve(listener, Arc::new(route), lanes.clone(), watched))
-            .abort_handle();
+        let _task = AbortOnDropHandle::new(tokio::spawn(serve(
+            listener,
+            Arc::new(route),
+            directions.clone(),
+            watched,
+        )));
         self.links.insert(
-            link,
+            id,
             Link {
                 shape,
-                directions: lanes,
-                task,
+                directions,
+                _task,
             },
         );
         Ok(())
@@ -301,20 +298,54 @@ impl Links {
         self.links.contains_key(link)
     }
 
-    /// Returns whether a link connects the two nodes, in either dial direction.
-    #[must_use]
-    pub fn connects(&self, from: &str, to: &str) -> bool {
-        self.pacers.contains_key(&(from.to_owned(), to.to_owned()))
+    /// Sets the state of all links: those that are not listed are cleared.
+    ///
+    /// # Errors
+    /// If a listed link does not exist. Nothing is changed then.
+    pub fn apply(&self, shapes: &[LinkShape], rates: &[LinkRateLimit]) -> Result<(), InfraError> {
+        if let Some(unknown) = shapes.iter().find(|shape| !self.has(&shape.link)) {
+            return Err(unknown_link(&unknown.link));
+        }
+        let pair = |limit: &LinkRateLimit| ((limit.from.clone(), limit.to.clone()), limit.rate);
+        let rates: BTreeMap<_, _> = rates.iter().map(pair).collect();
+        if let Some((from, to)) = rates.keys().find(|pair| !self.pacers.contains_key(pair)) {
+            return Err(InfraError::new(
+                InfraCode::Io,
+                format!("no link between {from} and {to}"),
+            ));
+        }
+        let shapes: BTreeMap<_, _> = shapes.iter().map(|shape| (&shape.link, shape)).collect();
+        self.set(|id, _| {
+            let shape = shapes.get(id).map(|shape| (shape.cut, shape.latency, shape.jitter));
+            let (cut, latency, jitter) = shape.unwrap_or_default();
+            Shape {
+                cut,
+                latency,
+                jitter,
+                forward_rate: rates.get(&(id.from.clone(), id.to.clone())).copied(),
+                reverse_rate: rates.get(&(id.to.clone(), id.from.clone())).copied(),
+            }
+        });
+        Ok(())
+    }
+
+    /// Clears all links.
+    pub fn clear_faults(&self) {
+        self.set(|_, _| Shape::default());
     }
 
     /// Sets the state of every link to the result of `shape`, which receives the current state.
-    pub fn set(&self, mut shape: impl FnMut(&LinkId, Shape) -> Shape) {
+    fn set(&self, mut shape: impl FnMut(&LinkId, Shape) -> Shape) {
         for (id, link) in &self.links {
             link.shape.send_if_modified(|now| {
                 let next = shape(id, *now);
                 let changed = next != *now;
-                for lane in link.directions.iter().filter(|lane| lane.rate(next).is_none()) {
-                    lane.pacer.clear();
+                for direction in link
+                    .directions
+                    .iter()
+                    .filter(|direction| direction.rate(next).is_none())
+                {
+                    direction.pacer.clear();
                 }
                 *now = next;
                 changed
@@ -337,12 +368,21 @@ impl Links {
     }
 }
 
+/// Builds the error for a link that the plan does not have.
+#[must_use]
+pub fn unknown_link(LinkId { from, to, port }: &LinkId) -> InfraError {
+    InfraError::new(
+        InfraCode::Io,
+        format!("the link {from} -> {to} ({port}) was not reserved"),
+    )
+}
+
 /// The destination of a link.
 #[derive(Debug)]
 struct Route {
     target: Target,
     source: Option<IpAddr>,
-    meter: Option<ThroughputProbe>,
+    throughput_probe: Option<ThroughputProbe>,
     /// Whether a connection to the target has ever succeeded.
     reached: AtomicBool,
 }
@@ -350,8 +390,8 @@ struct Route {
 impl Route {
     /// Returns the throughput probe's own listen address if `client` is that probe, which is routed back to itself.
     fn probe_target(&self, client: SocketAddr) -> Option<SocketAddr> {
-        let meter = self.meter.filter(|meter| meter.from == client.ip())?;
-        Some(SocketAddr::new(meter.to, client.port()))
+        let probe = self.throughput_probe.filter(|probe| probe.from == client.ip())?;
+        Some(SocketAddr::new(probe.to, client.port()))
     }
 }
 
@@ -361,13 +401,13 @@ enum Target {
     Name(String, u16),
 }
 
-async fn serve(listener: TcpListener, route: Arc<Route>, lanes: [Direction; 2], shape: watch::Receiver<Shape>) {
+async fn serve(listener: TcpListener, route: Arc<Route>, directions: [Direction; 2], shape: watch::Receiver<Shape>) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((client, address)) => {
-                    connections.spawn(proxy_connection((client, address), route.clone(), lanes.clone(), shape.clone()));
+                    connections.spawn(proxy_connection((client, address), route.clone(), directions.clone(), shape.clone()));
                 }
                 // Out of file descriptors, or the client has disconnected; an immediate retry would not help.
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
@@ -380,7 +420,7 @@ async fn serve(listener: TcpListener, route: Arc<Route>, lanes: [Direction; 2], 
 async fn proxy_connection(
     (mut client, address): (TcpStream, SocketAddr),
     route: Arc<Route>,
-    [there, back]: [Direction; 2],
+    [outbound, inbound]: [Direction; 2],
     mut shape: watch::Receiver<Shape>,
 ) {
     // Nagle's algorithm would add delays that a direct link does not have.
@@ -413,9 +453,9 @@ async fn proxy_connection(
             early: Vec::new(),
             stream: from_target,
         };
-        let there = forward(from_client, to_target, there, shape.clone());
-        let back = forward(from_target, to_client, back, shape);
-        tokio::try_join!(there, back).is_err()
+        let outbound = forward(from_client, to_target, outbound, shape.clone());
+        let inbound = forward(from_target, to_client, inbound, shape);
+        tokio::try_join!(outbound, inbound).is_err()
     };
     if broken {
         drop(client.set_zero_linger());
@@ -489,13 +529,16 @@ async fn dial(route: &Route, probe_address: Option<SocketAddr>) -> io::Result<Tc
     .await?
 }
 
+fn socket_for(address: SocketAddr) -> io::Result<TcpSocket> {
+    match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4(),
+        SocketAddr::V6(_) => TcpSocket::new_v6(),
+    }
+}
+
 /// Connects to `target` from `source`, or from an address chosen by the OS.
 pub(super) async fn connect(target: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
-    let socket = if target.is_ipv4() {
-        TcpSocket::new_v4()?
-    } else {
-        TcpSocket::new_v6()?
-    };
+    let socket = socket_for(target)?;
     if let Some(source) = source {
         socket.bind(SocketAddr::new(source, 0))?;
     }
@@ -535,7 +578,7 @@ impl Sender<'_> {
 async fn forward(
     mut from: Sender<'_>,
     mut to: WriteHalf<'_>,
-    lane: Direction,
+    direction: Direction,
     mut shape: watch::Receiver<Shape>,
 ) -> io::Result<()> {
     let mut state = *shape.borrow_and_update();
@@ -547,13 +590,13 @@ async fn forward(
         }
         let due = queued.chunks.front().map(|chunk| chunk.due);
         let is_due = due.is_some_and(|due| due <= Instant::now());
-        let budget = lane.read_budget(state, queued.bytes);
+        let budget = direction.read_budget(state, queued.bytes);
         tokio::select! {
             biased;
             changed = shape.changed() => {
                 changed.map_err(io::Error::other)?;
                 state = *shape.borrow_and_update();
-                queued.cap_due_times(lane.latest_due(state));
+                queued.cap_due_times(direction.latest_due(state));
             }
             writable = to.writable(), if is_due && !state.cut => {
                 writable?;
@@ -563,15 +606,15 @@ async fn forward(
             readable = from.readable(), if !eof && !state.cut && budget > 0 => {
                 readable?;
                 eof = read_and_forward(&mut from, &to, &mut queued, budget, |bytes| {
-                    let at_once = !state.is_delayed() && lane.rate(state).is_none();
-                    (!at_once).then(|| lane.due(state, bytes))
+                    let at_once = !state.is_delayed() && direction.rate(state).is_none();
+                    (!at_once).then(|| direction.due(state, bytes))
                 })?;
             }
         }
     }
 }
 
-/// Reads once, up to `room` bytes, and queues the data until the time returned by `due`, or writes it immediately if
+/// Reads once, up to `budget` bytes, and queues the data until the time returned by `due`, or writes it immediately if
 /// there is no delay. Returns whether EOF was reached.
 fn read_and_forward(
     from: &mut Sender<'_>,
@@ -663,421 +706,5 @@ impl DelayQueue {
             self.bytes -= CHUNK_OVERHEAD;
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::io::AsyncReadExt;
-    use trialnet_testutil::{HANG_GUARD, reserve_port, step_clock};
-
-    use super::*;
-
-    const LIMIT: Duration = HANG_GUARD.duration();
-
-    fn id() -> LinkId {
-        LinkId {
-            from: "a".to_owned(),
-            to: "b".to_owned(),
-            port: "p2p".to_owned(),
-        }
-    }
-
-    /// Returns a link to a new listener, the listener, and the link's address.
-    async fn link() -> (Links, TcpListener, SocketAddr) {
-        let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (links, listen) = link_to(target.local_addr().unwrap());
-        (links, target, listen)
-    }
-
-    /// Returns a link to `target`, and the link's address.
-    fn link_to(target: SocketAddr) -> (Links, SocketAddr) {
-        let (_reserved, listen) = reserve_port();
-        let mut links = Links::new(Handle::current());
-        links
-            .open(LinkDef {
-                link: id(),
-                listen,
-                target,
-                source: None,
-                throughput_probe: None,
-            })
-            .unwrap();
-        (links, listen)
-    }
-
-    async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
-        tokio::time::timeout(LIMIT, future)
-            .await
-            .unwrap_or_else(|_| panic!("{what}: timed out after {LIMIT:?}"))
-    }
-
-    #[tokio::test]
-    async fn data_and_eof_are_forwarded_in_both_directions() {
-        let (_links, target, listen) = link().await;
-        let mut client = TcpStream::connect(listen).await.unwrap();
-        let (mut server, _) = with_timeout("accept", target.accept()).await.unwrap();
-        let sent: Vec<u8> = (0..3_000_000u32).map(|n| n as u8).collect();
-        let expected = sent.clone();
-        let writer = tokio::spawn(async move {
-            client.write_all(&sent).await.unwrap();
-            client.shutdown().await.unwrap();
-            let mut back = Vec::new();
-            client.read_to_end(&mut back).await.unwrap();
-            back
-        });
-        let mut got = Vec::new();
-        with_timeout("all bytes", server.read_to_end(&mut got)).await.unwrap();
-        assert!(got == expected, "the data was altered in transit");
-        server.write_all(b"thanks").await.unwrap();
-        drop(server);
-        assert_eq!(with_timeout("the response", writer).await.unwrap(), b"thanks");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn cut_stalls_open_and_new_connections_until_cleared() {
-        step_clock();
-        let (links, target, listen) = link().await;
-        let mut open = TcpStream::connect(listen).await.unwrap();
-        let (mut server, _) = with_timeout("accept", target.accept()).await.unwrap();
-        open.write_all(b"1").await.unwrap();
-        assert_eq!(with_timeout("a byte", server.read_u8()).await.unwrap(), b'1');
-
-        links.set(|_, _| Shape {
-            cut: true,
-            ..Shape::default()
-        });
-        assert_eq!(links.shaped_count(), 1);
-        open.write_all(b"2").await.unwrap();
-        server.write_all(b"3").await.unwrap();
-        let mut new = TcpStream::connect(listen).await.unwrap();
-        new.write_all(b"4").await.unwrap();
-        let mut byte = [0; 1];
-        tokio::select! {
-            _ = server.read_u8() => panic!("the cut let a byte through"),
-            _ = open.read_u8() => panic!("the cut let a byte back"),
-            _ = target.accept() => panic!("the cut let a connection through"),
-            _ = new.read(&mut byte) => panic!("the new connection was closed"),
-            () = tokio::time::sleep(Duration::from_millis(100)) => {}
-        }
-
-        links.set(|_, _| Shape::default());
-        assert_eq!(with_timeout("held byte", server.read_u8()).await.unwrap(), b'2');
-        assert_eq!(with_timeout("held byte back", open.read_u8()).await.unwrap(), b'3');
-        let (mut second, _) = with_timeout("held connection", target.accept()).await.unwrap();
-        assert_eq!(with_timeout("early byte", second.read_u8()).await.unwrap(), b'4');
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn delay_is_at_least_the_configured_minimum_and_preserves_order() {
-        step_clock();
-        let (links, target, listen) = link().await;
-        let mut client = TcpStream::connect(listen).await.unwrap();
-        let (mut server, _) = with_timeout("accept", target.accept()).await.unwrap();
-        links.set(|_, _| Shape {
-            cut: false,
-            latency: Ms(60),
-            jitter: Ms(20),
-            ..Shape::default()
-        });
-        let began = Instant::now();
-        for n in 0..50 {
-            client.write_u8(n).await.unwrap();
-            tokio::task::yield_now().await;
-        }
-        for n in 0..50 {
-            assert_eq!(with_timeout("a delayed byte", server.read_u8()).await.unwrap(), n);
-            assert!(
-                began.elapsed() >= Duration::from_millis(40),
-                "arrived after {:?}",
-                began.elapsed()
-            );
-        }
-        let began = Instant::now();
-        server.write_u8(9).await.unwrap();
-        assert_eq!(
-            with_timeout("the reverse direction", client.read_u8()).await.unwrap(),
-            9
-        );
-        assert!(began.elapsed() >= Duration::from_millis(39));
-        // A new connection takes a round trip.
-        let began = Instant::now();
-        let mut new = TcpStream::connect(listen).await.unwrap();
-        let (mut second, _) = with_timeout("accept", target.accept()).await.unwrap();
-        second.write_u8(1).await.unwrap();
-        with_timeout("first byte", new.read_u8()).await.unwrap();
-        assert!(began.elapsed() >= Duration::from_millis(80));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn removing_a_delay_releases_queued_data() {
-        step_clock();
-        let (links, target, listen) = link().await;
-        let mut client = TcpStream::connect(listen).await.unwrap();
-        let (mut server, _) = with_timeout("accept", target.accept()).await.unwrap();
-        links.set(|_, _| Shape {
-            latency: Ms::secs(3600),
-            ..Shape::default()
-        });
-        client.write_u8(7).await.unwrap();
-        tokio::select! {
-            _ = server.read_u8() => panic!("it was not delayed"),
-            () = tokio::time::sleep(Duration::from_millis(50)) => {}
-        }
-        links.set(|_, _| Shape::default());
-        assert_eq!(with_timeout("the released byte", server.read_u8()).await.unwrap(), 7);
-    }
-
-    /// Returns two links, one dialed by each node, with their listeners and addresses.
-    async fn link_pair() -> (Links, [(TcpListener, SocketAddr); 2]) {
-        let (mut links, target, listen) = link().await;
-        let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (_reserved, back) = reserve_port();
-        let LinkId { from, to, port } = id();
-        links
-            .open(LinkDef {
-                link: LinkId {
-                    from: to,
-                    to: from,
-                    port,
-                },
-                listen: back,
-                target: other.local_addr().unwrap(),
-                source: None,
-                throughput_probe: None,
-            })
-            .unwrap();
-        (links, [(target, listen), (other, back)])
-    }
-
-    const RATE: u64 = 4_000_000;
-
-    /// Sends half a second of data at `RATE` from `a` to `b`, split across both links, and returns the elapsed time.
-    async fn timed_transfer(endpoints: &[(TcpListener, SocketAddr); 2]) -> Duration {
-        const HALF: usize = RATE as usize / 8 / 4;
-        let [(target, listen), (other, back)] = endpoints;
-        let mut there = TcpStream::connect(*listen).await.unwrap();
-        let (mut b, _) = with_timeout("accept", target.accept()).await.unwrap();
-        let mut b_dials = TcpStream::connect(*back).await.unwrap();
-        let (mut a, _) = with_timeout("accept", other.accept()).await.unwrap();
-        let began = Instant::now();
-        let sending = async { tokio::try_join!(there.write_all(&[1; HALF]), a.write_all(&[2; HALF])).unwrap() };
-        let (mut one, mut two) = (vec![0; HALF], vec![0; HALF]);
-        let receiving = async { tokio::try_join!(b.read_exact(&mut one), b_dials.read_exact(&mut two)).unwrap() };
-        with_timeout("all bytes", async { tokio::join!(sending, receiving) }).await;
-        assert!(one.iter().all(|byte| *byte == 1) && two.iter().all(|byte| *byte == 2));
-        began.elapsed()
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn rate_limit_is_shared_by_both_links_and_applies_to_one_direction() {
-        step_clock();
-        let (links, endpoints) = link_pair().await;
-        let limited = |link: &LinkId, from: &str, rate: u64| {
-            let rate = Some(rate);
-            let there = link.from == from;
-            Shape {
-                forward_rate: rate.filter(|_| there),
-                reverse_rate: rate.filter(|_| !there),
-                ..Shape::default()
-            }
-        };
-        // This lower bound holds on a busy host too. The first chunk is paced like the others.
-        links.set(|link, _| limited(link, "a", RATE));
-        assert!(timed_transfer(&endpoints).await >= Duration::from_millis(500));
-        // A limit on the other direction has no effect. At one byte per second the transfer would hit the hang guard.
-        links.set(|link, _| limited(link, "b", 8));
-        timed_transfer(&endpoints).await;
-        // A limit that was removed has no effect either.
-        links.set(|link, _| limited(link, "a", 8));
-        links.set(|_, _| Shape::default());
-        timed_transfer(&endpoints).await;
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_rate_and_a_delay_of_one_link_add_up() {
-        step_clock();
-        let (links, endpoints) = link_pair().await;
-        links.set(|link, _| Shape {
-            latency: Ms(300),
-            forward_rate: Some(RATE).filter(|_| link.from == "a"),
-            reverse_rate: Some(RATE).filter(|_| link.from == "b"),
-            ..Shape::default()
-        });
-        assert!(timed_transfer(&endpoints).await >= Duration::from_millis(800));
-        // Remove the delay and keep the rate limit.
-        links.set(|_, before| Shape {
-            latency: Ms(0),
-            ..before
-        });
-        assert!(timed_transfer(&endpoints).await >= Duration::from_millis(500));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn removing_a_rate_limit_releases_queued_data() {
-        step_clock();
-        let (links, target, listen) = link().await;
-        let mut client = TcpStream::connect(listen).await.unwrap();
-        let (mut server, _) = with_timeout("accept", target.accept()).await.unwrap();
-        // One byte per second.
-        links.set(|_, _| Shape {
-            forward_rate: Some(8),
-            ..Shape::default()
-        });
-        client.write_all(&[7; 1000]).await.unwrap();
-        tokio::select! {
-            _ = server.read_u8() => panic!("the data was not throttled"),
-            () = tokio::time::sleep(Duration::from_millis(50)) => {}
-        }
-        links.set(|_, _| Shape::default());
-        with_timeout("the queued data", server.read_exact(&mut [0; 1000]))
-            .await
-            .unwrap();
-    }
-
-    // Only Linux routes all of 127.0.0.0/8 to the loopback interface.
-    #[cfg(target_os = "linux")]
-    #[tokio::test]
-    async fn throughput_probe_is_routed_back_to_itself() {
-        let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (_reserved, listen) = reserve_port();
-        let [from, to] = [1, 2].map(|last| IpAddr::from([127, 0, 77, last]));
-        let mut links = Links::new(Handle::current());
-        links
-            .open(LinkDef {
-                link: id(),
-                listen,
-                target: target.local_addr().unwrap(),
-                source: None,
-                throughput_probe: Some(ThroughputProbe { from, to }),
-            })
-            .unwrap();
-        let own = TcpListener::bind((to, 0)).await.unwrap();
-        let _measures = connect_from(SocketAddr::new(from, own.local_addr().unwrap().port()), listen).await;
-        let _node = TcpStream::connect(listen).await.unwrap();
-        with_timeout("the probe's connection", own.accept()).await.unwrap();
-        with_timeout("the node's connection", target.accept()).await.unwrap();
-    }
-
-    #[cfg(target_os = "linux")]
-    async fn connect_from(source: SocketAddr, target: SocketAddr) -> TcpStream {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.bind(source).unwrap();
-        socket.connect(target).await.unwrap()
-    }
-
-    #[tokio::test]
-    async fn connection_is_reset_when_the_target_is_down() {
-        let (_down, target) = reserve_port();
-        let (_links, listen) = link_to(target);
-        let mut client = TcpStream::connect(listen).await.unwrap();
-        let error = with_timeout("the refusal", client.read_u8()).await.unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
-    }
-
-    /// Returns a link to the port of `address` on `host`, and the link's address.
-    fn named(host: &str, address: SocketAddr) -> (Links, SocketAddr) {
-        let (_reserved, listen) = reserve_port();
-        let mut links = Links::new(Handle::current());
-        let link = SpecLink {
-            link: id(),
-            listen,
-            host: host.to_owned(),
-            port: address.port(),
-        };
-        links.open_named(link).unwrap();
-        (links, listen)
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn proxy_waits_for_the_target_only_until_first_reached() {
-        step_clock();
-        let (_target_port, address) = reserve_port();
-        let (_links, listen) = named("localhost", address);
-        let mut client = TcpStream::connect(listen).await.unwrap();
-        client.write_all(b"early").await.unwrap();
-        tokio::select! {
-            result = client.read_u8() => panic!("the connection was not kept waiting: {result:?}"),
-            () = tokio::time::sleep(Duration::from_millis(200)) => {}
-        }
-        let target = TcpListener::bind(address).await.unwrap();
-        let (mut server, _) = with_timeout("the held connection", target.accept()).await.unwrap();
-        let mut early = [0; 5];
-        with_timeout("the early data", server.read_exact(&mut early))
-            .await
-            .unwrap();
-        assert_eq!(&early, b"early");
-        server.write_u8(1).await.unwrap();
-        assert_eq!(with_timeout("the response", client.read_u8()).await.unwrap(), 1);
-        // From now on, connections are reset while the target is down.
-        drop((server, target));
-        let mut client = TcpStream::connect(listen).await.unwrap();
-        let error = with_timeout("the refusal", client.read_u8()).await.unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn waiting_connection_obeys_cuts_and_is_dropped_on_disconnect() {
-        step_clock();
-        let (_target_port, address) = reserve_port();
-        let (links, listen) = named("127.0.0.1", address);
-        drop(TcpStream::connect(listen).await.unwrap());
-        let _waits = TcpStream::connect(listen).await.unwrap();
-        links.set(|_, _| Shape {
-            cut: true,
-            ..Shape::default()
-        });
-        // Let any dials in progress finish.
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        let target = TcpListener::bind(address).await.unwrap();
-        tokio::select! {
-            _ = target.accept() => panic!("the cut let a connection through"),
-            () = tokio::time::sleep(Duration::from_millis(200)) => {}
-        }
-        links.set(|_, _| Shape::default());
-        with_timeout("the waiting connection", target.accept()).await.unwrap();
-        tokio::select! {
-            _ = target.accept() => panic!("the closed connection was forwarded"),
-            () = tokio::time::sleep(Duration::from_millis(200)) => {}
-        }
-    }
-
-    #[tokio::test]
-    async fn delayed_transfer_larger_than_the_buffer_completes() {
-        let (links, target, listen) = link().await;
-        let mut client = TcpStream::connect(listen).await.unwrap();
-        let (mut server, _) = with_timeout("accept", target.accept()).await.unwrap();
-        links.set(|_, _| Shape {
-            latency: Ms(20),
-            ..Shape::default()
-        });
-        let writer = tokio::spawn(async move {
-            client.write_all(&vec![1; 20 << 20]).await.unwrap();
-        });
-        let mut got = Vec::new();
-        with_timeout("all of it", server.read_to_end(&mut got)).await.unwrap();
-        assert_eq!(got.len(), 20 << 20);
-        writer.await.unwrap();
-    }
-
-    #[test]
-    fn queued_bytes_are_counted() {
-        let now = Instant::now();
-        let mut queued = DelayQueue::default();
-        queued.push(now + Duration::from_secs(2), b"abc");
-        queued.push(now + Duration::from_secs(1), b"d");
-        queued.push(now + Duration::from_secs(3), b"e");
-        queued.push(now, b"");
-        let dues: Vec<_> = queued.chunks.iter().map(|chunk| (chunk.due - now).as_secs()).collect();
-        assert_eq!(dues, [2, 3, 3]);
-        assert_eq!(queued.chunks[0].data, b"abcd");
-        assert_eq!(queued.bytes, 5 + 3 * CHUNK_OVERHEAD);
-        queued.cap_due_times(now + Duration::from_secs(1));
-        assert!(
-            queued
-                .chunks
-                .iter()
-                .all(|chunk| chunk.due == now + Duration::from_secs(1))
-        );
     }
 }

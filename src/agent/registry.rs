@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use trialnet_model::Ms;
 use trialnet_model::error::{InfraCode, InfraError};
 
+use super::files::{self, ignore_not_found};
 use super::process_table::{self, ProcessId};
 
 /// The environment variable that overrides the registry directory, for tests and for hosts without a temporary
@@ -285,10 +286,7 @@ pub fn prepare(dir: &Path) -> io::Result<()> {
 /// # Errors
 /// If the file cannot be written.
 pub fn write_entry(state_dir: &Path, entry: &RunEntry) -> io::Result<()> {
-    let path = entry_path(state_dir, &entry.run);
-    let draft = path.with_extension("draft");
-    std::fs::write(&draft, serde_json::to_vec(entry)?)?;
-    std::fs::rename(draft, path)
+    files::write_atomically(&entry_path(state_dir, &entry.run), &serde_json::to_vec(entry)?, 0o644)
 }
 
 /// Removes a run's entry and socket, if they exist.
@@ -345,12 +343,21 @@ pub fn remove_homes(homes: &Path, run: &str) -> io::Result<()> {
     std::fs::remove_dir_all(homes).or_else(ignore_not_found)
 }
 
-fn ignore_not_found(error: io::Error) -> io::Result<()> {
-    if error.kind() == io::ErrorKind::NotFound {
-        Ok(())
-    } else {
-        Err(error)
+/// Kills a run's processes and removes `homes`, if given. Removes the registry entry if nothing is left, and otherwise
+/// returns a description of each leftover. Blocks.
+#[must_use]
+pub fn clean_up(state_dir: Option<&Path>, run: &str, homes: Option<&Path>) -> Vec<String> {
+    let survivors = process_table::kill_run(run, KILL_TIMEOUT).into_iter();
+    let mut left: Vec<String> = survivors.map(|pid| format!("process {pid} did not exit")).collect();
+    if let Some(homes) = homes
+        && let Err(error) = remove_homes(homes, run)
+    {
+        left.push(format!("{} was not removed: {error}", homes.display()));
     }
+    if let Some(state_dir) = state_dir.filter(|_| left.is_empty()) {
+        remove_entry(state_dir, run);
+    }
+    left
 }
 
 /// A range of loopback addresses, reserved for the lifetime of this value.

@@ -1,9 +1,10 @@
 //! The shim that starts every node. It sets the parent-death signal and then executes the node's binary, so that no
 //! node survives its supervisor, even after SIGKILL.
 
+use std::ffi::OsStr;
 use std::io::Write;
 use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode};
+use std::process::{Command, ExitCode, Stdio};
 
 use super::process_table;
 
@@ -22,6 +23,21 @@ pub struct ShimArgs {
 const ORPHANED: u8 = 125;
 /// The exit code if the binary cannot be executed, as in a shell.
 const CANNOT_RUN: u8 = 126;
+
+/// Builds a command that runs `binary` in its own process group and is killed when the spawning thread exits.
+/// `agent_command` runs trialnet itself.
+pub(crate) fn command(agent_command: &[impl AsRef<OsStr>], binary: impl AsRef<OsStr>, args: &[String]) -> Command {
+    let mut words = agent_command.iter().map(AsRef::as_ref);
+    let mut command = Command::new(words.next().unwrap_or_default());
+    command
+        .args(words)
+        .args(["shim", "--supervisor", &std::process::id().to_string(), "--"])
+        .arg(binary)
+        .args(args)
+        .stdin(Stdio::null())
+        .process_group(0);
+    command
+}
 
 /// Executes the binary. Returns only on failure, after writing the reason to standard error (the node's log).
 #[must_use]

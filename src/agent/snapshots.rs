@@ -6,43 +6,41 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
 use trialnet_model::Corrupt;
-use trialnet_model::error::{InfraError, node_infra_error};
+use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::volume::SnapshotOp;
+
+use crate::files::ignore_not_found;
 
 /// Top-level entries of a volume that are not node data: the snapshots and file system metadata.
 pub(super) const NOT_DATA: [&str; 2] = [SNAPSHOTS, "lost+found"];
 const SNAPSHOTS: &str = ".trialnet-snapshots";
 
 /// Creates or restores a snapshot, or writes a file, in `volume`. Idempotent.
-///
-/// # Errors
-/// `infra/home`, with the snapshot or file and the OS error.
-pub(crate) fn copy(node: &str, volume: &Path, copying: &SnapshotOp) -> Result<(), InfraError> {
-    let (done, expected) = match copying {
-        SnapshotOp::Save { name } => (create_snapshot(volume, name), format!("snapshot {name} to be created")),
+pub(crate) fn copy(volume: &Path, op: &SnapshotOp) -> Result<(), InfraError> {
+    let (result, action) = match op {
+        SnapshotOp::Save { name } => (create_snapshot(volume, name), format!("create snapshot {name}")),
         SnapshotOp::Restore { name, signed } => (
             restore_snapshot(volume, name, signed),
-            format!("snapshot {name} to be restored"),
+            format!("restore snapshot {name}"),
         ),
-        SnapshotOp::Write { file, text } => (write(volume, file, text), format!("{file} to be written")),
+        SnapshotOp::Write { file, text } => (write(volume, file, text), format!("write {file}")),
     };
-    done.map_err(|error| node_infra_error("infra/home", node, expected, error.to_string()))
+    result.context(InfraCode::Home, format!("cannot {action}"))
 }
 
 /// Reads a file in a volume.
-///
-/// # Errors
-/// `infra/home`, with the file and the OS error.
-pub fn read(node: &str, volume: &Path, file: &str) -> Result<String, InfraError> {
-    let read = resolve_path(volume, file).and_then(fs_err::read_to_string);
-    read.map_err(|error| node_infra_error("infra/home", node, format!("{file} to be readable"), error.to_string()))
+pub(crate) fn read(volume: &Path, file: &str) -> Result<String, InfraError> {
+    let text = resolve_path(volume, file).and_then(fs_err::read_to_string);
+    text.context(InfraCode::Home, format!("cannot read {file}"))
 }
 
-/// Removes the node's data from a volume, keeping the snapshots.
-///
-/// # Errors
-/// If an entry cannot be listed or removed.
-pub fn wipe_data(volume: &Path) -> io::Result<()> {
+/// Removes the node's data from a volume. Keeps the snapshots and the volume itself, which may be a mount point.
+pub(crate) fn wipe(volume: &Path) -> Result<(), InfraError> {
+    let wiped = fs_err::create_dir_all(volume).and_then(|()| wipe_data(volume));
+    wiped.context(InfraCode::Home, format!("cannot wipe {}", volume.display()))
+}
+
+fn wipe_data(volume: &Path) -> io::Result<()> {
     for entry in data_entries(volume)? {
         if entry.file_type()?.is_dir() {
             fs_err::remove_dir_all(entry.path())?;
@@ -55,10 +53,8 @@ pub fn wipe_data(volume: &Path) -> io::Result<()> {
 
 fn create_snapshot(volume: &Path, name: &str) -> io::Result<()> {
     let to = snapshot_dir(volume, name);
-    match fs_err::remove_dir_all(&to) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => fs_err::create_dir_all(&to)?,
-    }
+    fs_err::remove_dir_all(&to).or_else(ignore_not_found)?;
+    fs_err::create_dir_all(&to)?;
     data_entries(volume)?.iter().try_for_each(|entry| copy_all(entry, &to))
 }
 
@@ -131,6 +127,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_wipe_leaves_the_volume_itself() {
+        let dir = tempfile::tempdir().unwrap();
+        let volume = dir.path().join("data");
+        std::fs::create_dir_all(volume.join("a/b")).unwrap();
+        std::fs::create_dir_all(volume.join("lost+found")).unwrap();
+        std::fs::write(volume.join("a/b/c"), "").unwrap();
+        std::fs::write(volume.join("d"), "").unwrap();
+        std::os::unix::fs::symlink("/", volume.join("root")).unwrap();
+        wipe(&volume).unwrap();
+        let left: Vec<_> = std::fs::read_dir(&volume)
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name())
+            .collect();
+        assert_eq!(left, ["lost+found"]);
+        assert!(std::fs::metadata("/").is_ok());
+    }
+
+    #[test]
     fn restoring_a_snapshot_preserves_the_signing_state() {
         let dir = tempfile::tempdir().unwrap();
         let volume = dir.path();
@@ -143,7 +157,7 @@ mod tests {
         write("data/blocks", "1");
         write("data/signed", "1");
         let keep = SnapshotOp::Save { name: "old/one".into() };
-        copy("n", volume, &keep).unwrap();
+        copy(volume, &keep).unwrap();
         write("data/blocks", "1 2 3");
         write("data/signed", "3");
         write("data/more", "4");
@@ -152,7 +166,7 @@ mod tests {
             signed: vec!["data/signed".into(), "data/none".into()],
         };
         for _again in 0..2 {
-            copy("n", volume, &back).unwrap();
+            copy(volume, &back).unwrap();
             assert_eq!(read("data/blocks").as_deref(), Some("1"));
             assert_eq!(
                 read("data/signed").as_deref(),
@@ -164,27 +178,27 @@ mod tests {
         // Wiping the data keeps the snapshots.
         wipe_data(volume).unwrap();
         assert_eq!(read("data/blocks"), None);
-        copy("n", volume, &back).unwrap();
+        copy(volume, &back).unwrap();
         assert_eq!(read("data/signed").as_deref(), Some("3"));
         let more = SnapshotOp::Write {
             file: "data/signed".into(),
             text: "4".into(),
         };
-        copy("n", volume, &more).unwrap();
-        assert_eq!(super::read("n", volume, "data/signed").unwrap(), "4");
+        copy(volume, &more).unwrap();
+        assert_eq!(super::read(volume, "data/signed").unwrap(), "4");
         assert_eq!(
             fs_err::read_dir(volume.join("data")).unwrap().count(),
             2,
             "no temporary file remains"
         );
         for outside in ["../signed", "/etc/hostname"] {
-            assert_eq!(super::read("n", volume, outside).unwrap_err().code, "infra/home");
+            assert_eq!(super::read(volume, outside).unwrap_err().code(), InfraCode::Home);
         }
         let unknown = SnapshotOp::Restore {
             name: "other".into(),
             signed: Vec::new(),
         };
-        assert_eq!(copy("n", volume, &unknown).unwrap_err().code, "infra/home");
+        assert_eq!(copy(volume, &unknown).unwrap_err().code(), InfraCode::Home);
         assert_eq!(
             read("data/blocks").as_deref(),
             Some("1"),

@@ -4,12 +4,14 @@
 use std::fs::File;
 use std::hint::black_box;
 use std::io::{self, Write as _};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode, Stdio};
 use std::thread;
 use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
 use trialnet_model::Fill;
+
+use crate::{remove_markers, shim};
 
 /// The interval at which a filled volume is topped up.
 const REFILL_INTERVAL: Duration = Duration::from_millis(100);
@@ -32,6 +34,17 @@ pub struct StressArgs {
     /// The ID of a container on this cluster node to run the threads in; only `--cpu` applies
     #[arg(long)]
     pub within: Option<String>,
+}
+
+/// Builds the command of a stressor that is killed when the spawning thread exits. `agent_command` runs trialnet.
+pub(crate) fn command(agent_command: &[String], cpu: u32, memory: u64) -> Command {
+    let (exe, args) = agent_command
+        .split_first()
+        .map_or(("", &[][..]), |(exe, args)| (exe, args));
+    let mut command = shim::command(agent_command, exe, args);
+    command.args(["stress", "--cpu", &cpu.to_string(), "--memory", &memory.to_string()]);
+    remove_markers(&mut command).stdout(Stdio::null());
+    command
 }
 
 /// Consumes the requested resources until terminated. Returns only on failure.

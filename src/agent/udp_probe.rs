@@ -9,7 +9,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use nix::sys::socket::{MsgFlags, recv, setsockopt, sockopt};
-use tokio::net::UdpSocket;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_model::Ms;
 use trialnet_model::link::ProbeBurst;
@@ -32,6 +34,39 @@ const BUFFER: usize = 8 << 20;
 /// would be dropped.
 const SOCKETS: usize = 64;
 
+/// A step of a UDP probe, which the prober or the node agent performs in a pod.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum UdpProbe {
+    /// Opens short-lived listeners. Returns their [`ProbePorts`].
+    Listen,
+    /// Sends a probe burst. Returns the time that this took, as [`Ms`].
+    Send {
+        /// The destinations.
+        to: Vec<SocketAddr>,
+        /// The sender ID in each datagram.
+        sender: u16,
+        /// The burst sent to each destination.
+        burst: ProbeBurst,
+    },
+    /// Closes the listener on this port. Returns its [`DatagramCounts`].
+    ReadCounts(u16),
+}
+
+/// The ports of a pod's probe listeners.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProbePorts {
+    /// The UDP port that counts probe datagrams.
+    pub datagrams: u16,
+    /// The TCP port that accepts connections, for measuring the round-trip time.
+    pub connections: u16,
+}
+
+/// The number of datagrams by sender ID, and the number that were dropped because the receive buffer was full.
+pub type DatagramCounts = (BTreeMap<u16, u32>, u64);
+
+/// The UID of the pod whose network namespace a probe uses; `None` for this process's own.
+type Pod = Option<String>;
+
 /// Datagram counts by sender ID.
 type Counts = Arc<Mutex<BTreeMap<u16, u32>>>;
 
@@ -42,57 +77,89 @@ struct ProbeListener {
     _counting: AbortOnDropHandle<()>,
 }
 
-/// The active listeners by port. Clones share state.
+/// The active listeners by pod and port. Clones share state.
 #[derive(Clone, Default)]
-pub(super) struct ProbeListeners(Arc<Mutex<BTreeMap<u16, ProbeListener>>>);
+pub(super) struct ProbeListeners(Arc<Mutex<BTreeMap<(Pod, u16), ProbeListener>>>);
 
 /// Binds a UDP socket to an ephemeral port in this thread's network namespace. It stays in that namespace when used
 /// from other threads.
-pub(super) fn socket() -> io::Result<std::net::UdpSocket> {
+fn socket() -> io::Result<std::net::UdpSocket> {
     let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.set_nonblocking(true)?;
     Ok(socket)
 }
 
 /// Binds the sockets needed to send a probe burst.
-pub(super) fn sockets(burst: ProbeBurst) -> io::Result<Vec<std::net::UdpSocket>> {
+fn sockets(burst: ProbeBurst) -> io::Result<Vec<std::net::UdpSocket>> {
     let count = if burst.spread.is_some() { SOCKETS } else { 1 };
     (0..count).map(|_| socket()).collect()
 }
 
+/// Runs `act` on another thread in a pod's network namespace. Sockets that it opens stay in that namespace.
+pub(crate) async fn in_netns<T: Send + 'static>(
+    pod: Pod,
+    act: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let enter = move || match pod {
+        #[cfg(target_os = "linux")]
+        Some(pod) => crate::node_agent::pods::in_pod_netns(&pod, act),
+        _ => act(),
+    };
+    tokio::task::spawn_blocking(enter).await?
+}
+
 impl ProbeListeners {
+    /// Performs a step of a probe in a pod, and returns the reply.
+    pub(super) async fn run(&self, probe: UdpProbe, pod: Pod) -> io::Result<Value> {
+        Ok(match probe {
+            UdpProbe::Listen => {
+                let bind = || Ok((socket()?, std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?));
+                let (udp, tcp) = in_netns(pod.clone(), bind).await?;
+                json!(ProbePorts {
+                    datagrams: self.listen(pod, udp)?,
+                    connections: accept_briefly(tcp)?,
+                })
+            }
+            UdpProbe::Send { to, sender, burst } => {
+                let sockets = in_netns(pod, move || sockets(burst)).await?;
+                let start = Instant::now();
+                send(sockets, &to, sender, burst).await?;
+                json!(Ms::from(start.elapsed()))
+            }
+            UdpProbe::ReadCounts(port) => {
+                let listeners = self.clone();
+                json!(in_netns(pod.clone(), move || listeners.take_counts(pod, port)).await?)
+            }
+        })
+    }
+
     /// Starts counting the datagrams that arrive at `socket`, and returns its port. Requires a tokio runtime.
-    pub(super) fn listen(&self, socket: std::net::UdpSocket) -> io::Result<u16> {
+    fn listen(&self, pod: Pod, socket: std::net::UdpSocket) -> io::Result<u16> {
         let socket = Arc::new(UdpSocket::from_std(socket)?);
         // Request a large buffer (the kernel caps it), because this process may not be scheduled for a while.
         setsockopt(&socket, sockopt::RcvBuf, &BUFFER)?;
         let port = socket.local_addr()?.port();
         let counts = Counts::default();
         let (open, task_counts, listeners) = (socket.clone(), counts.clone(), self.clone());
+        let key = (pod.clone(), port);
         let counting = tokio::spawn(async move {
             drop(tokio::time::timeout(LISTEN_TIMEOUT, count(&open, &task_counts)).await);
-            lock(&listeners.0).remove(&port);
+            lock(&listeners.0).remove(&key);
         });
         let listener = ProbeListener {
             socket,
             counts,
             _counting: AbortOnDropHandle::new(counting),
         };
-        lock(&self.0).insert(port, listener);
+        lock(&self.0).insert((pod, port), listener);
         Ok(port)
-    }
-
-    /// Returns whether there are no listeners.
-    #[cfg(target_os = "linux")]
-    pub(super) fn is_empty(&self) -> bool {
-        lock(&self.0).is_empty()
     }
 
     /// Closes the listener on `port`. Returns its counts by sender and the number of datagrams dropped by buffer
     /// overflow, which is read from this thread's network namespace.
-    pub(super) fn take_counts(&self, port: u16) -> io::Result<(BTreeMap<u16, u32>, u64)> {
+    fn take_counts(&self, pod: Pod, port: u16) -> io::Result<DatagramCounts> {
         let listener = lock(&self.0)
-            .remove(&port)
+            .remove(&(pod, port))
             .ok_or_else(|| io::Error::other(format!("no probe listener on port {port}")))?;
         // Drain the socket: the counting task may not have run yet.
         let mut buffer = [0; READ_SIZE];
@@ -102,6 +169,16 @@ impl ProbeListeners {
         let counts = lock(&listener.counts).clone();
         Ok((counts, buffer_drops(port)))
     }
+}
+
+/// Accepts and immediately closes connections for a short time. Returns the listener's port.
+fn accept_briefly(listener: std::net::TcpListener) -> io::Result<u16> {
+    listener.set_nonblocking(true)?;
+    let listener = TcpListener::from_std(listener)?;
+    let port = listener.local_addr()?.port();
+    let accept = async move { while listener.accept().await.is_ok() {} };
+    tokio::spawn(tokio::time::timeout(LISTEN_TIMEOUT, accept));
+    Ok(port)
 }
 
 async fn count(socket: &UdpSocket, counts: &Counts) {
@@ -122,12 +199,7 @@ fn count_datagram(datagram: &[u8], counts: &Counts) {
 }
 
 /// Sends a probe burst to each address, using the sockets round-robin.
-pub(super) async fn send(
-    sockets: Vec<std::net::UdpSocket>,
-    to: &[SocketAddr],
-    sender: u16,
-    burst: ProbeBurst,
-) -> io::Result<()> {
+async fn send(sockets: Vec<std::net::UdpSocket>, to: &[SocketAddr], sender: u16, burst: ProbeBurst) -> io::Result<()> {
     let sockets = sockets
         .into_iter()
         .map(UdpSocket::from_std)
@@ -201,7 +273,7 @@ mod tests {
     #[tokio::test]
     async fn datagrams_are_counted_by_sender() {
         let listeners = ProbeListeners::default();
-        let port = listeners.listen(socket().unwrap()).unwrap();
+        let port = listeners.listen(None, socket().unwrap()).unwrap();
         let to = [SocketAddr::from((Ipv4Addr::LOCALHOST, port))];
         send_burst(&to, 3, small_burst(12)).await;
         send_burst(&to, 7, small_burst(1)).await;
@@ -214,7 +286,7 @@ mod tests {
         let expected = BTreeMap::from([(3, 12), (7, 1), (9, 40)]);
         let all = async {
             while lock(&listeners.0)
-                .get(&port)
+                .get(&(None, port))
                 .map(|listener| lock(&listener.counts).clone())
                 .as_ref()
                 != Some(&expected)
@@ -225,41 +297,44 @@ mod tests {
         tokio::time::timeout(HANG_GUARD.duration(), all)
             .await
             .expect("all datagrams arrive over loopback");
-        assert_eq!(listeners.take_counts(port).unwrap(), (expected, 0));
-        assert!(listeners.take_counts(port).is_err(), "the listener is closed");
+        assert_eq!(listeners.take_counts(None, port).unwrap(), (expected, 0));
+        assert!(listeners.take_counts(None, port).is_err(), "the listener is closed");
     }
 
     #[tokio::test]
     async fn datagrams_still_in_the_socket_buffer_are_counted() {
         let listeners = ProbeListeners::default();
-        let port = listeners.listen(socket().unwrap()).unwrap();
+        let port = listeners.listen(None, socket().unwrap()).unwrap();
         // The counting task runs only when this test awaits.
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         // Few enough for the default receive buffer limit of Linux.
         for _ in 0..200 {
             socket.send_to(b"trialnet\x00\x05", ("127.0.0.1", port)).unwrap();
         }
-        assert_eq!(listeners.take_counts(port).unwrap(), (BTreeMap::from([(5, 200)]), 0));
+        assert_eq!(
+            listeners.take_counts(None, port).unwrap(),
+            (BTreeMap::from([(5, 200)]), 0)
+        );
     }
 
     #[tokio::test]
     async fn non_probe_datagrams_are_ignored() {
         let listeners = ProbeListeners::default();
-        let port = listeners.listen(socket().unwrap()).unwrap();
+        let port = listeners.listen(None, socket().unwrap()).unwrap();
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         for payload in [b"trialnet".as_slice(), b"trialnet1", b"", b"hello, here"] {
             socket.send_to(payload, (Ipv4Addr::LOCALHOST, port)).await.unwrap();
         }
         send_burst(&[(Ipv4Addr::LOCALHOST, port).into()], 1, small_burst(1)).await;
         let ours = async {
-            while !lock(&lock(&listeners.0)[&port].counts).contains_key(&1) {
+            while !lock(&lock(&listeners.0)[&(None, port)].counts).contains_key(&1) {
                 tokio::task::yield_now().await;
             }
         };
         tokio::time::timeout(HANG_GUARD.duration(), ours)
             .await
             .expect("the probe arrives after the other datagrams");
-        assert_eq!(listeners.take_counts(port).unwrap().0, BTreeMap::from([(1, 1)]));
+        assert_eq!(listeners.take_counts(None, port).unwrap().0, BTreeMap::from([(1, 1)]));
     }
 
     #[cfg(target_os = "linux")]

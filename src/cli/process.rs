@@ -12,7 +12,6 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use trialnet_agent::registry::RunEntry;
-use trialnet_agent::{GuardArgs, TestnodeArgs};
 use trialnet_engine::Cancel;
 use trialnet_kubernetes::kube_nodes::lease::HoldKubeNodesArgs;
 use trialnet_kubernetes::reaper::GuardKubernetesArgs;
@@ -31,10 +30,9 @@ const DEFAULT_LOG: &str = "warn,kube_client=off";
 #[derive(Debug, Parser)]
 #[command(name = "trialnet", disable_help_subcommand = true)]
 enum Internal {
-    Guard(GuardArgs),
+    SuperviseLocal,
     GuardKubernetes(GuardKubernetesArgs),
     HoldKubeNodes(HoldKubeNodesArgs),
-    Testnode(TestnodeArgs),
     #[command(flatten)]
     Pod(trialnet_pod::Command),
 }
@@ -43,10 +41,9 @@ enum Internal {
 #[must_use]
 pub fn run_subcommand() -> Option<ExitCode> {
     Some(match parse_internal(&trialnet_pod::args())? {
-        Ok(Internal::Guard(args)) => trialnet_agent::local_supervisor::run(args),
+        Ok(Internal::SuperviseLocal) => trialnet_agent::supervise::local::run(),
         Ok(Internal::GuardKubernetes(args)) => trialnet_kubernetes::reaper::run(args),
         Ok(Internal::HoldKubeNodes(args)) => trialnet_kubernetes::kube_nodes::lease::run(&args),
-        Ok(Internal::Testnode(args)) => trialnet_agent::testnode::run(args),
         Ok(Internal::Pod(command)) => command.run(),
         Err(error) => {
             Ui::new(trialnet_report::ui::Color::Never).err(&error.to_string());
@@ -120,7 +117,7 @@ fn init_logging(filter: &str) {
 /// If threads cannot be created.
 pub(crate) fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     // A probe of a large network opens hundreds of connections at once.
-    trialnet_agent::local_supervisor::raise_file_limit();
+    trialnet_agent::host::raise_file_limit();
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -189,12 +186,12 @@ fn forced_exit_message() -> String {
             let RunEntry {
                 run,
                 scenario,
-                supervisor: guard,
+                supervisor,
                 ..
             } = entry;
             format!(
                 "\n  run {run} of {scenario}: cleanup process {} is still removing {resources}",
-                guard.pid
+                supervisor.pid
             )
         })
         .collect();

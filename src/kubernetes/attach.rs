@@ -10,7 +10,7 @@ pub mod claim;
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1;
 use tokio::sync::{OnceCell, mpsc};
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_agent::node_agent::protocol::{AgentRequest, Reply};
+use trialnet_agent::node_agent::protocol::AgentRequest;
 use trialnet_chain::endpoint::Endpoint;
 use trialnet_engine::backend::{
     Deployer, LinkState, Links, NodeOps, Nodes, Pods, ProcessOp, Stressors, Teardown, async_trait,
@@ -38,9 +38,9 @@ use crate::api::port_forward::{self, PortForward};
 use crate::api::watch::{self, Container, CrashedContainer, NamespaceView, PodWatcher, State, Terminated};
 use crate::api::{Api, Cause, Failure};
 use crate::attach::claim::Claim;
-use crate::faults::agents::{NodeAgents, unexpected_reply};
+use crate::faults::agents::NodeAgents;
 use crate::faults::packet_links::{AgentProbe, PacketRules};
-use crate::faults::udp_probe::{self, UdpProber};
+use crate::faults::udp_probe::{self};
 use crate::{
     API_LOST_AFTER, FINAL_LOGS_TIMEOUT, Kubernetes, KubernetesOptions, RENEW_TIMEOUT, REQUEST_TIMEOUT, lock, provider,
 };
@@ -492,10 +492,7 @@ impl Attached {
             containers: target.ids(),
             fault: fault.to_owned(),
         };
-        let observed = match agents.request(&target.host, &request, REQUEST_TIMEOUT).await? {
-            Reply::StressUsage(observed) => observed,
-            other => return Err(unexpected_reply(&target.host, &other)),
-        };
+        let observed: Vec<_> = agents.request(&target.host, &request, REQUEST_TIMEOUT).await?;
         let each = target.containers.into_iter().zip(observed);
         Ok(each
             .map(|((component, _), observed)| StressEvidence { component, observed })
@@ -526,10 +523,7 @@ impl Attached {
             pod: target.pod.clone(),
             containers: target.ids(),
         };
-        let observed = match agents.request(&target.host, &request, REQUEST_TIMEOUT).await? {
-            Reply::Processes(observed) => observed,
-            other => return Err(unexpected_reply(&target.host, &other)),
-        };
+        let observed: Vec<Option<(u32, RunState)>> = agents.request(&target.host, &request, REQUEST_TIMEOUT).await?;
         for ((name, _), observed) in target.containers.iter().zip(observed) {
             let known = (state.components.iter_mut()).find(|known| known.name == *name && known.run != RunState::Gone);
             if let Some(known) = known {
@@ -581,31 +575,6 @@ impl Attached {
         match &shared.agent_backend {
             Some(agent_backend) => Box::pin(agent_backend.do_destroy(how)).await,
             None => Vec::new(),
-        }
-    }
-}
-
-impl UdpProber for Attached {
-    async fn listen(&self, node: &str) -> Result<SocketAddr, InfraError> {
-        Ok(self.probe(Some(node))?.listen(node).await?.0)
-    }
-
-    async fn send(&self, node: &str, to: Vec<SocketAddr>, sender: u16, burst: ProbeBurst) -> Result<Ms, InfraError> {
-        let request = |pod| AgentRequest::Send { pod, to, sender, burst };
-        match self.probe(Some(node))?.request(node, request).await? {
-            Reply::Sent { took } => Ok(took),
-            other => Err(unexpected_reply(node, &other)),
-        }
-    }
-
-    async fn received(&self, node: &str, port: u16) -> Result<(BTreeMap<u16, u32>, u64), InfraError> {
-        match self
-            .probe(Some(node))?
-            .request(node, |pod| AgentRequest::ReadCounts { pod, port })
-            .await?
-        {
-            Reply::Counts { counts, overrun } => Ok((counts, overrun)),
-            other => Err(unexpected_reply(node, &other)),
         }
     }
 }
@@ -1148,7 +1117,7 @@ impl Links for Attached {
         pairs: &[(NodeName, NodeName)],
         burst: ProbeBurst,
     ) -> Result<Vec<PacketEvidence>, InfraError> {
-        udp_probe::probe(self, pairs, burst).await
+        udp_probe::probe(&self.probe(None)?, pairs, burst).await
     }
 }
 

@@ -23,7 +23,6 @@ mod mock;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, Mutex, OnceLock};
 use std::time::Duration;
@@ -33,13 +32,13 @@ use futures::TryFutureExt;
 use futures::future::{join_all, try_join_all};
 pub use kube::Client;
 use kube::ResourceExt;
+use serde::de::DeserializeOwned;
 use tokio::sync::{OnceCell, mpsc};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::registry::ClusterLocation;
-use trialnet_agent::supervise::protocol::{Reply, SupervisorRequest, token_digest};
-use trialnet_agent::tamper;
-use trialnet_agent::tamper::Tamper;
+use trialnet_agent::supervise::protocol::{ProcessState, SocketReport, SupervisorRequest, token_digest};
+use trialnet_agent::udp_probe::UdpProbe;
 use trialnet_chain::endpoint::{ByteStream, Dialer, Endpoint};
 use trialnet_engine::backend::{
     ClusterFaults, Deployer, KubeNodeDisruption, LinkState, Links, Mounts, NodeOps, Nodes, Observer, ObserverHost,
@@ -506,7 +505,7 @@ impl Kubernetes {
     ) -> Result<(), InfraError> {
         let mut requests = Vec::new();
         for control in self.shared.node(node)?.select_controls(component)? {
-            requests.push(control.request(request.clone(), timeout));
+            requests.push(control.request::<()>(request.clone(), timeout));
         }
         try_join_all(requests).await.map(drop)
     }
@@ -533,7 +532,11 @@ impl Kubernetes {
     }
 
     /// Sends a request to the supervisor of a node's first component. All components see the node's volumes.
-    async fn request_first(&self, node: &str, request: SupervisorRequest) -> Result<Reply, InfraError> {
+    async fn request_first<T: DeserializeOwned>(
+        &self,
+        node: &str,
+        request: SupervisorRequest,
+    ) -> Result<T, InfraError> {
         let found = self.shared.node(node)?;
         let Some(control) = found.select_controls(None)?.into_iter().next() else {
             return Err(node_infra_error(
@@ -550,7 +553,7 @@ impl Kubernetes {
     async fn do_start(&self, node: &str) -> Result<(), InfraError> {
         let mut requests = Vec::new();
         for control in self.shared.node(node)?.select_controls(None)? {
-            requests.push(control.request(SupervisorRequest::Start, REQUEST_TIMEOUT));
+            requests.push(control.request::<()>(SupervisorRequest::Start, REQUEST_TIMEOUT));
         }
         let done = join_all(requests).await;
         let started = done.iter().any(Result::is_ok);
@@ -593,12 +596,11 @@ impl Kubernetes {
             Ok(_) if (state.container.as_ref()).is_some_and(|identity| identity.pod_uid != control.status().pod) => {
                 Ok(state)
             }
-            Ok(Reply::State { pid, run, .. }) => {
+            Ok(ProcessState { pid, run, .. }) => {
                 state.pid = pid;
                 state.run = run;
                 Ok(state)
             }
-            Ok(other) => Err(unexpected_reply(node, &other)),
             // The container exited in the meantime.
             Err(_) if !self.shared.container_runs(node, component) => Ok(state),
             Err(error) => Err(error),
@@ -607,19 +609,15 @@ impl Kubernetes {
 
     async fn probe_from_component(
         &self,
-        node: &str,
+
         control: &Control,
         links: Vec<LinkId>,
         probe: LinkProbeOptions,
     ) -> Result<Vec<LinkEvidence>, InfraError> {
         let timeout = probe.timeout.duration() + REQUEST_TIMEOUT;
-        match control
+        control
             .request(SupervisorRequest::Probe { links, options: probe }, timeout)
-            .await?
-        {
-            Reply::Links(evidence) => Ok(evidence),
-            other => Err(unexpected_reply(node, &other)),
-        }
+            .await
     }
 
     async fn do_traffic(&self, nodes: &[NodeName]) -> Result<Option<Traffic>, InfraError> {
@@ -630,7 +628,7 @@ impl Kubernetes {
                 if self.shared.container_runs(name, &component.name) {
                     requests.push(
                         control
-                            .request(SupervisorRequest::Sockets, REQUEST_TIMEOUT)
+                            .request::<Option<SocketReport>>(SupervisorRequest::Sockets, REQUEST_TIMEOUT)
                             .map_ok(move |reply| (name, reply)),
                     );
                 }
@@ -640,12 +638,11 @@ impl Kubernetes {
         let mut sockets: BTreeMap<NodeName, Vec<Socket>> = BTreeMap::new();
         for (name, reply) in try_join_all(requests).await? {
             match reply {
-                Reply::Sockets(Some(report)) => {
+                Some(report) => {
                     proxied.extend(report.proxied);
                     sockets.entry(name.clone()).or_default().extend(report.external);
                 }
-                Reply::Sockets(None) => return Ok(None),
-                other => return Err(unexpected_reply(name, &other)),
+                None => return Ok(None),
             }
         }
         let bypasses = direct_routes(&sockets);
@@ -698,7 +695,7 @@ impl Kubernetes {
     ) -> Result<(), InfraError> {
         let runs = self.shared.container_runs(node, &component.name);
         let done = if runs {
-            control.request(request, REQUEST_TIMEOUT).await
+            control.request::<()>(request, REQUEST_TIMEOUT).await
         } else {
             control.request_within(request, CONTAINER_DOWN_TIMEOUT).await
         };
@@ -767,13 +764,11 @@ impl Kubernetes {
         let mut requests = Vec::new();
         for (component, control) in node.spec.components.iter().zip(&node.controls) {
             requests.push(async move {
-                match control.request(SupervisorRequest::Volume, QUERY_TIMEOUT).await? {
-                    Reply::Volume(observed) => Ok(VolumeEvidence {
-                        component: component.name.clone(),
-                        observed,
-                    }),
-                    other => Err(unexpected_reply(name, &other)),
-                }
+                let observed = control.request(SupervisorRequest::Volume, QUERY_TIMEOUT).await?;
+                Ok(VolumeEvidence {
+                    component: component.name.clone(),
+                    observed,
+                })
             });
         }
         try_join_all(requests).await
@@ -801,16 +796,13 @@ impl Kubernetes {
         let mut requests = Vec::new();
         for (component, control) in node.spec.components.iter().zip(&node.controls) {
             requests.push(async move {
-                match control
+                let observed = control
                     .request(SupervisorRequest::MeasureStress(fault.to_owned()), QUERY_TIMEOUT)
-                    .await?
-                {
-                    Reply::StressUsage(observed) => Ok(StressEvidence {
-                        component: component.name.clone(),
-                        observed,
-                    }),
-                    other => Err(unexpected_reply(name, &other)),
-                }
+                    .await?;
+                Ok(StressEvidence {
+                    component: component.name.clone(),
+                    observed,
+                })
             });
         }
         try_join_all(requests).await
@@ -833,7 +825,7 @@ impl Kubernetes {
                     .cloned()
                     .collect();
                 if !own.is_empty() {
-                    probes.push(self.probe_from_component(name, control, own, probe.clone()));
+                    probes.push(self.probe_from_component(control, own, probe.clone()));
                 }
             }
         }
@@ -865,24 +857,6 @@ impl Kubernetes {
             Some(packets) => packets.set_packet_rules(&filters, &delays, REQUEST_TIMEOUT).await,
             None if filters.is_empty() && delays.is_empty() => Ok(()),
             None => Err(unsupported("drop packets")),
-        }
-    }
-
-    /// Sends a probe request to the supervisor of a node's first component.
-    async fn request_probe(
-        &self,
-        node: &str,
-        request: SupervisorRequest,
-        timeout: Duration,
-    ) -> Result<Reply, InfraError> {
-        match self.shared.node(node)?.controls.first() {
-            Some(control) => control.request(request, timeout).await,
-            None => Err(node_infra_error(
-                "infra/io",
-                node,
-                "at least one component",
-                "the node has none",
-            )),
         }
     }
 
@@ -1133,41 +1107,16 @@ impl Kubernetes {
 }
 
 impl UdpProber for Kubernetes {
-    async fn listen(&self, node: &str) -> Result<SocketAddr, InfraError> {
-        let port = match self
-            .request_probe(node, SupervisorRequest::Listen, QUERY_TIMEOUT)
-            .await?
-        {
-            Reply::Listening { port } => port,
-            other => return Err(unexpected_reply(node, &other)),
-        };
-        let ip = self
-            .shared
-            .network()?
+    async fn request<T: DeserializeOwned + Send>(&self, node: &str, probe: UdpProbe) -> Result<T, InfraError> {
+        self.request_first(node, SupervisorRequest::Udp(probe)).await
+    }
+
+    fn pod_ip(&self, node: &str) -> Option<String> {
+        self.shared
+            .network()
+            .ok()?
             .pods
-            .with_view(|view| view.pod_of(node)?.ip.clone());
-        udp_probe::pod_address(node, ip.as_deref(), port)
-    }
-
-    async fn send(&self, node: &str, to: Vec<SocketAddr>, sender: u16, burst: ProbeBurst) -> Result<Ms, InfraError> {
-        // Sending takes a few seconds at most.
-        match self
-            .request_probe(node, SupervisorRequest::Send { to, sender, burst }, REQUEST_TIMEOUT)
-            .await?
-        {
-            Reply::Sent { took } => Ok(took),
-            other => Err(unexpected_reply(node, &other)),
-        }
-    }
-
-    async fn received(&self, node: &str, port: u16) -> Result<(BTreeMap<u16, u32>, u64), InfraError> {
-        match self
-            .request_probe(node, SupervisorRequest::ReadCounts { port }, QUERY_TIMEOUT)
-            .await?
-        {
-            Reply::Counts { counts, overrun } => Ok((counts, overrun)),
-            other => Err(unexpected_reply(node, &other)),
-        }
+            .with_view(|view| view.pod_of(node)?.ip.clone())
     }
 }
 
@@ -1258,16 +1207,12 @@ impl Shared {
             secrets: objects::pull_secret_copies(options, node_agents::SYSTEM),
         };
         let key = node_agents::register(&handle.api, run, &deployment).await?;
-        let tamper = env::var(tamper::VARIABLE).unwrap_or_default();
-        let tamper = Tamper::parse(&tamper)
-            .map_err(|error| infra_error("infra/supervisor-setup", "a known tamper mode", error.to_string()))?;
-        let agent_options = (options.lease, tamper);
         NodeAgents::new(
             &handle.api,
             (run.0, namespace),
             &key,
             pods,
-            agent_options,
+            options.lease,
             self.records.clone(),
         )
         .await
@@ -1519,7 +1464,11 @@ impl Shared {
         let before = self
             .incarnation(node, component)
             .filter(|(_, runs)| *runs && !restart_expected());
-        drop(control.request_within(SupervisorRequest::Renew, RENEW_TIMEOUT).await);
+        drop(
+            control
+                .request_within::<()>(SupervisorRequest::Renew, RENEW_TIMEOUT)
+                .await,
+        );
         let unchanged = before.is_some() && before == self.incarnation(node, component);
         (unchanged && control.status().connected && !restart_expected()).then(Instant::now)
     }
@@ -1789,33 +1738,19 @@ impl Volumes for Kubernetes {
     async fn corrupt(&self, node: &str, damages: &[Damage]) -> Result<(), InfraError> {
         self.request_first(node, SupervisorRequest::Corrupt(damages.to_vec()))
             .await
-            .map(drop)
     }
 
     async fn copy(&self, node: &str, op: &SnapshotOp) -> Result<(), InfraError> {
-        self.request_first(node, SupervisorRequest::Copy(op.clone()))
-            .await
-            .map(drop)
+        self.request_first(node, SupervisorRequest::Copy(op.clone())).await
     }
 
     async fn read(&self, node: &str, file: &str) -> Result<String, InfraError> {
-        match self
-            .request_first(node, SupervisorRequest::Read(file.to_owned()))
-            .await?
-        {
-            Reply::Text(text) => Ok(text),
-            other => Err(unexpected_reply(node, &other)),
-        }
+        self.request_first(node, SupervisorRequest::Read(file.to_owned())).await
     }
 
     async fn digests(&self, node: &str, pattern: &str) -> Result<Vec<Digest>, InfraError> {
-        match self
-            .request_first(node, SupervisorRequest::Digests(pattern.to_owned()))
-            .await?
-        {
-            Reply::Digests(digests) => Ok(digests),
-            other => Err(unexpected_reply(node, &other)),
-        }
+        self.request_first(node, SupervisorRequest::Digests(pattern.to_owned()))
+            .await
     }
 }
 
@@ -1915,15 +1850,6 @@ fn owner() -> String {
     let user = user.map_or_else(|| "unknown".to_owned(), |user| user.name);
     let host = std::fs::read_to_string("/etc/hostname").unwrap_or_default();
     format!("{user}@{} {}", host.trim(), std::process::id())
-}
-
-fn unexpected_reply(node: &str, reply: &Reply) -> InfraError {
-    node_infra_error(
-        "infra/supervisor-timeout",
-        node,
-        "a response that matches the request",
-        format!("{reply:?}"),
-    )
 }
 
 /// Returns the state directory. Unit tests get a temporary one instead of the user's.

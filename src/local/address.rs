@@ -9,13 +9,13 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use trialnet_agent::protocol::{LocalRequest, Reply, ThroughputProbe};
-use trialnet_model::error::{InfraError, infra_error, node_infra_error};
+use trialnet_agent::proxy::{ThroughputProbe, unknown_link};
+use trialnet_agent::supervise::local::protocol::LocalRequest;
+use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::link::LinkId;
 use trialnet_model::spec::{Addresses, NodeAddresses, NodeRequest, SOCKETS};
 
-use super::client::{Client, unexpected_reply};
-use super::{REQUEST_TIMEOUT, blocking};
+use super::{Local, REQUEST_TIMEOUT, blocking};
 
 /// The maximum number of nodes in a slot.
 const MAX_NODES: usize = 254;
@@ -26,128 +26,77 @@ const PORT_STEP: u16 = 1000;
 
 /// Returns the socket address of a node's port.
 pub(super) fn port_address(addresses: &Addresses, node: &str, port: &str) -> Result<SocketAddr, InfraError> {
-    let unknown = |what: &str| {
-        node_infra_error(
-            "infra/io",
-            node,
-            format!("{what} that was reserved"),
-            format!("no address for {node} {port}"),
-        )
-    };
-    let node = addresses.nodes.get(node).ok_or_else(|| unknown("a node"))?;
-    let number = node.ports.get(port).ok_or_else(|| unknown("a port"))?;
-    Ok(SocketAddr::new(node.ip, *number))
+    let address = (addresses.nodes.get(node)).and_then(|own| Some(SocketAddr::new(own.ip, *own.ports.get(port)?)));
+    address.ok_or_else(|| InfraError::new(InfraCode::Io, format!("no address for {node} {port}")).on_node(node))
+}
+
+/// Returns the address that ends in these octets, in the slot of `ip`; `None` if that is in no slot.
+fn in_same_slot(ip: IpAddr, third: u8, fourth: u8) -> Option<IpAddr> {
+    let IpAddr::V4(ip) = ip else { return None };
+    let slot = ip.octets()[1];
+    (slot != 0).then_some([127, slot, third, fourth].into())
 }
 
 /// Returns the source address that peers see when a node dials them over a link. Nothing listens on it, so an outgoing
 /// connection never takes a port that the node needs.
 pub(super) fn link_source(node: IpAddr) -> Option<IpAddr> {
-    match node {
-        IpAddr::V4(ip) if ip.octets()[1] != 0 => {
-            let [_, slot, _, node] = ip.octets();
-            Some(IpAddr::V4(Ipv4Addr::new(127, slot, 255, node)))
-        }
-        _ => None,
-    }
+    let IpAddr::V4(ip) = node else { return None };
+    in_same_slot(node, 255, ip.octets()[3])
 }
 
 /// Returns the source address of a slot's probes, which distinguishes them from the nodes' connections.
 pub(super) fn probe_source(link: SocketAddr) -> Option<IpAddr> {
-    match link.ip() {
-        IpAddr::V4(ip) if ip.octets()[1] != 0 => Some(IpAddr::V4(Ipv4Addr::new(127, ip.octets()[1], 0, 255))),
-        _ => None,
-    }
+    in_same_slot(link.ip(), 0, 255)
 }
 
 /// Returns the addresses for measuring a slot's links. No node, link or probe uses them.
-pub(super) fn meter(link: SocketAddr) -> Option<ThroughputProbe> {
-    match link.ip() {
-        IpAddr::V4(ip) if ip.octets()[1] != 0 => {
-            let at = |last| IpAddr::V4(Ipv4Addr::new(127, ip.octets()[1], 255, last));
-            Some(ThroughputProbe {
-                from: at(255),
-                to: at(0),
-            })
-        }
-        _ => None,
-    }
+pub(super) fn throughput_probe(link: SocketAddr) -> Option<ThroughputProbe> {
+    Some(ThroughputProbe {
+        from: in_same_slot(link.ip(), 255, 255)?,
+        to: in_same_slot(link.ip(), 255, 0)?,
+    })
 }
 
 /// Chooses free addresses.
-pub(super) async fn choose(
-    supervisor: &Client,
-    homes: &Path,
-    node_requests: &[NodeRequest],
-    links: &[LinkId],
-) -> Result<Addresses, InfraError> {
-    validate(node_requests, links)?;
+pub(super) async fn choose(local: &Local, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
+    validate(requests, links)?;
     let mut except = Vec::new();
     loop {
-        let request = LocalRequest::Claim { except: except.clone() };
-        let slot = match supervisor.request(request, REQUEST_TIMEOUT).await? {
-            Reply::Slot(slot) => slot,
-            other => return Err(unexpected_reply(&other)),
-        };
-        let Some(slot) = slot else {
-            if cfg!(target_os = "linux") {
-                return Err(infra_error(
-                    "infra/no-addresses",
-                    "a free slot of loopback addresses",
-                    format!(
-                        "none of the 126 slots is available: too many concurrent runs, or ports in use ({} slots)",
-                        except.len()
-                    ),
-                ));
-            }
-            let (homes, node_requests, links) = (homes.to_path_buf(), node_requests.to_vec(), links.to_vec());
-            return blocking(move || {
-                on_free_ports(&homes, &node_requests, &links).map_err(|error| port_in_use_error(&error))
-            })
-            .await;
-        };
+        let claim = LocalRequest::Claim { except: except.clone() };
+        let slot: Option<u8> = local.request(claim, REQUEST_TIMEOUT).await?;
+        if slot.is_none() && cfg!(target_os = "linux") {
+            let busy = except.len();
+            let message =
+                format!("none of the 126 slots is available: too many concurrent runs, or ports in use ({busy} slots)");
+            return Err(InfraError::new(InfraCode::NoAddresses, message));
+        }
         let may_shift = except.len() + 1 >= SLOTS_TRIED;
-        let (home, want, over) = (homes.to_path_buf(), node_requests.to_vec(), links.to_vec());
-        let chosen = blocking(move || Ok(in_slot(slot, &home, &want, &over, may_shift))).await?;
-        match chosen {
-            Ok(chosen) => return Ok(chosen),
-            Err(_) if except.len() < 125 => except.push(slot),
-            Err(error) => return Err(port_in_use_error(&error)),
+        let (homes, requests, links) = (local.shared.options.homes(), requests.to_vec(), links.to_vec());
+        let chosen = blocking(move || match slot {
+            Some(slot) => in_slot(slot, &homes, &requests, &links, may_shift),
+            None => on_free_ports(&homes, &requests, &links),
+        });
+        match (chosen.await?, slot) {
+            (Err(_), Some(slot)) if except.len() < 125 => except.push(slot),
+            (chosen, _) => return chosen.context(InfraCode::Address, "no free ports on the loopback addresses"),
         }
     }
 }
 
-fn port_in_use_error(error: &io::Error) -> InfraError {
-    infra_error(
-        "infra/address",
-        "free ports on the loopback addresses",
-        error.to_string(),
-    )
-}
-
-fn validate(node_requests: &[NodeRequest], links: &[LinkId]) -> Result<(), InfraError> {
-    if node_requests.len() > MAX_NODES {
-        return Err(infra_error(
-            "infra/too-many-nodes",
-            format!("at most {MAX_NODES} nodes on one host"),
-            format!("{} nodes", node_requests.len()),
-        ));
+fn validate(requests: &[NodeRequest], links: &[LinkId]) -> Result<(), InfraError> {
+    if requests.len() > MAX_NODES {
+        let message = format!(
+            "the network has {} nodes, but one host holds at most {MAX_NODES}",
+            requests.len()
+        );
+        return Err(InfraError::new(InfraCode::TooManyNodes, message));
     }
-    let known = |node: &String, port: Option<&String>| {
-        node_requests.iter().any(|node_requests| {
-            node_requests.node == *node && port.is_none_or(|port| node_requests.ports.iter().any(|p| p.name == *port))
-        })
+    let find = |node: &String| requests.iter().find(|request| request.node == *node);
+    let is_known = |link: &LinkId| {
+        let has_port = |to: &NodeRequest| to.ports.iter().any(|port| port.name == link.port);
+        find(&link.from).is_some() && find(&link.to).is_some_and(has_port)
     };
-    match links
-        .iter()
-        .find(|link| !known(&link.from, None) || !known(&link.to, Some(&link.port)))
-    {
-        None => Ok(()),
-        Some(LinkId { from, to, port }) => Err(infra_error(
-            "infra/io",
-            "a link between nodes of the plan, to a port that the target has",
-            format!("{from} -> {to} ({port})"),
-        )),
-    }
+    (links.iter().find(|link| !is_known(link))).map_or(Ok(()), |link| Err(unknown_link(link)))
 }
 
 /// Assigns the addresses in a slot.
@@ -157,7 +106,7 @@ fn validate(node_requests: &[NodeRequest], links: &[LinkId]) -> Result<(), Infra
 fn in_slot(
     slot: u8,
     homes: &Path,
-    node_requests: &[NodeRequest],
+    requests: &[NodeRequest],
     links: &[LinkId],
     may_shift: bool,
 ) -> io::Result<Addresses> {
@@ -166,7 +115,7 @@ fn in_slot(
     let mut index = BTreeMap::new();
     // All listen addresses, by the chain's default port.
     let mut listeners: BTreeMap<u16, Vec<IpAddr>> = BTreeMap::new();
-    for (i, node) in node_requests.iter().enumerate() {
+    for (i, node) in requests.iter().enumerate() {
         index.insert(node.node.as_str(), (octet(i)?, node));
         for port in &node.ports {
             listeners.entry(port.number).or_default().push(ip(0, octet(i)?));
@@ -184,7 +133,7 @@ fn in_slot(
         link_ips.push((link, ip(from, to), number));
     }
     let numbers = choose_numbers(&listeners, may_shift)?;
-    let nodes = node_requests.iter().enumerate().map(|(i, node)| {
+    let nodes = requests.iter().enumerate().map(|(i, node)| {
         let ports = node
             .ports
             .iter()
@@ -240,7 +189,7 @@ fn check_free(address: SocketAddr) -> io::Result<()> {
 }
 
 /// Assigns free ports on 127.0.0.1, for systems without slots.
-fn on_free_ports(homes: &Path, node_requests: &[NodeRequest], links: &[LinkId]) -> io::Result<Addresses> {
+fn on_free_ports(homes: &Path, requests: &[NodeRequest], links: &[LinkId]) -> io::Result<Addresses> {
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     // Keep all listeners open until the end, so that no port is assigned twice.
     let mut kept = Vec::new();
@@ -251,7 +200,7 @@ fn on_free_ports(homes: &Path, node_requests: &[NodeRequest], links: &[LinkId]) 
         Ok(number)
     };
     let mut addresses = Addresses::default();
-    for node in node_requests {
+    for node in requests {
         let ports = node
             .ports
             .iter()
@@ -293,7 +242,7 @@ mod tests {
 
     use super::*;
 
-    fn node_requests(count: usize, number: u16) -> Vec<NodeRequest> {
+    fn requests(count: usize, number: u16) -> Vec<NodeRequest> {
         (0..count)
             .map(|i| NodeRequest {
                 node: format!("n-{i}"),
@@ -315,7 +264,7 @@ mod tests {
     #[test]
     fn a_slot_gives_each_node_and_link_its_own_address() {
         let links = [link(0, 1), link(1, 0)];
-        let addresses = in_slot(126, Path::new("/h"), &node_requests(2, 21_656), &links, false).unwrap();
+        let addresses = in_slot(126, Path::new("/h"), &requests(2, 21_656), &links, false).unwrap();
         assert_eq!(addresses.nodes["n-1"].ip.to_string(), "127.126.0.2");
         assert_eq!(addresses.nodes["n-1"].ports["rpc"], 21_657);
         assert_eq!(addresses.nodes["n-1"].volumes["data"], Path::new("/h/n-1/data"));
@@ -351,7 +300,7 @@ mod tests {
     #[test]
     fn free_ports_are_all_different() {
         let links = [link(0, 1), link(1, 0)];
-        let addresses = on_free_ports(Path::new("/h"), &node_requests(2, 26_656), &links).unwrap();
+        let addresses = on_free_ports(Path::new("/h"), &requests(2, 26_656), &links).unwrap();
         let mut all: Vec<u16> = addresses
             .nodes
             .values()
@@ -365,18 +314,18 @@ mod tests {
     #[test]
     fn unknown_links_and_too_many_nodes_are_rejected() {
         assert_eq!(
-            validate(&node_requests(2, 1), &[link(0, 7)]).unwrap_err().code,
-            "infra/io"
+            validate(&requests(2, 1), &[link(0, 7)]).unwrap_err().code(),
+            InfraCode::Io
         );
         let other = LinkId {
             port: "grpc".to_owned(),
             ..link(0, 1)
         };
-        assert_eq!(validate(&node_requests(2, 1), &[other]).unwrap_err().code, "infra/io");
+        assert_eq!(validate(&requests(2, 1), &[other]).unwrap_err().code(), InfraCode::Io);
         assert_eq!(
-            validate(&node_requests(255, 1), &[]).unwrap_err().code,
-            "infra/too-many-nodes"
+            validate(&requests(255, 1), &[]).unwrap_err().code(),
+            InfraCode::TooManyNodes
         );
-        assert_eq!(validate(&node_requests(254, 1), &[link(0, 253)]), Ok(()));
+        assert_eq!(validate(&requests(254, 1), &[link(0, 253)]), Ok(()));
     }
 }

@@ -1,102 +1,51 @@
 //! Prepares a local node's binary, environment and files.
 
-use std::collections::BTreeMap;
-use std::fs::OpenOptions;
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::{Component as Part, Path, PathBuf};
 
 use trialnet_agent::binary::{find_binary, is_executable};
-use trialnet_agent::{NODE_VARIABLE, RUN_VARIABLE, snapshots};
-use trialnet_model::crash;
-use trialnet_model::crash::ExitLog;
-use trialnet_model::error::{InfraError, infra_error, node_infra_error};
-use trialnet_model::spec::{File, NodeSpec, Program, WritePolicy};
+use trialnet_agent::{NODE_VARIABLE, RUN_VARIABLE, files};
+use trialnet_model::crash::{self, ExitLog};
+use trialnet_model::error::{Context, InfraCode, InfraError};
+use trialnet_model::spec::{NodeSpec, Program};
 
 /// The placeholder in messages for a version without a binary.
 const NO_BINARY: &str = "(only an image is known)";
 
-/// The paths of the chain's binaries, by their name in the specs.
-pub(super) struct Binaries(BTreeMap<String, PathBuf>);
-
-impl Binaries {
-    pub(super) fn path(&self, program: &Program, exe: &Path) -> PathBuf {
-        match program {
-            Program::Trialnet => exe.to_path_buf(),
-            Program::Attached => PathBuf::new(),
-            Program::Chain { binary, .. } => {
-                let binary = binary.as_deref().unwrap_or_default();
-                self.0.get(binary).cloned().unwrap_or_else(|| PathBuf::from(binary))
-            }
-        }
-    }
-}
-
-/// Resolves the binaries of all components.
+/// Checks that trialnet's own executable and the binaries of all components exist.
 ///
 /// # Errors
 /// Lists every missing binary, with a hint on how to get it.
-pub(super) fn resolve_binaries(specs: &[NodeSpec], exe: &Path) -> Result<Binaries, InfraError> {
-    let mut found = BTreeMap::new();
-    let mut missing = BTreeMap::new();
-    for program in specs
-        .iter()
-        .flat_map(|spec| &spec.components)
-        .map(|component| &component.program)
-    {
-        let Program::Chain { binary, hint, .. } = program else {
-            continue;
-        };
-        let binary = binary.as_deref().unwrap_or(NO_BINARY);
-        if found.contains_key(binary) || missing.contains_key(binary) {
-            continue;
-        }
-        match find_binary(binary) {
-            Some(path) => drop(found.insert(binary.to_owned(), path)),
-            None => drop(missing.insert(binary.to_owned(), hint.clone())),
-        }
-    }
-    if !is_executable(exe) {
-        missing.insert(exe.display().to_string(), "it is trialnet's own executable".to_owned());
-    }
-    if missing.is_empty() {
-        Ok(Binaries(found))
-    } else {
-        Err(missing_binaries_error(&missing))
+pub(super) fn check_binaries(specs: &[NodeSpec], exe: &Path) -> Result<(), InfraError> {
+    let programs = specs.iter().flat_map(|spec| &spec.components).map(|one| &one.program);
+    let missing = programs
+        .chain([&Program::Trialnet])
+        .filter_map(|program| resolve_binary(program, exe).err());
+    let missing: BTreeSet<String> = missing.map(|error| error.to_string()).collect();
+    match missing.is_empty() {
+        true => Ok(()),
+        false => Err(InfraError::new(
+            InfraCode::BinaryNotFound,
+            Vec::from_iter(missing).join("; "),
+        )),
     }
 }
 
-/// Resolves one binary.
+/// Returns the path of a program's binary.
 pub(super) fn resolve_binary(program: &Program, exe: &Path) -> Result<PathBuf, InfraError> {
-    match program {
-        Program::Trialnet => Ok(exe.to_path_buf()),
-        Program::Attached => {
-            let hint = "only the kubernetes backend can attach to existing nodes".to_owned();
-            Err(missing_binaries_error(&BTreeMap::from([(NO_BINARY.to_owned(), hint)])))
-        }
-        Program::Chain { binary, hint, .. } => {
-            let binary = binary.as_deref().unwrap_or(NO_BINARY);
-            find_binary(binary)
-                .ok_or_else(|| missing_binaries_error(&BTreeMap::from([(binary.to_owned(), hint.clone())])))
-        }
-    }
-}
-
-fn missing_binaries_error(missing: &BTreeMap<String, String>) -> InfraError {
-    let names: Vec<&str> = missing.keys().map(String::as_str).collect();
-    let observed = missing.iter().map(|(name, hint)| {
-        let problem = if name.contains('/') {
-            "missing or not executable"
-        } else {
-            "not on PATH"
-        };
-        format!("{name} is {problem}: {hint}")
-    });
-    infra_error(
-        "infra/binary-not-found",
-        format!("the binary {}", names.join(", ")),
-        observed.collect::<Vec<_>>().join("; "),
-    )
+    let exe_name = exe.to_string_lossy();
+    let (name, hint) = match program {
+        Program::Trialnet if is_executable(exe) => return Ok(exe.to_path_buf()),
+        Program::Trialnet => (&*exe_name, "it is trialnet's own executable"),
+        Program::Attached => (NO_BINARY, "only the kubernetes backend can attach to existing nodes"),
+        Program::Chain { binary, hint, .. } => (binary.as_deref().unwrap_or(NO_BINARY), hint.as_str()),
+    };
+    let problem = match name.contains('/') {
+        true => "missing or not executable",
+        false => "not on PATH",
+    };
+    find_binary(name).ok_or_else(|| InfraError::new(InfraCode::BinaryNotFound, format!("{name} is {problem}: {hint}")))
 }
 
 /// Builds the complete environment of a process: its own variables, the markers that identify its run and node, and
@@ -121,98 +70,36 @@ pub(super) fn environment(
     all
 }
 
-/// Writes a node's files into its home, before every start. Write-once files are never overwritten, but are recreated
-/// if they were deleted.
+/// Writes a node's files into its home, before every start.
 pub(super) fn write(home: &Path, spec: &NodeSpec) -> Result<(), InfraError> {
-    let failed = |path: &Path, error: io::Error| {
-        node_infra_error(
-            "infra/home",
-            &spec.name,
-            format!("{} can be written", path.display()),
-            error.to_string(),
-        )
-    };
-    create_volumes(home, &spec.name, &spec.volumes)?;
-    std::fs::create_dir_all(home).map_err(|error| failed(home, error))?;
+    create_volumes(home, &spec.volumes)?;
     for file in spec.components.iter().flat_map(|component| &component.files) {
-        let path = home.join(&file.volume).join(&file.path);
-        match file.write {
-            WritePolicy::Once if path.exists() => continue,
-            WritePolicy::Once | WritePolicy::Always => {}
-            WritePolicy::Absent => {
-                match std::fs::remove_file(&path) {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(&path, error)),
-                    _ => continue,
-                };
-            }
-        }
-        check_inside_home(&Path::new(&file.volume).join(&file.path))
-            .and_then(|()| write_file(&path, file))
-            .map_err(|error| failed(&path, error))?;
+        let path = Path::new(&file.volume).join(&file.path);
+        join_inside(home, &path)
+            .and_then(|to| files::write(&to, file.write, file.secret, || Ok(&file.content)))
+            .context(InfraCode::Home, format!("cannot write {}", home.join(&path).display()))?;
     }
     Ok(())
 }
 
-/// Creates a node's missing volume directories.
-pub(super) fn create_volumes(home: &Path, node: &str, volumes: &[String]) -> Result<(), InfraError> {
-    for volume in volumes {
-        let path = home.join(volume);
-        check_inside_home(Path::new(volume))
-            .and_then(|()| std::fs::create_dir_all(&path))
-            .map_err(|error| {
-                node_infra_error(
-                    "infra/home",
-                    node,
-                    format!("{} can be created", path.display()),
-                    error.to_string(),
-                )
-            })?;
+/// Creates a node's home and its volume directories, if they are missing.
+pub(super) fn create_volumes(home: &Path, volumes: &[String]) -> Result<(), InfraError> {
+    for dir in std::iter::once("").chain(volumes.iter().map(String::as_str)) {
+        let created = join_inside(home, Path::new(dir)).and_then(std::fs::create_dir_all);
+        created.context(InfraCode::Home, format!("cannot create {}", home.join(dir).display()))?;
     }
     Ok(())
 }
 
-/// Empties the volumes of a node.
-pub(super) fn empty_volumes(home: &Path, spec: &NodeSpec) -> Result<(), InfraError> {
-    for volume in &spec.volumes {
-        let path = home.join(volume);
-        check_inside_home(Path::new(volume))
-            .and_then(|()| std::fs::create_dir_all(&path))
-            .and_then(|()| snapshots::wipe_data(&path))
-            .map_err(|error| {
-                let expected = format!("{} can be emptied", path.display());
-                node_infra_error("infra/home", &spec.name, expected, error.to_string())
-            })?;
-    }
-    Ok(())
-}
-
-/// Rejects a path that leads outside the home.
-fn check_inside_home(inside: &Path) -> io::Result<()> {
-    if inside
+/// Joins `path` to `home`, unless it leads outside.
+fn join_inside(home: &Path, path: &Path) -> io::Result<PathBuf> {
+    match path
         .components()
         .all(|part| matches!(part, Part::Normal(_) | Part::CurDir))
     {
-        Ok(())
-    } else {
-        Err(io::Error::new(
-            io::ErrorKind::InvalidInput,
-            "the path is outside the node's home",
-        ))
+        true => Ok(home.join(path)),
+        false => Err(io::Error::other("the path is outside the node's home")),
     }
-}
-
-fn write_file(path: &Path, file: &File) -> io::Result<()> {
-    if let Some(dir) = path.parent() {
-        std::fs::create_dir_all(dir)?;
-    }
-    let mode = if file.secret { 0o600 } else { 0o644 };
-    OpenOptions::new()
-        .create(true)
-        .write(true)
-        .truncate(true)
-        .mode(mode)
-        .open(path)?
-        .write_all(&file.content)
 }
 
 /// Explains the failure of a job from its output files, as a suffix for a message. The first file takes precedence.
@@ -229,7 +116,7 @@ pub(super) fn explain_job_failure(outputs: [&Path; 2]) -> String {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use trialnet_model::spec::{Component, Placement};
+    use trialnet_model::spec::{Component, File, Placement, WritePolicy};
 
     use super::*;
 
@@ -295,18 +182,17 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_written_outside_the_home() {
+    fn nothing_is_written_or_removed_outside_the_home() {
         let dir = tempfile::tempdir().unwrap();
-        let home = dir.path().join("home");
-        for path in ["../../out", "/tmp/out"] {
-            let error = write(
-                &home,
-                &spec(Program::Trialnet, vec![file(path, "x", false, WritePolicy::Always)]),
-            )
-            .unwrap_err();
-            assert_eq!(error.code, "infra/home");
-            assert_eq!(error.node.as_deref(), Some("a"));
+        let (home, outside) = (dir.path().join("home"), dir.path().join("out"));
+        std::fs::write(&outside, "kept").unwrap();
+        for path in ["../../out", outside.to_str().unwrap()] {
+            for policy in [WritePolicy::Always, WritePolicy::Absent] {
+                let error = write(&home, &spec(Program::Trialnet, vec![file(path, "x", false, policy)])).unwrap_err();
+                assert_eq!(error.code(), InfraCode::Home);
+            }
         }
+        assert_eq!(std::fs::read_to_string(&outside).unwrap(), "kept");
     }
 
     #[test]
@@ -317,13 +203,15 @@ mod tests {
             spec(chain("sh"), vec![]),
         ];
         let exe = std::env::current_exe().unwrap();
-        let error = resolve_binaries(&specs, &exe).err().unwrap();
-        assert_eq!(error.code, "infra/binary-not-found");
-        assert!(error.expected.contains("/no/such, no-such-program-1"), "{error}");
-        assert!(error.observed.contains("not on PATH: make it"), "{error}");
-        let found = resolve_binaries(&specs[2..], &exe).unwrap();
-        assert!(found.path(&chain("sh"), &exe).is_absolute());
-        assert_eq!(resolve_binary(&Program::Trialnet, &exe), Ok(exe));
+        let error = check_binaries(&specs, &exe).unwrap_err();
+        assert_eq!(error.code(), InfraCode::BinaryNotFound);
+        assert_eq!(
+            error.to_string(),
+            "/no/such is missing or not executable: make it; no-such-program-1 is not on PATH: make it"
+        );
+        check_binaries(&specs[2..], &exe).unwrap();
+        assert!(resolve_binary(&chain("sh"), &exe).unwrap().is_absolute());
+        assert_eq!(resolve_binary(&Program::Trialnet, &exe).unwrap(), exe);
     }
 
     #[test]

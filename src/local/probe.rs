@@ -1,13 +1,12 @@
 //! Probes the links of a local run.
 
-use trialnet_agent::link_probe;
-use trialnet_agent::link_probe::LinkProbe;
+use trialnet_agent::link_probe::{self, LinkProbe};
+use trialnet_agent::proxy::unknown_link;
 use trialnet_model::error::InfraError;
 use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions};
 use trialnet_model::spec::Addresses;
 
 use super::address::{link_source, port_address, probe_source};
-use super::infra_error;
 
 /// Probes links independently of the local supervisor, which injects the faults.
 ///
@@ -20,19 +19,12 @@ pub(super) async fn links(
 ) -> Result<Vec<LinkEvidence>, InfraError> {
     let mut routes = Vec::with_capacity(links.len());
     for link in links {
-        let Some(&address) = addresses.links.get(link) else {
-            let LinkId { from, to, port } = link;
-            let observed = format!("{from} -> {to} ({port}) was not reserved");
-            return Err(infra_error("infra/io", "a link of the plan", observed));
-        };
+        let address = *addresses.links.get(link).ok_or_else(|| unknown_link(link))?;
         let listener = port_address(addresses, &link.to, &link.port)?;
         let from = addresses.nodes.get(&link.from).and_then(|from| link_source(from.ip));
         routes.push(LinkProbe {
-            link: link.clone(),
-            address,
-            direct: options.baseline.then(|| listener.to_string()),
-            handshake: options.handshakes.get(&link.to).cloned().unwrap_or_default(),
             accepts: from.map(|from| (listener, from)),
+            ..LinkProbe::new(link, address, listener.to_string(), &options)
         });
     }
     link_probe::probe_links(routes, probe_source, options.timeout).await
@@ -54,7 +46,7 @@ mod tests {
             port: "p2p".to_owned(),
         };
         let error = links(&Addresses::default(), &[link], Ms(50).into()).await.unwrap_err();
-        assert!(error.observed.contains("a -> b (p2p)"), "{error}");
+        assert!(error.to_string().contains("a -> b (p2p)"), "{error}");
     }
 
     #[test]

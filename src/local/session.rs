@@ -2,20 +2,18 @@
 //! to it.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use tokio::sync::mpsc;
-use trialnet_agent::process_table::ProcessId;
-use trialnet_agent::protocol::{ComponentProcess, LocalRequest, Reply};
-use trialnet_agent::registry::RunEntry;
-use trialnet_agent::{process_table, registry};
+use trialnet_agent::registry::{self, RunEntry};
+use trialnet_agent::supervise::local::protocol::{ComponentProcess, LocalRequest};
+use trialnet_agent::wire::Helper;
 use trialnet_model::Ms;
-use trialnet_model::error::{InfraError, infra_error};
+use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, NodeSpec};
 
-use super::client::{Client, unexpected_reply};
-use super::{Generation, Local, LocalOptions, REQUEST_TIMEOUT, TrackedNode, lock};
+use super::traffic::Baseline;
+use super::{Local, LocalOptions, REQUEST_TIMEOUT, SUPERVISOR, blocking};
 
 impl Local {
     /// Lets the local supervisor and its nodes outlive this process for at most `time`. Active faults persist for as
@@ -24,7 +22,7 @@ impl Local {
     /// # Errors
     /// If nothing was reserved yet, or the supervisor cannot be made reachable in the registry directory.
     pub async fn detach(&self, time: Ms) -> Result<(), InfraError> {
-        self.send_command(LocalRequest::Detach(time), REQUEST_TIMEOUT).await
+        self.command(LocalRequest::Detach(time)).await
     }
 
     /// Reconnects to the network of a session. Node events from now on are sent to `records`. Dropping the result
@@ -39,68 +37,26 @@ impl Local {
         addresses: Addresses,
         records: mpsc::UnboundedSender<Record>,
     ) -> Result<Self, InfraError> {
-        let state_dir = registry::state_dir().map_err(|error| {
-            infra_error(
-                "infra/supervisor-setup",
-                "an accessible registry directory",
-                error.to_string(),
-            )
-        })?;
-        let socket = registry::socket_path(&state_dir, &entry.run);
-        let options = LocalOptions {
-            scenario: entry.scenario.clone(),
-            state_dir: Some(state_dir),
-            ..LocalOptions::new(exe, entry.run_dir.clone(), entry.run.clone())
-        };
-        let local = Self::new(options, records);
-        let shared = &local.shared;
-        let client = Client::connect(&socket, entry.supervisor, Arc::downgrade(shared)).await;
-        let client = client.map_err(|error| {
-            infra_error(
-                "infra/supervisor-exited",
-                format!("the local supervisor of {} at {}", entry.run, socket.display()),
-                error.to_string(),
-            )
-        })?;
-        let baseline = crate::blocking(|| Ok(crate::traffic::Baseline::read_closed())).await?;
-        // These cannot fail, since the value was just created.
-        drop(shared.baseline.set(baseline));
-        drop(shared.supervisor.set(client));
-        drop(shared.addresses.set(addresses));
-        let processes = match local
-            .supervisor()
-            .await?
-            .request(LocalRequest::Describe, REQUEST_TIMEOUT)
-            .await?
-        {
-            Reply::Nodes(processes) => processes,
-            other => return Err(unexpected_reply(&other)),
-        };
-        let ours = process_table::pids_of_run(&entry.run);
-        let mut nodes = lock(&shared.nodes);
-        for spec in specs {
-            let view = TrackedNode {
-                spec,
-                components: std::collections::BTreeMap::new(),
-            };
-            nodes.insert(view.spec.name.clone(), view);
+        let local = Self::new(
+            LocalOptions::new(exe, entry.run_dir.clone(), entry.run.clone()),
+            records,
+        );
+        local.track(&specs);
+        let baseline = blocking(Baseline::read_closed).await?;
+        local.shared.network.get_or_init(|| (addresses, baseline));
+        let socket = registry::socket_path(&local.shared.options.open_state_dir()?, &entry.run);
+        let failure = format!(
+            "cannot reach the local supervisor of {} at {}",
+            entry.run,
+            socket.display()
+        );
+        let connect = || Helper::connect(SUPERVISOR, (&socket, entry.supervisor), local.event_handler());
+        let supervisor = local.shared.supervisor.get_or_try_init(connect).await;
+        let supervisor = supervisor.context(InfraCode::SupervisorExited, failure)?;
+        let processes: Vec<ComponentProcess> = supervisor.request(LocalRequest::Attach, REQUEST_TIMEOUT).await?;
+        for one in processes {
+            (local.shared).track_process(&one.node, one.component, one.generation, one.process);
         }
-        for ComponentProcess {
-            node,
-            component,
-            pid,
-            generation,
-        } in processes
-        {
-            let (Some(view), Some(pid)) = (nodes.get_mut(&node), pid) else {
-                continue;
-            };
-            // The process may have exited and its PID been reused, so check that it still belongs to this run.
-            let process = ProcessId::from_pid(pid).filter(|_| ours.contains(&pid));
-            let number = generation;
-            view.components.insert(component, Generation { number, pid, process });
-        }
-        drop(nodes);
         Ok(local)
     }
 }

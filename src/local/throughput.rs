@@ -1,6 +1,7 @@
 //! Measures the throughput between local nodes. Trialnet sends its own bytes through the nodes' link proxies, which
 //! route them back to trialnet.
 
+use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -9,11 +10,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{Instant, timeout, timeout_at};
 use trialnet_model::NodeName;
-use trialnet_model::error::InfraError;
-use trialnet_model::link::{DATAGRAM_HEADERS, PROBER, PacketEvidence, ProbeBurst, wire_size};
+use trialnet_model::error::{Context, InfraCode, InfraError};
+use trialnet_model::link::{DATAGRAM_HEADERS, PacketEvidence, ProbeBurst, wire_size};
 use trialnet_model::spec::Addresses;
 
-use super::{address, infra_error};
+use super::address;
 
 /// Timeout for the first byte. No working link is slower.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -32,27 +33,17 @@ pub(super) async fn measure_throughput(
         let (link, dials) = link_address(addresses, from, to)
             .map(|link| (link, true))
             .or_else(|| link_address(addresses, to, from).map(|link| (link, false)))
-            .ok_or_else(|| {
-                infra_error(
-                    "infra/io",
-                    "a link of the plan",
-                    format!("{from} and {to} have no link"),
-                )
-            })?;
-        let probe_error = |observed: String| {
-            infra_error(
-                PROBER,
-                format!("a throughput measurement from {from} to {to}"),
-                observed,
-            )
+            .ok_or_else(|| InfraError::new(InfraCode::Io, format!("{from} and {to} have no link")))?;
+        let measured = async {
+            let no_connection = |_| timed_out("could not connect over the link");
+            let (client, accepted) = timeout(FIRST_BYTE_TIMEOUT, connect_pair(link))
+                .await
+                .map_err(no_connection)??;
+            let (sender, receiver) = if dials { (client, accepted) } else { (accepted, client) };
+            measure(sender, receiver, burst).await
         };
-        let ends = timeout(FIRST_BYTE_TIMEOUT, connect_pair(link)).await;
-        let (client, accepted) = ends
-            .map_err(|_| probe_error(format!("could not connect over the link within {FIRST_BYTE_TIMEOUT:?}")))?
-            .map_err(|error| probe_error(error.to_string()))?;
-        let (sender, receiver) = if dials { (client, accepted) } else { (accepted, client) };
-        let counted = measure(sender, receiver, burst).await;
-        let Measurement { bytes, took, since } = counted.map_err(probe_error)?;
+        let failure = format!("cannot measure the throughput from {from} to {to}");
+        let Measurement { bytes, took, since } = measured.await.context(InfraCode::Prober, failure)?;
         let size = u64::from(burst.size + DATAGRAM_HEADERS);
         Ok(PacketEvidence {
             from: from.clone(),
@@ -67,6 +58,13 @@ pub(super) async fn measure_throughput(
     try_join_all(pairs.iter().map(one)).await
 }
 
+fn timed_out(failure: &str) -> io::Error {
+    io::Error::new(
+        io::ErrorKind::TimedOut,
+        format!("{failure} within {FIRST_BYTE_TIMEOUT:?}"),
+    )
+}
+
 /// Returns the address of the link from one node to another.
 fn link_address(addresses: &Addresses, from: &str, to: &str) -> Option<SocketAddr> {
     let mut links = addresses.links.iter();
@@ -75,12 +73,12 @@ fn link_address(addresses: &Addresses, from: &str, to: &str) -> Option<SocketAdd
 }
 
 /// Opens a connection over a link and returns both of its ends.
-async fn connect_pair(link: SocketAddr) -> std::io::Result<(TcpStream, TcpStream)> {
-    let meter = address::meter(link).ok_or(std::io::ErrorKind::Unsupported)?;
-    let listener = TcpListener::bind((meter.to, 0)).await?;
+async fn connect_pair(link: SocketAddr) -> io::Result<(TcpStream, TcpStream)> {
+    let probe = address::throughput_probe(link).ok_or(io::ErrorKind::Unsupported)?;
+    let listener = TcpListener::bind((probe.to, 0)).await?;
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
-    socket.bind(SocketAddr::new(meter.from, listener.local_addr()?.port()))?;
+    socket.bind(SocketAddr::new(probe.from, listener.local_addr()?.port()))?;
     let client = socket.connect(link).await?;
     let (accepted, _) = listener.accept().await?;
     Ok((client, accepted))
@@ -98,7 +96,7 @@ struct Measurement {
 ///
 /// # Errors
 /// If none arrive or the connection fails.
-async fn measure(mut sender: TcpStream, mut receiver: TcpStream, burst: ProbeBurst) -> Result<Measurement, String> {
+async fn measure(mut sender: TcpStream, mut receiver: TcpStream, burst: ProbeBurst) -> io::Result<Measurement> {
     let all = u64::from(burst.count) * u64::from(burst.size + DATAGRAM_HEADERS);
     let time = burst.spread.unwrap_or_default().duration();
     let began = Instant::now();
@@ -109,7 +107,7 @@ async fn measure(mut sender: TcpStream, mut receiver: TcpStream, burst: ProbeBur
             sender.write_all(&piece[..next]).await?;
             left -= next as u64;
         }
-        std::future::pending::<std::io::Result<()>>().await
+        std::future::pending::<io::Result<()>>().await
     };
     let receiving = async {
         let mut buffer = vec![0; 256 << 10];
@@ -118,14 +116,14 @@ async fn measure(mut sender: TcpStream, mut receiver: TcpStream, burst: ProbeBur
         while bytes < all {
             let until = first.map_or(began + FIRST_BYTE_TIMEOUT, |(_, first)| first + time);
             match timeout_at(until, receiver.read(&mut buffer)).await {
-                Ok(Ok(0)) => return Err("the connection was closed".to_owned()),
+                Ok(Ok(0)) => return Err(io::Error::other("the connection was closed")),
                 Ok(Ok(count)) => bytes += count as u64,
-                Ok(Err(error)) => return Err(error.to_string()),
+                Ok(Err(error)) => return Err(error),
                 Err(_) => break,
             }
             first.get_or_insert_with(|| (bytes, Instant::now()));
         }
-        let (piece, first) = first.ok_or_else(|| format!("no bytes arrived within {FIRST_BYTE_TIMEOUT:?}"))?;
+        let (piece, first) = first.ok_or_else(|| timed_out("no bytes arrived"))?;
         let since = began.elapsed();
         // Assume that the first chunk arrived at the same rate as the rest.
         let took = match bytes - piece {
@@ -136,6 +134,6 @@ async fn measure(mut sender: TcpStream, mut receiver: TcpStream, burst: ProbeBur
     };
     tokio::select! {
         counted = receiving => counted,
-        Err(error) = sending => Err(error.to_string()),
+        Err(error) = sending => Err(error),
     }
 }

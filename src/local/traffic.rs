@@ -9,7 +9,7 @@ use trialnet_model::link::LinkId;
 use trialnet_model::spec::Addresses;
 use trialnet_model::traffic::{Bypass, Socket, Traffic, Transport, direct_routes};
 
-use super::address::{link_source, meter, port_address, probe_source};
+use super::address::{link_source, port_address, probe_source, throughput_probe};
 
 /// This many closed connections to a node's link port show a peer that opens one per message. Fewer may come from a
 /// launcher script that waits for the port.
@@ -42,21 +42,21 @@ impl Baseline {
 pub(super) fn read(addresses: &Addresses, roots: &BTreeMap<u32, NodeName>, baseline: &Baseline) -> Option<Traffic> {
     let mut sockets = ownership::socket_table()?;
     sockets.retain(|socket| !baseline.0.contains(&(socket.local, socket.remote)));
-    let mut held: BTreeMap<NodeName, Vec<Socket>> = BTreeMap::new();
+    let mut by_node: BTreeMap<NodeName, Vec<Socket>> = BTreeMap::new();
     for (root, own) in ownership::held_by(&roots.keys().copied().collect(), &sockets) {
-        held.entry(roots[&root].clone()).or_default().extend(own);
+        by_node.entry(roots[&root].clone()).or_default().extend(own);
     }
-    Some(classify(addresses, &sockets, &held))
+    Some(classify(addresses, &sockets, &by_node))
 }
 
-fn classify(addresses: &Addresses, sockets: &[Socket], held: &BTreeMap<NodeName, Vec<Socket>>) -> Traffic {
+fn classify(addresses: &Addresses, sockets: &[Socket], by_node: &BTreeMap<NodeName, Vec<Socket>>) -> Traffic {
     let proxies: BTreeMap<SocketAddr, &LinkId> = addresses.links.iter().map(|(link, at)| (*at, link)).collect();
     let is_probe = |client: SocketAddr, server: SocketAddr| {
-        [probe_source(server), meter(server).map(|meter| meter.from)].contains(&Some(client.ip()))
+        [probe_source(server), throughput_probe(server).map(|probe| probe.from)].contains(&Some(client.ip()))
     };
     let mut traffic = Traffic {
         proxied: BTreeSet::new(),
-        bypasses: direct_routes(held),
+        bypasses: direct_routes(by_node),
     };
     for socket in sockets {
         for end in [socket.local, socket.remote] {
@@ -68,7 +68,7 @@ fn classify(addresses: &Addresses, sockets: &[Socket], held: &BTreeMap<NodeName,
         }
     }
     // Peer exchange passes on the addresses of proxies, and any local process can reach those of other links.
-    for (node, own) in held {
+    for (node, own) in by_node {
         for socket in own.iter().filter(|socket| socket.transport == Transport::Tcp) {
             if let Some(link) = proxies.get(&socket.remote)
                 && link.from != *node
@@ -149,8 +149,8 @@ mod tests {
             nodes: BTreeMap::from([("a".to_owned(), node(1)), ("b".to_owned(), node(2))]),
             links: BTreeMap::from([(link, PROXY.parse().unwrap())]),
         };
-        let held = BTreeMap::from([(holder.to_owned(), sockets.to_vec())]);
-        classify(&addresses, sockets, &held)
+        let by_node = BTreeMap::from([(holder.to_owned(), sockets.to_vec())]);
+        classify(&addresses, sockets, &by_node)
     }
 
     #[test]

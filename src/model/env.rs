@@ -19,8 +19,6 @@ pub const BLESS: &str = "TRIALNET_BLESS";
 pub const SEED: &str = "TRIALNET_SEED";
 /// The run ID, which trialnet sets in every process that it starts for a run. Processes without it are never touched.
 pub const RUN: &str = "TRIALNET_RUN";
-/// For trialnet's own tests: makes the fault injector deviate from what it reports.
-pub const GUARD_TAMPER: &str = "TRIALNET_GUARD_TAMPER";
 /// For trialnet's own tests: the seconds after which a run's namespace expires without its reaper.
 pub const EXPIRY: &str = "TRIALNET_EXPIRY";
 /// For trialnet's own tests: the seconds that faults stay active without a lease renewal.

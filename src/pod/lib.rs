@@ -12,9 +12,9 @@ use trialnet_chain::observe;
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Run a node's component as PID 1 of its container.
-    Supervise(supervise::SuperviseArgs),
+    Supervise(supervise::container::SuperviseArgs),
     /// Copy this binary to a volume, for the containers that use other images.
-    SuperviseInstall(supervise::InstallArgs),
+    SuperviseInstall(supervise::container::InstallArgs),
     /// Probe links and volumes on request.
     SuperviseProbe,
     /// Execute a binary that is killed when its supervisor exits.
@@ -29,6 +29,9 @@ pub enum Command {
     ObservePod(observe::pod::ObservePodArgs),
     /// Run a node of the built-in test chain.
     Devnode(trialnet_devnode::DevnodeArgs),
+    /// Run a fake node.
+    #[cfg(feature = "test-support")]
+    Testnode(trialnet_agent::test_support::testnode::TestnodeArgs),
 }
 
 impl Command {
@@ -36,14 +39,16 @@ impl Command {
     #[must_use]
     pub fn run(self) -> ExitCode {
         match self {
-            Self::Supervise(args) => supervise::run(&args),
-            Self::SuperviseInstall(args) => supervise::install(&args),
+            Self::Supervise(args) => supervise::container::run(&args),
+            Self::SuperviseInstall(args) => supervise::container::install(&args),
             Self::SuperviseProbe => supervise::probe::run(),
             Self::Shim(args) => shim::run(args),
             Self::Stress(args) => stress::run(&args),
             Self::LaunchJob(args) => launch::run_job(&args),
             Self::Agent(args) => node_agent::run(&args),
             Self::ObservePod(args) => observe::pod::run(&args),
+            #[cfg(feature = "test-support")]
+            Self::Testnode(args) => trialnet_agent::test_support::testnode::run(args),
             Self::Devnode(args) => match trialnet_devnode::main(args) {
                 Ok(()) => ExitCode::SUCCESS,
                 // The devnode has already logged the error.

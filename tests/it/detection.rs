@@ -83,7 +83,7 @@ expect.recovery = { of = "stopped", within = "60s" }
 fn trialnet(dir: &Path, arguments: &[&str], tamper: &str) -> Output {
     support::trialnet(dir)
         .args(arguments)
-        .env("TRIALNET_GUARD_TAMPER", tamper)
+        .env(trialnet_agent::test_support::tamper::VARIABLE, tamper)
         .output()
         .unwrap()
 }

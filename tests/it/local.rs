@@ -283,7 +283,12 @@ async fn nodes_are_killed_stopped_paused_and_started() {
     let ops = net.local.ops();
     assert_eq!(net.run_state(0).await, RunState::Running);
     assert_eq!(
-        ops.nodes.control("n-0", ProcessOp::Start).await.unwrap_err().code,
+        ops.nodes
+            .control("n-0", ProcessOp::Start)
+            .await
+            .unwrap_err()
+            .code()
+            .as_str(),
         "infra/node-running"
     );
 
@@ -306,7 +311,12 @@ async fn nodes_are_killed_stopped_paused_and_started() {
     assert_eq!(exited.await, ("n-0".to_owned(), Some(9), true, 1));
     ops.nodes.control("n-0", ProcessOp::Kill(None)).await.unwrap();
     assert_eq!(
-        ops.nodes.control("n-0", ProcessOp::Pause).await.unwrap_err().code,
+        ops.nodes
+            .control("n-0", ProcessOp::Pause)
+            .await
+            .unwrap_err()
+            .code()
+            .as_str(),
         "infra/node-down"
     );
 
@@ -350,7 +360,8 @@ async fn nodes_are_killed_stopped_paused_and_started() {
             .control("unknown", ProcessOp::Kill(None))
             .await
             .unwrap_err()
-            .code,
+            .code()
+            .as_str(),
         "infra/io"
     );
     net.down().await;
@@ -416,7 +427,7 @@ async fn restarting_one_component_leaves_the_other_running() {
     ops.nodes.control("two", ProcessOp::Kill(Some("app"))).await.unwrap();
     ops.nodes.control("two", ProcessOp::Kill(Some("app"))).await.unwrap();
     assert_eq!(
-        ops.volumes().unwrap().wipe("two").await.unwrap_err().code,
+        ops.volumes().unwrap().wipe("two").await.unwrap_err().code().as_str(),
         "infra/node-running"
     );
     ops.nodes.control("two", ProcessOp::Start).await.unwrap();
@@ -426,7 +437,12 @@ async fn restarting_one_component_leaves_the_other_running() {
         "stale files of a killed component must be removed before it restarts"
     );
     assert_eq!(
-        ops.nodes.control("two", ProcessOp::Start).await.unwrap_err().code,
+        ops.nodes
+            .control("two", ProcessOp::Start)
+            .await
+            .unwrap_err()
+            .code()
+            .as_str(),
         "infra/node-running"
     );
     assert_eq!(
@@ -434,7 +450,8 @@ async fn restarting_one_component_leaves_the_other_running() {
             .control("two", ProcessOp::Kill(Some("none")))
             .await
             .unwrap_err()
-            .code,
+            .code()
+            .as_str(),
         "infra/io"
     );
     ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
@@ -453,7 +470,7 @@ async fn a_wipe_empties_the_volumes_of_a_node_that_is_down() {
     std::fs::write(data.join("once"), "changed").unwrap();
     std::fs::write(data.join("blocks"), "many").unwrap();
     assert_eq!(
-        ops.volumes().unwrap().wipe("two").await.unwrap_err().code,
+        ops.volumes().unwrap().wipe("two").await.unwrap_err().code().as_str(),
         "infra/node-running"
     );
     ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
@@ -489,7 +506,13 @@ async fn corrupting_files_of_a_stopped_node_changes_their_digests() {
         offsets: vec![4],
     }];
     assert_eq!(
-        ops.volumes().unwrap().corrupt("two", &damages).await.unwrap_err().code,
+        ops.volumes()
+            .unwrap()
+            .corrupt("two", &damages)
+            .await
+            .unwrap_err()
+            .code()
+            .as_str(),
         "infra/node-running"
     );
     ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
@@ -639,9 +662,9 @@ async fn a_missing_binary_is_reported_before_any_node_starts() {
         spec("bad", missing),
     ];
     let error = net.local.apply(&specs).await.unwrap_err();
-    assert_eq!(error.code, "infra/binary-not-found");
+    assert_eq!(error.code().as_str(), "infra/binary-not-found");
     assert!(
-        error.observed.contains("no-such-chain") && error.observed.contains("fetch it"),
+        error.to_string().contains("no-such-chain") && error.to_string().contains("fetch it"),
         "{error}"
     );
     assert!(net.local.state("good").await.is_err());
@@ -694,13 +717,13 @@ async fn jobs_run_to_completion_or_time_out() {
         .run_job(&job("echo reason >&2; exit 3", Ms::secs(60)))
         .await
         .unwrap_err();
-    assert_eq!(failed.code, "infra/job-failed");
+    assert_eq!(failed.code().as_str(), "infra/job-failed");
     assert!(
-        failed.observed.contains("exit code 3; its last lines: reason"),
+        failed.to_string().contains("exit code 3; its last lines: reason"),
         "{failed}"
     );
     let late = net.local.run_job(&job("sleep 600", Ms(50))).await.unwrap_err();
-    assert_eq!(late.code, "infra/job-timeout");
+    assert_eq!(late.code().as_str(), "infra/job-timeout");
     net.down().await;
 }
 
@@ -728,11 +751,16 @@ async fn a_killed_supervisor_leaves_nothing() {
     assert!(observed.contains("SIGKILL"), "{observed}");
     assert_gone(&net.run, dir.path()).await;
     assert_eq!(
-        net.local.control("n-0", ProcessOp::Kill(None)).await.unwrap_err().code,
+        net.local
+            .control("n-0", ProcessOp::Kill(None))
+            .await
+            .unwrap_err()
+            .code()
+            .as_str(),
         "infra/supervisor-exited"
     );
     assert_eq!(
-        net.local.renew_leases().await.unwrap_err().code,
+        net.local.renew_leases().await.unwrap_err().code().as_str(),
         "infra/supervisor-exited"
     );
     assert_eq!(net.run_state(0).await, RunState::Gone);
@@ -825,7 +853,10 @@ async fn a_cut_blocks_open_and_new_connections_until_reverted() {
         jitter: Ms(0),
         drops: false,
     };
-    assert_eq!(net.set_links(&[unknown], &[]).await.unwrap_err().code, "infra/io");
+    assert_eq!(
+        net.set_links(&[unknown], &[]).await.unwrap_err().code().as_str(),
+        "infra/io"
+    );
     net.down().await;
 }
 
@@ -938,11 +969,15 @@ async fn a_rate_limit_throttles_one_direction_until_reverted() {
         ..rate_limit(0, 1)
     };
     assert_eq!(
-        net.set_links(&[], &[lossy]).await.unwrap_err().code,
+        net.set_links(&[], &[lossy]).await.unwrap_err().code().as_str(),
         "infra/unsupported"
     );
     assert_eq!(
-        net.set_links(&[], &[rate_limit(0, 2)]).await.unwrap_err().code,
+        net.set_links(&[], &[rate_limit(0, 2)])
+            .await
+            .unwrap_err()
+            .code()
+            .as_str(),
         "infra/io"
     );
     net.down().await;
@@ -1008,7 +1043,7 @@ async fn faults_revert_when_the_lease_expires() {
     }
     let observed = net.wait_for_error("infra/lease-lost").await;
     assert!(
-        observed.contains("cleared 1 links") && observed.contains("resumed: n-0; restarted: n-2"),
+        observed.contains("cleared 1 link") && observed.contains("resumed: n-0; restarted: n-2"),
         "{observed}"
     );
     wait_until("the paused node is running", async || {
@@ -1059,7 +1094,12 @@ async fn teardown_is_safe_at_any_time_and_can_keep_homes() {
     let before = Local::new(options, tx);
     assert!(before.destroy(NO_GRACE).await.is_empty());
     assert_eq!(
-        before.reserve(&[node_request(0)], &[]).await.unwrap_err().code,
+        before
+            .reserve(&[node_request(0)], &[])
+            .await
+            .unwrap_err()
+            .code()
+            .as_str(),
         "infra/supervisor-setup"
     );
 

@@ -16,15 +16,17 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use trialnet_agent::supervise::protocol::{
-    Call, MAX_REQUEST, PROTOCOL, Reply, Spec, SpecFile, SpecLink, SupervisorMessage, SupervisorRequest, token_digest,
+    Event, Hello, ProcessState, Spec, SpecFile, SpecLink, SupervisorRequest, token_digest,
 };
+use trialnet_agent::wire::{self, Call, Message, Response, VERSION};
 use trialnet_agent::{INSTALL, SUPERVISE, process_table};
 use trialnet_model::Ms;
-use trialnet_model::error::InfraError;
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkEvidence, LinkId, LinkShape};
 use trialnet_model::process::RunState;
 use trialnet_model::record::NodeEvent;
@@ -46,7 +48,7 @@ fn free_port() -> u16 {
 fn spec(dir: &Path, args: &[&str]) -> Spec {
     let run: String = dir.to_str().unwrap().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
     Spec {
-        protocol: PROTOCOL,
+        protocol: VERSION,
         run,
         node: "n-0".to_owned(),
         component: "node".to_owned(),
@@ -132,19 +134,8 @@ impl Supervisor {
             last_event: 0,
         };
         let token = TOKEN.to_owned();
-        match client.request(SupervisorRequest::Hello { after, token }).await.unwrap() {
-            Reply::Hello {
-                protocol,
-                node,
-                component,
-                last,
-                container: _,
-            } => {
-                assert_eq!((protocol, node.as_str(), component.as_str()), (PROTOCOL, "n-0", "node"));
-                client.last_event = last;
-            }
-            other => panic!("{other:?}"),
-        }
+        let hello: Hello = client.query(SupervisorRequest::Hello { after, token }).await;
+        client.last_event = hello.last;
         client
     }
 
@@ -190,54 +181,55 @@ struct Client {
 impl Client {
     async fn send(&mut self, request: SupervisorRequest) -> u64 {
         self.next += 1;
-        let call = Call { id: self.next, request };
+        let call = Call {
+            version: VERSION,
+            id: self.next,
+            request,
+        };
         let line = serde_json::to_string(&call).unwrap() + "\n";
         self.writer.write_all(line.as_bytes()).await.unwrap();
         self.next
     }
 
-    async fn receive(&mut self) -> Option<SupervisorMessage> {
+    async fn receive(&mut self) -> Option<Message<Event>> {
         let line = tokio::time::timeout(TIMEOUT, self.lines.next_line()).await;
         let line = line.unwrap_or_else(|_| panic!("no message within {TIMEOUT:?}"));
         line.ok().flatten().map(|line| serde_json::from_str(&line).unwrap())
     }
 
-    async fn response(&mut self, id: u64) -> Result<Reply, InfraError> {
+    async fn response(&mut self, id: u64) -> Response {
         loop {
             match self.receive().await.expect("a response before the connection closes") {
-                SupervisorMessage::Response {
+                Message::Response {
                     id: response_id,
                     result,
                 } if response_id == id => return result,
-                SupervisorMessage::Response { id, .. } => panic!("unexpected response to request {id}"),
-                SupervisorMessage::Event { number, event } => self.events.push_back((number, event)),
-                SupervisorMessage::InfraError { id, error } => self.errors.push_back((id, error)),
+                Message::Response { id, .. } => panic!("unexpected response to request {id}"),
+                Message::Event(Event::Node { number, event, .. }) => self.events.push_back((number, event)),
+                Message::Event(Event::Error { id, error }) => self.errors.push_back((id, error)),
             }
         }
     }
 
-    async fn request(&mut self, request: SupervisorRequest) -> Result<Reply, InfraError> {
+    async fn request(&mut self, request: SupervisorRequest) -> Response {
         let id = self.send(request).await;
         self.response(id).await
     }
 
+    async fn query<T: DeserializeOwned>(&mut self, request: SupervisorRequest) -> T {
+        wire::decode(self.request(request).await.unwrap()).unwrap()
+    }
+
     async fn request_ok(&mut self, request: SupervisorRequest) {
-        assert_eq!(self.request(request).await.unwrap(), Reply::Done);
+        self.query(request).await
     }
 
     async fn digests(&mut self, pattern: &str) -> Vec<Digest> {
-        match self
-            .request(SupervisorRequest::Digests(pattern.to_owned()))
-            .await
-            .unwrap()
-        {
-            Reply::Digests(digests) => digests,
-            other => panic!("{other:?}"),
-        }
+        self.query(SupervisorRequest::Digests(pattern.to_owned())).await
     }
 
-    async fn error_code(&mut self, request: SupervisorRequest) -> String {
-        self.request(request).await.unwrap_err().code
+    async fn error_code(&mut self, request: SupervisorRequest) -> &'static str {
+        self.request(request).await.unwrap_err().code().as_str()
     }
 
     async fn next_event(&mut self) -> (u64, NodeEvent) {
@@ -246,7 +238,7 @@ impl Client {
                 return event;
             }
             match self.receive().await.expect("an event before the connection closes") {
-                SupervisorMessage::Event { number, event } => self.events.push_back((number, event)),
+                Message::Event(Event::Node { number, event, .. }) => self.events.push_back((number, event)),
                 other => panic!("{other:?}"),
             }
         }
@@ -259,8 +251,8 @@ impl Client {
                 return error;
             }
             match self.receive().await.expect("an error before the connection closes") {
-                SupervisorMessage::InfraError { id, error } => self.errors.push_back((id, error)),
-                SupervisorMessage::Event { number, event } => self.events.push_back((number, event)),
+                Message::Event(Event::Error { id, error }) => self.errors.push_back((id, error)),
+                Message::Event(Event::Node { number, event, .. }) => self.events.push_back((number, event)),
                 other => panic!("{other:?}"),
             }
         }
@@ -299,10 +291,8 @@ impl Client {
     }
 
     async fn state(&mut self) -> (Option<u32>, u32, RunState) {
-        match self.request(SupervisorRequest::State).await.unwrap() {
-            Reply::State { pid, generation, run } => (pid, generation, run),
-            other => panic!("{other:?}"),
-        }
+        let ProcessState { pid, generation, run } = self.query(SupervisorRequest::State).await;
+        (pid, generation, run)
     }
 
     async fn wait_for_state(&mut self, expected: RunState) {
@@ -314,10 +304,8 @@ impl Client {
 
     async fn probe_link(&mut self, link: &LinkId, timeout: Ms) -> LinkEvidence {
         let (links, options) = (vec![link.clone()], timeout.into());
-        match self.request(SupervisorRequest::Probe { links, options }).await.unwrap() {
-            Reply::Links(mut all) => all.remove(0),
-            other => panic!("{other:?}"),
-        }
+        let mut all: Vec<LinkEvidence> = self.query(SupervisorRequest::Probe { links, options }).await;
+        all.remove(0)
     }
 }
 
@@ -634,18 +622,16 @@ async fn the_control_port_requires_the_token_and_limits_line_length() {
     let supervisor = Supervisor::start(dir.path(), spec(dir.path(), &[]));
     let mut client = supervisor.connect(0).await;
     client.expect_started().await;
-    let hello = |token: &str| serde_json::json!({ "id": 0, "request": { "Hello": { "after": 0, "token": token } } });
-    let kill = "{\"id\":1,\"request\":\"Kill\"}\n";
-    for (request, expected_code) in [
-        (kill.to_owned(), Some("infra/supervisor-refused")),
-        (format!("{}\n{kill}", hello("")), Some("infra/supervisor-refused")),
+    let call = |request| serde_json::json!({ "version": VERSION, "id": 0, "request": request });
+    let hello = |token: &str| call(serde_json::json!({ "Hello": { "after": 0, "token": token } }));
+    let kill = format!("{}\n", call("Kill".into()));
+    for request in [
+        kill.clone(),
+        format!("{}\n{kill}", hello("")),
         // The node can read the digest in the spec.
-        (
-            format!("{}\n{kill}", hello(&supervisor.spec.token_digest)),
-            Some("infra/supervisor-refused"),
-        ),
-        (format!("what\n{kill}"), Some("infra/supervisor-protocol")),
-        ("x".repeat(MAX_REQUEST + 1), None),
+        format!("{}\n{kill}", hello(&supervisor.spec.token_digest)),
+        format!("what\n{kill}"),
+        "x".repeat(64 << 10),
     ] {
         let mut stream = TcpStream::connect(("127.0.0.1", supervisor.spec.control))
             .await
@@ -658,10 +644,8 @@ async fn the_control_port_requires_the_token_and_limits_line_length() {
                 .unwrap()
                 .unwrap_or_default()
         };
-        if let Some(code) = expected_code {
-            let line = next().await.unwrap();
-            assert!(line.contains(code), "{line}");
-        }
+        let line = next().await.unwrap();
+        assert!(line.contains("infra/supervisor-refused"), "{line}");
         assert_eq!(next().await, None);
     }
     assert_eq!(client.state().await.2, RunState::Running);
@@ -750,7 +734,7 @@ async fn files_and_environment_match_the_spec() {
     fs::remove_file(&mounted).unwrap();
     let error = client.request(SupervisorRequest::Start).await.unwrap_err();
     assert!(
-        error.code == "infra/home" && error.observed.contains("mounted"),
+        error.code() == InfraCode::Home && error.to_string().contains("mounted"),
         "{error}"
     );
     assert_eq!(client.state().await.2, RunState::Gone);
@@ -770,10 +754,7 @@ async fn a_failed_first_start_is_reported_to_a_later_client() {
     let supervisor = Supervisor::start(dir.path(), spec);
     let mut client = supervisor.connect(0).await;
     let error = client.next_error().await;
-    assert_eq!(
-        (error.code.as_str(), error.node.as_deref()),
-        ("infra/home", Some("n-0"))
-    );
+    assert_eq!((error.code().as_str(), error.node()), ("infra/home", Some("n-0")));
     assert_eq!(client.state().await.2, RunState::Gone);
 }
 
@@ -805,9 +786,9 @@ async fn lease_expiry_reverts_every_fault() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let error = client.next_error().await;
-    assert_eq!(error.code, "infra/lease-lost");
+    assert_eq!(error.code(), InfraCode::LeaseLost);
     assert!(
-        error.observed.contains("cleared 1 links") && error.observed.contains("resumed"),
+        error.to_string().contains("cleared 1 link") && error.to_string().contains("resumed"),
         "{error}"
     );
     client.wait_for_state(RunState::Running).await;
@@ -819,9 +800,9 @@ async fn lease_expiry_reverts_every_fault() {
     tokio::time::sleep(Duration::from_millis(700)).await;
     let mut client = supervisor.connect(0).await;
     let error = client.next_error().await;
-    assert_eq!(error.code, "infra/lease-lost");
+    assert_eq!(error.code(), InfraCode::LeaseLost);
     assert!(
-        error.observed.contains("cleared 1 links") && error.observed.contains("will be restarted"),
+        error.to_string().contains("cleared 1 link") && error.to_string().contains("restarted: n-0"),
         "{error}"
     );
     client.wait_for_state(RunState::Running).await;
@@ -853,7 +834,7 @@ async fn lease_expiry_restarts_a_process_that_exited_with_its_sibling() {
         client.wait_for_state(RunState::Gone).await;
         if sibling_down {
             let error = client.next_error().await;
-            assert!(error.observed.contains("will be restarted"), "{error}");
+            assert!(error.to_string().contains("restarted: n-0"), "{error}");
             client.wait_for_state(RunState::Running).await;
             assert_eq!(client.state().await.1, 2);
         } else {
@@ -907,7 +888,7 @@ async fn a_cut_survives_a_container_restart_but_not_lease_expiry() {
     let brief = Spec { lease: Ms(300), ..spec };
     let supervisor = Supervisor::start(source_dir.path(), brief);
     let mut client = supervisor.connect(0).await;
-    assert_eq!(client.next_error().await.code, "infra/lease-lost");
+    assert_eq!(client.next_error().await.code(), InfraCode::LeaseLost);
     wait_until("bytes after the lease", async || {
         client.probe_link(&link, Ms(200)).await.first_byte.is_some()
     })
@@ -1072,8 +1053,8 @@ fn an_unusable_spec_is_logged_as_an_error() {
     };
     assert!(run("{}").contains("missing field"));
     let mut other = spec(dir.path(), &[]);
-    other.protocol = PROTOCOL + 1;
-    assert!(run(&serde_json::to_string(&other).unwrap()).contains(&format!("version {PROTOCOL}")));
+    other.protocol = VERSION + 1;
+    assert!(run(&serde_json::to_string(&other).unwrap()).contains(&format!("version {VERSION}")));
     // The error names a port that is in use.
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut spec = spec(dir.path(), &[]);

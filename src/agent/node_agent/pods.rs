@@ -43,8 +43,8 @@ fn cgroup_names(uid: &str) -> [String; 2] {
 /// Returns whether any of these cgroup paths contains `name`. Excludes CRI-O's conmon, whose cgroup matches too but
 /// which runs in the host's namespaces.
 fn cgroups_contain(groups: &str, name: &str) -> bool {
-    let of_it = |group: &str| group.contains(name) && !group.contains("conmon-");
-    groups.lines().any(of_it)
+    let matches = |group: &str| group.contains(name) && !group.contains("conmon-");
+    groups.lines().any(matches)
 }
 
 /// Returns whether the process with this `/proc` directory belongs to the pod.
@@ -92,7 +92,7 @@ pub(super) fn in_netns_of_pids<T: Send + 'static>(
 ///
 /// # Errors
 /// See [`in_netns_of_pids`]. Also fails if the pod is not found.
-pub(super) fn in_pod_netns<T: Send + 'static>(
+pub(crate) fn in_pod_netns<T: Send + 'static>(
     uid: &str,
     act: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -158,7 +158,10 @@ pub(super) fn in_new_netns<T: Send + 'static>(act: impl FnOnce() -> io::Result<T
 
 /// Runs `act` on a temporary thread, so that the namespaces it enters do not affect the caller.
 pub(super) fn on_own_thread<T: Send + 'static>(act: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    let ended = std::thread::Builder::new().name("apart".to_owned()).spawn(act)?.join();
+    let ended = std::thread::Builder::new()
+        .name("namespace".to_owned())
+        .spawn(act)?
+        .join();
     ended.unwrap_or_else(|_| Err(io::Error::other("the thread in another namespace panicked")))
 }
 

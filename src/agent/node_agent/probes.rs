@@ -1,81 +1,23 @@
-//! Probes for pods without a supervisor, using UDP and TCP sockets that the node agent opens in the pod's network
-//! namespace (Linux).
+//! Probes for pods without a supervisor: their connections and processes (Linux).
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures::future::join_all;
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::TcpSocket;
 use trialnet_model::Ms;
-use trialnet_model::link::ProbeBurst;
 use trialnet_model::process::RunState;
-use trialnet_model::sync::lock;
 
 use super::pods;
-use super::protocol::{OpenConnection, Reply};
-use crate::udp_probe::ProbeListeners;
-use crate::{process_table, sockets, udp_probe};
-
-/// How long the TCP listener accepts connections.
-const ACCEPT_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// The UDP probe listeners, by pod, because two pods can use the same port.
-#[derive(Default)]
-pub(super) struct PodProbes(Mutex<BTreeMap<String, ProbeListeners>>);
-
-impl PodProbes {
-    /// Opens a UDP probe listener and a TCP listener in a pod.
-    pub(super) async fn listen(&self, pod: String) -> io::Result<Reply> {
-        let (datagrams, connections) = in_pod_netns(pod.clone(), || {
-            let connections = std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-            connections.set_nonblocking(true)?;
-            Ok((udp_probe::socket()?, connections))
-        })
-        .await?;
-        let tcp_port = connections.local_addr()?.port();
-        let connections = TcpListener::from_std(connections)?;
-        tokio::spawn(async move { drop(tokio::time::timeout(ACCEPT_TIMEOUT, accept(connections)).await) });
-        let listeners = {
-            let mut all = lock(&self.0);
-            all.retain(|_, listeners| !listeners.is_empty());
-            all.entry(pod).or_default().clone()
-        };
-        Ok(Reply::Listening {
-            datagrams: listeners.listen(datagrams)?,
-            connections: tcp_port,
-        })
-    }
-
-    /// Closes a pod's UDP listener and returns its counts.
-    pub(super) async fn take_counts(&self, pod: String, port: u16) -> io::Result<Reply> {
-        let listeners = lock(&self.0).get(&pod).cloned().unwrap_or_default();
-        let (counts, overrun) = in_pod_netns(pod, move || listeners.take_counts(port)).await?;
-        Ok(Reply::Counts { counts, overrun })
-    }
-}
-
-/// Accepts connections and closes them immediately.
-async fn accept(listener: TcpListener) {
-    while listener.accept().await.is_ok() {}
-}
-
-/// Sends a probe burst from a pod.
-pub(super) async fn send(pod: String, to: &[SocketAddr], sender: u16, burst: ProbeBurst) -> io::Result<Reply> {
-    let sockets = in_pod_netns(pod, move || udp_probe::sockets(burst)).await?;
-    let begun = Instant::now();
-    udp_probe::send(sockets, to, sender, burst).await?;
-    Ok(Reply::Sent {
-        took: begun.elapsed().into(),
-    })
-}
+use super::protocol::{ConnectionReport, OpenConnection};
+use crate::udp_probe::in_netns;
+use crate::{process_table, sockets};
 
 /// Reads the byte counters of a pod's connections, then measures the connect time from the pod to each address.
-pub(super) async fn probe_connections(pod: String, to: Vec<SocketAddr>, timeout: Ms) -> io::Result<Reply> {
+pub(super) async fn probe_connections(pod: String, to: Vec<SocketAddr>, timeout: Ms) -> io::Result<ConnectionReport> {
     let count = to.len();
-    let (sockets, loopback, open) = in_pod_netns(pod, move || {
+    let (sockets, loopback, open) = in_netns(Some(pod), move || {
         let sockets: io::Result<Vec<_>> = (0..=count).map(|_| TcpSocket::new_v4()).collect();
         // The kernel completes the handshake without a call to `accept`.
         let loopback = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
@@ -98,7 +40,7 @@ pub(super) async fn probe_connections(pod: String, to: Vec<SocketAddr>, timeout:
         });
         open.collect()
     });
-    Ok(Reply::Connections {
+    Ok(ConnectionReport {
         connect_times,
         loopback,
         open,
@@ -127,20 +69,12 @@ pub(super) fn processes(containers: &[String]) -> io::Result<Vec<Option<(u32, Ru
     containers.iter().map(inspect).collect()
 }
 
-/// Runs `act` in a pod's network namespace. Sockets opened there stay in it when used from other threads.
-async fn in_pod_netns<T: Send + 'static>(
-    pod: String,
-    act: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    let done = tokio::task::spawn_blocking(move || pods::in_pod_netns(&pod, act)).await;
-    done.map_err(io::Error::other).flatten()
-}
-
 #[cfg(test)]
 mod tests {
     use trialnet_testutil::{HANG_GUARD, reserve_port};
 
     use super::*;
+    use crate::udp_probe::{ProbeListeners, UdpProbe};
 
     #[tokio::test]
     async fn connect_time_is_reported_only_for_open_ports() {
@@ -155,7 +89,12 @@ mod tests {
     #[tokio::test]
     async fn probing_from_a_missing_pod_fails() {
         let pod = || "no-such-pod".to_owned();
-        assert!(PodProbes::default().listen(pod()).await.is_err());
+        assert!(
+            ProbeListeners::default()
+                .run(UdpProbe::Listen, Some(pod()))
+                .await
+                .is_err()
+        );
         assert!(probe_connections(pod(), Vec::new(), Ms(1)).await.is_err());
         assert_eq!(processes(&["0".repeat(64)]).unwrap(), [None]);
     }

@@ -1,4 +1,4 @@
-//! The protocol between trialnet and the node agent: newline-delimited JSON, one request at a time.
+//! The requests to the node agent, which serves one at a time on each connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -7,14 +7,9 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use trialnet_model::Ms;
-use trialnet_model::error::InfraError;
-use trialnet_model::link::ProbeBurst;
-use trialnet_model::process::{RunState, StressUsage};
 
-use crate::tamper::Tamper;
+use crate::udp_probe::UdpProbe;
 
-/// The protocol version.
-pub const PROTOCOL: u32 = 8;
 /// The node agent's port. It serves on its pod's 127.0.0.1, which a port-forward can reach but other pods cannot, and
 /// refuses connections to the pod IP.
 pub const PORT: u16 = 20_900;
@@ -22,77 +17,53 @@ pub const PORT: u16 = 20_900;
 /// A request to the node agent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum AgentRequest {
-    /// Authenticates. Must be the first request, and is repeated when the run's pods change. Returns [`Reply::Hello`].
+    /// Authenticates. Must be the first request, and is repeated when the run's pods change. Returns [`AgentInfo`].
     Hello {
-        /// [`PROTOCOL`].
-        protocol: u32,
         /// The run ID.
         run: String,
         /// The UIDs of the run's pods on this cluster node. Requests about any other pod or container are refused.
-        #[serde(default)]
         pods: BTreeSet<String>,
         /// The [`token`] for this run and these pods.
         token: String,
     },
-    /// Applies packet and process rules to pods for the duration of the lease. Returns [`Reply::Applied`].
+    /// Applies packet and process rules to pods for the duration of the lease. Returns the UIDs of the pods without
+    /// processes, which have not started or have exited.
     Apply {
         /// The time after which the rules expire and paused processes resume.
         lease: Ms,
         /// The run's pods on this cluster node, each with its complete rules.
         pods: Vec<PodRules>,
-        /// A deliberate malfunction, for tests.
-        #[serde(default)]
-        tamper: Option<Tamper>,
     },
-    /// Sends SIGKILL to all processes in the containers. Returns [`Reply::Applied`].
+    /// Sends SIGKILL to all processes in the containers.
     Kill {
         /// The pod UID.
         pod: String,
         /// The container IDs, without the runtime prefix.
         containers: Vec<String>,
-        /// A deliberate malfunction, for tests.
-        #[serde(default)]
-        tamper: Option<Tamper>,
     },
-    /// Reads the process state of a pod's containers. Returns [`Reply::Processes`].
+    /// Returns the oldest PID and the `RunState` of each container, in request order; `None` if it has no process.
     Processes {
         /// The pod UID.
         pod: String,
         /// The container IDs.
         containers: Vec<String>,
     },
-    /// Measures the resource usage of a fault's stressors. Returns [`Reply::StressUsage`].
+    /// Returns the `StressUsage` of a fault's stressor in each container, in request order; `None` if it has exited.
     MeasureStress {
         /// The container IDs.
         containers: Vec<String>,
         /// The fault ID.
         fault: String,
     },
-    /// Opens a UDP probe listener and a TCP listener in a pod for a short time. Returns [`Reply::Listening`].
-    Listen {
+    /// Performs a step of a UDP probe in a pod.
+    Udp {
         /// The pod UID.
         pod: String,
+        /// The step.
+        probe: UdpProbe,
     },
-    /// Sends a probe burst from a pod. Returns [`Reply::Sent`] when it is complete.
-    Send {
-        /// The pod UID.
-        pod: String,
-        /// The destinations.
-        to: Vec<SocketAddr>,
-        /// The sender ID in each datagram.
-        sender: u16,
-        /// The burst sent to each destination.
-        burst: ProbeBurst,
-    },
-    /// Closes a UDP probe listener and reads its counts. Returns [`Reply::Counts`].
-    ReadCounts {
-        /// The pod UID.
-        pod: String,
-        /// The listener's port.
-        port: u16,
-    },
-    /// Reads the byte counters of a pod's connections, then connects from the pod to each address. Returns
-    /// [`Reply::Connections`].
+    /// Reads the byte counters of a pod's connections, then connects from the pod to each address. Returns a
+    /// [`ConnectionReport`].
     ProbeConnections {
         /// The pod UID.
         pod: String,
@@ -102,7 +73,8 @@ pub enum AgentRequest {
         timeout: Ms,
     },
     /// Remounts a volume read-only or read-write in a pod's containers. Fails if a file on it is open for writing. Has
-    /// no lease of its own: the mount disappears with the container. Returns [`Reply::Applied`].
+    /// no lease of its own: the mount disappears with the container. Returns the pod's UID in a list if
+    /// it has no such mount, and otherwise an empty list.
     Mount {
         /// The pod UID.
         pod: String,
@@ -110,9 +82,6 @@ pub enum AgentRequest {
         path: PathBuf,
         /// Whether to make it read-only.
         read_only: bool,
-        /// A deliberate malfunction, for tests.
-        #[serde(default)]
-        tamper: Option<Tamper>,
     },
 }
 
@@ -128,15 +97,13 @@ impl AgentRequest {
                 });
                 (pods.iter().map(|rules| &rules.pod).collect(), containers.collect())
             }
-            Self::Kill { pod, containers, .. } | Self::Processes { pod, containers } => {
+            Self::Kill { pod, containers } | Self::Processes { pod, containers } => {
                 (vec![pod], containers.iter().collect())
             }
             Self::MeasureStress { containers, .. } => (Vec::new(), containers.iter().collect()),
-            Self::Listen { pod }
-            | Self::Send { pod, .. }
-            | Self::ReadCounts { pod, .. }
-            | Self::ProbeConnections { pod, .. }
-            | Self::Mount { pod, .. } => (vec![pod], Vec::new()),
+            Self::Udp { pod, .. } | Self::ProbeConnections { pod, .. } | Self::Mount { pod, .. } => {
+                (vec![pod], Vec::new())
+            }
         }
     }
 }
@@ -156,15 +123,12 @@ pub struct Rules {
     /// Loss rules for incoming packets, applied in order.
     pub losses: Vec<LossRule>,
     /// Delay rules for incoming packets that were not dropped.
-    #[serde(default)]
     pub delays: Vec<DelayRule>,
     /// Rate limits for outgoing packets.
     pub rate_limits: Vec<EgressLimit>,
     /// The IDs of the paused containers. A replacement container is not paused.
-    #[serde(default)]
     pub paused: Vec<String>,
     /// The CPU stressors in its containers.
-    #[serde(default)]
     pub stressors: Vec<CpuStressor>,
 }
 
@@ -239,67 +203,39 @@ pub struct EgressLimit {
     pub rate: u64,
 }
 
-/// The node agent's response to a request.
-pub type AgentResponse = Result<Reply, InfraError>;
+/// The node agent's identity and capabilities.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AgentInfo {
+    /// A random value chosen at startup, used to detect restarts.
+    pub incarnation: u64,
+    /// The features whose startup probe has failed on this cluster node, each with the reason.
+    pub unsupported: BTreeMap<Feature, String>,
+}
 
-/// A successful response from the node agent.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Reply {
-    /// The node agent's identity and capabilities.
-    Hello {
-        /// [`PROTOCOL`].
-        protocol: u32,
-        /// A random value chosen at startup, used to detect restarts.
-        #[serde(default)]
-        incarnation: u64,
-        /// The reason why packet loss is unsupported on this cluster node, if its startup probe failed.
-        loss_unsupported: Option<String>,
-        /// The reason why packet delays are unsupported, if they are.
-        delay_unsupported: Option<String>,
-        /// The reason why rate limits are unsupported, if they are.
-        rate_limit_unsupported: Option<String>,
-        /// The reason why pausing processes is unsupported, if it is.
-        pause_unsupported: Option<String>,
-        /// The reason why CPU stress is unsupported, if it is.
-        stress_unsupported: Option<String>,
-    },
-    /// The request was applied.
-    Applied {
-        /// The pods for which no process was found, because they have not started or have exited.
-        absent: Vec<String>,
-    },
-    /// The oldest PID and the state of each container, in request order; `None` for a container without processes.
-    Processes(Vec<Option<(u32, RunState)>>),
-    /// The usage of each stressor, in request order; `None` if it is not running.
-    StressUsage(Vec<Option<StressUsage>>),
-    /// The ports of the new listeners.
-    Listening {
-        /// The UDP port that counts probe datagrams.
-        datagrams: u16,
-        /// The TCP port that accepts connections.
-        connections: u16,
-    },
-    /// The probe burst was sent.
-    Sent {
-        /// The time taken to send it.
-        took: Ms,
-    },
-    /// The counts of a UDP probe listener.
-    Counts {
-        /// The number of datagrams, by sender ID.
-        counts: BTreeMap<u16, u32>,
-        /// The number of datagrams dropped because the receive buffer was full.
-        overrun: u64,
-    },
-    /// The results of connection probes from a pod.
-    Connections {
-        /// The connect time to each destination, in request order; `None` on failure or timeout.
-        connect_times: Vec<Option<Ms>>,
-        /// The loopback connect time, a baseline for the cluster node's load.
-        loopback: Option<Ms>,
-        /// The pod's established connections; `None` if the kernel does not list them.
-        open: Option<Vec<OpenConnection>>,
-    },
+/// An ability of the node agent that depends on the cluster node's kernel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Feature {
+    /// Dropping packets.
+    Loss,
+    /// Delaying packets.
+    Delay,
+    /// Limiting the rate of packets.
+    RateLimit,
+    /// Pausing a pod's processes.
+    Pause,
+    /// Stressing a container's CPUs.
+    Stress,
+}
+
+/// The results of connection probes from a pod.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConnectionReport {
+    /// The connect time to each destination, in request order; `None` on failure or timeout.
+    pub connect_times: Vec<Option<Ms>>,
+    /// The loopback connect time, a baseline for the cluster node's load.
+    pub loopback: Option<Ms>,
+    /// The pod's established connections; `None` if the kernel does not list them.
+    pub open: Option<Vec<OpenConnection>>,
 }
 
 /// The token that authorizes `run` to act on the pods with these UIDs, derived from the key of the cluster's agents.

@@ -21,8 +21,7 @@ use trialnet_model::sync::lock;
 use super::pods;
 use super::protocol::CpuStressor;
 use crate::process_table::ProcessId;
-use crate::supervise::usage;
-use crate::{STRESS, nodes, process_table};
+use crate::{process_table, stress, usage};
 
 /// The cluster node's cgroup root, accessed through PID 1 because a container may see only its own cgroups.
 const CGROUP_ROOT: &str = "/proc/1/root/sys/fs/cgroup";
@@ -62,7 +61,7 @@ impl Stressors {
         let mut all = lock(&self.0);
         all.retain(|(container, fault), stressor| {
             let same =
-                |busy: &CpuStressor| busy.container == *container && busy.fault == *fault && busy.cpu == stressor.cpu;
+                |one: &CpuStressor| one.container == *container && one.fault == *fault && one.cpu == stressor.cpu;
             stressor.pod != pod || desired.iter().any(same) && stressor.is_running()
         });
         let until = Instant::now() + lease;
@@ -75,7 +74,9 @@ impl Stressors {
             let stressor = Stressor {
                 pod: pod.to_owned(),
                 cpu: *cpu,
-                child: start(container, *cpu)?,
+                child: stress::command(&own_command()?, *cpu, 0)
+                    .args(["--within", container])
+                    .spawn()?,
                 until,
             };
             all.insert(key, stressor);
@@ -116,18 +117,8 @@ impl Stressors {
 /// Returns this process's command line up to the subcommand.
 fn own_command() -> io::Result<Vec<String>> {
     let line = fs::read_to_string("/proc/self/cmdline")?;
-    let args = line.split('\0').take_while(|arg| !["agent", STRESS[0]].contains(arg));
+    let args = line.split('\0').take_while(|arg| !["agent", "stress"].contains(arg));
     Ok(args.map(str::to_owned).collect())
-}
-
-fn start(container: &str, cpu: u32) -> io::Result<Child> {
-    let own = own_command()?;
-    let (exe, first) = own.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-    let [arg, threads, bytes] = STRESS.map(str::to_owned);
-    let stress_args = [arg, threads, cpu.to_string(), bytes, "0".to_owned()];
-    let within = ["--within".to_owned(), container.to_owned()];
-    let args = [first, &stress_args, &within].concat();
-    nodes::shim_command(Path::new(exe), first, Path::new(exe), &args).spawn()
 }
 
 /// Runs `cpu` busy threads in the container with this ID, and returns when they exit.
@@ -146,10 +137,11 @@ pub(crate) fn run_in_container(container: &str, cpu: u32) -> io::Result<ExitCode
     setns(File::open(format!("/proc/{pid}/ns/pid"))?, CloneFlags::CLONE_NEWPID)?;
     let own = own_command()?;
     let (exe, first) = own.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    // Unlike `stress::command`, this keeps the worker in this process group.
     let status = (Command::new(exe).args(first))
         .args(["shim", "--supervisor", &std::process::id().to_string(), "--"])
         .args(&own)
-        .args([STRESS[0], STRESS[1], &cpu.to_string(), STRESS[2], "0"])
+        .args(["stress", "--cpu", &cpu.to_string(), "--memory", "0"])
         .stdin(Stdio::null())
         .status()?;
     let ended = status.code().and_then(|code| u8::try_from(code).ok());

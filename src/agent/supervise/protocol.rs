@@ -1,6 +1,6 @@
-//! The supervisor's spec, and its protocol with trialnet: newline-delimited JSON over TCP.
+//! The supervisor's spec, requests and events.
 //!
-//! The supervisor listens on a loopback port, which only the pod's own containers and a port-forward can reach. Any
+//! In a container, the supervisor listens on a loopback port, which only the pod's own containers and a port-forward can reach. Any
 //! number of connections may be open, and each receives all events. The node under test shares that loopback, so a
 //! connection must begin with the run's token; the pod contains only its digest.
 
@@ -11,18 +11,16 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 use trialnet_model::error::InfraError;
-use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, LinkShape, ProbeBurst};
-use trialnet_model::process::{RunState, StressUsage};
+use trialnet_model::link::{LinkId, LinkProbeOptions, LinkShape};
+use trialnet_model::process::RunState;
 use trialnet_model::record::NodeEvent;
 use trialnet_model::spec::WritePolicy;
 use trialnet_model::traffic::Socket;
-use trialnet_model::volume::{Damage, Digest, SnapshotOp, Writable};
+use trialnet_model::volume::{Damage, SnapshotOp};
 use trialnet_model::{Ms, NodeName, Stress};
 
-/// The version of the spec and the protocol.
-pub const PROTOCOL: u32 = 6;
-/// The longest request line, in bytes. A longer one closes the connection.
-pub const MAX_REQUEST: usize = 1 << 20;
+use crate::udp_probe::UdpProbe;
+use crate::wire::Outbox;
 
 /// The SHA-256 digest of a token, in hex.
 #[must_use]
@@ -37,7 +35,7 @@ pub const CONTINUED: &[u8] = b"\x1f\n";
 /// A supervisor's configuration: the file passed to `trialnet supervise --spec FILE`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Spec {
-    /// [`PROTOCOL`].
+    /// [`crate::wire::VERSION`].
     pub protocol: u32,
     /// The run ID.
     pub run: String,
@@ -120,36 +118,41 @@ pub struct SocketReport {
     pub external: Vec<Socket>,
 }
 
-/// A request with its ID.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Call {
-    /// Echoed in the response; unique per connection.
-    pub id: u64,
-    /// The request.
-    pub request: SupervisorRequest,
+/// The definition of a node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct NodeDef {
+    /// The node name.
+    pub name: NodeName,
+    /// The working directory of its processes.
+    pub home: PathBuf,
+    /// The paths of its volumes.
+    pub volumes: Vec<PathBuf>,
+    /// Its processes.
+    pub components: Vec<ComponentDef>,
 }
 
-/// A request to a supervisor.
+/// The definition of one process of a node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ComponentDef {
+    /// The component name.
+    pub name: String,
+    /// The version name, for records.
+    pub version: String,
+    /// The path of the binary.
+    pub binary: PathBuf,
+    /// Its arguments.
+    pub args: Vec<String>,
+    /// Its environment. In a container, it is added to the container's.
+    pub env: BTreeMap<String, String>,
+}
+
+/// A request to a supervisor. Every supervisor serves the requests up to [`Self::Read`]; the others need a container.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SupervisorRequest {
-    /// Authenticates; must be the first request on a connection. Returns [`Reply::Hello`], followed by the
-    /// unacknowledged errors and the events since `after`.
-    Hello {
-        /// The number of the last event that the client has from this pod, or 0 for all. A future number is from
-        /// another pod and counts as 0.
-        after: u64,
-        /// The run's token. A wrong one returns `infra/supervisor-refused` and closes the connection.
-        token: String,
-    },
-    /// Starts the process if it is down.
+    /// Starts the components that are down. Fails if there is none.
     Start,
     /// Sends SIGKILL and holds the process down under the lease. Responds when all its processes have exited.
     Kill,
-    /// Declares, under the lease, that another component of the node is held down. If this process exits meanwhile, it
-    /// restarts with that component.
-    SiblingDown,
-    /// Sends SIGKILL, responds, and exits the supervisor with code 137, so that the kubelet restarts the container.
-    Crash,
     /// Sends SIGTERM, then SIGKILL after the grace period, and holds the process down under the lease. Responds when
     /// all its processes have exited.
     Stop(Ms),
@@ -157,142 +160,107 @@ pub enum SupervisorRequest {
     Pause,
     /// Sends SIGCONT.
     Resume,
-    /// Sets the state of all of this component's links, under the lease. Links not listed are cleared.
-    Shape(Vec<LinkShape>),
-    /// Sets the stressors by fault ID, under the lease. Stressors not listed are stopped.
-    Stress(BTreeMap<String, Stress>),
-    /// Has the prober measure this fault's stressor. Returns [`Reply::StressUsage`].
-    MeasureStress(String),
+    /// Empties the volumes; the node must be down.
+    Wipe,
+    /// Corrupts files in the first volume; the node must be down.
+    Corrupt(Vec<Damage>),
+    /// Creates or restores a snapshot, or writes a file, in the first volume; the node must be down.
+    Copy(SnapshotOp),
+    /// Returns the text of a small file in the first volume.
+    Read(String),
+
+    /// Authenticates; must be the first request on a connection. Returns [`Hello`], followed by the unacknowledged
+    /// errors and the events since `after`.
+    Hello {
+        /// The number of the last event that the client has from this pod, or 0 for all. A future number is from
+        /// another pod and counts as 0.
+        after: u64,
+        /// The run's token. A wrong one returns `infra/supervisor-refused` and closes the connection.
+        token: String,
+    },
     /// Acknowledges the error with this ID, so that it is not repeated.
     Acknowledge(u64),
     /// Renews the lease.
     Renew,
-    /// Empties the volumes; the process must be down.
-    Wipe,
-    /// Corrupts files in the first volume; the process must be down.
-    Corrupt(Vec<Damage>),
-    /// Creates or restores a snapshot, or writes a file, in the first volume; the process must be down.
-    Copy(SnapshotOp),
-    /// Reads a small file in the first volume. Returns [`Reply::Text`].
-    Read(String),
-    /// Has the prober hash the matching files in the first volume. Returns [`Reply::Digests`].
-    Digests(String),
+    /// Sends SIGKILL, responds, and exits the supervisor with code 137, so that the kubelet restarts the container.
+    Crash,
+    /// Declares, under the lease, that another component of the node is held down. If this process exits meanwhile, it
+    /// restarts with that component.
+    SiblingDown,
+    /// Sets the state of all of this component's links, under the lease. Links not listed are cleared.
+    Shape(Vec<LinkShape>),
+    /// Sets the stressors by fault ID, under the lease. Stressors not listed are stopped.
+    Stress(BTreeMap<String, Stress>),
     /// Declares whether a fault makes the first volume read-only. If the lease expires meanwhile, the container exits,
     /// because only a new container gets the original mount.
     MarkReadOnly(bool),
-    /// Has the prober check whether the first volume is writable. Returns [`Reply::Volume`].
-    Volume,
-    /// Has the prober read the process state. Returns [`Reply::State`].
+
+    /// Has the prober read the [`ProcessState`].
     State,
-    /// Has the prober probe links of this component. Returns [`Reply::Links`].
+    /// Has the prober probe links of this component. Returns a `LinkEvidence` for each, in request order.
     Probe {
         /// The links to probe.
         links: Vec<LinkId>,
         /// The probe options.
         options: LinkProbeOptions,
     },
-    /// Lists the component's sockets and the links that it uses. Returns [`Reply::Sockets`].
+    /// Has the prober list the component's sockets. Returns a [`SocketReport`], or `None` if the kernel has no list.
     Sockets,
-    /// Has the prober open a short-lived UDP probe listener. Returns [`Reply::Listening`].
-    Listen,
-    /// Has the prober send a probe burst. Returns [`Reply::Sent`] when it is complete.
-    Send {
-        /// The destinations.
-        to: Vec<SocketAddr>,
-        /// The sender ID in each datagram.
-        sender: u16,
-        /// The burst sent to each destination.
-        burst: ProbeBurst,
-    },
-    /// Closes a UDP probe listener and reads its counts. Returns [`Reply::Counts`].
-    ReadCounts {
-        /// The listener's port.
-        port: u16,
-    },
+    /// Has the prober hash the matching files in the first volume. Returns a `Digest` for each.
+    Digests(String),
+    /// Has the prober check the first volume. Returns a `Writable`.
+    Volume,
+    /// Has the prober measure this fault's stressor. Returns a `StressUsage`, or `None` if it is not running.
+    MeasureStress(String),
+    /// Has the prober perform a step of a UDP probe.
+    Udp(UdpProbe),
 }
 
-/// A message from a supervisor.
+/// The reply to [`SupervisorRequest::Hello`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hello {
+    /// The number of the last event so far.
+    pub last: u64,
+    /// The ordinal of this container in its pod, from 1.
+    pub container: u32,
+}
+
+/// The state of a component's process according to the kernel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProcessState {
+    /// The latest generation's PID, in the container's PID namespace.
+    pub pid: Option<u32>,
+    /// The latest generation, counted per pod.
+    pub generation: u32,
+    /// The run state.
+    pub run: RunState,
+}
+
+/// An event from a supervisor. A container's supervisor numbers its events and repeats them on new connections; the
+/// local supervisor sends each once, with the number 0.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum SupervisorMessage {
-    /// The response to a request on this connection.
-    Response {
-        /// The request ID.
-        id: u64,
-        /// The result.
-        result: Result<Reply, InfraError>,
-    },
-    /// A process event.
-    Event {
-        /// The sequence number, from 1, across all containers of this pod.
+pub enum Event {
+    /// A process has started or exited.
+    Node {
+        /// The sequence number, from 1, across all containers of the pod.
         number: u64,
+        /// The node.
+        node: NodeName,
         /// The event. Its generation is counted per pod.
         event: NodeEvent,
     },
-    /// An infrastructure error, such as an expired lease. Sent to all connections, and repeated on new ones until
-    /// acknowledged.
-    InfraError {
-        /// Unique within the pod; 0 for an error that is not repeated.
+    /// An infrastructure error, such as an expired lease. It is repeated until it is acknowledged.
+    Error {
+        /// Unique within the pod.
         id: u64,
         /// The error.
         error: InfraError,
     },
 }
 
-/// A successful response from a supervisor.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Reply {
-    /// The request succeeded.
-    Done,
-    /// The supervisor's identity.
-    Hello {
-        /// [`PROTOCOL`].
-        protocol: u32,
-        /// The node.
-        node: NodeName,
-        /// The component.
-        component: String,
-        /// The number of the last event so far.
-        last: u64,
-        /// The ordinal of this container in its pod, from 1.
-        #[serde(default)]
-        container: u32,
-    },
-    /// The process state according to the kernel.
-    State {
-        /// The latest generation's PID, in the container's PID namespace.
-        pid: Option<u32>,
-        /// The latest generation, counted per pod.
-        generation: u32,
-        /// The run state.
-        run: RunState,
-    },
-    /// The evidence for each link, in request order.
-    Links(Vec<LinkEvidence>),
-    /// The component's sockets; `None` if the kernel does not list them.
-    Sockets(Option<SocketReport>),
-    /// The content of a file.
-    Text(String),
-    /// The digests of the matching files.
-    Digests(Vec<Digest>),
-    /// Whether the first volume is writable.
-    Volume(Writable),
-    /// The stressor's usage; `None` if it is not running.
-    StressUsage(Option<StressUsage>),
-    /// The probe burst was sent.
-    Sent {
-        /// The time taken to send it.
-        took: Ms,
-    },
-    /// A UDP probe listener was opened.
-    Listening {
-        /// The listener's port.
-        port: u16,
-    },
-    /// The counts of a UDP probe listener.
-    Counts {
-        /// The number of datagrams, by sender ID.
-        counts: BTreeMap<u16, u32>,
-        /// The number of datagrams, from unknown senders, dropped because the receive buffer was full.
-        overrun: u64,
-    },
+impl Event {
+    /// Sends the event to all `clients`, and removes those that have disconnected.
+    pub(super) fn broadcast(&self, clients: &mut Vec<Outbox>) {
+        clients.retain(|client| client.send_event(self));
+    }
 }

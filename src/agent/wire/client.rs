@@ -18,6 +18,8 @@ const NOTIFY_ID: u64 = 1;
 
 impl Outbox {
     fn send_request(&self, id: u64, request: &impl Serialize) {
+        #[cfg(feature = "test-support")]
+        let request = crate::test_support::tamper::rewrite(request);
         self.send(&Call {
             version: VERSION,
             id,

@@ -90,6 +90,12 @@ impl Connection {
         }
     }
 
+    /// Sends an error without reading a request, and closes the connection.
+    pub async fn refuse(self, error: InfraError) {
+        self.responder(0).fail(error);
+        self.close().await;
+    }
+
     /// Writes the queued messages and closes the connection. Lets the client close first, because closing a socket with
     /// unread input sends a reset, which could discard them.
     pub async fn close(mut self) {

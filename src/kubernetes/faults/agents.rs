@@ -12,12 +12,12 @@ use std::time::Duration;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::Service;
 use kube::Client;
+use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_agent::node_agent::protocol::{AgentRequest, PodRules, Reply, Rules};
-use trialnet_agent::tamper::Tamper;
-use trialnet_model::error::{InfraError, infra_error, node_infra_error};
+use trialnet_agent::node_agent::protocol::{AgentRequest, Feature, PodRules, Rules};
+use trialnet_model::error::{InfraCode, InfraError, infra_error, node_infra_error};
 use trialnet_model::link::{LinkShape, PacketShape};
 use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
@@ -46,7 +46,6 @@ struct Inner {
     /// Why the agents could not be placed on the run's cluster nodes.
     placement_error: Mutex<Option<String>>,
     lease: Ms,
-    tamper: Option<Tamper>,
     records: mpsc::UnboundedSender<Record>,
     /// The run's own pods; `agents` has the agents' pods.
     pods: PodWatcher,
@@ -143,7 +142,7 @@ impl NodeAgents {
         (run, namespace): (&str, &str),
         key: &[u8],
         pods: PodWatcher,
-        (lease, tamper): (Ms, Option<Tamper>),
+        lease: Ms,
         records: mpsc::UnboundedSender<Record>,
     ) -> Result<Self, InfraError> {
         let services = Box::pin(api.list::<Service>(Some(namespace), ""))
@@ -160,7 +159,6 @@ impl NodeAgents {
             key: key.to_vec(),
             placement_error: Mutex::default(),
             lease,
-            tamper,
             records,
             agents: PodWatcher::spawn(api, SYSTEM, None),
             pods,
@@ -209,12 +207,11 @@ impl NodeAgents {
             pod,
             path: path.to_owned(),
             read_only,
-            tamper: inner.tamper,
         };
         let mut state = inner.applied.lock().await;
         let connection = state.connections.remove(&host);
         let (connection, absent) = inner
-            .send_command(&host, connection, &request, Deadlines::allowing_slow_connect(timeout))
+            .request::<Vec<String>>(&host, connection, &request, Deadlines::allowing_slow_connect(timeout))
             .await?;
         state.connections.insert(host, connection);
         if read_only && !absent.is_empty() {
@@ -240,41 +237,18 @@ impl NodeAgents {
             done = inner.send_rules(&mut state, commands, Deadlines::after(start.duration() / 2)) => done?,
             stuck = inner.wait_for_pod_error() => return Err(stuck),
         }
+        let features = [
+            (requirements.packets, Feature::Loss, "packet loss"),
+            (requirements.delays, Feature::Delay, "packet delay"),
+            (requirements.rates, Feature::RateLimit, "rate limits"),
+            (requirements.pauses, Feature::Pause, "pausing pod processes"),
+            (requirements.stresses, Feature::Stress, "CPU stress in pods"),
+        ];
         for (host, connection) in &state.connections {
-            let requirements = [
-                (
-                    requirements.packets,
-                    "support for packet loss",
-                    &connection.loss_unsupported,
-                ),
-                (
-                    requirements.delays,
-                    "support for packet delay",
-                    &connection.delay_unsupported,
-                ),
-                (
-                    requirements.rates,
-                    "support for rate limits",
-                    &connection.rate_unsupported,
-                ),
-                (
-                    requirements.pauses,
-                    "support for pausing pod processes",
-                    &connection.pause_unsupported,
-                ),
-                (
-                    requirements.stresses,
-                    "support for CPU stress in pods",
-                    &connection.stress_unsupported,
-                ),
-            ];
-            for (needed, what, cannot) in requirements {
-                if let Some(reason) = cannot.clone().filter(|_| needed) {
-                    return Err(infra_error(
-                        "infra/agent-unsupported",
-                        format!("{what} on {host}"),
-                        reason,
-                    ));
+            for (is_needed, feature, name) in features {
+                if let Some(reason) = connection.info.unsupported.get(&feature).filter(|_| is_needed) {
+                    let message = format!("no support for {name} on {host}: {reason}");
+                    return Err(InfraError::new(InfraCode::AgentUnsupported, message));
                 }
             }
         }
@@ -343,21 +317,20 @@ impl NodeAgents {
         let request = AgentRequest::Kill {
             pod: target.pod.clone(),
             containers: target.ids(),
-            tamper: self.inner.tamper,
         };
-        self.request(&target.host, &request, timeout).await.map(drop)
+        self.request(&target.host, &request, timeout).await
     }
 
     /// Sends a request to a cluster node's agent on a separate connection, concurrently with rule updates.
     ///
     /// # Errors
     /// `infra/agent-timeout` or an agent's error.
-    pub(crate) async fn request(
+    pub(crate) async fn request<T: DeserializeOwned>(
         &self,
         host: &str,
         request: &AgentRequest,
         timeout: Duration,
-    ) -> Result<Reply, InfraError> {
+    ) -> Result<T, InfraError> {
         let inner = &self.inner;
         let connection = lock(&inner.idle_connections).get_mut(host).and_then(Vec::pop);
         let (connection, reply) = inner
@@ -547,9 +520,8 @@ impl Inner {
                 let request = AgentRequest::Apply {
                     lease: self.lease,
                     pods: pods.clone(),
-                    tamper: self.tamper,
                 };
-                let done = self.send_command(&host, connection, &request, limit).await;
+                let done = self.request::<Vec<String>>(&host, connection, &request, limit).await;
                 (host, pods, done)
             });
         }
@@ -558,7 +530,9 @@ impl Inner {
             match done {
                 Ok((connection, absent)) => {
                     let lease = self.lease.duration();
-                    for (pod, interruption) in state.record_ack((&host, connection.incarnation), lease, pods, &absent) {
+                    for (pod, interruption) in
+                        state.record_ack((&host, connection.info.incarnation), lease, pods, &absent)
+                    {
                         // The receiver is gone once the run is over.
                         drop(
                             self.records
@@ -622,12 +596,6 @@ impl Inner {
 /// Returns the pods that are nodes of the run.
 fn node_pods(view: &NamespaceView) -> impl Iterator<Item = &watch::Pod> {
     view.pods.values().filter(|pod| pod.node.is_some())
-}
-
-/// Builds the error for a response that does not match its request.
-pub(crate) fn unexpected_reply(host: &str, reply: &Reply) -> InfraError {
-    let expected = format!("a matching response from the node agent on {host}");
-    infra_error("infra/agent-failed", expected, format!("{reply:?}"))
 }
 
 fn no_mount(node: &str) -> InfraError {

@@ -8,16 +8,18 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Mutex;
 
 use futures::future::try_join_all;
-use trialnet_agent::node_agent::protocol::{AgentRequest, OpenConnection, Reply};
-use trialnet_model::error::{InfraError, node_infra_error};
+use serde::de::DeserializeOwned;
+use trialnet_agent::node_agent::protocol::{AgentRequest, ConnectionReport, OpenConnection};
+use trialnet_agent::udp_probe::UdpProbe;
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketShape};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName};
 
 use crate::REQUEST_TIMEOUT;
 use crate::api::watch::PodWatcher;
-use crate::faults::agents::{NodeAgents, unexpected_reply};
-use crate::faults::udp_probe;
+use crate::faults::agents::NodeAgents;
+use crate::faults::udp_probe::{self, UdpProber};
 
 /// The active link shapes and packet filters. The engine sets them separately, but the agents take them together.
 #[derive(Default)]
@@ -59,29 +61,18 @@ pub(crate) struct AgentProbe<'a> {
 
 impl AgentProbe<'_> {
     /// Sends a request about a node's pod, given by its UID, to the agent of that pod's cluster node.
-    pub(crate) async fn request(
+    async fn request_about<T: DeserializeOwned>(
         &self,
         node: &str,
         request: impl FnOnce(String) -> AgentRequest,
-    ) -> Result<Reply, InfraError> {
+    ) -> Result<T, InfraError> {
         let location = self.pods.with_view(|view| {
             let pod = view.pod_of(node)?;
             Some((pod.host.clone()?, pod.uid.clone()))
         });
-        let none = || node_infra_error("infra/io", node, "a pod to probe from", "the node has no scheduled pod");
+        let none = || InfraError::new(InfraCode::Io, "the node has no scheduled pod to probe from").on_node(node);
         let (host, pod) = location.ok_or_else(none)?;
         self.agents.request(&host, &request(pod), REQUEST_TIMEOUT).await
-    }
-
-    /// Listens in a node's pod. Returns the addresses at which datagrams are counted and connections are accepted.
-    pub(crate) async fn listen(&self, node: &str) -> Result<(SocketAddr, SocketAddr), InfraError> {
-        let (datagrams, connections) = match self.request(node, |pod| AgentRequest::Listen { pod }).await? {
-            Reply::Listening { datagrams, connections } => (datagrams, connections),
-            other => return Err(unexpected_reply(node, &other)),
-        };
-        let ip = self.pods.with_view(|view| view.pod_of(node)?.ip.clone());
-        let at = |port| udp_probe::pod_address(node, ip.as_deref(), port);
-        Ok((at(datagrams)?, at(connections)?))
     }
 
     /// Probes links. All connections between two pods count for their link, whichever side dialled.
@@ -91,31 +82,25 @@ impl AgentProbe<'_> {
         options: &LinkProbeOptions,
     ) -> Result<Vec<LinkEvidence>, InfraError> {
         let dialled: BTreeSet<&NodeName> = links.iter().map(|link| &link.to).collect();
-        let listening = try_join_all(dialled.iter().map(|node| self.listen(node))).await?;
+        let listening = try_join_all(dialled.iter().map(|node| udp_probe::listen(self, node))).await?;
         let listening: BTreeMap<&NodeName, SocketAddr> = dialled
             .into_iter()
-            .zip(listening.into_iter().map(|(_, to)| to))
+            .zip(
+                listening
+                    .into_iter()
+                    .map(|(ip, ports)| SocketAddr::new(ip, ports.connections)),
+            )
             .collect();
         let ends: BTreeSet<&NodeName> = links.iter().flat_map(|link| [&link.from, &link.to]).collect();
         let (listening, timeout) = (&listening, options.timeout);
         let reached = try_join_all(ends.iter().map(|node| async move {
             let own: Vec<&LinkId> = links.iter().filter(|link| link.from == **node).collect();
             let to = own.iter().map(|link| listening[&link.to]).collect();
-            match self
-                .request(node, |pod| AgentRequest::ProbeConnections { pod, to, timeout })
-                .await?
-            {
-                Reply::Connections {
-                    connect_times,
-                    loopback,
-                    open,
-                } => {
-                    let connect_times: BTreeMap<&NodeName, Option<Ms>> =
-                        own.into_iter().map(|link| &link.to).zip(connect_times).collect();
-                    Ok((connect_times, loopback, open))
-                }
-                other => Err(unexpected_reply(node, &other)),
-            }
+            let request = |pod| AgentRequest::ProbeConnections { pod, to, timeout };
+            let report: ConnectionReport = self.request_about(node, request).await?;
+            let connect_times: BTreeMap<&NodeName, Option<Ms>> =
+                own.into_iter().map(|link| &link.to).zip(report.connect_times).collect();
+            Ok::<_, InfraError>((connect_times, report.loopback, report.open))
         }))
         .await?;
         let reached: BTreeMap<&NodeName, _> = ends.into_iter().zip(reached).collect();
@@ -131,6 +116,16 @@ impl AgentProbe<'_> {
             })
         };
         links.iter().map(evidence).collect()
+    }
+}
+
+impl UdpProber for AgentProbe<'_> {
+    async fn request<T: DeserializeOwned + Send>(&self, node: &str, probe: UdpProbe) -> Result<T, InfraError> {
+        self.request_about(node, |pod| AgentRequest::Udp { pod, probe }).await
+    }
+
+    fn pod_ip(&self, node: &str) -> Option<String> {
+        self.pods.with_view(|view| view.pod_of(node)?.ip.clone())
     }
 }
 

@@ -2,35 +2,35 @@
 //! datagrams.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
 
 use futures::future::try_join_all;
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
-use trialnet_model::error::{InfraError, node_infra_error};
-use trialnet_model::link::{PROBER, PacketEvidence, ProbeBurst};
+use trialnet_agent::udp_probe::{DatagramCounts, ProbePorts, UdpProbe};
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::link::{PacketEvidence, ProbeBurst};
 use trialnet_model::{Ms, NodeName};
 
-/// Sends and counts datagrams in pods.
+/// Performs UDP probes in pods.
 pub(crate) trait UdpProber: Sync {
-    /// Starts counting datagrams in a node's pod and returns the listening address.
-    fn listen(&self, node: &str) -> impl Future<Output = Result<SocketAddr, InfraError>> + Send;
-
-    /// Sends a probe burst from a node's pod, tagged with `sender`. Returns how long sending took.
-    fn send(
+    /// Performs a step of a probe in a node's pod, and returns its reply.
+    fn request<T: DeserializeOwned + Send>(
         &self,
         node: &str,
-        to: Vec<SocketAddr>,
-        sender: u16,
-        burst: ProbeBurst,
-    ) -> impl Future<Output = Result<Ms, InfraError>> + Send;
+        probe: UdpProbe,
+    ) -> impl Future<Output = Result<T, InfraError>> + Send;
 
-    /// Returns how many datagrams arrived at a port of a node's pod, by sender, and how many the listener dropped.
-    fn received(
-        &self,
-        node: &str,
-        port: u16,
-    ) -> impl Future<Output = Result<(BTreeMap<u16, u32>, u64), InfraError>> + Send;
+    /// Returns the IP address of a node's pod, if it has one.
+    fn pod_ip(&self, node: &str) -> Option<String>;
+}
+
+/// Opens the probe listeners in a node's pod. Returns the pod's address and their ports.
+pub(crate) async fn listen(pods: &impl UdpProber, node: &str) -> Result<(IpAddr, ProbePorts), InfraError> {
+    let ports = pods.request(node, UdpProbe::Listen).await?;
+    let ip = pods.pod_ip(node).and_then(|ip| ip.parse().ok());
+    let missing = || InfraError::new(InfraCode::Io, "the node's pod has no IP address").on_node(node);
+    Ok((ip.ok_or_else(missing)?, ports))
 }
 
 /// Sends a probe burst for each pair of nodes and returns the packet counts.
@@ -41,14 +41,17 @@ pub(crate) async fn probe(
 ) -> Result<Vec<PacketEvidence>, InfraError> {
     let sources: BTreeSet<&NodeName> = pairs.iter().map(|(from, _)| from).collect();
     let targets: BTreeSet<&NodeName> = pairs.iter().map(|(_, to)| to).collect();
-    let listeners = try_join_all(targets.iter().map(|to| pods.listen(to))).await?;
+    let listeners = try_join_all(targets.iter().map(|to| listen(pods, to))).await?;
+    let listeners = listeners
+        .into_iter()
+        .map(|(ip, ports)| SocketAddr::new(ip, ports.datagrams));
     let listeners: BTreeMap<&NodeName, SocketAddr> = targets.iter().copied().zip(listeners).collect();
     let started = Instant::now();
     let mut sending = Vec::new();
     for (sender, from) in (0..).zip(&sources) {
         let mine = pairs.iter().filter(|(by, _)| by == *from);
         let to = mine.filter_map(|(_, to)| listeners.get(to).copied()).collect();
-        sending.push(pods.send(from, to, sender, burst));
+        sending.push(pods.request::<Ms>(from, UdpProbe::Send { to, sender, burst }));
     }
     let took = try_join_all(sending).await?;
     let received = listeners
@@ -69,30 +72,11 @@ pub(crate) async fn probe(
     Ok(pairs.iter().map(evidence).collect())
 }
 
-/// Returns the socket address of a port of a node's pod.
-///
-/// # Errors
-/// If the pod has no IP address.
-pub(crate) fn pod_address(node: &str, ip: Option<&str>, port: u16) -> Result<SocketAddr, InfraError> {
-    match ip.map(str::parse::<IpAddr>) {
-        Some(Ok(ip)) => Ok(SocketAddr::new(ip, port)),
-        _ => Err(node_infra_error(
-            "infra/io",
-            node,
-            "a pod with an IP address",
-            format!("{ip:?}"),
-        )),
-    }
-}
-
 async fn received_counts(pods: &impl UdpProber, node: &str, port: u16) -> Result<BTreeMap<u16, u32>, InfraError> {
-    match pods.received(node, port).await? {
-        (counts, 0) => Ok(counts),
-        (_, overrun) => Err(node_infra_error(
-            PROBER,
-            node,
-            "every datagram that arrives is counted",
-            format!("{overrun} arrived too fast to be counted"),
-        )),
+    let (counts, overrun): DatagramCounts = pods.request(node, UdpProbe::ReadCounts(port)).await?;
+    if overrun > 0 {
+        let message = format!("{overrun} probe datagrams arrived too fast to be counted");
+        return Err(InfraError::new(InfraCode::Prober, message).on_node(node));
     }
+    Ok(counts)
 }

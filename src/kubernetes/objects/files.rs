@@ -6,7 +6,7 @@ use std::path::{Component as Part, Path, PathBuf};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use trialnet_agent::supervise::protocol::{PROTOCOL, Spec, SpecFile, SpecLink};
+use trialnet_agent::supervise::protocol::{Spec, SpecFile, SpecLink};
 use trialnet_model::error::{InfraError, node_infra_error};
 use trialnet_model::link::{LinkId, LinkShape};
 use trialnet_model::spec::{Addresses, Component, NodeSpec};
@@ -41,7 +41,7 @@ impl MountedFiles {
         for (index, component) in spec.components.iter().enumerate() {
             let (table, unset_env) = component.program.launch_settings();
             let supervised = Spec {
-                protocol: PROTOCOL,
+                protocol: trialnet_agent::wire::VERSION,
                 run: options.run.clone(),
                 node: spec.name.clone(),
                 component: component.name.clone(),

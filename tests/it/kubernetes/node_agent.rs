@@ -11,7 +11,7 @@ use kube::api::{DeleteParams, LogParams};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use trialnet_agent::node_agent::protocol::PROTOCOL;
+use trialnet_agent::wire::VERSION;
 use trialnet_kubernetes::api::{Api, Manifest};
 use trialnet_kubernetes::node_agents::{AGENTS, NAME, REGISTERED, SYSTEM};
 use trialnet_kubernetes::objects::pod_name;
@@ -198,7 +198,7 @@ async fn an_agent_that_injects_nothing_is_detected() {
             &api,
             &four_devnodes(steps, "[timeouts]\nstart = \"3m\"\n"),
             |command, _| {
-                command.env("TRIALNET_GUARD_TAMPER", "cut-nothing");
+                command.env(trialnet_agent::test_support::tamper::VARIABLE, "cut-nothing");
             },
         );
         let code = run.wait_for_exit(RUN_TIMEOUT).await;
@@ -312,11 +312,15 @@ async fn agents_reject_unauthorized_clients() {
     foreign_pod.delete().await;
 
     // Connect as a client that may port-forward but does not know the key.
-    let hello = |protocol: u32| json!({ "Hello": { "protocol": protocol, "run": "cafe", "token": "0".repeat(64) } });
-    let hold = json!({ "Apply": { "lease": 60_000, "pods": [] } });
-    for request in [hold.to_string(), hello(PROTOCOL).to_string(), "hello".to_owned()] {
+    let call = |request: Value| json!({ "version": VERSION, "id": 0, "request": request }).to_string();
+    let hello = call(json!({ "Hello": { "run": "cafe", "pods": [], "token": "0".repeat(64) } }));
+    let hold = call(json!({ "Apply": { "lease": 60_000, "pods": [] } }));
+    for request in [hold.as_str(), &hello, "hello"] {
         let response = send_to_agent(&api, &name, &format!("{request}\n{hold}\n")).await;
-        assert_eq!(response["Err"]["code"], "infra/agent-refused", "{response}");
+        assert_eq!(
+            response["Response"]["result"]["Err"]["code"], "infra/agent-refused",
+            "{response}"
+        );
     }
     let log = log(&api, &name).await;
     assert!(log.contains("the token is not valid for run \"cafe\""), "{log}");

@@ -20,14 +20,7 @@ fn stress_request(stresses: &[(&str, Stress)]) -> SupervisorRequest {
 }
 
 async fn stressor_state(client: &mut Client, fault: &str) -> Option<StressUsage> {
-    match client
-        .request(SupervisorRequest::MeasureStress(fault.to_owned()))
-        .await
-        .unwrap()
-    {
-        Reply::StressUsage(state) => state,
-        other => panic!("{other:?}"),
-    }
+    client.query(SupervisorRequest::MeasureStress(fault.to_owned())).await
 }
 
 /// Returns the PIDs of the stressor processes.
@@ -111,8 +104,8 @@ async fn lease_expiry_kills_stressors() {
     // The error was not acknowledged, so a new connection receives it again.
     let mut client = supervisor.connect(0).await;
     let error = client.next_error().await;
-    assert_eq!(error.code, "infra/lease-lost");
-    assert!(error.observed.contains("killed 1 stressors"), "{error}");
+    assert_eq!(error.code(), InfraCode::LeaseLost);
+    assert!(error.to_string().contains("killed 1 stressor"), "{error}");
     let mut client = supervisor.connect(0).await;
     wait_until("the stressor has exited", async || {
         stressor_state(&mut client, "busy").await.is_none()
@@ -135,7 +128,7 @@ async fn a_volume_larger_than_declared_is_not_filled() {
     // The volume may be a shared disk, so nothing is written and the fault is reported as failed.
     client.request_ok(stress_request(&[("full", fill(MIB))])).await;
     let error = client.next_error().await;
-    assert_eq!(error.code, "infra/stress-ended");
+    assert_eq!(error.code(), InfraCode::StressEnded);
     assert_eq!(stressor_state(&mut client, "full").await, None);
     // The volume is within the declared size, and more than one percent of it is already used.
     client.request_ok(stress_request(&[("full", fill(u64::MAX / 2))])).await;
@@ -167,7 +160,7 @@ async fn an_unexpected_stressor_exit_is_reported() {
     .await;
     process_table::signal(pids[0], Signal::SIGKILL);
     let error = client.next_error().await;
-    assert_eq!(error.code, "infra/stress-ended");
+    assert_eq!(error.code(), InfraCode::StressEnded);
     assert!(error.expected.contains("busy"), "{error}");
     assert_eq!(stressor_state(&mut client, "busy").await, None);
 }

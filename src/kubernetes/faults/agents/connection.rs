@@ -3,17 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines, ReadHalf, WriteHalf};
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
-use trialnet_agent::node_agent::protocol::{AgentRequest, AgentResponse, PORT, PROTOCOL, Reply, token};
-use trialnet_model::Ms;
-use trialnet_model::error::{InfraError, infra_error};
-use trialnet_model::link::PROBER;
-use trialnet_model::record::{RpcFailure, json_line};
+use trialnet_agent::node_agent::protocol::{AgentInfo, AgentRequest, PORT, token};
+use trialnet_agent::udp_probe::UdpProbe;
+use trialnet_agent::wire::{self, Connection};
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::link::ProbeBurst;
+use trialnet_model::record::RpcFailure;
 use trialnet_model::sync::lock;
 
-use super::{Inner, agent, describe, node_pods, unexpected_reply};
-use crate::api::port_forward::{self, Connection};
+use super::{Inner, agent, describe, node_pods};
+use crate::api::port_forward;
 use crate::lifecycle::node_agents::SYSTEM;
 
 /// Timeout for one request to an agent.
@@ -50,87 +51,72 @@ impl Deadlines {
     }
 }
 
-impl Inner {
-    /// Sends a command to one agent. Returns the connection and the pods that the agent did not find.
-    pub(super) async fn send_command(
-        &self,
-        host: &str,
-        connection: Option<AgentConnection>,
-        request: &AgentRequest,
-        limit: Deadlines,
-    ) -> Result<(AgentConnection, Vec<String>), InfraError> {
-        match self.request(host, connection, request, limit).await? {
-            (connection, Reply::Applied { absent }) => Ok((connection, absent)),
-            (_, other) => Err(unexpected_reply(host, &other)),
-        }
-    }
+/// A control connection to a node agent.
+pub(super) struct AgentConnection {
+    connection: Connection,
+    /// The UIDs of the pods that its last token allows; `None` before the first hello.
+    allowed: Option<BTreeSet<String>>,
+    /// The agent's reply to the last hello.
+    pub(super) info: AgentInfo,
+}
 
-    /// Sends a request to one agent, retrying until the deadline.
-    pub(super) async fn request(
+/// The reason why one attempt at a request has failed.
+#[derive(Debug, thiserror::Error)]
+enum AttemptError {
+    /// The agent has returned an error, so a retry is pointless.
+    #[error(transparent)]
+    Agent(#[from] InfraError),
+    #[error(transparent)]
+    Broken(#[from] wire::Error),
+    #[error("{1}")]
+    Connect(RpcFailure, String),
+    #[error("no agent is running")]
+    NoAgent,
+    #[error("the request timed out")]
+    TimedOut,
+}
+
+impl Inner {
+    /// Sends a request to one agent, retrying until the deadline. Returns the connection, for reuse, and the reply.
+    pub(super) async fn request<T: DeserializeOwned>(
         &self,
         host: &str,
         mut connection: Option<AgentConnection>,
         request: &AgentRequest,
         Deadlines { deadline, opening }: Deadlines,
-    ) -> Result<(AgentConnection, Reply), InfraError> {
+    ) -> Result<(AgentConnection, T), InfraError> {
         loop {
-            let tried =
-                tokio::time::timeout_at(opening, Box::pin(self.try_request(host, connection.take(), request))).await;
-            let (opens, observed) = match tried {
-                Ok(Ok((connection, Ok(reply)))) => return Ok((connection, reply)),
-                Ok(Ok((_, Err(error)))) => return Err(error),
+            let attempt = tokio::time::timeout_at(opening, Box::pin(self.attempt(host, connection.take(), request)));
+            let error = match attempt.await.unwrap_or(Err(AttemptError::TimedOut)) {
+                Ok(done) => return Ok(done),
+                Err(AttemptError::Agent(error)) => return Err(error),
                 // A retry would send the datagrams twice, and they would be counted twice.
-                Ok(Err((RpcFailure::Broken, observed))) if matches!(request, AgentRequest::Send { .. }) => {
-                    return Err(infra_error(
-                        PROBER,
-                        format!("the node agent on {host} sends the probe burst exactly once"),
-                        observed,
-                    ));
+                Err(AttemptError::Broken(error)) if burst_of(request).is_some() => {
+                    let message = format!("the node agent on {host} may not have sent the probe burst");
+                    return Err(InfraError::new(InfraCode::Prober, message).caused_by(error));
                 }
-                Ok(Err((cause, observed))) => (cause == RpcFailure::Opening, observed),
-                Err(_) => (false, "the request timed out".to_owned()),
+                Err(error) => error,
             };
-            if Instant::now() + RETRY_DELAY >= if opens { opening } else { deadline } {
-                let expected = format!("the node agent on {host} handles the request");
+            let is_opening = matches!(error, AttemptError::Connect(RpcFailure::Opening, _));
+            if Instant::now() + RETRY_DELAY >= if is_opening { opening } else { deadline } {
                 let state = lock(&self.placement_error).clone();
                 let state = state.unwrap_or_else(|| self.agents.with_view(|view| describe(view, host)));
-                let observed = format!("{observed}; {state}");
-                return Err(infra_error("infra/agent-timeout", expected, observed));
+                let message = format!("the node agent on {host} did not handle the request: {error}; {state}");
+                return Err(InfraError::new(InfraCode::AgentTimeout, message));
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn try_request(
+    async fn attempt<T: DeserializeOwned>(
         &self,
         host: &str,
         connection: Option<AgentConnection>,
         request: &AgentRequest,
-    ) -> Result<(AgentConnection, AgentResponse), (RpcFailure, String)> {
-        let broken = |reason| (RpcFailure::Broken, reason);
-        let mut connection = match connection {
-            Some(connection) => connection,
-            None => {
-                let pod = self
-                    .agents
-                    .with_view(|view| agent(view, host).map(|pod| pod.name.clone()));
-                let pod = pod.ok_or_else(|| broken("no agent is running".to_owned()))?;
-                let (read, write) = port_forward::connect(self.client.clone(), SYSTEM, &pod, PORT)
-                    .await
-                    .map(tokio::io::split)?;
-                let lines = BufReader::new(read).lines();
-                AgentConnection {
-                    lines,
-                    write,
-                    allowed: None,
-                    loss_unsupported: None,
-                    delay_unsupported: None,
-                    rate_unsupported: None,
-                    pause_unsupported: None,
-                    stress_unsupported: None,
-                    incarnation: 0,
-                }
-            }
+    ) -> Result<(AgentConnection, T), AttemptError> {
+        let mut agent = match connection {
+            Some(agent) => agent,
+            None => self.connect(host).await?,
         };
         let mut pods: BTreeSet<String> = self.pods.with_view(|view| {
             let on_host = node_pods(view).filter(|pod| pod.host.as_deref() == Some(host));
@@ -138,81 +124,39 @@ impl Inner {
         });
         // A pod may have been deleted since the request was built. The agent then reports it as absent.
         pods.extend(request.targets().0.into_iter().cloned());
-        if connection.allowed.as_ref() != Some(&pods) {
-            let hello = AgentRequest::Hello {
-                protocol: PROTOCOL,
-                run: self.run.clone(),
-                token: token(&self.key, &self.run, &pods),
-                pods: pods.clone(),
-            };
-            match connection.request(&hello).await.map_err(broken)? {
-                Ok(Reply::Hello {
-                    incarnation,
-                    loss_unsupported: cannot,
-                    delay_unsupported,
-                    rate_limit_unsupported,
-                    pause_unsupported,
-                    stress_unsupported,
-                    ..
-                }) => {
-                    connection.allowed = Some(pods);
-                    connection.incarnation = incarnation;
-                    connection.loss_unsupported = cannot;
-                    connection.delay_unsupported = delay_unsupported;
-                    connection.rate_unsupported = rate_limit_unsupported;
-                    connection.pause_unsupported = pause_unsupported;
-                    connection.stress_unsupported = stress_unsupported;
-                }
-                other => return Ok((connection, other)),
-            }
+        if agent.allowed.replace(pods.clone()).as_ref() != Some(&pods) {
+            let (run, token) = (self.run.clone(), token(&self.key, &self.run, &pods));
+            let hello = AgentRequest::Hello { run, pods, token };
+            agent.info = wire::decode(agent.connection.call(&hello, REQUEST_TIMEOUT).await??)?;
         }
-        let response = connection.request(request).await.map_err(broken)?;
-        Ok((connection, response))
+        // Some requests take time by design.
+        let duration = match request {
+            AgentRequest::ProbeConnections { timeout, .. } => Some(*timeout),
+            _ => burst_of(request).and_then(|burst| burst.spread),
+        };
+        let timeout = REQUEST_TIMEOUT + duration.unwrap_or_default().duration();
+        let reply = agent.connection.call(request, timeout).await??;
+        Ok((agent, wire::decode(reply)?))
+    }
+
+    async fn connect(&self, host: &str) -> Result<AgentConnection, AttemptError> {
+        let pod = self.agents.with_view(|view| Some(agent(view, host)?.name.clone()));
+        let stream = port_forward::connect(self.client.clone(), SYSTEM, &pod.ok_or(AttemptError::NoAgent)?, PORT).await;
+        Ok(AgentConnection {
+            connection: Connection::new(stream.map_err(|(cause, reason)| AttemptError::Connect(cause, reason))?),
+            allowed: None,
+            info: AgentInfo::default(),
+        })
     }
 }
 
-/// A control connection to a node agent.
-pub(super) struct AgentConnection {
-    lines: Lines<BufReader<ReadHalf<Connection>>>,
-    write: WriteHalf<Connection>,
-    /// The UIDs of the pods that its last token allows; `None` before the first `Hello`.
-    allowed: Option<BTreeSet<String>>,
-    /// Identifies the agent process; changes when it restarts.
-    pub(super) incarnation: u64,
-    /// The reason why packet loss is unsupported, if it is.
-    pub(super) loss_unsupported: Option<String>,
-    /// The reason why packet delay is unsupported, if it is.
-    pub(super) delay_unsupported: Option<String>,
-    /// The reason why rate limits are unsupported, if they are.
-    pub(super) rate_unsupported: Option<String>,
-    /// The reason why pausing processes is unsupported, if it is.
-    pub(super) pause_unsupported: Option<String>,
-    /// The reason why CPU stress is unsupported, if it is.
-    pub(super) stress_unsupported: Option<String>,
-}
-
-impl AgentConnection {
-    /// Sends a request and reads the response. The outer error is a connection error.
-    async fn request(&mut self, request: &AgentRequest) -> Result<AgentResponse, String> {
-        let exchange = async {
-            self.write.write_all(&json_line(request)?).await?;
-            self.write.flush().await?;
-            self.lines.next_line().await
-        };
-        // Some requests take time by design.
-        let limit = REQUEST_TIMEOUT
-            + match request {
-                AgentRequest::ProbeConnections { timeout: limit, .. } => limit.duration(),
-                AgentRequest::Send { burst, .. } => burst.spread.unwrap_or_default().duration(),
-                _ => Duration::ZERO,
-            };
-        match tokio::time::timeout(limit, exchange).await {
-            Ok(Ok(Some(text))) => {
-                serde_json::from_str(&text).map_err(|error| format!("invalid response {text:?}: {error}"))
-            }
-            Ok(Ok(None)) => Err("the connection was closed".to_owned()),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("no response within {}", Ms::from(limit))),
-        }
+/// Returns the probe burst that a request sends, if any.
+const fn burst_of(request: &AgentRequest) -> Option<ProbeBurst> {
+    match request {
+        AgentRequest::Udp {
+            probe: UdpProbe::Send { burst, .. },
+            ..
+        } => Some(*burst),
+        _ => None,
     }
 }

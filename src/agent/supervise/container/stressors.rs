@@ -2,20 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 
 use nix::sys::signal::Signal;
 use trialnet_model::Stress;
+use trialnet_model::error::{Context, InfraCode, InfraError};
 
 use crate::process_table::ProcessId;
-use crate::{COMPONENT_VARIABLE, FILL, NODE_VARIABLE, RUN_VARIABLE, STRESS, nodes, process_table};
+use crate::{process_table, stress};
 
 /// The stressor processes in a container.
 #[derive(Debug)]
 pub(super) struct Stressors {
     /// The command that runs trialnet itself.
-    own: Vec<String>,
+    agent_command: Vec<String>,
     /// The volume that disk-fill stressors fill.
     volume: Option<PathBuf>,
     /// The running stressors, by fault ID.
@@ -27,9 +28,9 @@ pub(super) struct Stressors {
 }
 
 impl Stressors {
-    pub(super) fn new(own: Vec<String>, volume: Option<PathBuf>) -> Self {
+    pub(super) fn new(agent_command: Vec<String>, volume: Option<PathBuf>) -> Self {
         Self {
-            own,
+            agent_command,
             volume,
             running: BTreeMap::new(),
             last: BTreeMap::new(),
@@ -38,54 +39,42 @@ impl Stressors {
     }
 
     /// Kills removed or changed stressors and starts missing ones, without waiting.
-    pub(super) fn set(&mut self, desired: &BTreeMap<String, Stress>) -> io::Result<()> {
-        self.running.retain(|fault, (stress, proc)| {
+    pub(super) fn set(&mut self, desired: &BTreeMap<String, Stress>) -> Result<(), InfraError> {
+        self.running.retain(|fault, (stress, process)| {
             let is_kept = desired.get(fault) == Some(stress);
             if !is_kept {
-                process_table::signal_group(proc.pid, Signal::SIGKILL);
+                process_table::signal_group(process.pid, Signal::SIGKILL);
             }
             is_kept
         });
         for (fault, stress) in desired {
             if !self.running.contains_key(fault) {
-                let proc = self.start(*stress)?;
-                self.last.insert(fault.clone(), proc);
-                self.running.insert(fault.clone(), (*stress, proc));
+                let process = self
+                    .start(*stress)
+                    .context(InfraCode::StartFailed, "cannot start a stressor")?;
+                self.last.insert(fault.clone(), process);
+                self.running.insert(fault.clone(), (*stress, process));
             }
         }
         Ok(())
     }
 
     pub(super) fn kill_all(&mut self) {
-        for (_, proc) in std::mem::take(&mut self.running).into_values() {
-            process_table::signal_group(proc.pid, Signal::SIGKILL);
+        for (_, process) in std::mem::take(&mut self.running).into_values() {
+            process_table::signal_group(process.pid, Signal::SIGKILL);
         }
     }
 
     fn start(&mut self, Stress { cpu, memory, fill, .. }: Stress) -> io::Result<ProcessId> {
-        let (exe, first) = self.own.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-        let [subcommand, threads, bytes] = STRESS.map(str::to_owned);
-        let mut stress_args = vec![subcommand, threads, cpu.to_string(), bytes, memory.to_string()];
+        let mut command = stress::command(&self.agent_command, cpu, memory);
         if let Some(fill) = fill {
-            let [percent, size] = FILL.map(str::to_owned);
-            stress_args.extend([percent, fill.percent.to_string(), size, fill.size.to_string()]);
-        }
-        let args = [first, &stress_args].concat();
-        let mut command = nodes::shim_command(Path::new(exe), first, Path::new(exe), &args);
-        if fill.is_some() {
+            command.args([format!("--fill={}", fill.percent), format!("--size={}", fill.size)]);
             command.current_dir(self.volume.as_ref().ok_or(io::ErrorKind::NotFound)?);
         }
         // The main loop reaps the child.
-        let child = command
-            .env_remove(RUN_VARIABLE)
-            .env_remove(NODE_VARIABLE)
-            .env_remove(COMPONENT_VARIABLE)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()?;
-        let pid = child.id();
+        let pid = command.stderr(Stdio::null()).spawn()?.id();
         self.pids.insert(pid);
-        Ok(ProcessId::from_pid(pid).unwrap_or(ProcessId { pid, start: 0 }))
+        Ok(ProcessId::of_child(pid))
     }
 
     /// Returns whether any stressor is filling the volume.
@@ -109,9 +98,9 @@ impl Stressors {
     }
 
     /// Forgets a reaped child. Returns the fault ID if it was a stressor that exited unexpectedly.
-    pub(super) fn reaped(&mut self, pid: u32) -> Option<String> {
+    pub(super) fn forget(&mut self, pid: u32) -> Option<String> {
         self.pids.remove(&pid);
-        let (fault, _) = self.running.iter().find(|(_, (_, proc))| proc.pid == pid)?;
+        let (fault, _) = self.running.iter().find(|(_, (_, process))| process.pid == pid)?;
         let fault = fault.clone();
         self.running.remove(&fault);
         Some(fault)

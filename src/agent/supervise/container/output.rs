@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use trialnet_model::crash::ExitLog;
 use trialnet_model::sync::lock;
 
-use super::protocol::CONTINUED;
+use crate::supervise::protocol::CONTINUED;
 
 /// How long to wait for remaining output after the process exits.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);

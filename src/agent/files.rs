@@ -1,0 +1,118 @@
+//! Writes a node's files, and installs trialnet's own files in a container.
+
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use fs_err::os::unix::fs::OpenOptionsExt;
+use trialnet_model::spec::WritePolicy;
+
+/// Writes or removes a file according to its policy, before a start. A write-once file is never overwritten, but is
+/// recreated if it was deleted. Only the owner can read a `secret` file.
+///
+/// # Errors
+/// The OS error, with the path.
+pub fn write<C: AsRef<[u8]>>(
+    to: &Path,
+    policy: WritePolicy,
+    secret: bool,
+    content: impl FnOnce() -> io::Result<C>,
+) -> io::Result<()> {
+    match policy {
+        WritePolicy::Once if to.try_exists()? => Ok(()),
+        WritePolicy::Absent => remove_if_exists(to),
+        WritePolicy::Once | WritePolicy::Always => {
+            let content = content()?;
+            to.parent().map_or(Ok(()), fs_err::create_dir_all)?;
+            write_atomically(to, content.as_ref(), if secret { 0o600 } else { 0o644 })
+        }
+    }
+}
+
+pub(crate) fn remove_if_exists(file: &Path) -> io::Result<()> {
+    fs_err::remove_file(file).or_else(ignore_not_found)
+}
+
+pub(crate) fn ignore_not_found(error: io::Error) -> io::Result<()> {
+    match error.kind() {
+        io::ErrorKind::NotFound => Ok(()),
+        _ => Err(error),
+    }
+}
+
+/// Writes a file atomically through a temporary file, which also replaces a read-only file.
+pub(crate) fn write_atomically(to: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    let mut name = to.file_name().unwrap_or_default().to_owned();
+    name.push(".trialnet-next");
+    let next = to.with_file_name(name);
+    remove_if_exists(&next)?;
+    let mut options = fs_err::OpenOptions::new();
+    let mut file = options.write(true).create_new(true).mode(mode).open(&next)?;
+    io::Write::write_all(&mut file, content)?;
+    // Override the umask.
+    file.set_permissions(std::fs::Permissions::from_mode(mode))?;
+    fs_err::rename(next, to)
+}
+
+/// Copies a directory tree, writing each file atomically with its mode.
+pub(crate) fn install(from: &Path, to: &Path) -> io::Result<()> {
+    fs_err::create_dir_all(to)?;
+    for entry in fs_err::read_dir(from)? {
+        let entry = entry?;
+        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        // Follow symlinks, which may point outside the directory.
+        let metadata = fs_err::metadata(&source)?;
+        if metadata.is_dir() {
+            install(&source, &target)?;
+        } else {
+            write_atomically(&target, &fs_err::read(&source)?, metadata.permissions().mode() & 0o777)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    fn mode(path: &Path) -> u32 {
+        fs::metadata(path).unwrap().permissions().mode() & 0o777
+    }
+
+    #[test]
+    fn files_are_written_once_or_always_with_their_mode() {
+        let dir = tempfile::tempdir().unwrap();
+        let (from, to) = (dir.path().join("f0"), dir.path().join("home/config/key.json"));
+        let copy = |secret, policy| write(&to, policy, secret, || fs::read(&from));
+        fs::write(&from, "one").unwrap();
+        copy(true, WritePolicy::Once).unwrap();
+        assert_eq!((fs::read_to_string(&to).unwrap().as_str(), mode(&to)), ("one", 0o600));
+        fs::write(&from, "two").unwrap();
+        copy(true, WritePolicy::Once).unwrap();
+        assert_eq!(fs::read_to_string(&to).unwrap(), "one");
+        fs::set_permissions(&to, fs::Permissions::from_mode(0o400)).unwrap();
+        copy(false, WritePolicy::Always).unwrap();
+        assert_eq!((fs::read_to_string(&to).unwrap().as_str(), mode(&to)), ("two", 0o644));
+        assert_eq!(fs::read_dir(to.parent().unwrap()).unwrap().count(), 1);
+        copy(false, WritePolicy::Absent).unwrap();
+        copy(false, WritePolicy::Absent).unwrap();
+        assert!(!to.exists());
+    }
+
+    #[test]
+    fn install_is_complete_and_repeatable() {
+        let dir = tempfile::tempdir().unwrap();
+        let (from, to) = (dir.path().join("bin"), dir.path().join("install"));
+        fs::create_dir_all(from.join("lib")).unwrap();
+        fs::write(from.join("trialnet"), "program").unwrap();
+        fs::set_permissions(from.join("trialnet"), fs::Permissions::from_mode(0o755)).unwrap();
+        fs::write(from.join("lib/libc.so.6"), "library").unwrap();
+        for _ in 0..2 {
+            install(&from, &to).unwrap();
+            assert_eq!(mode(&to.join("trialnet")), 0o755);
+            assert_eq!(fs::read_to_string(to.join("lib/libc.so.6")).unwrap(), "library");
+        }
+    }
+}

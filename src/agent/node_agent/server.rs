@@ -1,0 +1,367 @@
+//! The node agent's server: authenticates clients and executes their requests (Linux).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use sha2::{Digest, Sha256};
+use tokio::net::TcpListener;
+use tokio::runtime::Builder;
+use tokio::signal::unix::{SignalKind, signal};
+use trialnet_model::Ms;
+use trialnet_model::error::{Context, InfraCode, InfraError};
+
+use super::delays::{self, Delays};
+use super::pause::{self, Pauses};
+use super::protocol::{AgentInfo, AgentRequest, Feature, PORT, PodRules, token};
+use super::stressors::{self, Stressors};
+use super::{AgentArgs, mounts, nft, pods, probes, tc};
+use crate::process_table::ProcessId;
+use crate::udp_probe::ProbeListeners;
+use crate::wire::{Connection, Response, encode};
+
+/// How long to wait for processes to exit after SIGKILL.
+const KILL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The interval between checks for expired stressor leases.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The UIDs of the pods that a client's token allows.
+type AllowedPods = BTreeSet<String>;
+
+pub(super) fn run(args: &AgentArgs) -> ExitCode {
+    let runtime = Builder::new_current_thread().enable_all().build();
+    let result = runtime.and_then(|runtime| runtime.block_on(Box::pin(serve(args))));
+    (result.inspect_err(|error| log(error))).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+/// Writes a line to the container's log.
+pub(super) fn log(message: impl std::fmt::Display) {
+    // There is nowhere to report a failure to log.
+    drop(writeln!(io::stderr(), "trialnet agent: {message}"));
+}
+
+async fn serve(args: &AgentArgs) -> io::Result<()> {
+    let mut term = signal(SignalKind::terminate())?;
+    let agent = Arc::new(Agent {
+        key: fs_err::read(&args.key)?,
+        info: AgentInfo {
+            incarnation: rand::random(),
+            unsupported: tokio::task::spawn_blocking(find_unsupported).await?,
+        },
+        ..Agent::default()
+    });
+    let loopback = TcpListener::bind(("127.0.0.1", PORT)).await?;
+    let external = TcpListener::bind((args.address, PORT)).await?;
+    let unsupported = &agent.info.unsupported;
+    log(format_args!(
+        "listening on 127.0.0.1:{PORT}; unsupported: {unsupported:?}"
+    ));
+    let mut expire = tokio::time::interval(EXPIRY_INTERVAL);
+    loop {
+        tokio::select! {
+            accepted = loopback.accept() => if let Ok((stream, peer)) = accepted {
+                drop(stream.set_nodelay(true));
+                tokio::spawn(Arc::clone(&agent).serve_client(Connection::new(stream), peer));
+            },
+            accepted = external.accept() => if let Ok((stream, peer)) = accepted {
+                let reason = "the connection came from another pod or host; the node agent accepts only port-forwards";
+                log(format_args!("refused {peer}: {reason}"));
+                tokio::spawn(Connection::new(stream).refuse(refusal(reason)));
+            },
+            _ = expire.tick() => agent.stressors.expire(),
+            _ = term.recv() => return Ok(()),
+        }
+    }
+}
+
+/// Tries each feature on this cluster node, and returns the reason for each that does not work.
+fn find_unsupported() -> BTreeMap<Feature, String> {
+    let in_netns = |what: &str, probe: fn() -> io::Result<()>| {
+        let error = pods::in_new_netns(probe).err()?;
+        Some(format!("{what} in a network namespace: {error}"))
+    };
+    let directly = |what: &str, probe: fn() -> io::Result<()>| Some(format!("{what}: {}", probe().err()?));
+    let delay =
+        in_netns("NFQUEUE", delays::probe).or_else(|| in_netns("nf_tables rules for NFQUEUE", nft::probe_queue));
+    let classes = in_netns("nf_tables packet classification", nft::probe_classes);
+    let reasons = [
+        (Feature::Loss, in_netns("nf_tables", nft::probe)),
+        (Feature::Delay, delay),
+        (
+            Feature::RateLimit,
+            classes.or_else(|| in_netns("the HTB qdisc", tc::probe)),
+        ),
+        (Feature::Pause, directly("ptrace of another process", pause::probe)),
+        (
+            Feature::Stress,
+            directly("moving a process into a cgroup", stressors::probe),
+        ),
+    ];
+    (reasons
+        .into_iter()
+        .filter_map(|(feature, reason)| Some((feature, reason?))))
+    .collect()
+}
+
+fn refusal(reason: impl Into<String>) -> InfraError {
+    InfraError::new(InfraCode::AgentRefused, reason)
+}
+
+/// State shared by all connections.
+#[derive(Default)]
+struct Agent {
+    /// The key from which tokens are derived.
+    key: Vec<u8>,
+    info: AgentInfo,
+    delays: Delays,
+    pauses: Pauses,
+    listeners: ProbeListeners,
+    stressors: Stressors,
+}
+
+impl Agent {
+    /// Serves a client's requests, one at a time.
+    async fn serve_client(self: Arc<Self>, mut connection: Connection, peer: SocketAddr) {
+        let log_refusal = |error: &InfraError| log(format_args!("refused {peer}: {error}"));
+        let hello = connection.authenticate(InfraCode::AgentRefused, |hello| self.authenticate(hello));
+        if let Ok((mut allowed, responder)) = hello.await.inspect_err(log_refusal) {
+            responder.respond(Ok(&self.info));
+            while let Some((request, responder)) = connection.next_request().await {
+                let response = self.handle(request, &mut allowed).await;
+                responder
+                    .respond(response.inspect_err(|error| log(format_args!("a request of {peer} failed: {error}"))));
+            }
+        }
+        connection.close().await;
+    }
+
+    /// Checks the token of a hello.
+    fn authenticate(&self, hello: AgentRequest) -> Result<AllowedPods, InfraError> {
+        let AgentRequest::Hello {
+            run,
+            pods,
+            token: shown,
+        } = hello
+        else {
+            return Err(refusal("the first request is not a hello with a run and a token"));
+        };
+        // Compare digests, so that timing does not leak the token.
+        match Sha256::digest(shown) == Sha256::digest(token(&self.key, &run, &pods)) {
+            true => Ok(pods),
+            false => Err(refusal(format!(
+                "the token is not valid for run {run:?} and these pods"
+            ))),
+        }
+    }
+
+    async fn handle(self: &Arc<Self>, request: AgentRequest, allowed: &mut AllowedPods) -> Response {
+        const PROBE: &str = "cannot probe from inside a pod";
+        authorize(&request, allowed).await?;
+        match request {
+            hello @ AgentRequest::Hello { .. } => {
+                *allowed = self.authenticate(hello)?;
+                encode(&self.info)
+            }
+            AgentRequest::Apply { lease, pods } => {
+                // Start stressors on this thread, because a process is killed when its spawning thread exits.
+                for PodRules { pod, rules } in &pods {
+                    let started = self.stressors.set(pod, &rules.stressors, lease.duration());
+                    started.context(InfraCode::AgentFailed, "cannot start a CPU stressor in the container")?;
+                }
+                let agent = Arc::clone(self);
+                let absent = blocking(move || agent.apply_rules(lease, &pods)).await;
+                reply(absent, "cannot apply the packet and process rules to the pods")
+            }
+            AgentRequest::Mount { pod, path, read_only } => {
+                let failure = format!("cannot remount {} in pod {pod}", path.display());
+                let remount = move || {
+                    Ok(Vec::from_iter(
+                        (!mounts::set_read_only(&pod, &path, read_only)?).then_some(pod),
+                    ))
+                };
+                reply(blocking(remount).await, failure)
+            }
+            AgentRequest::Kill { pod, containers } => {
+                let failure = format!("cannot kill the processes of pod {pod} in {}", containers.join(", "));
+                reply(blocking(move || kill_containers(&containers)).await, failure)
+            }
+            AgentRequest::Processes { containers, .. } => {
+                reply(blocking(move || probes::processes(&containers)).await, PROBE)
+            }
+            AgentRequest::MeasureStress { containers, fault } => {
+                reply(self.stressors.measure(&containers, &fault).await, PROBE)
+            }
+            AgentRequest::Udp { pod, probe } => reply(self.listeners.run(probe, Some(pod)).await, PROBE),
+            AgentRequest::ProbeConnections { pod, to, timeout } => {
+                reply(probes::probe_connections(pod, to, timeout).await, PROBE)
+            }
+        }
+    }
+
+    /// Applies the rules and returns the pods that were not found. Blocks.
+    fn apply_rules(&self, lease: Ms, pods: &[PodRules]) -> io::Result<Vec<String>> {
+        let uids: Vec<&str> = pods.iter().map(|pod| pod.pod.as_str()).collect();
+        let found = pods::processes(&uids)?;
+        let mut absent = Vec::new();
+        for PodRules { pod, rules } in pods {
+            let pids = found.get(pod.as_str()).map(Vec::as_slice).unwrap_or_default();
+            let (own_rules, delays, uid) = (rules.clone(), self.delays.clone(), pod.clone());
+            let set_packet_rules = move || {
+                let rates: Vec<u64> = own_rules.rate_limits.iter().map(|limit| limit.rate).collect();
+                // Create the classes before packets are assigned to them, and delete them afterwards.
+                if !rates.is_empty() {
+                    tc::set(&rates)?;
+                }
+                delays.set(&uid, &own_rules, lease)?;
+                if rates.is_empty() { tc::set(&[]) } else { Ok(()) }
+            };
+            match pods::in_netns_of_pids(pod, pids, set_packet_rules) {
+                Ok(Some(())) => {}
+                Ok(None) => absent.push(pod.clone()),
+                // A host-network pod never has packet rules, so there is nothing to clear.
+                Err(error) if rules.has_no_packet_rules() && error.kind() == io::ErrorKind::Unsupported => {}
+                Err(error) => return Err(error),
+            }
+            self.pauses.set(pod, &rules.paused, lease.duration())?;
+        }
+        Ok(absent)
+    }
+}
+
+/// Checks that a request concerns only the `allowed` pods and their containers.
+async fn authorize(request: &AgentRequest, allowed: &AllowedPods) -> Result<(), InfraError> {
+    let (uids, containers) = request.targets();
+    if let Some(uid) = uids.iter().find(|uid| !allowed.contains(**uid)) {
+        return Err(refusal(format!("the token does not allow pod {uid:?}")));
+    }
+    if containers.is_empty() {
+        return Ok(());
+    }
+    let (allowed, containers) = (allowed.clone(), Vec::from_iter(containers.into_iter().cloned()));
+    let foreign = blocking(move || pods::find_foreign_container(&allowed, &containers)).await;
+    match foreign.context(InfraCode::AgentRefused, "cannot check the request's containers")? {
+        None => Ok(()),
+        Some(id) => Err(refusal(format!("the token does not allow container {id:?}"))),
+    }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}
+
+fn reply(result: io::Result<impl serde::Serialize>, failure: impl Into<String>) -> Response {
+    encode(result.context(InfraCode::AgentFailed, failure)?)
+}
+
+/// Kills all processes in the containers, including any that start meanwhile. Blocks.
+fn kill_containers(containers: &[String]) -> io::Result<()> {
+    let start = Instant::now();
+    loop {
+        let mut left = Vec::new();
+        for container in containers {
+            left.extend(pods::container_pids(container)?);
+        }
+        left.retain(|pid| ProcessId::from_pid(*pid).is_some_and(ProcessId::is_alive));
+        if left.is_empty() {
+            return Ok(());
+        }
+        if start.elapsed() > KILL_TIMEOUT {
+            let message = format!("processes {left:?} still exist {KILL_TIMEOUT:?} after SIGKILL");
+            return Err(io::Error::other(message));
+        }
+        for pid in left {
+            match kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL) {
+                Ok(()) | Err(Errno::ESRCH) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use trialnet_testutil::freeze_clock;
+
+    use super::*;
+    use crate::wire::{Message, VERSION};
+
+    /// Sends these lines on a new connection and returns the last response.
+    async fn last_response(lines: &str) -> Response {
+        let (mut client, server) = tokio::io::duplex(1 << 16);
+        client.write_all(lines.as_bytes()).await.unwrap();
+        client.shutdown().await.unwrap();
+        let agent = Arc::new(Agent {
+            key: b"key".to_vec(),
+            ..Agent::default()
+        });
+        agent
+            .serve_client(Connection::new(server), ([127, 0, 0, 1], 1).into())
+            .await;
+        let mut text = String::new();
+        client.read_to_string(&mut text).await.unwrap();
+        match serde_json::from_str(text.lines().last().unwrap()).unwrap() {
+            Message::Response { result, .. } => result,
+            Message::Event(()) => panic!("the node agent has no events"),
+        }
+    }
+
+    fn line(version: u32, request: &Value) -> String {
+        format!("{}\n", json!({ "version": version, "id": 1, "request": request }))
+    }
+
+    /// Builds a hello for run `cafe` that claims pod `mine`, with the token of `run` for `pod`.
+    fn hello(version: u32, run: &str, pod: &str) -> String {
+        let token = token(b"key", run, &[pod.to_owned()].into());
+        line(
+            version,
+            &json!({ "Hello": { "run": "cafe", "pods": ["mine"], "token": token } }),
+        )
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_token_works_only_on_its_pods() {
+        let _frozen = freeze_clock();
+        let send = async |request| last_response(&(hello(VERSION, "cafe", "mine") + &line(VERSION, &request))).await;
+        send(json!({ "Kill": { "pod": "mine", "containers": [] } }))
+            .await
+            .unwrap();
+        let rules = json!([{ "pod": "other", "rules": super::super::protocol::Rules::default() }]);
+        for request in [
+            json!({ "Kill": { "pod": "other", "containers": [] } }),
+            json!({ "Processes": { "pod": "mine", "containers": ["not-an-id"] } }),
+            json!({ "Udp": { "pod": "other", "probe": "Listen" } }),
+            json!({ "Mount": { "pod": "other", "path": "/data", "read_only": true } }),
+            json!({ "Apply": { "lease": 1, "pods": rules } }),
+        ] {
+            let error = send(request).await.unwrap_err();
+            assert!(error.to_string().starts_with("the token does not allow"), "{error}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connections_without_a_valid_token_are_refused() {
+        let _frozen = freeze_clock();
+        last_response(&hello(VERSION, "cafe", "mine")).await.unwrap();
+        for bad in [
+            line(VERSION, &json!({ "Apply": { "lease": 1, "pods": [] } })),
+            hello(VERSION, "beef", "mine"),
+            hello(VERSION, "cafe", "other"),
+            hello(VERSION + 1, "cafe", "mine"),
+            String::new(),
+            "\n".to_owned(),
+            "x".repeat(33 << 10),
+        ] {
+            let error = last_response(&bad).await.unwrap_err();
+            assert_eq!(error.code(), InfraCode::AgentRefused, "{bad}");
+        }
+    }
+}

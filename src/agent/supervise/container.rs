@@ -1,0 +1,372 @@
+//! The supervisor as PID 1 of a component's container. It also runs stressors, and forwards probes to the prober.
+//!
+//! State that must outlive the container is stored in a file: a restarted container continues the counters, keeps a
+//! killed process down and restores link faults. It starts a new lease, because renewal was impossible while the
+//! container was down.
+//!
+//! A process that exits on its own stays down until a start is requested. The exit is reported as an event and never
+//! causes a restart loop.
+
+mod oom;
+mod output;
+mod platform;
+mod state;
+mod stressors;
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use futures::stream;
+use tokio::net::TcpListener;
+use tokio::runtime::Handle;
+use tokio::signal::unix::{SignalKind, signal};
+use trialnet_model::crash::ExitLog;
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::link::{LinkId, LinkProbeOptions, LinkShape};
+
+use self::platform::Container;
+use super::node::{Exit, Node};
+use super::probe::ProberRequest;
+use super::protocol::{ComponentDef, NodeDef, Spec, SupervisorRequest, token_digest};
+use super::supervisor::{Platform, Supervisor, Wakeup, data_volume, describe_count};
+use crate::link_probe::LinkProbe;
+use crate::wire::{self, Responder, Server};
+use crate::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE, files, launch, proxy};
+
+/// Arguments of the subcommand `supervise`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct SuperviseArgs {
+    /// The JSON file that specifies what to run
+    #[arg(long)]
+    pub spec: PathBuf,
+}
+
+/// Arguments of the subcommand `supervise-install`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct InstallArgs {
+    /// The destination for the contents of this binary's directory
+    pub to: PathBuf,
+}
+
+/// The grace period after the container's stop signal. The kubelet enforces the pod's own, which is shorter.
+const UNLIMITED_GRACE: Duration = Duration::from_secs(365 * 24 * 3600);
+/// The exit code if the supervisor itself fails.
+const CANNOT_RUN: u8 = 125;
+/// The exit code that a shell reports for SIGKILL.
+const KILLED: u8 = 137;
+
+/// Runs the supervisor until SIGTERM or a crash request.
+#[must_use]
+pub fn run(SuperviseArgs { spec }: &SuperviseArgs) -> ExitCode {
+    exit_code(try_run(spec))
+}
+
+/// Copies the trialnet binary and any bundled libraries to a directory that other containers mount.
+#[must_use]
+pub fn install(InstallArgs { to }: &InstallArgs) -> ExitCode {
+    // If trialnet was started through its loader, this is the loader's path, which is in the same directory.
+    let exe = std::env::current_exe();
+    let copied = exe.and_then(|exe| files::install(exe.parent().unwrap_or(Path::new("/")), to));
+    exit_code(copied.map(|()| 0))
+}
+
+fn exit_code(result: io::Result<u8>) -> ExitCode {
+    result.inspect_err(|error| log(error)).unwrap_or(CANNOT_RUN).into()
+}
+
+/// Writes a line to standard error, which is part of the container's log.
+fn log(message: impl std::fmt::Display) {
+    // There is nowhere to report a failure to log.
+    drop(writeln!(io::stderr(), "trialnet supervise: {message}"));
+}
+
+fn try_run(spec: &Path) -> io::Result<u8> {
+    let mut spec: Spec = serde_json::from_slice(&fs_err::read(spec)?)?;
+    if spec.protocol != wire::VERSION {
+        return Err(io::Error::other(wire::Error::Version(spec.protocol)));
+    }
+    if let Some(program) = &mut spec.program {
+        match launch::find_binary(program, &spec.env, &spec.table) {
+            Ok(binary) => *program = binary,
+            Err(reason) => return Ok(launch::report_not_found(reason)),
+        }
+    }
+    // PID 1 adopts orphans anyway. As a subreaper, the supervisor also does when it is not PID 1, so no descendant
+    // escapes.
+    #[cfg(target_os = "linux")]
+    nix::sys::prctl::set_child_subreaper(true)?;
+    // The node runs as the same user. This keeps it from tracing the supervisor or reading the token from its memory.
+    #[cfg(target_os = "linux")]
+    nix::sys::prctl::set_dumpable(false)?;
+    super::run_main_loop(async |proxies| serve(spec, proxies).await)
+}
+
+/// Runs the main loop and returns the exit code.
+async fn serve(spec: Spec, proxies: Handle) -> io::Result<u8> {
+    // An image can declare any of these as its stop signal.
+    let mut term = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut quit = signal(SignalKind::quit())?;
+    let _ignored = signal(SignalKind::hangup())?;
+    let mut server = listen(&spec).await?;
+    let mut supervisor = ContainerSupervisor::start(spec, proxies)?;
+    let code = loop {
+        if let Some(code) = supervisor.exit_code() {
+            break code;
+        }
+        tokio::select! {
+            Some((request, responder)) = server.next_request() => supervisor.handle(request, responder),
+            wakeup = supervisor.core.wait() => match wakeup {
+                Wakeup::Poll => supervisor.core.poll_processes().await,
+                Wakeup::LeaseExpired => supervisor.on_lease_expiry(),
+            },
+            _ = term.recv() => supervisor.on_stop_signal(),
+            _ = interrupt.recv() => supervisor.on_stop_signal(),
+            _ = quit.recv() => supervisor.on_stop_signal(),
+        }
+    };
+    server.close().await;
+    Ok(code)
+}
+
+/// Listens on the control port for clients that have the run's token.
+async fn listen(spec: &Spec) -> io::Result<Server<SupervisorRequest>> {
+    let listener = TcpListener::bind(("127.0.0.1", spec.control)).await;
+    let failed = |error| io::Error::other(format!("cannot listen on 127.0.0.1:{}: {error}", spec.control));
+    let listener = listener.map_err(failed)?;
+    let accepted = stream::poll_fn(move |cx| {
+        let accepted = listener.poll_accept(cx).map_ok(|(stream, _)| stream);
+        accepted.map(|stream| Some(stream.inspect(|stream| drop(stream.set_nodelay(true)))))
+    });
+    let (server, digest) = (Server::default(), spec.token_digest.clone());
+    server.listen(accepted, move |request| {
+        let reason = match &request {
+            // Comparing digests does not leak the token through timing.
+            SupervisorRequest::Hello { token, .. } if token_digest(token) == digest => return Ok(request),
+            SupervisorRequest::Hello { .. } => "the token is wrong",
+            _ => "the first request has no token",
+        };
+        Err(InfraError::new(InfraCode::SupervisorRefused, reason))
+    });
+    Ok(server)
+}
+
+/// How the supervisor exits once the process has exited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ExitPlan {
+    /// Exit with this code.
+    With(u8),
+    /// Exit with the process's code.
+    AsProcess,
+}
+
+/// A supervisor of one node with one component.
+struct ContainerSupervisor {
+    core: Supervisor<Container>,
+    /// Whether a fault keeps another component of the node down.
+    sibling_down: bool,
+    exit_plan: Option<ExitPlan>,
+}
+
+impl ContainerSupervisor {
+    /// Opens the links, restores the previous container's state, and starts the process unless it is held down.
+    fn start(spec: Spec, proxies: Handle) -> io::Result<Self> {
+        let mut node = Node::new(define_node(&spec)?, None);
+        let mut core = Supervisor::new(Container::new(spec.clone())?, proxies, spec.lease);
+        for link in spec.links {
+            core.links.open_named(link).map_err(io::Error::other)?;
+        }
+        node.processes[0] = core.platform.state.process();
+        // A process recorded as running died with its container; only the kubelet knows its exit status.
+        node.report_exit(0, Exit::default(), &ExitLog::default(), &mut core.platform);
+        // Skip links that the current spec lacks, and faults that do not survive a container restart.
+        let mut shapes = core.platform.state.links().to_vec();
+        shapes.retain(|shape| core.links.has(&shape.link) && !shape.drops);
+        core.set_links(&shapes, &[]).map_err(io::Error::other)?;
+        if node.processes[0].is_held_by_fault() {
+            core.acquire_lease();
+        }
+        if !node.processes[0].held_down
+            && let Err(error) = node.start(&mut core.platform)
+        {
+            core.platform.report(error);
+        }
+        core.nodes.insert(spec.node, node);
+        Ok(Self {
+            core,
+            sibling_down: false,
+            exit_plan: None,
+        })
+    }
+
+    fn node(&mut self) -> &mut Node {
+        self.core.nodes.values_mut().next().expect("`start` adds the node")
+    }
+
+    fn handle(&mut self, request: SupervisorRequest, responder: Responder) {
+        let core = &mut self.core;
+        let result = match request {
+            SupervisorRequest::Hello { after, .. } => return core.platform.subscribe(after, responder),
+            SupervisorRequest::Acknowledge(id) => {
+                core.platform.acknowledge(id);
+                Ok(())
+            }
+            SupervisorRequest::Renew => {
+                core.renew_lease();
+                Ok(())
+            }
+            SupervisorRequest::Crash => {
+                self.exit_container();
+                return self.node().respond_after_exit(None, responder);
+            }
+            SupervisorRequest::SiblingDown => {
+                self.sibling_down = true;
+                core.acquire_lease();
+                Ok(())
+            }
+            SupervisorRequest::MarkReadOnly(read_only) => {
+                core.platform.read_only = read_only;
+                core.acquire_lease();
+                Ok(())
+            }
+            SupervisorRequest::Shape(shapes) => self.shape(shapes),
+            SupervisorRequest::Stress(desired) => {
+                core.acquire_lease();
+                core.platform.stressors.set(&desired)
+            }
+            request => return self.delegate(request, responder),
+        };
+        let node = &self.core.platform.spec.node;
+        responder.respond(result.map_err(|error| error.on_node(node)));
+    }
+
+    /// Passes a probe to the prober, and any other request to the core.
+    fn delegate(&mut self, request: SupervisorRequest, responder: Responder) {
+        let process = self.node().processes[0];
+        let volume = data_volume(&self.node().def).map(Path::to_owned);
+        let Container { spec, stressors, .. } = &self.core.platform;
+        let probe = match request {
+            SupervisorRequest::State => Ok(ProberRequest::State(process.leader, process.generation)),
+            SupervisorRequest::Probe { links, options } => link_probes(spec, &links, &options),
+            SupervisorRequest::Sockets => Ok(ProberRequest::Sockets {
+                main_pid: process.group(),
+                links: spec.links.clone(),
+            }),
+            SupervisorRequest::Digests(pattern) => volume.map(|root| ProberRequest::Digests { root, pattern }),
+            SupervisorRequest::Volume => volume.map(ProberRequest::Volume),
+            SupervisorRequest::MeasureStress(fault) => Ok(ProberRequest::MeasureStress(stressors.last(&fault))),
+            SupervisorRequest::Udp(probe) => Ok(ProberRequest::Udp(probe)),
+            request => {
+                self.sibling_down &= request != SupervisorRequest::Start;
+                return self.core.handle(&spec.node.clone(), None, request, responder);
+            }
+        };
+        let node = spec.node.clone();
+        let response = probe.and_then(|probe| self.core.platform.prober.request(probe));
+        tokio::spawn(async move {
+            let result = async { response?.await }.await;
+            responder.respond(result.map_err(|error| error.on_node(node)));
+        });
+    }
+
+    fn shape(&mut self, shapes: Vec<LinkShape>) -> Result<(), InfraError> {
+        self.core.set_links(&shapes, &[])?;
+        self.core.platform.save_links(shapes);
+        Ok(())
+    }
+
+    fn on_stop_signal(&mut self) {
+        self.exit_plan = Some(match self.core.is_running() {
+            true => ExitPlan::AsProcess,
+            false => ExitPlan::With(0),
+        });
+        self.core.terminate_all(Some(UNLIMITED_GRACE));
+    }
+
+    /// Kills the process and then exits, so that the kubelet creates a new container.
+    fn exit_container(&mut self) {
+        self.exit_plan = Some(ExitPlan::With(KILLED));
+        self.core.terminate_all(None);
+    }
+
+    /// Returns the supervisor's exit code, once it has to exit and the process has exited.
+    fn exit_code(&self) -> Option<u8> {
+        let Exit { code, signal } = match self.exit_plan.filter(|_| !self.core.is_running())? {
+            ExitPlan::With(code) => return Some(code),
+            ExitPlan::AsProcess => self.core.platform.last_exit,
+        };
+        let code = code.or(signal.map(|signal| 128 + signal));
+        Some(code.map_or(KILLED, |code| u8::try_from(code).unwrap_or(u8::MAX)))
+    }
+
+    fn on_lease_expiry(&mut self) {
+        let Container {
+            stressors, read_only, ..
+        } = &self.core.platform;
+        let (stressor_count, is_filling, read_only) = (stressors.count(), stressors.is_filling(), *read_only);
+        // An exit while the disk was full or another component was down is an effect of that fault.
+        let is_excused = std::mem::take(&mut self.sibling_down) || is_filling;
+        let process = &mut self.node().processes[0];
+        process.held_down |= is_excused && !process.running;
+        let also = [
+            describe_count("killed", stressor_count, "stressor"),
+            read_only.then(|| "the container exits, so that the next one has a writable volume".to_owned()),
+        ];
+        self.core.revert_faults(also.into_iter().flatten().collect());
+        self.core.platform.stressors.kill_all();
+        self.core.platform.save_links(Vec::new());
+        if read_only {
+            self.node().processes[0].held_down = false;
+            self.exit_container();
+        } else {
+            self.core.restart_held();
+        }
+    }
+}
+
+/// Builds the definition of the container's node.
+fn define_node(spec: &Spec) -> io::Result<NodeDef> {
+    let (exe, exe_args) = spec.agent_command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    let (binary, args) = match &spec.program {
+        Some(program) => (program.clone(), spec.args.clone()),
+        None => (exe.into(), [exe_args, &spec.args].concat()),
+    };
+    let mut env = spec.env.clone();
+    env.entry("HOME".to_owned()).or_insert(spec.home.display().to_string());
+    let markers = [
+        (RUN_VARIABLE, &spec.run),
+        (NODE_VARIABLE, &spec.node),
+        (COMPONENT_VARIABLE, &spec.component),
+    ];
+    env.extend(markers.map(|(name, value)| (name.to_owned(), value.clone())));
+    Ok(NodeDef {
+        name: spec.node.clone(),
+        home: spec.home.clone(),
+        volumes: spec.volumes.clone(),
+        components: vec![ComponentDef {
+            name: spec.component.clone(),
+            version: spec.version.clone(),
+            binary,
+            args,
+            env,
+        }],
+    })
+}
+
+/// Builds the request that probes these links of the component.
+fn link_probes(spec: &Spec, links: &[LinkId], options: &LinkProbeOptions) -> Result<ProberRequest, InfraError> {
+    let probe = |id: &LinkId| {
+        let link = spec.links.iter().find(|link| link.link == *id);
+        let link = link.ok_or_else(|| proxy::unknown_link(id))?;
+        Ok(LinkProbe::new(
+            id,
+            link.listen,
+            format!("{}:{}", link.host, link.port),
+            options,
+        ))
+    };
+    let links = links.iter().map(probe).collect::<Result<_, InfraError>>()?;
+    Ok(ProberRequest::Links(links, options.timeout))
+}

@@ -1,0 +1,242 @@
+//! Runs a component inside its container: spawns and reaps children, and keeps events for clients that reconnect.
+
+use std::collections::VecDeque;
+use std::io;
+use std::time::UNIX_EPOCH;
+
+use nix::errno::Errno;
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use trialnet_model::crash::ExitLog;
+use trialnet_model::error::{Context, InfraCode, InfraError};
+use trialnet_model::link::LinkShape;
+use trialnet_model::record::NodeEvent;
+
+use super::oom;
+use super::output::{Log, Output};
+use super::state::State;
+use super::stressors::Stressors;
+use crate::process_table::{self, Member};
+use crate::supervise::node::{Exit, Process};
+use crate::supervise::probe::Prober;
+use crate::supervise::protocol::{ComponentDef, Event, Hello, NodeDef, Spec, SpecFile};
+use crate::supervise::supervisor::Platform;
+use crate::wire::{Outbox, Responder};
+use crate::{files, launch, shim};
+
+/// The maximum number of unacknowledged errors kept for later connections.
+const MAX_UNACKNOWLEDGED: usize = 100;
+
+/// The container of one component. All descendants of the supervisor belong to the component, except the probers and
+/// the stressors.
+pub(super) struct Container {
+    pub(super) spec: Spec,
+    pub(super) state: State,
+    pub(super) prober: Prober,
+    pub(super) stressors: Stressors,
+    /// Whether a fault has made the first volume read-only.
+    pub(super) read_only: bool,
+    /// How the latest generation has ended.
+    pub(super) last_exit: Exit,
+    child_signals: Signal,
+    log: Log,
+    /// The output of the latest generation.
+    output: Option<Output>,
+    /// The container's OOM kill count when the process was started.
+    oom_kills: u64,
+    /// The connections that receive events.
+    clients: Vec<Outbox>,
+    /// The errors that no client has acknowledged, with their IDs. A connection can break before it delivers them.
+    unacknowledged: VecDeque<(u64, InfraError)>,
+    last_error_id: u64,
+}
+
+impl Container {
+    /// Loads the state of earlier containers in this pod.
+    pub(super) fn new(spec: Spec) -> io::Result<Self> {
+        Ok(Self {
+            state: State::open(&spec.state, &spec.component, spec.started, &spec.shapes)?,
+            prober: Prober::new(spec.agent_command.clone()),
+            stressors: Stressors::new(spec.agent_command.clone(), spec.volumes.first().cloned()),
+            spec,
+            read_only: false,
+            last_exit: Exit::default(),
+            // Install the handler before starting any child, so that no exit is missed.
+            child_signals: signal(SignalKind::child())?,
+            log: Log::stdout()?,
+            output: None,
+            oom_kills: 0,
+            clients: Vec::new(),
+            unacknowledged: VecDeque::new(),
+            last_error_id: 0,
+        })
+    }
+
+    /// Answers a client's handshake, sends it what it has missed since event `after`, and subscribes it to the rest.
+    pub(super) fn subscribe(&mut self, after: u64, responder: Responder) {
+        let client = responder.outbox();
+        responder.respond(Ok(Hello {
+            last: self.state.last_event_number(),
+            container: self.state.container(),
+        }));
+        // Replay errors before events, as originally sent: the cause precedes the exit.
+        for (id, error) in self.unacknowledged.iter().cloned() {
+            client.send_event(&Event::Error { id, error });
+        }
+        for (number, event) in self.state.events_after(after).cloned() {
+            let node = self.spec.node.clone();
+            client.send_event(&Event::Node { number, node, event });
+        }
+        self.clients.push(client);
+    }
+
+    /// Stops repeating an error.
+    pub(super) fn acknowledge(&mut self, error_id: u64) {
+        self.unacknowledged.retain(|(id, _)| *id != error_id);
+    }
+
+    /// Persists the link faults for the next container.
+    pub(super) fn save_links(&mut self, shapes: Vec<LinkShape>) {
+        let saved = self.state.set_links(shapes);
+        self.check_saved(saved);
+    }
+
+    fn check_saved(&mut self, saved: io::Result<()>) {
+        if let Err(error) = saved.context(InfraCode::Io, "cannot save the supervisor's state") {
+            self.report(error);
+        }
+    }
+
+    /// Creates the component's home directory and writes its files. Skips those on a volume that a fault has made
+    /// read-only.
+    fn write_files(&self) -> Result<(), InfraError> {
+        fs_err::create_dir_all(&self.spec.home).context(InfraCode::Home, "cannot create the home directory")?;
+        for SpecFile {
+            from,
+            to,
+            secret,
+            write,
+        } in &self.spec.files
+        {
+            match files::write(to, *write, *secret, || fs_err::read(from)) {
+                Err(error) if self.read_only && error.kind() == io::ErrorKind::ReadOnlyFilesystem => {}
+                result => result.context(InfraCode::Home, format!("cannot write {}", to.display()))?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Reaps one child, if any has exited.
+    fn reap(&self) -> Option<(u32, Exit)> {
+        loop {
+            let (pid, code, signal) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
+                Ok(WaitStatus::Exited(pid, code)) => (pid, Some(code), None),
+                Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, None, Some(signal as i32)),
+                // A signal that `nix` does not know has killed a child, whose PID is lost. It may be the component.
+                Err(Errno::EINVAL) => match self.state.process().group() {
+                    Some(pid) if process_table::process_status(pid).is_none() => return Some((pid, Exit::default())),
+                    _ => continue,
+                },
+                Ok(WaitStatus::StillAlive) => return None,
+                Ok(_) | Err(Errno::EINTR) => continue,
+                Err(_) => return None,
+            };
+            return Some((pid.as_raw().cast_unsigned(), Exit { code, signal }));
+        }
+    }
+}
+
+impl Platform for Container {
+    /// If the binary cannot be executed, the shim logs the reason and exits.
+    fn spawn(&mut self, node: &NodeDef, component: &ComponentDef, marker: String) -> Result<u32, InfraError> {
+        self.write_files()?;
+        self.oom_kills = oom::oom_kills();
+        let spawn = || -> io::Result<u32> {
+            let (writer, output) = Output::open(&self.log, marker)?;
+            let mut command = shim::command(&self.spec.agent_command, &component.binary, &component.args);
+            launch::unset_inherited(&mut command, &self.spec.unset_env);
+            command.envs(&component.env).current_dir(&node.home);
+            // `next_exit` reaps the child.
+            let child = command.stdout(writer.try_clone()?).stderr(writer).spawn()?;
+            self.output = Some(output);
+            Ok(child.id())
+        };
+        spawn().context(
+            InfraCode::StartFailed,
+            format!("cannot start {}", component.binary.display()),
+        )
+    }
+
+    async fn next_exit(&mut self) -> (u32, Exit) {
+        loop {
+            let Some((pid, exit)) = self.reap() else {
+                self.child_signals.recv().await;
+                continue;
+            };
+            self.prober.forget(pid);
+            if let Some(fault) = self.stressors.forget(pid) {
+                let (component, status) = (&self.spec.component, (exit.code, exit.signal));
+                let message =
+                    format!("the stressor of fault {fault} in {component} exited with (code, signal) {status:?}");
+                self.report(InfraError::new(InfraCode::StressEnded, message));
+            }
+            return (pid, exit);
+        }
+    }
+
+    fn members(&self, _: &[u32]) -> Vec<Member> {
+        let all = process_table::descendants(std::process::id()).into_iter();
+        let member = |pid| {
+            let (group, node) = (process_table::group_of(pid)?, Some(self.spec.node.clone()));
+            Some(Member { pid, group, node })
+        };
+        all.filter(|&pid| !self.prober.has(pid) && !self.stressors.has(pid))
+            .filter_map(member)
+            .collect()
+    }
+
+    async fn exit_log(&mut self, _: &str, component: &str, exit: Exit) -> ExitLog {
+        let mut log = match self.output.take() {
+            Some(output) => output.finish().await,
+            None => ExitLog::default(),
+        };
+        if exit == Exit::KILLED && oom::oom_kills() > self.oom_kills {
+            let reason = "OOMKilled: the kernel killed the process; increase `memory_limit`";
+            let message = format!("{component} exceeded its container's memory limit: {reason}");
+            // This reports the cause before the exit event.
+            self.report(InfraError::new(InfraCode::OutOfMemory, message));
+            log.push(format!("\n{reason}").as_bytes());
+        }
+        log
+    }
+
+    fn save(&mut self, process: &Process) {
+        let saved = self.state.set_process(*process);
+        self.check_saved(saved);
+    }
+
+    fn publish(&mut self, node: &str, event: NodeEvent, process: &Process) {
+        if let NodeEvent::Exited { code, signal, .. } = event {
+            self.last_exit = Exit { code, signal };
+        }
+        let (number, node) = (self.state.push(event.clone()), node.to_owned());
+        let saved = self.state.set_process(*process);
+        Event::Node { number, node, event }.broadcast(&mut self.clients);
+        self.check_saved(saved);
+    }
+
+    /// Also logs the error, and repeats it on new connections until it is acknowledged.
+    fn report(&mut self, error: InfraError) {
+        let error = error.on_node(&self.spec.node);
+        super::log(format_args!("{}: {error}", error.code()));
+        let now = UNIX_EPOCH.elapsed().map_or(0, |now| now.as_nanos());
+        // Unique in this container, and across containers unless the clock goes backwards.
+        let id = self.last_error_id.max(now.try_into().unwrap_or(0)) + 1;
+        self.last_error_id = id;
+        self.unacknowledged.push_back((id, error.clone()));
+        if self.unacknowledged.len() > MAX_UNACKNOWLEDGED {
+            self.unacknowledged.pop_front();
+        }
+        Event::Error { id, error }.broadcast(&mut self.clients);
+    }
+}

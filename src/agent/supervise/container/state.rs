@@ -1,0 +1,182 @@
+//! Supervisor state that survives container restarts: the process, its events and the link faults.
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use trialnet_model::link::LinkShape;
+use trialnet_model::record::NodeEvent;
+
+use crate::files;
+use crate::supervise::node::Process;
+
+/// The maximum number of events kept for later connections.
+const MAX_EVENTS: usize = 100;
+
+/// The supervisor's state and the file that stores it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct State {
+    #[serde(skip)]
+    path: PathBuf,
+    process: Process,
+    /// The latest events with their numbers.
+    events: VecDeque<(u64, NodeEvent)>,
+    /// The links that have a fault.
+    links: Vec<LinkShape>,
+    /// The number of containers that this pod has had.
+    containers: u32,
+}
+
+impl State {
+    /// Loads a component's state from a directory. A missing file means a new pod, whose process is held down unless
+    /// `started`, and whose link faults are `links`.
+    pub(super) fn open(dir: &Path, component: &str, started: bool, links: &[LinkShape]) -> io::Result<Self> {
+        fs_err::create_dir_all(dir)?;
+        let path = dir.join(format!("{component}.json"));
+        let mut state = Self::default();
+        (state.process.held_down, state.links) = (!started, links.to_vec());
+        if path.try_exists()? {
+            state = serde_json::from_slice(&fs_err::read(&path)?)?;
+        }
+        state.path = path;
+        state.containers += 1;
+        state.save()?;
+        Ok(state)
+    }
+
+    fn save(&self) -> io::Result<()> {
+        files::write_atomically(&self.path, &serde_json::to_vec(self)?, 0o644)
+    }
+
+    /// Returns the process state that was saved last.
+    pub(super) const fn process(&self) -> Process {
+        self.process
+    }
+
+    /// Saves the process state, together with the events that were pushed.
+    pub(super) fn set_process(&mut self, process: Process) -> io::Result<()> {
+        self.process = process;
+        self.save()
+    }
+
+    /// Returns the link faults that were saved last.
+    pub(super) fn links(&self) -> &[LinkShape] {
+        &self.links
+    }
+
+    /// Saves the link faults.
+    pub(super) fn set_links(&mut self, links: Vec<LinkShape>) -> io::Result<()> {
+        if self.links == links {
+            return Ok(());
+        }
+        self.links = links;
+        self.save()
+    }
+
+    /// Returns the ordinal of this container in its pod, from 1.
+    pub(super) const fn container(&self) -> u32 {
+        self.containers
+    }
+
+    /// Returns the number of the latest event.
+    pub(super) fn last_event_number(&self) -> u64 {
+        self.events.back().map_or(0, |(number, _)| *number)
+    }
+
+    /// Returns the stored events after `number`, or all of them for a future number, which must be from another pod.
+    pub(super) fn events_after(&self, number: u64) -> impl Iterator<Item = &(u64, NodeEvent)> {
+        let number = if number > self.last_event_number() { 0 } else { number };
+        self.events.iter().filter(move |(own, _)| *own > number)
+    }
+
+    /// Appends an event and returns its number.
+    pub(super) fn push(&mut self, event: NodeEvent) -> u64 {
+        self.events.push_back((self.last_event_number() + 1, event));
+        if self.events.len() > MAX_EVENTS {
+            self.events.pop_front();
+        }
+        self.last_event_number()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trialnet_model::Ms;
+    use trialnet_model::link::LinkId;
+
+    use super::*;
+
+    fn open(dir: &Path) -> State {
+        State::open(dir, "node", true, &[]).unwrap()
+    }
+
+    #[test]
+    fn new_container_resumes_the_previous_state() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut state = open(dir.path());
+        assert_eq!((state.process(), state.last_event_number()), (Process::default(), 0));
+        assert_eq!([(); 3].map(|()| state.push(NodeEvent::Wiped)), [1, 2, 3]);
+        let process = Process {
+            generation: 2,
+            running: true,
+            exit_requested: true,
+            held_down: true,
+            ..Process::default()
+        };
+        state.set_process(process).unwrap();
+
+        let state = open(dir.path());
+        assert_eq!((state.process(), state.container()), (process, 2));
+        let numbers = |after| state.events_after(after).map(|(number, _)| *number).collect::<Vec<_>>();
+        assert_eq!(numbers(0), [1, 2, 3]);
+        assert_eq!(numbers(2), [3]);
+        assert_eq!(numbers(3), [0; 0]);
+        // A future number comes from another pod's supervisor.
+        assert_eq!(numbers(9), [1, 2, 3]);
+    }
+
+    #[test]
+    fn link_faults_survive_a_container_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let cut = [LinkShape {
+            link: LinkId {
+                from: "a-0".to_owned(),
+                to: "b-0".to_owned(),
+                port: "p2p".to_owned(),
+            },
+            cut: true,
+            latency: Ms(0),
+            jitter: Ms(0),
+            drops: false,
+        }];
+        let with_initial_cut = || State::open(dir.path(), "node", true, &cut).unwrap();
+        assert_eq!(with_initial_cut().links(), cut);
+        let mut state = open(dir.path());
+        assert_eq!(state.links(), cut);
+        state.set_links(Vec::new()).unwrap();
+        assert_eq!(with_initial_cut().links(), []);
+    }
+
+    #[test]
+    fn state_is_per_component_and_events_are_capped() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(State::open(dir.path(), "app", false, &[]).unwrap().process().held_down);
+        let mut state = open(dir.path());
+        for _ in 0..2 * MAX_EVENTS {
+            state.push(NodeEvent::Wiped);
+        }
+        state.save().unwrap();
+        let state = open(dir.path());
+        assert!(!state.process().held_down);
+        assert_eq!(state.events_after(0).count(), MAX_EVENTS);
+        assert_eq!(state.last_event_number(), 2 * MAX_EVENTS as u64);
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_read_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("node.json"), "{").unwrap();
+        assert!(State::open(dir.path(), "node", true, &[]).is_err());
+    }
+}

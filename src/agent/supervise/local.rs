@@ -1,0 +1,386 @@
+//! The local supervisor: a separate process that owns the nodes of one run on the host. It cleans up on request, or
+//! when trialnet exits for any reason.
+
+pub mod protocol;
+
+use std::collections::BTreeMap;
+use std::fs::{File, OpenOptions};
+use std::io::{self, Seek, SeekFrom, Write};
+use std::os::unix::fs::FileExt;
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::{self, FuturesUnordered};
+use nix::sys::signal::Signal;
+use tokio::net::UnixListener;
+use tokio::process::Command;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+use trialnet_model::Ms;
+use trialnet_model::crash::ExitLog;
+use trialnet_model::error::{Context, InfraCode, InfraError};
+use trialnet_model::record::NodeEvent;
+
+use self::protocol::{ComponentProcess, JobDef, JobExit, LocalRequest, Setup, log_path};
+use super::node::{Exit, KILL_TIMEOUT, Process};
+use super::protocol::{ComponentDef, Event, NodeDef};
+use super::supervisor::{Platform, Supervisor, Wakeup};
+use crate::process_group::{self, Signals};
+use crate::process_table::{self, Member};
+use crate::registry::{self, RunEntry, Slot};
+use crate::wire::{Connection, Outbox, Responder, Server};
+use crate::{files, shim};
+
+/// The time between SIGTERM and SIGKILL when teardown was not requested.
+const ORPHAN_GRACE: Ms = Ms(1000);
+
+/// Runs the local supervisor until teardown.
+#[must_use]
+pub fn run() -> ExitCode {
+    let result = process_group::reset_signals().and_then(|()| super::run_main_loop(serve));
+    result.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+/// Serves requests until trialnet requests teardown or exits.
+async fn serve(proxies: Handle) -> io::Result<()> {
+    let mut parent = Connection::stdio()?;
+    let mut signals = Signals::install()?;
+    if let Some((LocalRequest::Setup(setup), responder)) = parent.next_request().await {
+        match LocalSupervisor::new(setup, proxies, parent.outbox()) {
+            Ok(supervisor) => {
+                responder.respond(Ok(()));
+                supervisor.serve(&mut parent, &mut signals).await;
+            }
+            Err(error) => responder.fail(error),
+        }
+    }
+    parent.outbox().flush().await;
+    Ok(())
+}
+
+struct LocalSupervisor {
+    core: Supervisor<Host>,
+    entry: RunEntry,
+    state_dir: PathBuf,
+    slot: Option<Slot>,
+    /// The clients of a session.
+    server: Server<LocalRequest>,
+    /// The teardown deadline of a session; `None` if the supervisor is not detached.
+    session_end: Option<Instant>,
+}
+
+impl LocalSupervisor {
+    /// Registers the run and creates the directory for the node homes.
+    fn new(setup: Setup, proxies: Handle, parent: Outbox) -> Result<Self, InfraError> {
+        let entry = RunEntry::new(&setup.run, &setup.scenario, setup.owner, &setup.run_dir)?;
+        let host = Host {
+            run: setup.run,
+            exe: setup.exe,
+            run_dir: setup.run_dir,
+            log_starts: BTreeMap::new(),
+            children: FuturesUnordered::new(),
+            clients: vec![parent],
+        };
+        let supervisor = Self {
+            core: Supervisor::new(host, proxies, setup.lease),
+            entry,
+            state_dir: setup.state_dir,
+            slot: None,
+            server: Server::default(),
+            session_end: None,
+        };
+        supervisor.register()?;
+        registry::create_homes(&supervisor.entry.homes, &supervisor.entry.run).context(
+            InfraCode::SupervisorSetup,
+            "cannot create the directory for the node homes",
+        )?;
+        Ok(supervisor)
+    }
+
+    fn register(&self) -> Result<(), InfraError> {
+        registry::write_entry(&self.state_dir, &self.entry)
+            .context(InfraCode::SupervisorSetup, "cannot write to the run registry")
+    }
+
+    /// Runs the main loop, and then tears down.
+    async fn serve(mut self, parent: &mut Connection, signals: &mut Signals) {
+        let (mut grace, mut keep_homes, mut requester) = (ORPHAN_GRACE, false, None);
+        let mut has_parent = true;
+        loop {
+            let session_end = self.session_end;
+            let request = tokio::select! {
+                request = parent.next_request(), if has_parent => {
+                    has_parent = request.is_some();
+                    request
+                }
+                request = self.server.next_request() => request,
+                wakeup = self.core.wait() => {
+                    self.on_wakeup(wakeup).await;
+                    None
+                }
+                () = tokio::time::sleep_until(session_end.unwrap_or_else(Instant::now)), if session_end.is_some() => break,
+                () = signals.terminated() => break,
+            };
+            match request {
+                Some((
+                    LocalRequest::Teardown {
+                        grace: time,
+                        keep_homes: keep,
+                    },
+                    responder,
+                )) => {
+                    (grace, keep_homes, requester) = (time, keep, Some(responder));
+                    break;
+                }
+                Some((request, responder)) => self.handle(request, responder),
+                // Trialnet has exited or sent an invalid request. Only a session outlives it.
+                None if !has_parent && session_end.is_none() => break,
+                None => {}
+            }
+        }
+        let left = self.tear_down(grace, keep_homes).await;
+        if let Some(responder) = requester {
+            responder.respond(Ok(left));
+        }
+        self.server.close().await;
+    }
+
+    async fn on_wakeup(&mut self, wakeup: Wakeup) {
+        match wakeup {
+            Wakeup::Poll => self.core.poll_processes().await,
+            Wakeup::LeaseExpired => {
+                self.core.revert_faults(Vec::new());
+                self.core.restart_held();
+            }
+        }
+    }
+
+    fn handle(&mut self, request: LocalRequest, responder: Responder) {
+        let core = &mut self.core;
+        let result = match request {
+            LocalRequest::Setup(_) | LocalRequest::Teardown { .. } => Err(InfraError::new(
+                InfraCode::SupervisorProtocol,
+                "the run is already set up",
+            )),
+            LocalRequest::Node {
+                node,
+                component,
+                request,
+            } => {
+                return core.handle(&node, component.as_deref(), request, responder);
+            }
+            LocalRequest::Claim { except } => return responder.respond(self.claim_slot(&except)),
+            LocalRequest::Attach => {
+                core.platform.clients.push(responder.outbox());
+                return responder.respond(Ok(self.list_processes()));
+            }
+            LocalRequest::Job(job) => return run_job(&core.platform.exe, job, responder),
+            LocalRequest::Define(defs) => defs.into_iter().try_for_each(|def| core.define(def)),
+            LocalRequest::OpenLinks(defs) => defs.into_iter().try_for_each(|def| core.links.open(def)),
+            LocalRequest::SetLinks { shapes, rates } => core.set_links(&shapes, &rates),
+            LocalRequest::Renew => {
+                core.renew_lease();
+                Ok(())
+            }
+            LocalRequest::Detach(time) => self.detach(time),
+        };
+        responder.respond(result);
+    }
+
+    /// Accepts clients on the run's socket, and tears down after `time`. The fault lease gets the same duration.
+    fn detach(&mut self, time: Ms) -> Result<(), InfraError> {
+        let path = registry::socket_path(&self.state_dir, &self.entry.run);
+        let listener = files::remove_if_exists(&path)
+            .and_then(|()| UnixListener::bind(&path))
+            .context(
+                InfraCode::SupervisorSetup,
+                format!("cannot listen on {}", path.display()),
+            )?;
+        let accepted = stream::poll_fn(move |cx| listener.poll_accept(cx).map_ok(|(stream, _)| stream).map(Some));
+        // Only this user can reach the registry directory, so clients need no token.
+        self.server.listen(accepted, Ok);
+        self.entry.session = true;
+        self.register()?;
+        self.session_end = Some(Instant::now() + time.duration());
+        self.core.lease_duration = time;
+        Ok(())
+    }
+
+    fn list_processes(&self) -> Vec<ComponentProcess> {
+        let mut all = Vec::new();
+        for (name, node) in &self.core.nodes {
+            for (component, process) in node.def.components.iter().zip(&node.processes) {
+                all.extend(process.leader.map(|leader| ComponentProcess {
+                    node: name.clone(),
+                    component: component.name.clone(),
+                    process: leader,
+                    generation: process.generation,
+                }));
+            }
+        }
+        all
+    }
+
+    fn claim_slot(&mut self, except: &[u8]) -> Result<Option<u8>, InfraError> {
+        // Release the current slot first, so that it can be claimed again.
+        self.slot = None;
+        self.slot = Slot::take(except);
+        self.entry.slot = self.slot.as_ref().map(|slot| slot.number);
+        self.register()?;
+        Ok(self.entry.slot)
+    }
+
+    /// Reverts faults, terminates all processes, and removes the node homes and the registry entry. Returns the
+    /// leftovers.
+    async fn tear_down(&mut self, grace: Ms, keep_homes: bool) -> Vec<String> {
+        let core = &mut self.core;
+        core.links.clear_faults();
+        core.terminate_all((grace > Ms(0)).then_some(grace.duration()));
+        let all_exited = async {
+            while core.is_running() {
+                if core.wait().await == Wakeup::Poll {
+                    core.poll_processes().await;
+                }
+            }
+        };
+        drop(tokio::time::timeout(grace.duration() + KILL_TIMEOUT, all_exited).await);
+        core.links.close();
+        let homes = (!keep_homes).then_some(self.entry.homes.as_path());
+        let left = registry::clean_up(Some(&self.state_dir), &self.entry.run, homes);
+        self.slot = None;
+        left
+    }
+}
+
+/// Runs a job in the background. Teardown finds its leftover processes by the run ID.
+fn run_job(exe: &Path, job: JobDef, responder: Responder) {
+    // Spawn from the main thread, as for nodes.
+    let spawn = || {
+        Command::from(shim::command(&[exe], &job.binary, &job.args))
+            .env_clear()
+            .envs(&job.env)
+            .current_dir(&job.home)
+            .stdout(File::create(&job.stdout)?)
+            .stderr(File::create(&job.stderr)?)
+            .spawn()
+    };
+    let failure = format!("cannot start {} for job {}", job.binary.display(), job.name);
+    let mut child = match spawn().context(InfraCode::StartFailed, failure) {
+        Ok(child) => child,
+        Err(error) => return responder.fail(error),
+    };
+    tokio::spawn(async move {
+        let pid = child.id().unwrap_or_default();
+        let exit = match tokio::time::timeout(job.timeout.duration(), child.wait()).await {
+            Ok(status) => (status.ok().and_then(|status| status.code())).map_or(JobExit::Signal, JobExit::Code),
+            Err(_) => JobExit::TimedOut,
+        };
+        process_table::signal_group(pid, Signal::SIGKILL);
+        responder.respond(Ok(exit));
+    });
+}
+
+/// Runs nodes as processes on the host. They are identified by the run ID and node name in their environment.
+struct Host {
+    run: String,
+    exe: PathBuf,
+    run_dir: PathBuf,
+    /// The byte offset at which the latest generation starts in each log file.
+    log_starts: BTreeMap<PathBuf, u64>,
+    children: FuturesUnordered<BoxFuture<'static, (u32, Exit)>>,
+    /// The connections that receive events.
+    clients: Vec<Outbox>,
+}
+
+impl Platform for Host {
+    fn spawn(&mut self, node: &NodeDef, component: &ComponentDef, marker: String) -> Result<u32, InfraError> {
+        let path = log_path(&self.run_dir, &node.name, &component.name);
+        let spawn = || {
+            let (log, start) = open_log(&path, &marker)?;
+            self.log_starts.insert(path, start);
+            Command::from(shim::command(&[&self.exe], &component.binary, &component.args))
+                .env_clear()
+                .envs(&component.env)
+                .current_dir(&node.home)
+                .stdout(log.try_clone()?)
+                .stderr(log)
+                .spawn()
+        };
+        let failure = format!("cannot start {}", component.binary.display());
+        let mut child = spawn().context(InfraCode::StartFailed, failure)?;
+        let pid = child.id().unwrap_or_default();
+        self.children.push(Box::pin(async move {
+            let status = child.wait().await.ok();
+            let code = status.and_then(|status| status.code());
+            let signal = status.and_then(|status| status.signal());
+            (pid, Exit { code, signal })
+        }));
+        Ok(pid)
+    }
+
+    async fn next_exit(&mut self) -> (u32, Exit) {
+        match self.children.next().await {
+            Some(exit) => exit,
+            None => std::future::pending().await,
+        }
+    }
+
+    fn members(&self, groups: &[u32]) -> Vec<Member> {
+        process_table::members(&self.run, groups)
+    }
+
+    async fn exit_log(&mut self, node: &str, component: &str, _: Exit) -> ExitLog {
+        let path = log_path(&self.run_dir, node, component);
+        // Report the exit even if the log is unreadable.
+        ExitLog::from_file(&path, self.log_starts.get(&path).copied().unwrap_or(0)).unwrap_or_default()
+    }
+
+    fn publish(&mut self, node: &str, event: NodeEvent, _: &Process) {
+        let (number, node) = (0, node.to_owned());
+        Event::Node { number, node, event }.broadcast(&mut self.clients);
+    }
+
+    fn report(&mut self, error: InfraError) {
+        Event::Error { id: 0, error }.broadcast(&mut self.clients);
+    }
+}
+
+/// Opens a log, appends the line `marker`, and returns the offset after it. The process writes to the file directly, so
+/// there is no pipe to drain and no output is lost in a crash.
+fn open_log(path: &Path, marker: &str) -> io::Result<(File, u64)> {
+    let mut log = OpenOptions::new().create(true).append(true).read(true).open(path)?;
+    let length = log.seek(SeekFrom::End(0))?;
+    let mut last = [b'\n'];
+    if length > 0 {
+        log.read_exact_at(&mut last, length - 1)?;
+    }
+    let newline = if last == [b'\n'] { "" } else { "\n" };
+    writeln!(log, "{newline}{marker}")?;
+    let start = log.seek(SeekFrom::End(0))?;
+    Ok((log, start))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_generation_is_marked_and_has_its_own_tail() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        let (mut log, first) = open_log(&path, "=== 1 ===").unwrap();
+        write!(log, "old\nunfinished").unwrap();
+        assert_eq!(ExitLog::from_file(&path, first).unwrap().tail(), ["old", "unfinished"]);
+        let (mut log, second) = open_log(&path, "=== 2 ===").unwrap();
+        for n in 0..30 {
+            writeln!(log, "line {n}").unwrap();
+        }
+        let lines = ExitLog::from_file(&path, second).unwrap().tail();
+        assert_eq!((lines.len(), lines[0].as_str()), (20, "line 10"));
+        let whole = std::fs::read_to_string(&path).unwrap();
+        assert!(whole.contains("unfinished\n=== 2 ===\nline 0\n"), "{whole}");
+    }
+}

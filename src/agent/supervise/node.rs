@@ -1,0 +1,335 @@
+//! The processes of one supervised node: their state, and the signals that change it.
+//!
+//! Each component's process leads its own process group. A process of the node that has left these groups is
+//! *detached*; it is found in the process table and signalled individually.
+
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use trialnet_model::Ms;
+use trialnet_model::crash::ExitLog;
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::record::NodeEvent;
+
+use super::protocol::{ComponentDef, NodeDef};
+use super::supervisor::Platform;
+use crate::process_table::{self, Member, ProcessId};
+use crate::wire::Responder;
+
+/// How long to wait for processes to exit after SIGKILL.
+pub(super) const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How a process ended. Neither field is set if that is unknown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Exit {
+    pub(super) code: Option<i32>,
+    pub(super) signal: Option<i32>,
+}
+
+impl Exit {
+    pub(super) const KILLED: Self = Self {
+        code: None,
+        signal: Some(Signal::SIGKILL as i32),
+    };
+}
+
+/// The state of a component's process, across restarts. A container's supervisor saves it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Process {
+    /// The number of starts.
+    pub(super) generation: u32,
+    /// The group leader of the latest generation, even after it has exited.
+    pub(super) leader: Option<ProcessId>,
+    /// Whether the latest generation's exit has yet to be reported.
+    pub(super) running: bool,
+    pub(super) exit_requested: bool,
+    /// Whether the process stays down until a start is requested or the lease expires.
+    pub(super) held_down: bool,
+    /// The end of the grace period that SIGTERM has started.
+    #[serde(skip)]
+    pub(super) grace_end: Option<Instant>,
+    /// How and when the leader exited. The exit is reported when the component's other processes have exited too.
+    #[serde(skip)]
+    pub(super) leader_exit: Option<(Exit, Instant)>,
+}
+
+impl Process {
+    /// Returns the ID of its process group, while it is running.
+    pub(super) fn group(&self) -> Option<u32> {
+        self.leader.filter(|_| self.running).map(|leader| leader.pid)
+    }
+
+    fn has_live_leader(&self) -> bool {
+        self.running && self.leader_exit.is_none()
+    }
+
+    /// Returns whether a fault keeps it down. A process that never started has no fault.
+    pub(super) fn is_held_by_fault(&self) -> bool {
+        self.held_down && self.generation > 0
+    }
+
+    /// Sends SIGKILL to the process group, which ends a grace period.
+    pub(super) fn kill(&mut self) {
+        if let Some(group) = self.group() {
+            process_table::signal_group(group, Signal::SIGKILL);
+        }
+        if self.grace_end.take().is_some() && self.leader_exit.is_some() {
+            // The leader's exit code would hide that the other processes were killed.
+            self.leader_exit = Some((Exit::KILLED, Instant::now()));
+        }
+    }
+}
+
+/// A node and its processes.
+#[derive(Debug)]
+pub(super) struct Node {
+    pub(super) def: NodeDef,
+    /// One entry per component, in definition order.
+    pub(super) processes: Vec<Process>,
+    pub(super) paused: bool,
+    /// The requests that wait for the exit of a component, or of all if `None`.
+    exit_waiters: Vec<(Responder, Option<usize>)>,
+}
+
+impl Node {
+    /// Creates a node that is down. Components that `previous` also has keep their state.
+    pub(super) fn new(def: NodeDef, previous: Option<&Self>) -> Self {
+        let inherited = |component: &ComponentDef| Some(previous?.processes[previous?.index_of(&component.name)?]);
+        let processes = def.components.iter().map(inherited).map(Option::unwrap_or_default);
+        Self {
+            processes: processes.collect(),
+            def,
+            paused: false,
+            exit_waiters: Vec::new(),
+        }
+    }
+
+    pub(super) fn index_of(&self, component: &str) -> Option<usize> {
+        self.def.components.iter().position(|known| known.name == component)
+    }
+
+    pub(super) fn error(&self, code: InfraCode, message: impl Into<String>) -> InfraError {
+        InfraError::new(code, message).on_node(&self.def.name)
+    }
+
+    /// Returns whether any component is running.
+    pub(super) fn is_running(&self) -> bool {
+        self.processes.iter().any(|process| process.running)
+    }
+
+    /// Returns the process group IDs of the running components.
+    pub(super) fn groups(&self) -> impl Iterator<Item = u32> {
+        self.processes.iter().filter_map(Process::group)
+    }
+
+    /// Returns the detached processes of this node among `members`.
+    fn detached<'a>(&'a self, members: &'a [Member]) -> impl Iterator<Item = u32> {
+        let own = members.iter().filter(|one| one.node.as_ref() == Some(&self.def.name));
+        own.filter(|one| self.groups().all(|group| group != one.group))
+            .map(|one| one.pid)
+    }
+
+    /// Signals each process group and detached process once. Many nodes exit immediately on a second SIGTERM.
+    fn signal(&self, signal: Signal, members: &[Member]) {
+        self.groups()
+            .for_each(|group| process_table::signal_group(group, signal));
+        self.detached(members)
+            .for_each(|pid| process_table::signal(pid, signal));
+    }
+
+    /// Starts the next generation of each component that is down, without waiting for it.
+    pub(super) fn start(&mut self, platform: &mut impl Platform) -> Result<(), InfraError> {
+        if self.processes.iter().all(|process| process.running) {
+            return Err(self.error(InfraCode::NodeRunning, "the node is already running"));
+        }
+        let components = self.def.components.iter().zip(&mut self.processes);
+        for (component, process) in components.filter(|(_, process)| !process.running) {
+            let ComponentDef { name, version, .. } = component;
+            let generation = process.generation + 1;
+            let marker = format!("=== trialnet: {name} {version}, generation {generation} ===");
+            let spawned = platform.spawn(&self.def, component, marker);
+            let pid = spawned.map_err(|error| error.on_node(&self.def.name))?;
+            *process = Process {
+                generation,
+                leader: Some(ProcessId::of_child(pid)),
+                running: true,
+                ..Process::default()
+            };
+            let event = NodeEvent::Started {
+                component: name.clone(),
+                pid,
+                generation,
+                version: version.clone(),
+            };
+            platform.publish(&self.def.name, event, process);
+        }
+        Ok(())
+    }
+
+    /// Sends SIGSTOP to all processes, including any that detach meanwhile.
+    pub(super) fn pause(&mut self, platform: &impl Platform) {
+        self.paused = true;
+        self.signal(Signal::SIGSTOP, &[]);
+        let mut paused = Vec::new();
+        loop {
+            let members = platform.members(&[]);
+            let more: Vec<u32> = self.detached(&members).filter(|pid| !paused.contains(pid)).collect();
+            if more.is_empty() {
+                return;
+            }
+            more.iter().for_each(|&pid| process_table::signal(pid, Signal::SIGSTOP));
+            paused.extend(more);
+        }
+    }
+
+    /// Resumes all processes, however they were paused.
+    pub(super) fn resume(&mut self, members: &[Member]) {
+        self.paused = false;
+        self.signal(Signal::SIGCONT, members);
+    }
+
+    /// Returns the process of one component, or of all if `None`.
+    pub(super) fn selected(&mut self, which: Option<usize>) -> &mut [Process] {
+        match which {
+            Some(index) => &mut self.processes[index..=index],
+            None => &mut self.processes,
+        }
+    }
+
+    /// Marks the exit of one or all components as requested. Call it before signalling them, in case the container
+    /// exits with its process.
+    fn expect_exit(&mut self, which: Option<usize>, platform: &mut impl Platform) {
+        for process in self.selected(which) {
+            process.exit_requested |= process.has_live_leader();
+            platform.save(process);
+        }
+    }
+
+    /// Sends SIGKILL to one or all components. [`Self::report_exits`] kills the detached processes.
+    pub(super) fn kill(&mut self, which: Option<usize>, platform: &mut impl Platform) {
+        self.expect_exit(which, platform);
+        self.selected(which).iter_mut().for_each(Process::kill);
+    }
+
+    /// Sends SIGTERM to all processes and starts the grace period.
+    pub(super) fn stop(&mut self, grace: Duration, members: &[Member], platform: &mut impl Platform) {
+        self.expect_exit(None, platform);
+        let end = Instant::now() + grace;
+        for process in self.processes.iter_mut().filter(|process| process.has_live_leader()) {
+            process.grace_end = Some(process.grace_end.map_or(end, |earlier| earlier.min(end)));
+        }
+        self.signal(Signal::SIGTERM, members);
+        // A paused process handles SIGTERM only after SIGCONT.
+        self.resume(members);
+    }
+
+    /// Responds once one or all components have exited.
+    pub(super) fn respond_after_exit(&mut self, which: Option<usize>, responder: Responder) {
+        self.exit_waiters.push((responder, which));
+        self.answer_exit_waiters(&Ok(()));
+    }
+
+    fn answer_exit_waiters(&mut self, result: &Result<(), InfraError>) {
+        for (responder, which) in std::mem::take(&mut self.exit_waiters) {
+            if self.selected(which).iter().any(|process| process.running) {
+                self.exit_waiters.push((responder, which));
+            } else {
+                responder.respond(result.clone());
+            }
+        }
+    }
+
+    /// Notes the exit of a child, if it is the leader of one of this node's components.
+    pub(super) fn on_child_exit(&mut self, pid: u32, exit: Exit) {
+        for process in self.processes.iter_mut().filter(|process| process.group() == Some(pid)) {
+            // A launcher script may exit on SIGTERM while its child is still shutting down. In any other case, a
+            // surviving child would keep the component's ports and files open.
+            if process.grace_end.is_none() || exit == Exit::KILLED {
+                process.kill();
+            }
+            process.leader_exit = Some((exit, Instant::now()));
+        }
+    }
+
+    /// Reports the exit of each component whose processes are all gone. Outside a grace period, kills those that
+    /// outlive their leader; a detached process only once no component of the node is alive.
+    pub(super) async fn report_exits(&mut self, members: &[Member], platform: &mut impl Platform) {
+        for index in 0..self.processes.len() {
+            let process = self.processes[index];
+            let Some((exit, since)) = process.leader_exit else {
+                continue;
+            };
+            let in_group = members.iter().filter(|one| Some(one.group) == process.group());
+            let mut left: Vec<u32> = in_group.map(|one| one.pid).collect();
+            if !self.processes.iter().any(Process::has_live_leader) {
+                left.extend(self.detached(members));
+            }
+            let mut result = Ok(());
+            if !left.is_empty() {
+                if process.grace_end.is_some() {
+                    continue;
+                }
+                left.iter().for_each(|&pid| process_table::signal(pid, Signal::SIGKILL));
+                if since.elapsed() < KILL_TIMEOUT {
+                    continue;
+                }
+                let message = format!(
+                    "processes {left:?} still exist {} after SIGKILL",
+                    Ms::from(KILL_TIMEOUT)
+                );
+                result = Err(self.error(InfraCode::NodeState, message));
+            }
+            let log = match process.exit_requested {
+                true => ExitLog::default(),
+                false => (platform.exit_log(&self.def.name, &self.def.components[index].name, exit)).await,
+            };
+            self.report_exit(index, exit, &log, platform);
+            self.answer_exit_waiters(&result);
+        }
+    }
+
+    /// Marks a running component as down and publishes its exit.
+    pub(super) fn report_exit(&mut self, index: usize, exit: Exit, log: &ExitLog, platform: &mut impl Platform) {
+        let process = &mut self.processes[index];
+        let Some(pid) = process.group() else { return };
+        (process.running, process.grace_end, process.leader_exit) = (false, None, None);
+        let event = NodeEvent::Exited {
+            component: self.def.components[index].name.clone(),
+            pid,
+            generation: process.generation,
+            code: exit.code,
+            signal: exit.signal,
+            requested: process.exit_requested,
+            tail: log.tail(),
+            cause: log.cause_of_exit(exit.signal),
+        };
+        platform.publish(&self.def.name, event, process);
+        self.paused &= self.is_running();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn generations_survive_redefinition() {
+        let def = |names: &[&str]| {
+            let component = |name: &&str| ComponentDef {
+                name: (*name).to_owned(),
+                ..ComponentDef::default()
+            };
+            NodeDef {
+                components: names.iter().map(component).collect(),
+                ..NodeDef::default()
+            }
+        };
+        let mut node = Node::new(def(&["app", "core"]), None);
+        node.processes[1].generation = 3;
+        let node = Node::new(def(&["core", "sidecar", "more"]), Some(&node));
+        let generations: Vec<_> = node.processes.iter().map(|process| process.generation).collect();
+        assert_eq!(generations, [3, 0, 0]);
+    }
+}

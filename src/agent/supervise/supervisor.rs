@@ -1,0 +1,299 @@
+//! The core of the supervisor: its nodes, its links and the lease that covers their faults.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+use trialnet_model::crash::ExitLog;
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::link::LinkShape;
+use trialnet_model::record::NodeEvent;
+use trialnet_model::{Ms, NodeName};
+
+use super::node::{Exit, Node, Process};
+use super::protocol::{ComponentDef, NodeDef, SupervisorRequest};
+use crate::lease::Lease;
+use crate::process_table::Member;
+use crate::proxy::{LinkRateLimit, Links};
+use crate::wire::{self, Responder, Response};
+use crate::{corrupt, snapshots};
+
+/// The interval at which the process table is read while processes outlive their group leader.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The parts of a supervisor that differ between a container and the host.
+pub(super) trait Platform {
+    /// Starts a component as the leader of a new process group, and returns its PID. `marker` is the log line that
+    /// precedes its output.
+    fn spawn(&mut self, node: &NodeDef, component: &ComponentDef, marker: String) -> Result<u32, InfraError>;
+
+    /// Waits until a child exits, and returns its PID. Cancel safe.
+    async fn next_exit(&mut self) -> (u32, Exit);
+
+    /// Lists the live processes of all nodes, including at least all members of these process `groups`.
+    fn members(&self, groups: &[u32]) -> Vec<Member>;
+
+    /// Returns the last output of a component that has exited without a request.
+    async fn exit_log(&mut self, node: &str, component: &str, exit: Exit) -> ExitLog;
+
+    /// Persists the state of a process, if the supervisor can be restarted.
+    fn save(&mut self, _process: &Process) {}
+
+    /// Sends an event to the clients. `process` is the state after it.
+    fn publish(&mut self, node: &str, event: NodeEvent, process: &Process);
+
+    /// Sends an error to the clients.
+    fn report(&mut self, error: InfraError);
+}
+
+/// The reason why [`Supervisor::wait`] has returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Wakeup {
+    /// [`Supervisor::poll_processes`] is due.
+    Poll,
+    /// The lease has expired. The front end calls [`Supervisor::revert_faults`] and [`Supervisor::restart_held`].
+    LeaseExpired,
+}
+
+/// Supervises nodes on a [`Platform`].
+pub(super) struct Supervisor<P> {
+    pub(super) platform: P,
+    pub(super) nodes: BTreeMap<NodeName, Node>,
+    pub(super) links: Links,
+    /// How long faults stay active without a renewal.
+    pub(super) lease_duration: Ms,
+    lease: Lease,
+    next_poll: Option<Instant>,
+}
+
+impl<P: Platform> Supervisor<P> {
+    /// Creates a supervisor without nodes or links. The link proxies will run on `proxies`.
+    pub(super) fn new(platform: P, proxies: Handle, lease_duration: Ms) -> Self {
+        Self {
+            platform,
+            nodes: BTreeMap::new(),
+            links: Links::new(proxies),
+            lease_duration,
+            lease: Lease::default(),
+            next_poll: None,
+        }
+    }
+
+    /// Adds a node, or replaces the definition of one that is down.
+    pub(super) fn define(&mut self, def: NodeDef) -> Result<(), InfraError> {
+        let previous = self.nodes.get(&def.name);
+        previous.map_or(Ok(()), |node| require_down(node, "redefining it"))?;
+        let node = Node::new(def, previous);
+        self.nodes.insert(node.def.name.clone(), node);
+        Ok(())
+    }
+
+    /// Handles a request about a node's processes or files. `component` narrows a kill to that component.
+    pub(super) fn handle(&mut self, name: &str, component: Option<&str>, request: SupervisorRequest, to: Responder) {
+        let Some(node) = self.nodes.get_mut(name) else {
+            return to.fail(InfraError::new(InfraCode::Io, "no node has this name").on_node(name));
+        };
+        let platform = &mut self.platform;
+        match request {
+            SupervisorRequest::Start => return to.respond(node.start(platform)),
+            SupervisorRequest::Kill | SupervisorRequest::Stop(_) => {
+                let which = match component
+                    .map(|component| node.index_of(component).ok_or(component))
+                    .transpose()
+                {
+                    Ok(which) => which,
+                    Err(unknown) => return to.fail(node.error(InfraCode::Io, format!("no component named {unknown}"))),
+                };
+                node.selected(which)
+                    .iter_mut()
+                    .for_each(|process| process.held_down = true);
+                match request {
+                    SupervisorRequest::Stop(grace) => node.stop(grace.duration(), &platform.members(&[]), platform),
+                    _ => node.kill(which, platform),
+                }
+                node.respond_after_exit(which, to);
+            }
+            SupervisorRequest::Pause | SupervisorRequest::Resume if !node.is_running() => {
+                return to.fail(node.error(InfraCode::NodeDown, "the node is down"));
+            }
+            SupervisorRequest::Pause => {
+                node.pause(platform);
+                to.respond(Ok(()));
+            }
+            SupervisorRequest::Resume => {
+                node.resume(&platform.members(&[]));
+                return to.respond(Ok(()));
+            }
+            other => return to.respond(access_files(node, other).map_err(|error| error.on_node(name))),
+        }
+        // The request has injected a fault.
+        self.acquire_lease();
+    }
+
+    /// Sets the state of all links, under the lease.
+    pub(super) fn set_links(&mut self, shapes: &[LinkShape], rates: &[LinkRateLimit]) -> Result<(), InfraError> {
+        self.links.apply(shapes, rates)?;
+        if self.links.shaped_count() > 0 {
+            self.acquire_lease();
+        }
+        Ok(())
+    }
+
+    /// Ends all nodes without holding them down: with SIGTERM and this grace period, or with SIGKILL if it is `None`.
+    pub(super) fn terminate_all(&mut self, grace: Option<Duration>) {
+        let members = self.platform.members(&[]);
+        for node in self.nodes.values_mut() {
+            match grace {
+                Some(grace) => node.stop(grace, &members, &mut self.platform),
+                None => node.kill(None, &mut self.platform),
+            }
+        }
+    }
+
+    /// Returns whether any node is running.
+    pub(super) fn is_running(&self) -> bool {
+        self.nodes.values().any(Node::is_running)
+    }
+
+    fn processes(&self) -> impl Iterator<Item = &Process> {
+        self.nodes.values().flat_map(|node| &node.processes)
+    }
+
+    /// Waits until the main loop has to act. Cancel safe.
+    pub(super) async fn wait(&mut self) -> Wakeup {
+        loop {
+            let grace_ends = self.processes().filter_map(|process| process.grace_end);
+            let due = grace_ends.chain(self.next_poll).min();
+            tokio::select! {
+                // Collect all exits first, so that one read of the process table serves them all.
+                biased;
+                (pid, exit) = self.platform.next_exit() => {
+                    self.nodes.values_mut().for_each(|node| node.on_child_exit(pid, exit));
+                    self.next_poll = Some(Instant::now());
+                }
+                () = self.lease.expired() => return Wakeup::LeaseExpired,
+                () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => return Wakeup::Poll,
+            }
+        }
+    }
+
+    /// Kills the components whose grace period is over, and reports those that have exited.
+    pub(super) async fn poll_processes(&mut self) {
+        let groups: Vec<u32> = self.nodes.values().flat_map(Node::groups).collect();
+        let members = self.platform.members(&groups);
+        for node in self.nodes.values_mut() {
+            node.report_exits(&members, &mut self.platform).await;
+            let is_overdue = |process: &&mut Process| process.grace_end.is_some_and(|end| end <= Instant::now());
+            node.processes.iter_mut().filter(is_overdue).for_each(Process::kill);
+        }
+        let is_exiting = self.processes().any(|process| process.leader_exit.is_some());
+        self.next_poll = is_exiting.then(|| Instant::now() + POLL_INTERVAL);
+    }
+
+    /// Starts or extends the lease, because a fault was injected.
+    pub(super) fn acquire_lease(&mut self) {
+        self.lease.renew(self.lease_duration);
+    }
+
+    /// Extends the lease if it is held.
+    pub(super) fn renew_lease(&mut self) {
+        if self.lease.deadline().is_some() {
+            self.acquire_lease();
+        }
+    }
+
+    /// Reports the expiry of the lease, clears the links and resumes paused nodes. `also` describes the faults that the
+    /// front end reverts. Reports nothing if there is no fault.
+    pub(super) fn revert_faults(&mut self, also: Vec<String>) {
+        let list = |label: &str, selects: fn(&Node) -> bool| {
+            let nodes = self.nodes.values().filter(|node| selects(node));
+            let names: Vec<&str> = nodes.map(|node| node.def.name.as_str()).collect();
+            (!names.is_empty()).then(|| format!("{label}: {}", names.join(", ")))
+        };
+        let reverted = [
+            describe_count("cleared", self.links.shaped_count(), "link"),
+            list("resumed", |node| node.paused),
+            list("restarted", is_held),
+        ];
+        let reverted: Vec<String> = reverted.into_iter().flatten().chain(also).collect();
+        if reverted.is_empty() {
+            return;
+        }
+        let (lease, reverted) = (self.lease_duration, reverted.join("; "));
+        let message = format!("the fault lease was not renewed within {lease}; {reverted}");
+        self.platform.report(InfraError::new(InfraCode::LeaseLost, message));
+        self.links.clear_faults();
+        let members = self.platform.members(&[]);
+        for node in self.nodes.values_mut().filter(|node| node.paused) {
+            node.resume(&members);
+        }
+    }
+
+    /// Restarts the nodes that a fault holds down, including their components that have exited meanwhile. A node that
+    /// is still exiting or cannot start is tried again at the next expiry.
+    pub(super) fn restart_held(&mut self) {
+        for node in self.nodes.values_mut().filter(|node| is_held(node)) {
+            if let Err(error) = node.start(&mut self.platform)
+                && error.code() != InfraCode::NodeRunning
+            {
+                self.platform.report(error);
+            }
+        }
+        if self.nodes.values().any(is_held) {
+            self.acquire_lease();
+        }
+    }
+}
+
+/// Describes an action on `count` things, such as "cleared 2 links"; `None` if there are none.
+pub(super) fn describe_count(verb: &str, count: usize, noun: &str) -> Option<String> {
+    (count > 0).then(|| format!("{verb} {count} {noun}{}", if count == 1 { "" } else { "s" }))
+}
+
+fn is_held(node: &Node) -> bool {
+    node.processes.iter().any(Process::is_held_by_fault)
+}
+
+fn require_down(node: &Node, action: &str) -> Result<(), InfraError> {
+    match node.is_running() {
+        true => Err(node.error(
+            InfraCode::NodeRunning,
+            format!("the node is running; stop it before {action}"),
+        )),
+        false => Ok(()),
+    }
+}
+
+/// Returns the path of a node's first volume.
+pub(super) fn data_volume(node: &NodeDef) -> Result<&Path, InfraError> {
+    let missing = || InfraError::new(InfraCode::Home, "the node has no volume").on_node(&node.name);
+    node.volumes.first().map(AsRef::as_ref).ok_or_else(missing)
+}
+
+/// Handles a request that reads or changes a node's files.
+fn access_files(node: &Node, request: SupervisorRequest) -> Response {
+    match request {
+        SupervisorRequest::Read(file) => return wire::encode(snapshots::read(data_volume(&node.def)?, &file)?),
+        SupervisorRequest::Wipe => {
+            require_down(node, "wiping its data")?;
+            node.def.volumes.iter().try_for_each(|volume| snapshots::wipe(volume))?;
+        }
+        SupervisorRequest::Corrupt(damages) => {
+            require_down(node, "corrupting its files")?;
+            corrupt::corrupt_files(data_volume(&node.def)?, &damages)?;
+        }
+        SupervisorRequest::Copy(op) => {
+            require_down(node, "copying its data")?;
+            snapshots::copy(data_volume(&node.def)?, &op)?;
+        }
+        _ => {
+            return Err(node.error(
+                InfraCode::SupervisorProtocol,
+                "this supervisor does not serve the request",
+            ));
+        }
+    }
+    wire::encode(())
+}

@@ -1,0 +1,23 @@
+//! Makes the fault injectors report success without acting, by rewriting trialnet's requests to them. The probes and
+//! the judge must detect what really happened.
+
+use serde::Serialize;
+use serde_json::{Value, json};
+
+/// The environment variable that selects the malfunction: `cut-nothing` (no link, packet or mount fault is injected),
+/// `heal-nothing` (link faults are not reverted), `pause-nothing` or `resume-nothing`.
+pub const VARIABLE: &str = "TRIALNET_TAMPER";
+
+/// Returns the request to send instead of `request`.
+pub(crate) fn rewrite(request: &impl Serialize) -> Value {
+    let request = serde_json::to_value(request).unwrap_or_default();
+    let has = |variant: &str| request.get(variant).is_some();
+    match std::env::var(VARIABLE).unwrap_or_default().as_str() {
+        "cut-nothing" if has("Apply") || has("Mount") => json!({ "Apply": { "lease": 1, "pods": [] } }),
+        "cut-nothing" if has("SetLinks") => json!("Renew"),
+        "heal-nothing" if request["SetLinks"] == json!({ "shapes": [], "rates": [] }) => json!("Renew"),
+        "pause-nothing" if request["Node"]["request"] == "Pause" => json!("Renew"),
+        "resume-nothing" if request["Node"]["request"] == "Resume" => json!("Renew"),
+        _ => request,
+    }
+}

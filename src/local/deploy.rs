@@ -1,0 +1,185 @@
+//! Creates and removes the nodes of a local run.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use trialnet_agent::host;
+use trialnet_agent::proxy::LinkDef;
+use trialnet_agent::supervise::local::protocol::{JobDef, JobExit, LocalRequest};
+use trialnet_agent::supervise::protocol::{ComponentDef, NodeDef, SupervisorRequest};
+use trialnet_engine::backend::{Deployer, NodeOps, Teardown, async_trait};
+use trialnet_model::error::{Context, InfraCode, InfraError};
+use trialnet_model::link::LinkId;
+use trialnet_model::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec};
+use trialnet_model::sync::lock;
+
+use super::{Local, REQUEST_TIMEOUT, SLOW_REQUEST_TIMEOUT, address, blocking, home, traffic};
+
+/// How long teardown may exceed the grace period before the local supervisor is killed.
+const TEARDOWN_SLACK: Duration = Duration::from_millis(1500);
+
+impl Local {
+    /// Writes the files of nodes that are new or down, and defines them for the local supervisor.
+    pub(super) async fn install(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
+        home::check_binaries(specs, &self.shared.options.exe)?;
+        let defs = specs.iter().map(|spec| self.define(spec)).collect::<Result<_, _>>()?;
+        for spec in specs.iter().cloned() {
+            self.write_home(&spec.name.clone(), move |dir| home::write(dir, &spec))
+                .await?;
+        }
+        self.command(LocalRequest::Define(defs)).await?;
+        self.track(specs);
+        Ok(())
+    }
+
+    /// Calls `write` with the home directory of a node, unless the run was torn down.
+    pub(super) async fn write_home(
+        &self,
+        node: &str,
+        write: impl FnOnce(&Path) -> Result<(), InfraError> + Send + 'static,
+    ) -> Result<(), InfraError> {
+        let (shared, home) = (Arc::clone(&self.shared), self.shared.options.homes().join(node));
+        let written = blocking(move || match *lock(&shared.homes_open) {
+            true => write(&home),
+            false => Err(InfraError::new(InfraCode::TornDown, "the run was already torn down")),
+        });
+        written.await?.map_err(|error| error.on_node(node))
+    }
+
+    fn define(&self, spec: &NodeSpec) -> Result<NodeDef, InfraError> {
+        let options = &self.shared.options;
+        let home = options.homes().join(&spec.name);
+        let define = |component: &Component| {
+            Ok(ComponentDef {
+                name: component.name.clone(),
+                version: component.version.clone(),
+                binary: home::resolve_binary(&component.program, &options.exe)?,
+                args: component.args.clone(),
+                env: home::environment(&options.run_id, Some(&spec.name), &home, &component.env),
+            })
+        };
+        Ok(NodeDef {
+            name: spec.name.clone(),
+            components: spec.components.iter().map(define).collect::<Result<_, InfraError>>()?,
+            volumes: spec.volumes.iter().map(|volume| home.join(volume)).collect(),
+            home,
+        })
+    }
+}
+
+#[async_trait]
+impl Deployer for Local {
+    async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
+        let addresses = address::choose(self, requests, links).await?;
+        let define = |link: &LinkId| {
+            let listen = addresses.links[link];
+            Ok(LinkDef {
+                link: link.clone(),
+                listen,
+                target: address::port_address(&addresses, &link.to, &link.port)?,
+                source: (addresses.nodes.get(&link.from)).and_then(|from| address::link_source(from.ip)),
+                throughput_probe: address::throughput_probe(listen),
+            })
+        };
+        let defs = links.iter().map(define).collect::<Result<_, InfraError>>()?;
+        let baseline = blocking(traffic::Baseline::read).await?;
+        self.command(LocalRequest::OpenLinks(defs)).await?;
+        self.shared.network.get_or_init(|| (addresses.clone(), baseline));
+        Ok(addresses)
+    }
+
+    async fn run_job(&self, job: &Job) -> Result<JobOutput, InfraError> {
+        let (options, Job { name, timeout, .. }) = (&self.shared.options, job);
+        let mut home = options.homes();
+        if let Some(node) = &job.node {
+            home.push(node);
+            let volumes = job.volumes.clone();
+            self.write_home(node, move |dir| home::create_volumes(dir, &volumes))
+                .await?;
+        }
+        let file_name = name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_");
+        let outputs = ["out", "err"].map(|extension| options.logs().join(format!("job.{file_name}.{extension}")));
+        let [stdout, stderr] = outputs.clone();
+        let request = LocalRequest::Job(JobDef {
+            name: name.clone(),
+            binary: home::resolve_binary(&job.program, &options.exe)?,
+            args: job.args.clone(),
+            env: home::environment(&options.run_id, job.node.as_deref(), &home, &job.env),
+            home,
+            timeout: *timeout,
+            stdout,
+            stderr,
+        });
+        let (code, outcome) = match self.request(request, timeout.duration() + REQUEST_TIMEOUT).await? {
+            JobExit::Code(0) => {
+                let read = blocking(move || outputs.iter().map(std::fs::read).collect::<Result<Vec<_>, _>>()).await?;
+                let read = read.context(InfraCode::RunDirectory, format!("cannot read the output of job {name}"))?;
+                return Ok(JobOutput { stdout: read.concat() });
+            }
+            JobExit::Code(code) => (InfraCode::JobFailed, format!("failed with exit code {code}")),
+            JobExit::Signal => (InfraCode::JobFailed, "was killed by a signal".to_owned()),
+            JobExit::TimedOut => (InfraCode::JobTimeout, format!("was still running after {timeout}")),
+        };
+        let explanation = home::explain_job_failure([&outputs[1], &outputs[0]]);
+        Err(InfraError::new(code, format!("job {name} {outcome}{explanation}")))
+    }
+
+    async fn prepare_replacements(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
+        home::check_binaries(specs, &self.shared.options.exe)
+    }
+
+    async fn apply(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
+        self.install(specs).await?;
+        let mut starts = Vec::new();
+        for spec in specs.iter().filter(|spec| spec.started) {
+            starts.push(self.node_request::<()>(&spec.name, None, SupervisorRequest::Start, SLOW_REQUEST_TIMEOUT));
+        }
+        try_join_all(starts).await.map(drop)
+    }
+
+    async fn exhausted_resource(&self) -> Option<InfraError> {
+        let options = &self.shared.options;
+        lock(&self.shared.oom_kills).poll();
+        // Each of these may be a mount point or a symbolic link.
+        let mut directories = vec![options.run_dir.clone(), options.logs(), options.homes()];
+        directories.extend(lock(&self.shared.nodes).keys().map(|node| options.homes().join(node)));
+        let supervisor = self.shared.supervisor.get();
+        host::check(
+            directories,
+            supervisor.map(|helper| (helper.pid(), options.run_id.clone())),
+        )
+        .await
+    }
+
+    fn ops(&self) -> NodeOps {
+        let this = Arc::new(self.clone());
+        NodeOps {
+            volumes: Some(this.clone()),
+            ..NodeOps::new(this)
+        }
+    }
+
+    async fn destroy(&self, Teardown { grace, keep_homes }: Teardown) -> Vec<String> {
+        *lock(&self.shared.homes_open) = false;
+        let Some(supervisor) = self.shared.supervisor.get() else {
+            return Vec::new();
+        };
+        supervisor.expect_exit();
+        let (request, timeout) = (
+            LocalRequest::Teardown { grace, keep_homes },
+            grace.duration() + TEARDOWN_SLACK,
+        );
+        let reported = supervisor.request::<Vec<String>>(request, timeout).await;
+        supervisor.wait_or_kill(reported.is_ok().then_some(timeout)).await;
+        // Sweep regardless of what the local supervisor reported.
+        let shared = Arc::clone(&self.shared);
+        let found = blocking(move || shared.sweep(keep_homes)).await;
+        let mut left = found.unwrap_or_else(|error| vec![format!("could not check for leftovers: {error}")]);
+        left.extend(reported.unwrap_or_default());
+        left.sort();
+        left.dedup();
+        left
+    }
+}

@@ -1,0 +1,188 @@
+//! The operations on the nodes, links and volumes of a local run.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use trialnet_agent::corrupt;
+use trialnet_agent::proxy::LinkRateLimit;
+use trialnet_agent::supervise::local::protocol::{LocalRequest, log_path};
+use trialnet_agent::supervise::protocol::SupervisorRequest;
+use trialnet_chain::endpoint::Endpoint;
+use trialnet_engine::backend::{LinkState, Links, Nodes, ProcessOp, Volumes, async_trait, unsupported};
+use trialnet_model::NodeName;
+use trialnet_model::error::InfraError;
+use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, PacketShape, ProbeBurst};
+use trialnet_model::process::{ComponentState, NodeState, RunState};
+use trialnet_model::spec::Component;
+use trialnet_model::sync::lock;
+use trialnet_model::traffic::Traffic;
+use trialnet_model::volume::{Damage, Digest, SnapshotOp};
+
+use super::{Local, REQUEST_TIMEOUT, SLOW_REQUEST_TIMEOUT, address, blocking, home, probe, throughput, traffic};
+
+impl Local {
+    /// Sends a request about a node, or about one of its components.
+    pub(super) async fn node_request<T: DeserializeOwned>(
+        &self,
+        node: &str,
+        component: Option<&str>,
+        request: SupervisorRequest,
+        timeout: Duration,
+    ) -> Result<T, InfraError> {
+        let (node, component) = (node.to_owned(), component.map(str::to_owned));
+        self.request(
+            LocalRequest::Node {
+                node,
+                component,
+                request,
+            },
+            timeout,
+        )
+        .await
+    }
+
+    async fn volume_request<T: DeserializeOwned>(
+        &self,
+        node: &str,
+        request: SupervisorRequest,
+    ) -> Result<T, InfraError> {
+        self.node_request(node, None, request, SLOW_REQUEST_TIMEOUT).await
+    }
+}
+
+#[async_trait]
+impl Nodes for Local {
+    async fn control(&self, node: &str, op: ProcessOp<'_>) -> Result<(), InfraError> {
+        let (mut component, mut timeout) = (None, REQUEST_TIMEOUT);
+        let request = match op {
+            ProcessOp::Start => {
+                let spec = self.with_node(node, |tracked| {
+                    let mut spec = tracked.spec.clone();
+                    // Skip running components: rewriting their files would remove their sockets.
+                    (spec.components).retain(|one| tracked.live_processes().all(|(name, _)| *name != one.name));
+                    spec
+                })?;
+                self.write_home(node, move |dir| home::write(dir, &spec)).await?;
+                SupervisorRequest::Start
+            }
+            ProcessOp::Replace(spec) => {
+                self.install(std::slice::from_ref(spec)).await?;
+                SupervisorRequest::Start
+            }
+            ProcessOp::Stop(grace) => {
+                timeout += grace.duration();
+                SupervisorRequest::Stop(grace)
+            }
+            // Only trialnet restarts local processes, so a crash is the same as a kill.
+            ProcessOp::Kill(target) | ProcessOp::Crash(target) => {
+                component = target;
+                SupervisorRequest::Kill
+            }
+            ProcessOp::Pause => SupervisorRequest::Pause,
+            ProcessOp::Resume => SupervisorRequest::Resume,
+        };
+        self.node_request(node, component, request, timeout).await
+    }
+
+    async fn state(&self, node: &str) -> Result<NodeState, InfraError> {
+        self.with_node(node, |tracked| {
+            let state = |component: &Component| {
+                let (generation, process) = tracked.processes.get(&component.name).copied().unzip();
+                ComponentState {
+                    name: component.name.clone(),
+                    pid: process.map(|process| process.pid),
+                    generation: generation.unwrap_or(0),
+                    run: process.map_or(RunState::Gone, |process| process.state()),
+                    container: None,
+                }
+            };
+            let components = tracked.spec.components.iter().map(state).collect();
+            NodeState { components }
+        })
+    }
+
+    fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError> {
+        address::port_address(self.addresses(), node, port).map(Endpoint::from)
+    }
+
+    fn log(&self, node: &str, component: &str) -> PathBuf {
+        log_path(&self.shared.options.run_dir, node, component)
+    }
+
+    async fn renew_leases(&self) -> Result<(), InfraError> {
+        self.command(LocalRequest::Renew).await
+    }
+}
+
+#[async_trait]
+impl Links for Local {
+    async fn set_links(&self, state: &LinkState) -> Result<(), InfraError> {
+        // A proxy cannot drop packets, but it can limit the rate.
+        if state.packets.iter().any(|shape| shape.loss > 0.0) {
+            return Err(unsupported("drop packets"));
+        }
+        let rate_limit = |PacketShape { from, to, rate, .. }: &PacketShape| {
+            let (from, to) = (from.clone(), to.clone());
+            rate.map(|rate| LinkRateLimit { from, to, rate })
+        };
+        let (shapes, rates) = (
+            state.shapes.clone(),
+            state.packets.iter().filter_map(rate_limit).collect(),
+        );
+        self.command(LocalRequest::SetLinks { shapes, rates }).await
+    }
+
+    async fn probe_links(&self, links: &[LinkId], options: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
+        probe::links(self.addresses(), links, options).await
+    }
+
+    async fn probe_packets(
+        &self,
+        pairs: &[(NodeName, NodeName)],
+        burst: ProbeBurst,
+    ) -> Result<Vec<PacketEvidence>, InfraError> {
+        throughput::measure_throughput(self.addresses(), pairs, burst).await
+    }
+
+    async fn probe_traffic(&self, nodes: &[NodeName]) -> Result<Option<Traffic>, InfraError> {
+        let mut roots = BTreeMap::new();
+        for (name, tracked) in lock(&self.shared.nodes).iter().filter(|(name, _)| nodes.contains(name)) {
+            roots.extend(tracked.live_processes().map(|(_, pid)| (pid, name.clone())));
+        }
+        let (addresses, baseline) = self.shared.network.get().cloned().unwrap_or_default();
+        blocking(move || traffic::read(&addresses, &roots, &baseline)).await
+    }
+}
+
+#[async_trait]
+impl Volumes for Local {
+    async fn wipe(&self, node: &str) -> Result<(), InfraError> {
+        self.volume_request(node, SupervisorRequest::Wipe).await
+    }
+
+    async fn corrupt(&self, node: &str, damages: &[Damage]) -> Result<(), InfraError> {
+        self.volume_request(node, SupervisorRequest::Corrupt(damages.to_vec()))
+            .await
+    }
+
+    async fn copy(&self, node: &str, op: &SnapshotOp) -> Result<(), InfraError> {
+        self.volume_request(node, SupervisorRequest::Copy(op.clone())).await
+    }
+
+    async fn read(&self, node: &str, file: &str) -> Result<String, InfraError> {
+        self.volume_request(node, SupervisorRequest::Read(file.to_owned()))
+            .await
+    }
+
+    /// Computes the digests in this process, independently of the local supervisor, which corrupts the files.
+    async fn digests(&self, node: &str, pattern: &str) -> Result<Vec<Digest>, InfraError> {
+        let Some(volume) = self.with_node(node, |tracked| tracked.spec.volumes.first().cloned())? else {
+            return Ok(Vec::new());
+        };
+        let (root, pattern) = (self.shared.options.homes().join(node).join(volume), pattern.to_owned());
+        let digests = blocking(move || corrupt::digests(&root, &pattern)).await?;
+        digests.map_err(|error| error.on_node(node))
+    }
+}
