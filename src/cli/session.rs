@@ -12,13 +12,14 @@ mod up;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use backon::{ConstantBuilder, Retryable};
 use itertools::Itertools;
 use tokio::sync::mpsc::{self, UnboundedSender};
 use trialnet_agent::registry::{self, RunEntry, RunLiveness};
+use trialnet_engine::SessionClient;
 use trialnet_engine::backend::{Deployer, Teardown};
-use trialnet_engine::{SessionClient, poll_until};
 use trialnet_kubernetes::Kubernetes;
 use trialnet_kubernetes::provider::{self, Flags};
 use trialnet_kubernetes::session::SessionNamespace;
@@ -37,7 +38,9 @@ const STATE_FILE: &str = "session.json";
 /// The file in the run directory that a command locks while it modifies the session.
 const LOCK_FILE: &str = "session.lock";
 /// Timeout for acquiring the session lock.
-const LOCK_TIMEOUT: Ms = Ms::secs(60);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval between attempts to acquire the session lock.
+const LOCK_INTERVAL: Duration = Duration::from_millis(100);
 /// API server timeout when a local session already exists.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for deleting a namespace.
@@ -113,13 +116,15 @@ impl Session {
                 let file = fs_err::OpenOptions::new().create(true).append(true).open(&path);
                 // Closing the file releases the lock.
                 let file = file.context(InfraCode::SessionState, busy)?;
-                let locked = |_| format!("{} is locked by another command", path.display());
-                let acquired = poll_until(LOCK_TIMEOUT, || async { file.file().try_lock().map_err(locked) });
-                acquired.await.context(InfraCode::SessionBusy, busy)?;
+                let acquired = retry_lock(|| async { file.file().try_lock() }).await;
+                acquired.context(
+                    InfraCode::SessionBusy,
+                    format!("{} is locked by another command", path.display()),
+                )?;
                 Ok(action.await)
             }
             Self::Cluster(session) => {
-                let lock = poll_until(LOCK_TIMEOUT, || session.try_lock()).await;
+                let lock = retry_lock(|| session.try_lock()).await;
                 let lock = lock.context(InfraCode::SessionBusy, busy)?;
                 let result = action.await;
                 session.release(lock).await;
@@ -181,6 +186,13 @@ impl Session {
         }
         Ok(leftovers)
     }
+}
+
+/// Repeats an attempt to acquire a lock until it succeeds or [`LOCK_TIMEOUT`] has passed.
+async fn retry_lock<T, E, F: Future<Output = Result<T, E>>>(attempt: impl FnMut() -> F) -> Result<T, E> {
+    let start = Instant::now();
+    let backoff = ConstantBuilder::new().with_delay(LOCK_INTERVAL).without_max_times();
+    attempt.retry(backoff).when(|_| start.elapsed() < LOCK_TIMEOUT).await
 }
 
 /// Returns the teardown of a session, which never keeps node data.

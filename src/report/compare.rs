@@ -35,8 +35,11 @@ impl RunMetrics {
     /// If the run directory cannot be read.
     pub fn read(run_dir: &Path) -> Result<Self, RunDirError> {
         let collector = Collector::read(&mut StoredRun::open(run_dir)?)?;
-        let judged = collector.ready.unwrap_or(i64::MAX)..collector.teardown.unwrap_or(i64::MAX);
-        let increases = collector.blocks.iter().filter(|increase| judged.contains(&increase.at));
+        let timeline = &collector.timeline;
+        let judged = timeline.ready.unwrap_or(i64::MAX)..timeline.teardown.unwrap_or(i64::MAX);
+        let increases = timeline
+            .height_increases()
+            .filter(|increase| judged.contains(&increase.at));
         let intervals = increases.map(|increase| (increase.interval.max(0).unsigned_abs(), increase.blocks));
         let nodes = &collector.plan.network.nodes;
         Ok(Self {

@@ -2,12 +2,13 @@
 
 use std::fmt::Display;
 
-use trialnet_model::membership::{ChangeMethod, PowerChange};
+use itertools::Itertools;
+use trialnet_model::membership::ChangeMethod;
 use trialnet_model::upgrade::{KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
 use trialnet_model::verdict::{StepEnd, StepReport};
 use trialnet_model::{
-    Action, Bounds, Call, Condition, Expect, Fault, FaultDuration, FaultKind, Invariant, NodeName, OnRestart, Outage,
-    Plan, Removal, Snapshot, Start, StartCondition, Step, Stress, Targets, TxBody, Window, format_rate, format_size,
+    Action, Bounds, Call, Condition, Expect, Fault, FaultDuration, FaultKind, NodeName, OnRestart, Outage, Plan,
+    Removal, Snapshot, StartCondition, Step, Stress, Targets, TxBody, Window, format_rate, format_size,
 };
 
 /// Approximate maximum width of a node list, in characters.
@@ -77,11 +78,10 @@ pub fn format_node_names<N: AsRef<str>>(nodes: &[N]) -> String {
         let (prefix, index) = split_name(node.as_ref());
         groups.entry(prefix).or_default().extend(index);
     }
-    let parts: Vec<String> = groups
+    let all = groups
         .into_iter()
-        .map(|(prefix, indices)| group_name(prefix, indices))
-        .collect();
-    let all = parts.join(", ");
+        .map(|(prefix, indices)| format_group(prefix, indices))
+        .join(", ");
     if all.chars().count() <= NAMES_WIDTH {
         return all;
     }
@@ -99,20 +99,14 @@ fn split_name(name: &str) -> (&str, Option<u64>) {
         .unwrap_or((name, None))
 }
 
-fn group_name(prefix: &str, mut indices: Vec<u64>) -> String {
-    if indices.is_empty() {
-        return prefix.to_owned();
-    }
+fn format_group(prefix: &str, mut indices: Vec<u64>) -> String {
     indices.sort_unstable();
     indices.dedup();
-    let ranges: Vec<String> = indices
-        .chunk_by(|a, b| b - a == 1)
-        .flat_map(|range| match range {
-            [first, .., last] if range.len() > 2 => vec![format!("{first}..{last}")],
-            few => few.iter().map(u64::to_string).collect(),
-        })
-        .collect();
-    format!("{prefix}-{}", ranges.join(","))
+    let mut ranges = indices.chunk_by(|a, b| b - a == 1).map(|range| match range {
+        [first, _, .., last] => format!("{first}..{last}"),
+        few => few.iter().join(","),
+    });
+    prefix.to_owned() + &prefixed("-", (!indices.is_empty()).then(|| ranges.join(",")))
 }
 
 /// Truncates text to `width` characters, marking the cut with `…`. Removes escape sequences and control characters, so
@@ -139,46 +133,21 @@ pub fn strip_controls(text: &str) -> String {
 /// Wraps text to at most `lines` lines of `width` characters, at spaces where possible. Marks truncation with `…`.
 #[must_use]
 pub fn wrap(text: &str, width: usize, lines: usize) -> Vec<String> {
-    let mut wrapped = vec![String::new()];
-    for part in text.lines() {
-        if wrapped.last().is_some_and(|line| !line.is_empty()) {
-            wrapped.push(String::new());
-        }
-        for word in strip_controls(part).split_whitespace() {
-            push_word(&mut wrapped, word, width);
-        }
+    // A word longer than a line, such as a hash or a path, is split anywhere, but others are not split at hyphens.
+    let options = textwrap::Options::new(width)
+        .word_separator(textwrap::WordSeparator::AsciiSpace)
+        .word_splitter(textwrap::WordSplitter::NoHyphenation)
+        .wrap_algorithm(textwrap::WrapAlgorithm::FirstFit);
+    let paragraphs = text
+        .lines()
+        .map(|line| strip_controls(line).split_whitespace().join(" "));
+    let text = paragraphs.filter(|paragraph| !paragraph.is_empty()).join("\n");
+    let mut wrapped = textwrap::wrap(&text, options).into_iter().map(String::from);
+    let mut shown = wrapped.by_ref().take(lines).collect_vec();
+    if let (Some(last), Some(_)) = (shown.last_mut(), wrapped.next()) {
+        *last = ellipsize(&format!("{last} …"), width);
     }
-    if wrapped.len() > lines {
-        wrapped.truncate(lines);
-        if let Some(last) = wrapped.last_mut() {
-            *last = ellipsize(&format!("{last} …"), width);
-        }
-    }
-    wrapped
-}
-
-fn push_word(lines: &mut Vec<String>, word: &str, width: usize) {
-    let used = lines.last().map_or(0, |line| line.chars().count());
-    let length = word.chars().count();
-    match lines.last_mut() {
-        Some(line) if used == 0 && length <= width => line.push_str(word),
-        Some(line) if used + 1 + length <= width => {
-            line.push(' ');
-            line.push_str(word);
-        }
-        _ if length <= width => lines.push(word.to_owned()),
-        _ => {
-            // A word longer than a line, such as a hash or a path, is split anywhere.
-            for piece in word.chars().collect::<Vec<_>>().chunks(width.max(1)) {
-                if lines.last().is_some_and(|line| !line.is_empty()) {
-                    lines.push(String::new());
-                }
-                if let Some(line) = lines.last_mut() {
-                    line.extend(piece);
-                }
-            }
-        }
-    }
+    shown
 }
 
 /// Formats left-aligned columns, two spaces apart, with `indent` before each line. The last column is not padded.
@@ -186,19 +155,10 @@ fn push_word(lines: &mut Vec<String>, word: &str, width: usize) {
 pub fn table<const N: usize>(indent: &str, rows: &[[String; N]]) -> String {
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let widths: [usize; N] = std::array::from_fn(width);
-    let lines: Vec<String> = rows
-        .iter()
-        .map(|row| {
-            let cells: Vec<String> = row
-                .iter()
-                .zip(widths)
-                // `format!` panics at a width above 65,535.
-                .map(|(cell, width)| cell.clone() + &" ".repeat(width - cell.chars().count()))
-                .collect();
-            format!("{indent}{}", cells.join("  ")).trim_end().to_owned()
-        })
-        .collect();
-    lines.join("\n")
+    // `format!` panics at a width above 65,535.
+    let pad = |(cell, width): (&String, usize)| cell.clone() + &" ".repeat(width - cell.chars().count());
+    let line = |row: &[String; N]| format!("{indent}{}", row.iter().zip(widths).map(pad).join("  "));
+    rows.iter().map(|row| line(row).trim_end().to_owned()).join("\n")
 }
 
 /// Formats a [`table`] with column headings.
@@ -310,7 +270,10 @@ pub fn describe_action(action: &Action) -> String {
         Action::ApiOutage(time) => format!("API server outage for {time}"),
         Action::Upgrade(moved) => describe_upgrade(moved),
         Action::Membership(membership) => {
-            let changes: Vec<String> = membership.changes.iter().map(power_change).collect();
+            let mut changes = membership
+                .changes
+                .iter()
+                .map(|change| describe_power(&change.validator, change.power));
             let how = match membership.by {
                 ChangeMethod::Request => "",
                 ChangeMethod::Jail => "jailed, ",
@@ -324,7 +287,7 @@ pub fn describe_action(action: &Action) -> String {
 
 /// Describes a power change: `full-0 with power 10`, `validator-3 removed`.
 #[must_use]
-pub fn power_change(PowerChange { validator, power }: &PowerChange) -> String {
+pub fn describe_power(validator: &str, power: u64) -> String {
     match power {
         0 => format!("{validator} removed"),
         _ => format!("{validator} with power {power}"),
@@ -538,29 +501,12 @@ fn describe_bounds(Bounds { at_least, at_most }: Bounds) -> String {
     }
 }
 
-/// Returns the keyword that disables an invariant in a scenario.
-#[must_use]
-pub const fn invariant_keyword(invariant: Invariant) -> &'static str {
-    match invariant {
-        Invariant::Fork => "fork",
-        Invariant::AppState => "app-state",
-        Invariant::HashChange => "hash-change",
-        Invariant::HeightRegression => "height-regression",
-        Invariant::ParentLink => "parent-link",
-        Invariant::Minority => "minority",
-        Invariant::MaxStall => "max-stall",
-        Invariant::MaxLag => "max-lag",
-        Invariant::Restarts => "restarts",
-        Invariant::Coverage => "coverage",
-    }
-}
-
-/// Describes when a node starts.
-#[must_use]
-pub const fn describe_start(start: Start) -> &'static str {
-    match start {
-        Start::Auto => "with the network",
-        Start::Manual => "by a step",
+/// Describes the exit status of a process: `with code 1`, `on signal 9`.
+pub(crate) fn describe_exit(code: Option<i32>, signal: Option<i32>) -> String {
+    match (code, signal) {
+        (_, Some(signal)) => format!("on signal {signal}"),
+        (Some(code), None) => format!("with code {code}"),
+        (None, None) => "with unknown status".to_owned(),
     }
 }
 

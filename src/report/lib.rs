@@ -1,14 +1,14 @@
-//! Reporters for a run's records: terminal, plain text, run directory, JUnit and HTML.
+//! The reports of a run: terminal output, the run directory, JUnit and HTML.
 //!
-//! All of them consume one stream of [`Event`]s and can be tested by feeding events. None of them decides the verdict.
+//! All of them consume one stream of events and can be tested by feeding events. None of them decides the verdict.
 
 pub mod compare;
 pub mod describe;
-pub mod excerpt;
 pub mod finding;
 pub mod heal_socket;
-pub mod junit;
+mod junit;
 pub mod live;
+mod logs;
 pub mod page;
 pub mod repeated;
 pub mod run_dir;
@@ -16,7 +16,7 @@ pub mod stored_run;
 pub mod summary;
 pub mod terminal;
 pub mod ui;
-pub mod view;
+mod view;
 
 #[cfg(any(test, feature = "test-support"))]
 #[doc(hidden)]

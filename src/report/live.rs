@@ -4,17 +4,17 @@
 //! diffs. Access requires the random token in the URL.
 
 use std::convert::Infallible;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Path as Named, State};
+use axum::Router;
+use axum::extract::{Path as UrlPath, State};
 use axum::http::header;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{Html, IntoResponse, Json};
 use axum::routing::{get, post};
-use axum::{Router, serve as listen};
 use futures::stream::{self, Stream};
 use serde_json::{Map, Value, json};
 use tokio::net::TcpListener;
@@ -24,7 +24,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::page::collector::{Collector, RunProgress};
 use super::page::html;
-use crate::heal_socket;
+use crate::heal_socket::{self, NotHealed};
 use crate::run_dir::RunDirError;
 use crate::stored_run::StoredRun;
 
@@ -82,14 +82,14 @@ pub async fn serve(run_dir: &Path, port: u16) -> Result<LiveServer, LiveError> {
     let (address, listener) = bound.map_err(|source| LiveError::Listen { port, source })?;
     let token = format!("{:032x}", rand::random::<u128>());
     let (shutdown, router) = (CancellationToken::new(), router(&token, snapshot));
-    let serving = listen(listener, router).with_graceful_shutdown(shutdown.clone().cancelled_owned());
+    let serving = axum::serve(listener, router).with_graceful_shutdown(shutdown.clone().cancelled_owned());
     let serving = tokio::spawn(async move {
         if let Err(error) = serving.await {
             tracing::warn!("the live report server stopped: {error}");
         }
     });
     Ok(LiveServer {
-        url: url(address, &token),
+        url: format!("http://{address}/{token}/"),
         following: AbortOnDropHandle::new(tokio::spawn(follow(follower, sender))),
         serving: AbortOnDropHandle::new(serving),
         shutdown,
@@ -110,17 +110,10 @@ impl LiveServer {
     }
 }
 
-fn url(address: SocketAddr, token: &str) -> String {
-    format!("http://{address}/{token}/")
-}
-
 /// The report data at one point in time.
 #[derive(Debug)]
 struct Snapshot {
     data: Value,
-    scenario: String,
-    /// The run ID, once known.
-    run: Option<String>,
     /// Whether this is the final snapshot.
     is_final: bool,
 }
@@ -152,8 +145,6 @@ impl Follower {
         let data = self.collector.data(&self.run.path, progress);
         Ok(Snapshot {
             data: serde_json::to_value(&data).map_err(std::io::Error::other)?,
-            scenario: data.scenario,
-            run: self.collector.run().map(str::to_owned),
             is_final: progress != RunProgress::Live,
         })
     }
@@ -186,12 +177,12 @@ fn router(token: &str, page: Snapshots) -> Router {
 }
 
 async fn index(State(page): State<Snapshots>) -> impl IntoResponse {
-    let snapshot = Arc::clone(&page.borrow());
+    let data = &Arc::clone(&page.borrow()).data;
     let headers = [
         (header::CACHE_CONTROL, "no-store"),
         (header::REFERRER_POLICY, "no-referrer"),
     ];
-    (headers, Html(html(&snapshot.data, &snapshot.scenario)))
+    (headers, Html(html(data, data["scenario"].as_str().unwrap_or_default())))
 }
 
 async fn events(State(mut page): State<Snapshots>) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
@@ -215,11 +206,11 @@ async fn events(State(mut page): State<Snapshots>) -> Sse<impl Stream<Item = Res
 }
 
 /// Heals a fault manually, by sending a request to the run's process.
-async fn heal(State(page): State<Snapshots>, Named(fault): Named<String>) -> Json<Result<(), String>> {
-    let run = page.borrow().run.clone();
-    Json(match run {
-        Some(run) => heal_socket::heal(&run, &fault).await,
-        None => Err("the run has not started".to_owned()),
+async fn heal(State(page): State<Snapshots>, UrlPath(fault): UrlPath<String>) -> Json<Result<(), NotHealed>> {
+    let snapshot = Arc::clone(&page.borrow());
+    Json(match snapshot.data["run"].as_str() {
+        None | Some("") => Err(NotHealed("the run has not started".to_owned())),
+        Some(run) => heal_socket::heal(run, &fault).await,
     })
 }
 

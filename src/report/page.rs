@@ -2,10 +2,12 @@
 //!
 //! It is built from the run directory of a finished or incomplete run; [`super::live`] serves the same page for a
 //! run in progress. The records are downsampled into series (100 nodes for an hour give a page of a few megabytes),
-//! which `page/page.js` draws as SVG. There is no charting library: they do not draw lanes, gaps and curves on one
+//! which the script draws as SVG. There is no charting library: they do not draw lanes, gaps and curves on one
 //! shared axis, and each is several times larger than the script.
 
 pub(super) mod collector;
+mod series;
+mod track;
 
 use std::path::Path;
 
@@ -17,6 +19,16 @@ use crate::stored_run::StoredRun;
 
 /// The report's file name in the run directory.
 pub const FILE: &str = "report.html";
+
+/// The page's script. The order matters, because the files define constants.
+const SCRIPT: &str = concat!(
+    "\"use strict\";\n(() => {\n",
+    include_str!("page/common.js"),
+    include_str!("page/verdict.js"),
+    include_str!("page/chart.js"),
+    include_str!("page/page.js"),
+    "})();\n",
+);
 
 /// Renders the HTML report of a run.
 ///
@@ -39,7 +51,7 @@ pub(super) fn html(data: &impl Serialize, scenario: &str) -> String {
     let title: String = scenario.chars().filter(|char| !"<>&\"".contains(*char)).collect();
     include_str!("page/page.html")
         .replace("/*STYLE*/", include_str!("page/page.css"))
-        .replace("/*SCRIPT*/", include_str!("page/page.js"))
+        .replace("/*SCRIPT*/", SCRIPT)
         .replace("TITLE", &title)
         .replace("/*DATA*/", &json)
 }

@@ -9,17 +9,15 @@
 //! | `logs/` | node output, as `<node>.<component>.log` |
 
 use std::collections::BTreeSet;
-use std::io::{ErrorKind, Read, Seek, SeekFrom, Write};
+use std::io::{Error, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use fs_err as fs;
 use sha2::{Digest, Sha256};
-use trialnet_model::record::{Event, TimedRecord};
-use trialnet_model::verdict::Report;
+use trialnet_model::record::{Event, json_line};
 use trialnet_model::{FORMAT, Plan};
 
-use crate::describe::strip_controls;
 use crate::{junit, page};
 
 /// The scenario's text.
@@ -39,9 +37,6 @@ pub const LOGS: &str = "logs";
 
 /// The default parent of run directories, relative to the current directory.
 pub const HOME: &str = ".trialnet";
-
-/// Maximum number of bytes read from the end of a log to find its last lines.
-const TAIL_BYTES: u64 = 64 * 1024;
 
 /// An error while writing or reading a run directory.
 #[derive(Debug, thiserror::Error)]
@@ -87,14 +82,6 @@ pub enum RunDirError {
     /// An I/O error; the source names the file.
     #[error("cannot access the run directory")]
     Io(#[from] std::io::Error),
-    /// A value cannot be written as JSON or XML.
-    #[error("cannot write {file}")]
-    Serialize {
-        /// The file.
-        file: &'static str,
-        /// The cause.
-        source: Box<dyn std::error::Error + Send + Sync>,
-    },
 }
 
 impl RunDirError {
@@ -109,7 +96,7 @@ impl RunDirError {
             Self::NoRecords(_) => "run-dir/no-records",
             Self::BadRecord { .. } => "run-dir/bad-record",
             Self::Format { .. } => "run-dir/format",
-            Self::Io(_) | Self::Serialize { .. } => "run-dir/io",
+            Self::Io(_) => "run-dir/io",
         }
     }
 
@@ -125,7 +112,6 @@ impl RunDirError {
 pub struct RunDir {
     path: PathBuf,
     records: fs::File,
-    line: Vec<u8>,
 }
 
 impl RunDir {
@@ -144,7 +130,7 @@ impl RunDir {
         fs::write(path.join(SCENARIO), scenario)?;
         let hash = hex::encode(Sha256::digest(scenario));
         fs::write(path.join(SCENARIO_HASH), format!("{hash}  {SCENARIO}\n"))?;
-        write_atomically(&path.join(PLAN), &json(PLAN, plan)?)?;
+        write_json(&path.join(PLAN), plan)?;
         let records = fs::OpenOptions::new()
             .append(true)
             .create_new(true)
@@ -157,7 +143,6 @@ impl RunDir {
         Ok(Self {
             path: path.to_owned(),
             records,
-            line: Vec::new(),
         })
     }
 
@@ -167,44 +152,25 @@ impl RunDir {
         &self.path
     }
 
-    /// Returns the directory for node logs.
-    #[must_use]
-    pub fn logs(&self) -> PathBuf {
-        self.path.join(LOGS)
-    }
-
     /// Stores an event.
     ///
     /// # Errors
     /// On an I/O error.
     pub fn event(&mut self, event: &Event) -> Result<(), RunDirError> {
         match event {
-            Event::Record(stamped) => self.record(stamped),
+            // Unbuffered: one write per line costs microseconds, and a SIGKILL can truncate only the current line.
+            Event::Record(record) => self.records.write_all(&json_line(record).map_err(Error::other)?)?,
             // Findings follow from the records; the report holds them.
-            Event::Finding(_) => Ok(()),
-            Event::Done(report) => self.report(report),
+            Event::Finding(_) => {}
+            Event::Done(report) => {
+                write_json(&self.path.join(VERDICT), report)?;
+                let xml = junit::xml(&[report]).map_err(Error::other)?;
+                write_atomically(&self.path.join(JUNIT), xml.as_bytes())?;
+                // The HTML report is built from the records and logs, which are complete by now.
+                write_atomically(&self.path.join(page::FILE), page::page(&self.path)?.as_bytes())?;
+            }
         }
-    }
-
-    /// Appends a record without buffering. One write per line costs microseconds, and a SIGKILL can truncate only the
-    /// line being written.
-    fn record(&mut self, stamped: &TimedRecord) -> Result<(), RunDirError> {
-        self.line.clear();
-        serde_json::to_writer(&mut self.line, stamped).map_err(|error| serialize(RECORDS, error))?;
-        self.line.push(b'\n');
-        Ok(self.records.write_all(&self.line)?)
-    }
-
-    /// Writes the JSON, JUnit and HTML reports.
-    fn report(&self, report: &Report) -> Result<(), RunDirError> {
-        write_atomically(&self.path.join(VERDICT), &json(VERDICT, report)?)?;
-        let xml = junit::xml(&[report]).map_err(|error| serialize(JUNIT, error))?;
-        write_atomically(&self.path.join(JUNIT), xml.as_bytes())?;
-        // The HTML report is built from the records and logs, which are complete by now.
-        Ok(write_atomically(
-            &self.path.join(page::FILE),
-            page::page(&self.path)?.as_bytes(),
-        )?)
+        Ok(())
     }
 }
 
@@ -217,13 +183,10 @@ pub fn default_path(base: &Path, scenario: &str, now: SystemTime, run: &str) -> 
     let home = base.join(HOME);
     fs::create_dir_all(home.join("runs"))?;
     create_git_ignored(&home)?;
-    let time: String = humantime::format_rfc3339_seconds(now)
+    let time = humantime::format_rfc3339_seconds(now)
         .to_string()
-        .chars()
-        .filter(|c| !matches!(c, '-' | ':'))
-        .collect();
-    let short: String = run.chars().take(6).collect();
-    Ok(home.join("runs").join(format!("{scenario}-{time}-{short}")))
+        .replace(['-', ':'], "");
+    Ok(home.join("runs").join(format!("{scenario}-{time}-{run:.6}")))
 }
 
 /// Creates a directory with a `.gitignore` that ignores all of its contents.
@@ -280,61 +243,8 @@ impl RunDirAllocator {
     }
 }
 
-/// The last lines of a node's log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogTail {
-    /// The file.
-    pub path: PathBuf,
-    /// The last non-blank lines, without control characters.
-    pub lines: Vec<String>,
-}
-
-/// Returns up to `lines` last lines of each of a node's component logs. Skips unreadable logs, because the result is
-/// only for display.
-#[must_use]
-pub fn log_tails(path: &Path, node: &str, lines: usize) -> Vec<LogTail> {
-    let Ok(entries) = fs::read_dir(path.join(LOGS)) else {
-        return Vec::new();
-    };
-    let prefix = format!("{node}.");
-    let mut files: Vec<PathBuf> = entries
-        .filter_map(Result::ok)
-        .filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))
-        .map(|entry| entry.path())
-        .collect();
-    files.sort();
-    files.into_iter().filter_map(|path| tail(path, lines).ok()).collect()
-}
-
-fn tail(path: PathBuf, lines: usize) -> std::io::Result<LogTail> {
-    let mut file = fs::File::open(&path)?;
-    let length = file.metadata()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))?;
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes)?;
-    let text = String::from_utf8_lossy(&bytes);
-    let mut last: Vec<String> = text
-        .lines()
-        .rev()
-        .map(strip_controls)
-        .filter(|line| !line.trim().is_empty())
-        .take(lines)
-        .collect();
-    last.reverse();
-    Ok(LogTail { path, lines: last })
-}
-
-fn json(file: &'static str, value: &impl serde::Serialize) -> Result<Vec<u8>, RunDirError> {
-    let mut bytes = serde_json::to_vec_pretty(value).map_err(|error| serialize(file, error))?;
-    bytes.push(b'\n');
-    Ok(bytes)
-}
-
-fn serialize(file: &'static str, error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> RunDirError {
-    RunDirError::Serialize {
-        file,
-        source: error.into(),
-    }
+fn write_json(path: &Path, value: &impl serde::Serialize) -> std::io::Result<()> {
+    write_atomically(path, (serde_json::to_string_pretty(value)? + "\n").as_bytes())
 }
 
 /// Writes a file atomically.
@@ -350,7 +260,7 @@ pub fn write_atomically(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_model::record::Record;
+    use trialnet_model::record::{Record, TimedRecord};
 
     use super::*;
     use crate::sample;
@@ -550,24 +460,6 @@ mod tests {
         let given = ["a", "b", "a", "a-2", "a"].map(|name| several.allocate(name));
         let names = ["out/a", "out/b", "out/a-2", "out/a-2-2", "out/a-3"];
         assert_eq!(given, names.map(PathBuf::from));
-    }
-
-    #[test]
-    fn log_tails_returns_last_lines() {
-        let (_temp, path) = written();
-        let logs = path.join(LOGS);
-        fs::write(
-            logs.join("validator-1.devnode.log"),
-            "one\n\ntwo\n\u{1b}[31mthree\u{1b}[0m\n",
-        )
-        .unwrap();
-        fs::write(logs.join("validator-10.devnode.log"), "other\n").unwrap();
-        fs::write(logs.join("validator-2.devnode.log"), vec![b'x'; 200_000]).unwrap();
-        let tails = log_tails(&path, "validator-1", 2);
-        assert_eq!(tails.len(), 1);
-        assert_eq!(tails[0].lines, ["two", "three"]);
-        assert_eq!(log_tails(&path, "validator-2", 2)[0].lines[0].len(), 64 * 1024);
-        assert!(log_tails(&path, "full-0", 2).is_empty());
     }
 
     #[test]

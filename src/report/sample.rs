@@ -1,7 +1,6 @@
 //! Test fixtures for the reporters: a small hand-written run.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use trialnet_model::quorum::{ConsensusModel, ExpectedLiveness};
 use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, Sample, StepState, TimedRecord};
@@ -9,7 +8,6 @@ use trialnet_model::verdict::{Coverage, FaultReport, Finding, Report, StepEnd, S
 use trialnet_model::*;
 
 use super::describe::title;
-use super::run_dir::LogTail;
 
 pub fn plan() -> Plan {
     let validators = names("validator", 4);
@@ -587,7 +585,8 @@ pub fn oversized() -> Report {
     report
 }
 
-pub fn logs() -> Vec<LogTail> {
+#[cfg(test)]
+pub(crate) fn logs() -> Vec<crate::logs::Excerpt> {
     let lines = [
         "height 12",
         "height 13",
@@ -595,8 +594,9 @@ pub fn logs() -> Vec<LogTail> {
         "height 14",
         "peer validator-0 hung up",
     ];
-    vec![LogTail {
-        path: PathBuf::from(".trialnet/runs/kill-one-20261121T060000Z-a1b2c3/logs/validator-2.devnode.log"),
+    vec![crate::logs::Excerpt {
+        file: "logs/validator-2.devnode.log".into(),
+        timed: false,
         lines: lines.map(str::to_owned).to_vec(),
     }]
 }

@@ -19,7 +19,8 @@ use crate::describe::{
     strip_controls, table, wrap, wrap_indented,
 };
 use crate::finding;
-use crate::run_dir::{LogTail, RECORDS, log_tails};
+use crate::logs::{self, Excerpt};
+use crate::run_dir::RECORDS;
 use crate::ui::paint;
 
 /// Maximum line width, except for lines with a path or a command.
@@ -43,12 +44,12 @@ const LOG_FILES: usize = 2;
 #[must_use]
 pub fn summary(report: &Report, plan: &Plan, file: &Path, run_dir: &Path) -> String {
     let node = report.findings.first().and_then(|finding| finding.node.as_deref());
-    let logs = node.map(|node| log_tails(run_dir, node, TAIL_LINES));
+    let logs = node.map(|node| logs::tails(run_dir, node, TAIL_LINES));
     render(report, plan, file, run_dir, &logs.unwrap_or_default())
 }
 
 /// Renders the summary. `logs` belong to the node that the first finding is about.
-fn render(report: &Report, plan: &Plan, file: &Path, run_dir: &Path, logs: &[LogTail]) -> String {
+fn render(report: &Report, plan: &Plan, file: &Path, run_dir: &Path, logs: &[Excerpt]) -> String {
     let lines = Vec::new();
     let mut summary = Summary { report, plan, lines };
     summary.push_revert_failure();
@@ -56,7 +57,7 @@ fn render(report: &Report, plan: &Plan, file: &Path, run_dir: &Path, logs: &[Log
         summary.push_passed();
         summary.push_unwrapped("evidence", run_dir.display());
     } else {
-        summary.push_failed(logs);
+        summary.push_failed(run_dir, logs);
         summary.push_unwrapped("records", run_dir.join(RECORDS).display());
     }
     summary.push_unwrapped("reproduce", reproduce_command(file, report, plan));
@@ -189,7 +190,7 @@ impl Summary<'_> {
         }
     }
 
-    fn push_failed(&mut self, logs: &[LogTail]) {
+    fn push_failed(&mut self, run_dir: &Path, logs: &[Excerpt]) {
         let report = self.report;
         let first = report.findings.first();
         let mut suffix = ellipsize(&prefixed(": ", first.map(finding::label)), WIDTH - 40);
@@ -221,7 +222,7 @@ impl Summary<'_> {
             TAIL_LINES / logs.len().clamp(1, LOG_FILES)
         };
         for log in logs.iter().take(LOG_FILES) {
-            self.push_unwrapped("log", log.path.display());
+            self.push_unwrapped("log", run_dir.join(&log.file).display());
             for line in &log.lines[log.lines.len().saturating_sub(tail_lines)..] {
                 let line = format!("  {:LABEL$}  | {}", "", ellipsize(line, TEXT - 2));
                 self.lines.push(paint::dim(&line));
@@ -400,7 +401,7 @@ mod tests {
     use super::*;
     use crate::sample::{self, load_plan};
 
-    fn shown(report: &Report, logs: &[LogTail]) -> String {
+    fn shown(report: &Report, logs: &[Excerpt]) -> String {
         let run_dir = Path::new(".trialnet/runs/kill-one-20261121T060000Z-a1b2c3");
         let file = Path::new("scenarios/devnode/kill-one.toml");
         let text = render(report, &sample::plan(), file, run_dir, logs);

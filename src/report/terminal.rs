@@ -4,7 +4,6 @@
 
 use std::path::{Path, PathBuf};
 
-use trialnet_model::membership::PowerChange;
 use trialnet_model::record::{
     Event, FaultState, MembershipState, NodeEvent, Phase, ProposalState, Record, StepState, TxEvent, UpgradeState,
 };
@@ -13,7 +12,7 @@ use trialnet_model::verdict::Class;
 use trialnet_model::{Ms, Plan};
 
 use crate::describe::{
-    count, describe_when, ellipsize, fault_kind_name, format_node_names, format_seconds, power_change, prefixed,
+    count, describe_exit, describe_power, describe_when, ellipsize, format_node_names, format_seconds, prefixed,
 };
 use crate::run_dir::relative_path;
 use crate::ui::{LiveStatus, Ui, paint};
@@ -30,18 +29,16 @@ const DETAIL_WIDTH: usize = 160;
 const FINDING_WIDTH: usize = 2 * DETAIL_WIDTH;
 
 /// The terminal reporter for one run.
-#[derive(Debug)]
 pub struct Terminal {
     ui: Ui,
-    plan: Plan,
     /// The scenario file, for the command that reproduces the run.
     file: PathBuf,
     /// The text before each line.
     prefix: String,
     view: View,
     live: Option<LiveStatus>,
-    last_draw: Option<Ms>,
-    last_heartbeat: Ms,
+    /// The earliest time to redraw the live status or, without one, to print the heights.
+    next_status: Ms,
 }
 
 impl Terminal {
@@ -50,15 +47,14 @@ impl Terminal {
     #[must_use]
     pub fn new(ui: &Ui, plan: &Plan, file: &Path, prefix_lines: bool) -> Self {
         let prefix = prefix_lines.then(|| paint::dim(&format!("[{}]", plan.scenario)) + " ");
+        let live = ui.live_status();
         Self {
             ui: ui.clone(),
-            plan: plan.clone(),
             file: file.to_owned(),
             prefix: prefix.unwrap_or_default(),
             view: View::new(plan),
-            live: ui.live(3),
-            last_draw: None,
-            last_heartbeat: Ms(0),
+            next_status: if live.is_some() { Ms(0) } else { HEARTBEAT_INTERVAL },
+            live,
         }
     }
 
@@ -66,118 +62,127 @@ impl Terminal {
     pub fn event(&mut self, run_dir: &Path, event: &Event) {
         match event {
             Event::Record(timed) => {
-                // The lines depend on the state before the record.
-                let lines = record_lines(&self.plan, &self.view, timed.at, &timed.record);
-                self.view.event(event);
-                for line in lines {
-                    self.line(&line);
+                // The text depends on the state before the record.
+                let text = describe_record(&self.view, timed.at, &timed.record);
+                self.view.apply(timed);
+                for line in text.unwrap_or_default().lines() {
+                    self.print(line);
                 }
-                self.draw();
-                self.heartbeat();
+                self.show_status();
             }
             Event::Finding(found) => {
-                self.view.event(event);
+                self.view.apply_finding(found);
                 let class = finding::colored_headline(found.class);
-                self.line(&format!("{class}: {}", finding::one_line(found, FINDING_WIDTH)));
+                self.print(&format!("{class}: {}", finding::one_line(found, FINDING_WIDTH)));
             }
             Event::Done(report) => {
                 // Clear the live status before printing the summary.
                 self.live = None;
                 self.ui.err("");
-                let summary = summary::summary(report, &self.plan, &self.file, &relative_path(run_dir));
+                let summary = summary::summary(report, &self.view.plan, &self.file, &relative_path(run_dir));
                 self.ui.out(&summary);
             }
         }
     }
 
-    fn line(&self, text: &str) {
-        let time = self.view.phase.map(|_| self.view.clock(self.view.now));
+    fn print(&self, line: &str) {
+        let time = self.view.phase.map(|_| self.view.clock());
         let time = paint::dim(&format!("{:>8}", time.unwrap_or_default()));
-        self.ui.err(&format!("{}{time}  {text}", self.prefix));
+        self.ui.err(&format!("{}{time}  {line}", self.prefix));
     }
 
-    fn draw(&mut self) {
-        let Some(live) = &self.live else { return };
-        if self.last_draw.is_none_or(|drawn| self.view.now.since(drawn) >= REDRAW) {
-            self.last_draw = Some(self.view.now);
-            live.show(&self.view.frame());
+    fn show_status(&mut self) {
+        let now = self.view.now;
+        if now < self.next_status {
+            return;
         }
-    }
-
-    fn heartbeat(&mut self) {
-        let is_running = matches!(self.view.phase, Some(Phase::Running | Phase::Settling));
-        if self.live.is_none() && is_running && self.view.now.since(self.last_heartbeat) >= HEARTBEAT_INTERVAL {
-            self.last_heartbeat = self.view.now;
-            self.line(&self.view.heights());
+        if let Some(live) = &self.live {
+            live.show(self.view.frame());
+            self.next_status = now + REDRAW;
+        } else if matches!(self.view.phase, Some(Phase::Running | Phase::Settling)) {
+            self.print(&self.view.heights());
+            self.next_status = now + HEARTBEAT_INTERVAL;
         }
     }
 }
 
-/// Returns the colored lines for a record. `view` is the state before the record.
-fn record_lines(plan: &Plan, view: &View, at: Ms, record: &Record) -> Vec<String> {
-    let line = match record {
-        Record::Begin { seed, .. } => format!("{}, seed {seed}", paint::bold(&plan.scenario)),
-        Record::Phase(Phase::Starting) => format!("starting {}", count(plan.network.nodes.len(), "node")),
-        Record::Phase(phase) => phase_name(*phase).to_owned(),
-        Record::Ready => format!("{}: {} up after {}", paint::good("ready"), count(view.responding_nodes(), "node"), format_seconds(at.0)),
-        Record::Node { node, event } => return node_lines(node, event),
-        Record::Step { step, state } => return step_lines(plan, view, *step, state, at),
-        Record::Fault { id, state, targets, detail } => return vec![fault_line(plan, id, *state, targets, detail)],
-        Record::Upgrade { id, node, from, to, rollback, state } => {
-            let upgrade = plan.upgrades().find(|(_, upgrade)| upgrade.id == *id);
-            return match upgrade.and_then(|(_, upgrade)| upgrade.keys.as_ref()) {
-                Some(keys) => key_move_lines(node, keys, state),
-                None => upgrade_lines(node, (from, to), *rollback, state),
+/// Returns the colored lines for a record; `None` if it is not shown. `view` is the state before the record.
+fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
+    Some(match record {
+        Record::Begin { seed, .. } => format!("{}, seed {seed}", paint::bold(&view.plan.scenario)),
+        Record::Phase(Phase::Starting) => format!("starting {}", count(view.plan.network.nodes.len(), "node")),
+        Record::Phase(phase) => phase_name(*phase),
+        Record::Ready => {
+            let nodes = count(view.responding_nodes(), "node");
+            format!("{}: {nodes} up after {}", paint::good("ready"), format_seconds(at.0))
+        }
+        Record::Node { node, event } => describe_node_event(node, event)?,
+        Record::Step { step, state } => describe_step(view, *step, state, at),
+        Record::Fault {
+            id,
+            state,
+            targets,
+            detail,
+            ..
+        } => {
+            let detail = prefixed(": ", (!detail.is_empty()).then(|| ellipsize(detail, DETAIL_WIDTH)));
+            format!(
+                "{} {id} {}{detail}",
+                view.fault_kind(id),
+                describe_fault_state(*state, targets)
+            )
+        }
+        Record::Upgrade {
+            id,
+            node,
+            from,
+            to,
+            rollback,
+            state,
+        } => {
+            let upgrade = view.plan.upgrades().find(|(_, upgrade)| upgrade.id == *id);
+            match upgrade.and_then(|(_, upgrade)| upgrade.keys.as_ref()) {
+                Some(keys) => describe_key_move(node, keys, state)?,
+                None => describe_upgrade(node, (from, to), *rollback, state)?,
+            }
+        }
+        Record::Membership { node, power, state, .. } => {
+            let state = match state {
+                MembershipState::Requested { through } => format!("requested through {}", format_node_names(through)),
+                MembershipState::InForce { height } => format!("{} at height {height}", paint::good("in effect")),
             };
+            format!("validators: {}, {state}", describe_power(node, *power))
         }
-        Record::Membership { node, power, state, .. } => return vec![membership_line(node, *power, state)],
-        Record::Proposal { plan, height, state: ProposalState::Open, .. } => {
-            format!("upgrade plan {plan} proposed for height {height}; validators are voting")
-        }
-        Record::Proposal { plan, height, state: ProposalState::Passed, .. } => {
-            format!("upgrade plan {plan} {}; the nodes will halt at height {height}", paint::good("passed"))
-        }
-        Record::Tx { id, event } => return tx_lines(view, id, event),
+        Record::Proposal {
+            plan, height, state, ..
+        } => match state {
+            ProposalState::Open => format!("upgrade plan {plan} proposed for height {height}; validators are voting"),
+            ProposalState::Passed => {
+                let passed = paint::good("passed");
+                format!("upgrade plan {plan} {passed}; the nodes will halt at height {height}")
+            }
+        },
+        Record::Tx { id, event } => format!("transaction {id} {}", describe_tx(view, id, event)?),
         Record::Interrupted { signal } => {
-            format!("{} by {signal}: reverting faults and cleaning up; a second signal kills", paint::warn("interrupted"))
+            let label = paint::warn("interrupted");
+            format!("{label} by {signal}: reverting faults and cleaning up; a second signal kills")
         }
-        Record::Observer { connected: false, detail } => {
-            format!("{} the connection to the observer: {}; judging is suspended until it reconnects", paint::warn("lost"), ellipsize(detail, DETAIL_WIDTH))
+        Record::Observer { connected, detail } if *connected => format!("observing from inside the cluster; {detail}"),
+        Record::Observer { detail, .. } => {
+            let (label, detail) = (paint::warn("lost"), ellipsize(detail, DETAIL_WIDTH));
+            format!("{label} the connection to the observer: {detail}; judging is suspended until it reconnects")
         }
-        Record::Observer { connected: true, detail } => format!("observing from inside the cluster; {detail}"),
-        Record::Sample(_)
-        | Record::RpcFailure { .. }
-        | Record::InvalidResponse { .. }
-        | Record::Headers { .. }
-        | Record::AppState { .. }
-        | Record::Peers { .. }
-        | Record::Validators { .. }
-        | Record::PollDelay { .. }
-        | Record::Log { .. }
-| Record::LogsFollowed
-| Record::LogsRead { .. }
-        | Record::Balances { .. }
-        | Record::Load { .. }
-        | Record::Followed { .. }
-        | Record::Committed { .. }
-        | Record::Tick
-        // Shown as the finding that the judge derives from it.
-        | Record::InfraError { .. }
-        | Record::End => return Vec::new(),
-    };
-    vec![line]
+        // Observations appear in the status, and an infrastructure error as the finding that the judge derives from it.
+        _ => return None,
+    })
 }
 
-fn node_lines(node: &str, event: &NodeEvent) -> Vec<String> {
-    match event {
-        NodeEvent::Started { pid, generation, .. } if *generation > 1 => {
-            let process = if *pid == 0 {
-                String::new()
-            } else {
-                format!("process {pid}, ")
-            };
-            vec![format!("{node} restarted ({process}generation {generation})")]
-        }
+fn describe_node_event(node: &str, event: &NodeEvent) -> Option<String> {
+    Some(match event {
+        NodeEvent::Started { pid, generation, .. } if *generation > 1 => match pid {
+            0 => format!("{node} restarted (generation {generation})"),
+            _ => format!("{node} restarted (process {pid}, generation {generation})"),
+        },
         NodeEvent::Exited {
             code,
             signal,
@@ -186,61 +191,52 @@ fn node_lines(node: &str, event: &NodeEvent) -> Vec<String> {
             cause,
             ..
         } => {
-            let how = match (code, signal) {
-                (_, Some(signal)) => format!("on signal {signal}"),
-                (Some(code), None) => format!("with code {code}"),
-                (None, None) => "with unknown status".to_owned(),
+            let (output, width) = match cause {
+                Some(cause) => (std::slice::from_ref(cause), 4 * DETAIL_WIDTH),
+                None => (&tail[tail.len().saturating_sub(3)..], DETAIL_WIDTH),
             };
-            let ended = format!("{} {node} exited unexpectedly {how}", paint::bad("exit:"));
-            if let Some(cause) = cause {
-                return vec![ended, format!("  | {}", ellipsize(cause, 4 * DETAIL_WIDTH))];
-            }
-            let skip = tail.len().saturating_sub(3);
-            let tail = tail
-                .iter()
-                .skip(skip)
-                .map(|line| format!("  | {}", ellipsize(line, DETAIL_WIDTH)));
-            std::iter::once(ended).chain(tail).collect()
+            let output = output.iter().map(|line| format!("\n  | {}", ellipsize(line, width)));
+            let (label, status) = (paint::bad("exit:"), describe_exit(*code, *signal));
+            format!(
+                "{label} {node} exited unexpectedly {status}{}",
+                output.collect::<String>()
+            )
         }
-        NodeEvent::Wiped => vec![format!("{node}: data wiped, as planned")],
+        NodeEvent::Wiped => format!("{node}: data wiped, as planned"),
         NodeEvent::Damaged { file, offsets, .. } => {
-            let bytes = count(offsets.len(), "byte");
-            vec![format!("{node}: {bytes} of {file} corrupted, as planned")]
+            format!(
+                "{node}: {} of {file} corrupted, as planned",
+                count(offsets.len(), "byte")
+            )
         }
-        NodeEvent::Started { .. } | NodeEvent::Exited { .. } => Vec::new(),
+        NodeEvent::Started { .. } | NodeEvent::Exited { .. } => return None,
+    })
+}
+
+fn describe_step(view: &View, step: usize, state: &StepState, at: Ms) -> String {
+    let result = match (state, view.failed.get(&step)) {
+        (StepState::Waiting, _) => {
+            let when = view.plan.steps.get(step).and_then(|step| step.when.as_ref());
+            format!("waiting to start{}", prefixed(" ", when.map(describe_when)))
+        }
+        (StepState::Began, _) => return view.step_name(step),
+        (StepState::Ended, None) => paint::good("done"),
+        (StepState::Ended, Some(Class::Inconclusive)) => paint::warn("INCONCLUSIVE"),
+        // The details are in a finding.
+        (StepState::Ended | StepState::Failed { .. }, _) => paint::bad("FAILED"),
+    };
+    match view.steps.get(&step) {
+        Some(began) => format!(
+            "{} {result} ({})",
+            view.step_number(step),
+            format_seconds(at.since(*began).0)
+        ),
+        None => format!("{} {result}", view.step_number(step)),
     }
 }
 
-fn step_lines(plan: &Plan, view: &View, step: usize, state: &StepState, at: Ms) -> Vec<String> {
-    let took = || {
-        let took = view.step_time(step).map(|until_last| until_last + at.since(view.now));
-        took.map(|took| format!(" ({})", format_seconds(took.0)))
-            .unwrap_or_default()
-    };
-    let line = match state {
-        StepState::Waiting => {
-            let when = plan.steps.get(step).and_then(|step| step.when.as_ref());
-            let when = prefixed(" ", when.map(describe_when));
-            format!("{} waiting to start{when}", view.step_number(step))
-        }
-        StepState::Began => view.step_name(step),
-        StepState::Ended => {
-            let label = match view.failed.get(&step) {
-                None => paint::good("done"),
-                Some(Class::Inconclusive) => paint::warn("INCONCLUSIVE"),
-                Some(_) => paint::bad("FAILED"),
-            };
-            format!("{} {label}{}", view.step_number(step), took())
-        }
-        // The details follow as a finding.
-        StepState::Failed { .. } => format!("{} {}{}", view.step_number(step), paint::bad("FAILED"), took()),
-    };
-    vec![line]
-}
-
-fn fault_line(plan: &Plan, id: &str, state: FaultState, targets: &[String], detail: &str) -> String {
-    let kind = plan.fault(id).map_or("fault", |fault| fault_kind_name(plan, fault));
-    let label = match state {
+fn describe_fault_state(state: FaultState, targets: &[String]) -> String {
+    match state {
         FaultState::Planned => format!("planned on {}", format_node_names(targets)),
         FaultState::Injected => "injected".to_owned(),
         FaultState::Verified => paint::warn("active, verified"),
@@ -253,97 +249,65 @@ fn fault_line(plan: &Plan, id: &str, state: FaultState, targets: &[String], deta
         FaultState::AlreadyEnded => "already ended".to_owned(),
         FaultState::Dropped => format!("{} on {}", paint::warn("dropped"), format_node_names(targets)),
         FaultState::Skipped => format!("{} on {}", paint::warn("skipped"), format_node_names(targets)),
-    };
-    let detail = if detail.is_empty() {
-        String::new()
-    } else {
-        format!(": {}", ellipsize(detail, DETAIL_WIDTH))
-    };
-    format!("{kind} {id} {label}{detail}")
-}
-
-fn membership_line(node: &str, power: u64, state: &MembershipState) -> String {
-    let change = power_change(&PowerChange {
-        validator: node.to_owned(),
-        power,
-    });
-    match state {
-        MembershipState::Requested { through } => {
-            format!("validators: {change}, requested through {}", format_node_names(through))
-        }
-        MembershipState::InForce { height } => {
-            format!("validators: {change}, {} at height {height}", paint::good("in effect"))
-        }
     }
 }
 
-fn upgrade_lines(node: &str, (from, to): (&str, &str), rollback: bool, state: &UpgradeState) -> Vec<String> {
+fn describe_upgrade(node: &str, (from, to): (&str, &str), rollback: bool, state: &UpgradeState) -> Option<String> {
     let label = if rollback { "rollback" } else { "upgrade" };
-    let line = match state {
+    Some(match state {
         UpgradeState::Begun if from == to => format!("{label}: {node} with new settings"),
         UpgradeState::Begun => format!("{label}: {node} from {from} to {to}"),
         // The fault records already show this.
-        UpgradeState::Replaced => return Vec::new(),
-        UpgradeState::Verified {
-            reported_version: reported,
-        } => format!("{label}: {node} restarted and reports version {reported}"),
-        UpgradeState::Genesis {
-            reported_genesis: reported,
-        } => format!("{label}: {node} reports genesis: {reported}"),
+        UpgradeState::Replaced => return None,
+        UpgradeState::Verified { reported_version } => {
+            format!("{label}: {node} restarted and reports version {reported_version}")
+        }
+        UpgradeState::Genesis { reported_genesis } => format!("{label}: {node} reports genesis: {reported_genesis}"),
         UpgradeState::Gated { height } => {
             let label = paint::good(if rollback { "rolled back" } else { "upgraded" });
             format!("{node} {label} to {to}, the network is at height {height}")
         }
         // The details follow as a finding.
         UpgradeState::Failed { .. } => format!("{label}: {node} {}", paint::bad("FAILED")),
-    };
-    vec![line]
+    })
 }
 
-/// Returns the lines for the source or the destination node of a key move.
-fn key_move_lines(node: &str, KeyMove { from, to, .. }: &KeyMove, state: &UpgradeState) -> Vec<String> {
-    let is_destination = node == to;
-    let line = match state {
-        UpgradeState::Begun if is_destination => format!("validators: {to} will receive the key of {from}"),
-        UpgradeState::Begun => format!("validators: {from} will hand its key to {to}"),
+/// Describes the state of the source or the destination node of a key move.
+fn describe_key_move(node: &str, KeyMove { from, to, .. }: &KeyMove, state: &UpgradeState) -> Option<String> {
+    let running = paint::good("is running");
+    let text = match state {
+        UpgradeState::Begun if node == to => format!("will receive the key of {from}"),
+        UpgradeState::Begun => format!("will hand its key to {to}"),
         // The fault records already show this.
-        UpgradeState::Replaced | UpgradeState::Genesis { .. } => return Vec::new(),
-        UpgradeState::Verified { .. } => format!("validators: {node} restarted"),
-        UpgradeState::Gated { height } => {
-            let how = if is_destination {
-                format!("with the key of {from}")
-            } else {
-                "without its key".to_owned()
-            };
-            format!(
-                "validators: {node} {} {how}, the network is at height {height}",
-                paint::good("is running")
-            )
+        UpgradeState::Replaced | UpgradeState::Genesis { .. } => return None,
+        UpgradeState::Verified { .. } => "restarted".to_owned(),
+        UpgradeState::Gated { height } if node == to => {
+            format!("{running} with the key of {from}, the network is at height {height}")
         }
+        UpgradeState::Gated { height } => format!("{running} without its key, the network is at height {height}"),
         // The details follow as a finding.
-        UpgradeState::Failed { .. } => format!("validators: {node} {}", paint::bad("FAILED")),
+        UpgradeState::Failed { .. } => paint::bad("FAILED"),
     };
-    vec![line]
+    Some(format!("validators: {node} {text}"))
 }
 
-fn tx_lines(view: &View, id: &str, event: &TxEvent) -> Vec<String> {
-    let line = match event {
-        TxEvent::Accepted { node, hash } => format!("transaction {id} accepted by {node} as {}", ellipsize(hash, 16)),
+fn describe_tx(view: &View, id: &str, event: &TxEvent) -> Option<String> {
+    Some(match event {
+        TxEvent::Accepted { node, hash } => format!("accepted by {node} as {}", ellipsize(hash, 16)),
         TxEvent::Refused { node, reason } => {
             format!(
-                "transaction {id} {} by {node}: {}",
+                "{} by {node}: {}",
                 paint::warn("REJECTED"),
                 ellipsize(reason, DETAIL_WIDTH)
             )
         }
         // Show only the first node's commit; the judge waits for all nodes.
-        TxEvent::Committed { .. } if view.committed.contains(id) => return Vec::new(),
+        TxEvent::Committed { .. } if view.committed.contains(id) => return None,
         TxEvent::Committed { node, height, code } => {
-            format!("transaction {id} committed at height {height} on {node}, result code {code}")
+            format!("committed at height {height} on {node}, result code {code}")
         }
-        TxEvent::Lost { node } => format!("transaction {id} {} on {node}", paint::bad("LOST")),
-    };
-    vec![line]
+        TxEvent::Lost { node } => format!("{} on {node}", paint::bad("LOST")),
+    })
 }
 
 #[cfg(test)]
@@ -371,8 +335,7 @@ mod tests {
     #[test]
     fn key_move_is_not_shown_as_upgrade() {
         let plan = sample::load_plan(include_str!("../../scenarios/upgrades/cometbft-key-moves.toml"));
-        let planned = fault_line(&plan, "replaced.1", FaultState::Planned, &["full-0".to_owned()], "");
-        assert_eq!(planned, "key move replaced.1 planned on full-0");
+        assert_eq!(View::new(&plan).fault_kind("replaced.1"), "key move");
         let keys = plan.upgrades().find_map(|(_, upgrade)| upgrade.keys.clone()).unwrap();
         for state in [
             UpgradeState::Begun,
@@ -382,7 +345,7 @@ mod tests {
             UpgradeState::Gated { height: 9 },
         ] {
             for node in ["validator-0", "full-0"] {
-                let line = key_move_lines(node, &keys, &state).concat();
+                let line = describe_key_move(node, &keys, &state).unwrap();
                 assert!(line.starts_with("validators: ") && line.contains(node), "{line}");
             }
         }

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use indexmap::IndexMap;
+use itertools::Itertools;
 use trialnet_model::record::{
-    Event, FaultState, NodeEvent, Phase, Record, StepState, TimedRecord, TxEvent, UpgradeState,
+    FaultState, NodeEvent, Phase, Record, Sample, StepState, TimedRecord, TxEvent, UpgradeState,
 };
-use trialnet_model::verdict::Class;
-use trialnet_model::{Ms, NodeName, Plan, Start};
+use trialnet_model::verdict::{Class, Finding};
+use trialnet_model::{Ms, Node, NodeName, Plan, Start};
 
-use super::describe::{count, ellipsize, fault_kind_name, format_node_names, format_seconds, title};
+use crate::describe::{count, ellipsize, fault_kind_name, format_node_names, format_seconds, keyword, title};
 
 /// Networks up to this size are shown node by node.
 const FEW_NODES: usize = 6;
@@ -17,27 +18,25 @@ const FEW_NODES: usize = 6;
 const MAX_HEIGHTS: usize = 3;
 
 /// The displayed state of a run.
-#[derive(Clone, Debug)]
-pub struct View {
-    scenario: String,
-    titles: Vec<String>,
+pub(crate) struct View {
+    pub(crate) plan: Plan,
     /// The phase; `None` before the first.
-    pub phase: Option<Phase>,
+    pub(crate) phase: Option<Phase>,
     /// The last record's time.
-    pub now: Ms,
-    /// When the network was ready.
-    pub ready: Option<Ms>,
+    pub(crate) now: Ms,
+    ready: Option<Ms>,
     nodes: IndexMap<NodeName, NodeView>,
+    /// The faults that are active or whose revert is not verified, in the order of their injection.
     faults: IndexMap<String, FaultView>,
     /// The running steps and their start times.
-    steps: BTreeMap<usize, Ms>,
+    pub(crate) steps: BTreeMap<usize, Ms>,
     /// The steps with findings, and the most severe class of each.
-    pub failed: BTreeMap<usize, Class>,
-    /// Ids of transactions that some node reports as committed.
-    pub committed: BTreeSet<String>,
+    pub(crate) failed: BTreeMap<usize, Class>,
+    /// The IDs of the transactions that some node reports as committed.
+    pub(crate) committed: BTreeSet<String>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Default)]
 struct NodeView {
     state: NodeState,
     height: u64,
@@ -47,257 +46,163 @@ struct NodeView {
     changed: Ms,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum NodeState {
     /// The node responds.
     Up,
     /// The process is running and has not responded yet.
+    #[default]
     Starting,
     /// The process is running but has stopped responding.
     Unreachable,
     /// The process has exited.
     Down,
-    /// It was never started.
     NotStarted,
 }
 
-#[derive(Clone, Debug)]
 struct FaultView {
-    kind: &'static str,
     targets: Vec<NodeName>,
     since: Ms,
-    state: FaultState,
+    /// The text after the fault's age.
+    note: &'static str,
 }
 
 impl View {
     /// Creates the view for a run that has not started.
-    #[must_use]
-    pub fn new(plan: &Plan) -> Self {
-        let node = |start| NodeView {
-            state: match start {
-                Start::Auto => NodeState::Starting,
-                Start::Manual => NodeState::NotStarted,
-            },
-            height: 0,
-            version: None,
-            changed: Ms(0),
+    pub(crate) fn new(plan: &Plan) -> Self {
+        let node_view = |node: &Node| {
+            let mut view = NodeView::default();
+            if node.start == Start::Manual {
+                view.state = NodeState::NotStarted;
+            }
+            (node.name.clone(), view)
         };
         Self {
-            scenario: plan.scenario.clone(),
-            titles: plan.steps.iter().map(title).collect(),
+            plan: plan.clone(),
             phase: None,
             now: Ms(0),
             ready: None,
-            nodes: plan
-                .network
-                .nodes
-                .iter()
-                .map(|n| (n.name.clone(), node(n.start)))
-                .collect(),
-            faults: plan
-                .every_fault()
-                .map(|fault| {
-                    let view = FaultView {
-                        kind: fault_kind_name(plan, fault),
-                        targets: Vec::new(),
-                        since: Ms(0),
-                        state: FaultState::Planned,
-                    };
-                    (fault.id.clone(), view)
-                })
-                .collect(),
+            nodes: plan.network.nodes.iter().map(node_view).collect(),
+            faults: IndexMap::new(),
             steps: BTreeMap::new(),
             failed: BTreeMap::new(),
             committed: BTreeSet::new(),
         }
     }
 
-    /// Applies an event.
-    pub fn event(&mut self, event: &Event) {
-        match event {
-            Event::Record(stamped) => self.record(stamped),
-            Event::Finding(finding) => {
-                if let Some(step) = finding.step {
-                    let worst = self.failed.entry(step).or_insert(finding.class);
-                    *worst = finding.class.min(*worst);
-                }
-            }
-            Event::Done(_) => {}
+    pub(crate) fn apply_finding(&mut self, finding: &Finding) {
+        if let Some(step) = finding.step {
+            let worst = self.failed.entry(step).or_insert(finding.class);
+            *worst = finding.class.min(*worst);
         }
     }
 
-    fn record(&mut self, TimedRecord { at, record }: &TimedRecord) {
+    pub(crate) fn apply(&mut self, TimedRecord { at, record }: &TimedRecord) {
         self.now = *at;
         match record {
             Record::Phase(phase) => self.phase = Some(*phase),
             Record::Ready => self.ready = Some(*at),
-            Record::Node { node, event } => self.node(node, event, *at),
-            Record::Sample(sample) => {
-                if let Some(view) = self.nodes.get_mut(&sample.node)
-                    && sample.sent >= view.changed
-                {
-                    view.state = NodeState::Up;
-                    view.height = sample.height;
-                }
-            }
-            Record::RpcFailure { node, sent, .. } => {
-                if let Some(view) = self.nodes.get_mut(node)
-                    && view.state == NodeState::Up
-                    && *sent >= view.changed
-                {
-                    view.state = NodeState::Unreachable;
-                }
-            }
-            Record::Step { step, state } => match state {
-                StepState::Waiting => {}
-                StepState::Began => {
-                    self.steps.insert(*step, *at);
-                }
-                StepState::Ended => {
-                    self.steps.remove(step);
-                }
-                StepState::Failed { class, .. } => {
-                    self.steps.remove(step);
-                    self.failed.insert(*step, *class);
-                }
-            },
-            Record::Fault { id, state, targets, .. } => self.fault(id, *state, targets, *at),
-            Record::Upgrade { node, to, state, .. } => {
-                if let Some(view) = self.nodes.get_mut(node)
-                    && *state == UpgradeState::Replaced
-                {
-                    view.version = Some(to.clone());
-                }
-            }
+            Record::Step {
+                step,
+                state: StepState::Began,
+            } => _ = self.steps.insert(*step, *at),
+            Record::Step { step, .. } => _ = self.steps.remove(step),
+            Record::Fault { id, state, targets, .. } => self.apply_fault(id, *state, targets),
             Record::Tx {
                 id,
                 event: TxEvent::Committed { .. },
-            } => {
-                self.committed.insert(id.clone());
+            } => _ = self.committed.insert(id.clone()),
+            Record::Sample(Sample { node, .. })
+            | Record::Node { node, .. }
+            | Record::RpcFailure { node, .. }
+            | Record::Upgrade { node, .. } => {
+                if let Some(view) = self.nodes.get_mut(node) {
+                    view.apply(*at, record);
+                }
             }
-            Record::Begin { .. }
-            | Record::Headers { .. }
-            | Record::InvalidResponse { .. }
-            | Record::AppState { .. }
-            | Record::Peers { .. }
-            | Record::Validators { .. }
-            | Record::PollDelay { .. }
-            | Record::Observer { .. }
-            | Record::Log { .. }
-            | Record::LogsFollowed
-            | Record::LogsRead { .. }
-            | Record::Membership { .. }
-            | Record::Proposal { .. }
-            | Record::Tx { .. }
-            | Record::Balances { .. }
-            | Record::Load { .. }
-            | Record::Followed { .. }
-            | Record::Committed { .. }
-            | Record::Tick
-            | Record::InfraError { .. }
-            | Record::Interrupted { .. }
-            | Record::End => {}
+            _ => {}
         }
     }
 
-    fn node(&mut self, node: &str, event: &NodeEvent, at: Ms) {
-        let Some(view) = self.nodes.get_mut(node) else { return };
-        match event {
-            NodeEvent::Started { .. } => view.state = NodeState::Starting,
-            NodeEvent::Exited { .. } => view.state = NodeState::Down,
-            NodeEvent::Wiped => view.height = 0,
-            NodeEvent::Damaged { .. } => return,
-        }
-        view.changed = at;
-    }
-
-    fn fault(&mut self, id: &str, state: FaultState, targets: &[NodeName], at: Ms) {
-        let Some(view) = self.faults.get_mut(id) else { return };
-        match state {
+    fn apply_fault(&mut self, id: &str, state: FaultState, targets: &[NodeName]) {
+        let note = match state {
             FaultState::AlreadyEnded | FaultState::Skipped | FaultState::Dropped => return,
-            FaultState::Planned | FaultState::Injected => view.since = at,
-            FaultState::Verified
-            | FaultState::ManualHeal
-            | FaultState::Reverted
-            | FaultState::RevertVerified
-            | FaultState::NoEffect
-            | FaultState::ExceededScope
-            | FaultState::RevertFailed => {}
-        }
-        view.state = state;
-        view.targets = targets.to_vec();
+            FaultState::Planned | FaultState::RevertVerified => return drop(self.faults.shift_remove(id)),
+            FaultState::Injected => ", not verified yet",
+            FaultState::Verified => "",
+            FaultState::ManualHeal | FaultState::Reverted => ", reverting",
+            FaultState::NoEffect => ", no effect",
+            FaultState::ExceededScope => ", EXCEEDED SCOPE",
+            FaultState::RevertFailed => ", NOT REVERTED",
+        };
+        let (targets, since) = (
+            targets.to_vec(),
+            self.faults.get(id).map_or(self.now, |fault| fault.since),
+        );
+        self.faults.insert(id.to_owned(), FaultView { targets, since, note });
     }
 
-    /// Formats a time: relative to *ready* with a `+`, or before that, relative to the start.
-    #[must_use]
-    pub fn clock(&self, at: Ms) -> String {
+    /// Formats the current time: relative to *ready* with a `+`, or before that, relative to the start.
+    pub(crate) fn clock(&self) -> String {
         match self.ready {
-            Some(ready) => format!("+{}", format_seconds(at.since(ready).0)),
-            None => format_seconds(at.0),
+            Some(ready) => format!("+{}", self.format_age(ready)),
+            None => format_seconds(self.now.0),
         }
+    }
+
+    fn format_age(&self, since: Ms) -> String {
+        format_seconds(self.now.since(since).0)
     }
 
     /// Formats a step as `step 3/8: the chain runs`.
-    #[must_use]
-    pub fn step_name(&self, step: usize) -> String {
-        let title = self.titles.get(step).map_or("", String::as_str);
-        format!("{}: {}", self.step_number(step), ellipsize(title, 70))
+    pub(crate) fn step_name(&self, step: usize) -> String {
+        let title = self.plan.steps.get(step).map(title).unwrap_or_default();
+        format!("{}: {}", self.step_number(step), ellipsize(&title, 70))
     }
 
     /// Formats a step as `step 3/8`.
-    #[must_use]
-    pub fn step_number(&self, step: usize) -> String {
-        format!("step {}/{}", step + 1, self.titles.len())
+    pub(crate) fn step_number(&self, step: usize) -> String {
+        format!("step {}/{}", step + 1, self.plan.steps.len())
     }
 
-    /// Returns a running step's elapsed time; `None` if it is not running.
-    #[must_use]
-    pub fn step_time(&self, step: usize) -> Option<Ms> {
-        self.steps.get(&step).map(|began| self.now.since(*began))
+    /// Returns the display name of a fault's kind.
+    pub(crate) fn fault_kind(&self, id: &str) -> &str {
+        (self.plan.fault(id)).map_or("fault", |fault| fault_kind_name(&self.plan, fault))
     }
 
     /// Returns the number of nodes that respond.
-    #[must_use]
-    pub fn responding_nodes(&self) -> usize {
+    pub(crate) fn responding_nodes(&self) -> usize {
         self.nodes.values().filter(|node| node.state == NodeState::Up).count()
     }
 
-    /// Returns the three lines of the live status: phase, nodes and active faults.
-    #[must_use]
-    pub fn frame(&self) -> Vec<String> {
-        let phase = self.phase.map_or("preparing", phase_name);
-        let steps = self.steps.keys().map(|&step| {
-            let time = self.step_time(step).unwrap_or_default();
-            format!("{} ({})", self.step_name(step), format_seconds(time.0))
-        });
-        let head = [self.scenario.clone(), phase.to_owned(), self.clock(self.now)];
-        let head: Vec<String> = head.into_iter().chain(steps).collect();
-        let faults = self.active_faults();
-        let faults = if faults.is_empty() {
+    /// Returns the lines of the live status: phase, nodes and active faults.
+    pub(crate) fn frame(&self) -> [String; 3] {
+        let phase = phase_name(self.phase.unwrap_or(Phase::Preparing));
+        let step = |(step, began): (&usize, &Ms)| format!("  {} ({})", self.step_name(*step), self.format_age(*began));
+        let (clock, steps) = (self.clock(), self.steps.iter().map(step).join(""));
+        let faults = if self.faults.is_empty() {
             "none".to_owned()
         } else {
-            faults.join("; ")
+            self.active_faults().join("; ")
         };
-        vec![
-            head.join("  "),
+        [
+            format!("{}  {phase}  {clock}{steps}", self.plan.scenario),
             format!("  nodes   {}", self.heights()),
             format!("  faults  {faults}"),
         ]
     }
 
     /// Formats each node's height; in large networks, groups the nodes by height.
-    #[must_use]
-    pub fn heights(&self) -> String {
+    pub(crate) fn heights(&self) -> String {
         if self.nodes.len() <= FEW_NODES {
-            let nodes = self.nodes.iter().map(|(name, node)| {
+            let mut nodes = self.nodes.iter().map(|(name, node)| {
                 let version = node.version.as_ref().map(|version| format!(" ({version})"));
-                let version = version.unwrap_or_default();
                 match node.state {
-                    NodeState::Up => format!("{name} {}{version}", node.height),
-                    state => format!("{name} {}{version}", state_name(state)),
+                    NodeState::Up => format!("{name} {}{}", node.height, version.unwrap_or_default()),
+                    state => format!("{name} {}{}", state.name(), version.unwrap_or_default()),
                 }
             });
-            return nodes.collect::<Vec<_>>().join(", ");
+            return nodes.join(", ");
         }
         let mut up: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
         let mut others: BTreeMap<NodeState, Vec<&str>> = BTreeMap::new();
@@ -307,75 +212,61 @@ impl View {
                 state => others.entry(state).or_default().push(name),
             }
         }
-        let lower: usize = up.iter().rev().skip(MAX_HEIGHTS).map(|(_, nodes)| nodes.len()).sum();
-        let mut parts: Vec<String> = up
-            .iter()
-            .rev()
-            .take(MAX_HEIGHTS)
-            .map(|(height, nodes)| format!("height {height}: {}", format_node_names(nodes)))
-            .collect();
-        if lower > 0 {
-            let lowest = up.keys().next().copied().unwrap_or_default();
-            parts.push(format!("down to {lowest}: {}", count(lower, "node")));
+        let highest = up.iter().rev().take(MAX_HEIGHTS);
+        let highest = highest.map(|(height, nodes)| format!("height {height}: {}", format_node_names(nodes)));
+        let lower: usize = up.values().rev().skip(MAX_HEIGHTS).map(Vec::len).sum();
+        let lowest = up.keys().next().filter(|_| lower > 0);
+        let lower = lowest.map(|lowest| format!("down to {lowest}: {}", count(lower, "node")));
+        let others = (others.iter()).map(|(state, nodes)| format!("{}: {}", state.name(), format_node_names(nodes)));
+        highest.chain(lower).chain(others).join("; ")
+    }
+
+    fn active_faults(&self) -> Vec<String> {
+        let describe = |(id, fault): (&String, &FaultView)| {
+            let (targets, age) = (format_node_names(&fault.targets), self.format_age(fault.since));
+            format!("{id} ({} on {targets}, {age}{})", self.fault_kind(id), fault.note)
+        };
+        self.faults.iter().map(describe).collect()
+    }
+}
+
+impl NodeView {
+    /// Applies a record about this node.
+    fn apply(&mut self, at: Ms, record: &Record) {
+        match record {
+            Record::Sample(sample) if sample.sent >= self.changed => {
+                (self.state, self.height) = (NodeState::Up, sample.height);
+            }
+            Record::RpcFailure { sent, .. } if self.state == NodeState::Up && *sent >= self.changed => {
+                self.state = NodeState::Unreachable;
+            }
+            Record::Upgrade { to, state, .. } if *state == UpgradeState::Replaced => self.version = Some(to.clone()),
+            Record::Node { event, .. } => match event {
+                NodeEvent::Started { .. } => (self.state, self.changed) = (NodeState::Starting, at),
+                NodeEvent::Exited { .. } => (self.state, self.changed) = (NodeState::Down, at),
+                NodeEvent::Wiped => (self.height, self.changed) = (0, at),
+                NodeEvent::Damaged { .. } => {}
+            },
+            _ => {}
         }
-        parts.extend(
-            others
-                .iter()
-                .map(|(state, nodes)| format!("{}: {}", state_name(*state), format_node_names(nodes))),
-        );
-        parts.join("; ")
-    }
-
-    /// Describes each fault that is active or whose revert is not verified, with its targets and age.
-    #[must_use]
-    pub fn active_faults(&self) -> Vec<String> {
-        self.faults
-            .iter()
-            .filter_map(|(id, fault)| {
-                let note = match fault.state {
-                    FaultState::Planned
-                    | FaultState::RevertVerified
-                    | FaultState::AlreadyEnded
-                    | FaultState::Skipped
-                    | FaultState::Dropped => return None,
-                    FaultState::Injected => ", not verified yet",
-                    FaultState::Verified => "",
-                    FaultState::ManualHeal | FaultState::Reverted => ", reverting",
-                    FaultState::NoEffect => ", no effect",
-                    FaultState::ExceededScope => ", EXCEEDED SCOPE",
-                    FaultState::RevertFailed => ", NOT REVERTED",
-                };
-                let age = format_seconds(self.now.since(fault.since).0);
-                Some(format!(
-                    "{id} ({} on {}, {age}{note})",
-                    fault.kind,
-                    format_node_names(&fault.targets)
-                ))
-            })
-            .collect()
     }
 }
 
-/// Returns the display name of a phase.
-#[must_use]
-pub const fn phase_name(phase: Phase) -> &'static str {
-    match phase {
-        Phase::Preparing => "preparing",
-        Phase::Starting => "starting",
-        Phase::Running => "running",
-        Phase::Settling => "settling",
-        Phase::TearingDown => "tearing down",
+impl NodeState {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Up => "up",
+            Self::Starting => "starting",
+            Self::Unreachable => "unreachable",
+            Self::Down => "down",
+            Self::NotStarted => "not started",
+        }
     }
 }
 
-const fn state_name(state: NodeState) -> &'static str {
-    match state {
-        NodeState::Up => "up",
-        NodeState::Starting => "starting",
-        NodeState::Unreachable => "unreachable",
-        NodeState::Down => "down",
-        NodeState::NotStarted => "not started",
-    }
+/// Returns the display name of a phase: `running`, `tearing down`.
+pub(crate) fn phase_name(phase: Phase) -> String {
+    keyword(&phase).replace(['-', '_'], " ")
 }
 
 #[cfg(test)]
@@ -388,7 +279,7 @@ mod tests {
     fn view(plan: &Plan, records: impl IntoIterator<Item = TimedRecord>) -> View {
         let mut view = View::new(plan);
         for record in records {
-            view.event(&Event::Record(record));
+            view.apply(&record);
         }
         view
     }
@@ -460,10 +351,7 @@ mod tests {
         ];
         let mut shown = View::new(&plan);
         for (state, expected) in states {
-            shown.event(&Event::Record(sample::at(
-                5,
-                sample::fault("victim", state, &["validator-2"]),
-            )));
+            shown.apply(&sample::at(5, sample::fault("victim", state, &["validator-2"])));
             let on = shown.active_faults();
             match expected {
                 Some(text) => assert!(on.len() == 1 && on[0].contains(text), "{state:?}: {on:?}"),

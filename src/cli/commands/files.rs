@@ -1,20 +1,10 @@
 //! Expands command-line paths into scenario files.
 
-use std::io::ErrorKind;
+use std::io::{Error, ErrorKind, Result};
 use std::path::{Path, PathBuf};
 
 use fs_err as fs;
-
-/// An error while searching for scenario files.
-#[derive(Debug, thiserror::Error)]
-pub enum FilesError {
-    /// The path does not exist.
-    #[error("no such file or directory: {}", .0.display())]
-    Missing(PathBuf),
-    /// An I/O error; the source names the path.
-    #[error("cannot search for scenario files")]
-    Io(#[source] std::io::Error),
-}
+use itertools::Itertools;
 
 /// Returns the given files and every `*.toml` under the given directories, sorted by path within each directory and
 /// without duplicates. Hidden directories, caches (marked by `CACHEDIR.TAG`, like Cargo's `target`) and symlinked
@@ -22,41 +12,34 @@ pub enum FilesError {
 ///
 /// # Errors
 /// If a path does not exist or cannot be read.
-pub fn expand(paths: &[PathBuf]) -> Result<Vec<PathBuf>, FilesError> {
+pub fn expand(paths: &[PathBuf]) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for path in paths {
-        let kind = fs::metadata(path).map_err(|error| match error.kind() {
-            ErrorKind::NotFound => FilesError::Missing(path.clone()),
-            _ => FilesError::Io(error),
-        })?;
-        if kind.is_dir() {
-            collect_toml_files(path, &mut files).map_err(FilesError::Io)?;
-        } else {
+        if path.is_dir() {
+            collect_toml_files(path, &mut files)?;
+        } else if fs::exists(path)? {
             files.push(path.clone());
+        } else {
+            let message = format!("no such file or directory: {}", path.display());
+            return Err(Error::new(ErrorKind::NotFound, message));
         }
     }
-    let mut seen = std::collections::BTreeSet::new();
-    files.retain(|file| seen.insert(file.clone()));
-    Ok(files)
+    Ok(files.into_iter().unique().collect())
 }
 
-fn collect_toml_files(dir: &Path, files: &mut Vec<PathBuf>) -> std::io::Result<()> {
-    let mut entries = fs::read_dir(dir)?.collect::<Result<Vec<_>, _>>()?;
+fn collect_toml_files(dir: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
+    let mut entries: Vec<_> = fs::read_dir(dir)?.try_collect()?;
+    entries.retain(|entry| !entry.file_name().to_string_lossy().starts_with('.'));
     entries.sort_by_key(fs::DirEntry::file_name);
     for entry in entries {
-        let path = match dir == Path::new(".") {
-            true => PathBuf::from(entry.file_name()),
-            false => entry.path(),
+        let path = if dir == Path::new(".") {
+            entry.file_name().into()
+        } else {
+            entry.path()
         };
-        let hidden = entry.file_name().to_string_lossy().starts_with('.');
-        let kind = entry.file_type()?;
-        if kind.is_dir() && !hidden && !path.join("CACHEDIR.TAG").exists() {
+        if entry.file_type()?.is_dir() && !path.join("CACHEDIR.TAG").exists() {
             collect_toml_files(&path, files)?;
-        } else if !kind.is_dir()
-            && !hidden
-            && path.extension().is_some_and(|extension| extension == "toml")
-            && path.is_file()
-        {
+        } else if path.extension().is_some_and(|extension| extension == "toml") && path.is_file() {
             files.push(path);
         }
     }

@@ -1,0 +1,444 @@
+// ---- chart
+
+const view = { from: 0, to: 1, all: true, lag: false, chosen: new Set() };
+let chart, drawing, tip, width = 900, scale, plot;
+
+const defaultRange = () => data.ready ? [Math.max(runRange[0], -Math.max(1000, runRange[1] * 0.03)), Math.max(runRange[1], 1000)] : runRange;
+const color = (at, light) => {
+  const dark = matchMedia("(prefers-color-scheme: dark)").matches && !matchMedia("print").matches;
+  return `hsl(${HUES[at % HUES.length]} 65% ${dark ? 66 : light ?? 42}%)`;
+};
+
+// Time axis intervals of 15 s and more, in seconds, aligned to minutes and hours.
+const TIME_STEPS = [15, 30, 60, 120, 300, 600, 1200, 1800, 3600, 7200, 21600, 43200, 86400];
+function ticks(from, to, space, timed) {
+  const raw = (to - from) / Math.max(2, space);
+  const power = 10 ** Math.floor(Math.log10(raw));
+  const aligned = timed && raw > 10000 && TIME_STEPS.map((seconds) => seconds * 1000).find((n) => n >= raw);
+  const step = aligned || Math.max(1, [1, 2, 5, 10].map((n) => n * power).find((n) => n >= raw));
+  const list = [];
+  for (let at = Math.ceil(from / step) * step; at <= to && list.length < 100; at += step) list.push(Math.round(at));
+  return { list, step };
+}
+
+function figure() {
+  drawing = s("svg", { role: "group", "aria-label": "Heights, faults, steps and findings over time" });
+  tip = h("div", { class: "tip", "aria-hidden": "true" });
+  chart = h("div", { class: "chart", tabindex: 0, role: "application", "aria-label": "Timeline. Arrow keys pan, plus and minus zoom, 0 resets the zoom. Shift and the arrow keys move a cursor that reads the heights." }, drawing, tip);
+  const lagging = h("button", { type: "button", "aria-pressed": "false", onclick: () => { view.lag = !view.lag; lagging.setAttribute("aria-pressed", view.lag); draw(); } }, "Show lag");
+  const tools = h("div", { class: "tools" },
+    h("button", { type: "button", onclick: () => zoom(0.5) }, "Zoom in"),
+    h("button", { type: "button", onclick: () => zoom(2) }, "Zoom out"),
+    h("button", { type: "button", onclick: reset }, "Reset zoom"), lagging);
+  chart.addEventListener("keydown", (event) => {
+    const step = (view.to - view.from) / 8;
+    const by = { ArrowLeft: -1, ArrowRight: 1 }[event.key];
+    if (event.shiftKey && by) { event.preventDefault(); moveCursor(by); return; }
+    const act = { ArrowLeft: () => pan(-step), ArrowRight: () => pan(step), "+": () => zoom(0.5), "=": () => zoom(0.5), "-": () => zoom(2), 0: reset, Home: reset }[event.key];
+    if (act && !event.ctrlKey && !event.metaKey && !event.altKey) { event.preventDefault(); act(); }
+  });
+  let dragStart = null;
+  chart.addEventListener("pointerdown", (event) => { if (event.button === 0) dragStart = pointerTime(event); });
+  chart.addEventListener("pointermove", (event) => hover(event, dragStart));
+  chart.addEventListener("pointerleave", hideCursor);
+  chart.addEventListener("blur", hideCursor);
+  window.addEventListener("pointerup", (event) => {
+    if (dragStart === null) return;
+    const [from, to] = [dragStart, pointerTime(event)].sort((a, b) => a - b);
+    dragStart = null;
+    if (scale && (to - from) > (view.to - view.from) * 0.015) show(from, to);
+  });
+  chart.addEventListener("dblclick", reset);
+  const legend = h("div", { class: "legend", role: "group", "aria-label": "Highlight nodes" }, data.nodes.map((node, at) => {
+    const button = h("button", { type: "button", "aria-pressed": "false", onclick: () => {
+      if (view.chosen.has(at)) view.chosen.delete(at); else view.chosen.add(at);
+      button.setAttribute("aria-pressed", view.chosen.has(at));
+      draw();
+    } }, h("span", { class: "swatch", style: `background:${color(at)}` }), node.name);
+    return button;
+  }));
+  new ResizeObserver(() => { const now = chart.clientWidth; if (now && now !== width) { width = now; draw(); } }).observe(chart);
+  window.addEventListener("beforeprint", () => { document.querySelectorAll("details").forEach((element) => { element.open = true; }); draw(); });
+  matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => draw());
+  return section("time", "Timeline", chart, tools, legend,
+    h("p", { class: "keys" }, "Each curve is a node's height; a gap means that the node was not observed. A fault's bar is pale until its effect is verified and while it is being reverted; the green line after it is the time to recovery, ± the poll interval. Drag to zoom in and double-click to reset. Shift and the arrow keys move a cursor that reads the heights."));
+}
+
+const pointerTime = (event) => {
+  const box = drawing.getBoundingClientRect();
+  const fraction = (event.clientX - box.left - plot.left) / (plot.right - plot.left);
+  return view.from + Math.min(1, Math.max(0, fraction)) * (view.to - view.from);
+};
+function show(from, to) {
+  const min = 200;
+  if (to - from < min) { const middle = (from + to) / 2; from = middle - min / 2; to = middle + min / 2; }
+  view.from = Math.max(runRange[0], from);
+  view.to = Math.min(runRange[1], to);
+  if (view.to - view.from < min) view.to = view.from + min;
+  view.all = false;
+  draw();
+}
+function zoom(by) {
+  const middle = (view.from + view.to) / 2, half = (view.to - view.from) / 2 * by;
+  show(middle - half, middle + half);
+}
+function pan(by) {
+  const length = view.to - view.from;
+  const from = Math.min(Math.max(runRange[0], view.from + by), Math.max(runRange[0], runRange[1] - length));
+  show(from, from + length);
+}
+function reset() {
+  view.all = true;
+  draw();
+}
+function zoomTo(time) {
+  const half = Math.max(3000, (runRange[1] - runRange[0]) * 0.05);
+  show(time - half, time + half);
+  chart.scrollIntoView({ block: "center" });
+  chart.focus({ preventScroll: true });
+}
+
+function hover(event, dragStart) {
+  tip.setAttribute("aria-hidden", "true");
+  if (scale) inspect(pointerTime(event), dragStart);
+}
+// Moves the keyboard cursor, and announces its values to screen readers.
+function moveCursor(by) {
+  const last = view.cursor >= view.from && view.cursor <= view.to ? view.cursor : (view.from + view.to) / 2;
+  view.cursor = Math.min(view.to, Math.max(view.from, last + by * (view.to - view.from) / 50));
+  tip.removeAttribute("aria-hidden");
+  tip.setAttribute("role", "status");
+  inspect(view.cursor, null);
+}
+function hideCursor() {
+  tip.style.display = "none";
+  drawing.querySelectorAll(".cross,.select").forEach((element) => element.remove());
+}
+function inspect(time, dragStart) {
+  drawing.querySelectorAll(".cross,.select").forEach((element) => element.remove());
+  const x = scale(time);
+  drawing.append(s("line", { class: "cross", x1: x, x2: x, y1: plot.top, y2: plot.bottom }));
+  if (dragStart !== null) {
+    const [a, b] = [scale(dragStart), x].sort((one, other) => one - other);
+    drawing.append(s("rect", { class: "select", x: a, width: b - a, y: plot.top, height: plot.bottom - plot.top }));
+  }
+  const observed = data.nodes.map((node) => [node.name, heightAt(node, time)]);
+  const heights = observed.filter(([, height]) => height !== null).map(([, height]) => height).sort((a, b) => a - b);
+  const lines = [h("b", {}, formatTime(time, (view.to - view.from) / 40)), unobservedMs(time, time + 1) ? "quorum: not observed" : `quorum at ${valueAt(data.quorum, time) ?? "–"}`];
+  if (observed.length <= MAX_TOOLTIP_NODES) lines.push(...observed.map(([name, height]) => `${name}: ${height ?? "not observed"}`));
+  else lines.push(`${heights.length} of ${observed.length} nodes: ${heights[0] ?? "–"} to ${heights[heights.length - 1] ?? "–"}`);
+  for (const fault of faults) if (time >= fault.planned_ms && time <= (fault.revert_verified_ms ?? faultEnd(fault))) lines.push(`${fault.id}: ${describeFault(fault)}`);
+  tip.replaceChildren(...lines.map((line) => h("div", {}, line)));
+  tip.style.display = "block";
+  const right = x > width / 2;
+  tip.style.left = right ? "8px" : "auto";
+  tip.style.right = right ? "auto" : "8px";
+}
+
+// Assigns intervals to as few rows as possible. Returns the row of each.
+function stack(list, from, to) {
+  const ends = [];
+  return list.map((item) => {
+    let row = ends.findIndex((end) => end <= from(item));
+    if (row < 0) row = ends.length;
+    ends[row] = to(item);
+    return row;
+  });
+}
+// Truncates text to a width in pixels. Returns "" if too little of it would fit.
+function truncate(text, space) {
+  const letters = Math.floor((space - 8) / 5.8);
+  return text.length <= letters ? text : letters >= 8 ? `${text.slice(0, letters - 1)}…` : "";
+}
+
+function draw() {
+  if (!chart) return;
+  if (view.all) [view.from, view.to] = defaultRange();
+  const named = width >= 640;
+  const left = named ? 132 : 34, right = width - 10;
+  scale = (time) => left + (time - view.from) / (view.to - view.from) * (right - left);
+  const inside = (from, to) => to >= view.from && from <= view.to;
+  const clip = (from, to) => [Math.max(scale(from), left), Math.min(scale(to), right)];
+  const parts = [], lanes = [];
+  let y = 8;
+  const label = (text, at) => parts.push(named
+    ? s("text", { class: "name", x: left - 8, y: at, "text-anchor": "end" }, text.length > 20 ? `${text.slice(0, 19)}…` : text, title(text))
+    : s("text", { class: "name", x: left, y: at - 14 }, text, title(text)));
+  const row = (height, gap) => { const at = y + (named ? 0 : 13); y = at + height + gap; return at; };
+
+  // Findings.
+  if (report.findings.length) {
+    const at = row(12, 6);
+    label("findings", at + 10);
+    report.findings.forEach((finding, index) => {
+      if (!inside(finding.since_ms, finding.since_ms)) return;
+      const x = scale(finding.since_ms);
+      const caption = `${finding.code}${finding.node ? ` on ${finding.node}` : ""} at ${formatTime(finding.since_ms)}`;
+      lanes.push(s("path", { class: `mark ${severity(finding.class) === "warn" ? "warn" : ""}`, d: `M${x} ${at + 12}l-6 -11h12z`, tabindex: 0, role: "link", "aria-label": caption, style: "cursor:pointer",
+        onclick: () => focusFinding(index), onkeydown: (event) => { if (event.key === "Enter") focusFinding(index); } }, title(caption)));
+      // There is only space for a label if there is a single finding.
+      if (report.findings.length > 1) return;
+      const alignEnd = x > (left + right) / 2;
+      lanes.push(s("text", { class: "inner", x: x + (alignEnd ? -10 : 10), y: at + 10, "text-anchor": alignEnd ? "end" : "start" }, truncate(caption, (alignEnd ? x - left : right - x) - 10)));
+    });
+  }
+
+  // Heights.
+  const top = row(0, 0), tall = named ? 260 : 220, bottom = top + tall;
+  y = bottom + 10;
+  const lag = (time, height) => Math.max(0, (valueAt(highest, time) ?? height) - height);
+  const curves = data.nodes.map((node) => node.heights.map((piece) => {
+    const points = [];
+    let before = null;
+    for (let i = 0; i < piece.length; i += 2) {
+      const height = piece[i + 1] || floor;
+      const point = [piece[i], view.lag ? lag(piece[i], height) : height];
+      if (point[0] < view.from) { before = [view.from, point[1]]; continue; }
+      if (before) { points.push(before); before = null; }
+      if (point[0] > view.to) { if (points.length) points.push([view.to, points[points.length - 1][1]]); break; }
+      points.push(point);
+    }
+    if (before && piece[piece.length - 2] >= view.from) points.push(before);
+    return points;
+  }));
+  let low = Infinity, high = -Infinity;
+  for (const curve of curves) for (const piece of curve) for (const [, value] of piece) { low = Math.min(low, value); high = Math.max(high, value); }
+  if (low === Infinity) { low = 0; high = 1; }
+  if (view.lag) low = 0;
+  if (high - low < 4) high = low + 4;
+  const up = (value) => bottom - 4 - (value - low) / (high - low) * (tall - 12);
+  for (const value of ticks(low, high, tall / 45).list) {
+    parts.push(s("line", { class: "axis", x1: left, x2: right, y1: up(value), y2: up(value), opacity: 0.5 }));
+    parts.push(s("text", { x: left - 5, y: up(value) + 4, "text-anchor": "end" }, String(value)));
+  }
+  if (named) parts.push(s("text", { class: "name", x: 8, y: top + 10 }, view.lag ? "blocks behind" : "height"));
+  for (const fault of faults) {
+    if (!inside(onset(fault), faultEnd(fault))) continue;
+    const [a, b] = clip(onset(fault), faultEnd(fault));
+    parts.push(s("rect", { class: "shade", x: a, width: Math.max(1, b - a), y: top, height: tall }));
+  }
+  for (const [gapStart, gapEnd] of data.unobserved) {
+    if (!inside(gapStart, gapEnd)) continue;
+    const [a, b] = clip(gapStart, gapEnd);
+    const caption = `not observed for ${formatDuration(gapEnd - gapStart)}`;
+    parts.push(s("rect", { class: "gap", x: a, width: Math.max(1, b - a), y: top, height: tall }, title(caption)));
+    parts.push(s("text", { class: "name", x: (a + b) / 2, y: top + 30, "text-anchor": "middle" }, truncate(caption, b - a)));
+  }
+  for (const [name, time] of [["ready", data.ready ? 0 : null], ["settling", data.settling], ["teardown", data.teardown]]) {
+    if (time === null || !inside(time, time)) continue;
+    parts.push(s("line", { class: "cross", x1: scale(time), x2: scale(time), y1: top, y2: bottom, "stroke-dasharray": "2 3" }));
+    const alignEnd = scale(time) > right - 50;
+    // Skip the teardown label if it is close to settling. It goes at the bottom, because the curves end at the top.
+    if (name === "teardown" && data.settling !== null && scale(time) - scale(data.settling) < 60) continue;
+    parts.push(s("text", { x: scale(time) + (alignEnd ? -3 : 3), y: name === "teardown" ? bottom - 5 : top + 10, "text-anchor": alignEnd ? "end" : "start" }, name));
+  }
+  curves.forEach((curve, at) => {
+    const state = view.chosen.size ? (view.chosen.has(at) ? "chosen" : "dim") : "";
+    for (const piece of curve) {
+      if (!piece.length) continue;
+      const path = piece.map(([time, value], i) => i ? `H${round(scale(time), 1)}V${round(up(value), 1)}` : `M${round(scale(time), 1)} ${round(up(value), 1)}`).join("");
+      parts.push(s("path", { class: `curve ${state}`, d: piece.length === 1 ? `${path}h2` : path, stroke: color(at) }));
+    }
+  });
+  if (!view.lag && data.quorum.length) {
+    const path = observedIntervals(data.quorum[0], data.teardown ?? data.end).map(([from, to]) => {
+      const start = Math.max(from, view.from), stop = Math.min(to, view.to);
+      const first = valueAt(data.quorum, start);
+      if (start >= stop || first === null) return "";
+      const steps = [];
+      for (let i = 0; i < data.quorum.length; i += 2) {
+        const time = data.quorum[i];
+        if (time > start && time < stop) steps.push(`H${round(scale(time), 1)}V${round(up(data.quorum[i + 1]), 1)}`);
+      }
+      return `M${round(scale(start), 1)} ${round(up(Math.max(low, first)), 1)}${steps.join("")}H${round(scale(stop), 1)}`;
+    }).join("");
+    if (path) parts.push(s("path", { class: "quorum", d: path }, title("quorum height")));
+  }
+  // Label the longest stall with its duration.
+  const stall = data.longest_stall;
+  const usual = quantile(intervals(() => true), 0.5) ?? 0;
+  if (!view.lag && stall && stall[1] > Math.max(900, 4 * usual) && inside(stall[0], stall[0] + stall[1])) {
+    const [a, b] = clip(stall[0], stall[0] + stall[1]);
+    // The area below the curve is empty, so the label goes there.
+    const level = Math.min(bottom - 20, up(valueAt(data.quorum, stall[0]) ?? low) + 12);
+    const caption = truncate(`${unobservedMs(stall[0], stall[0] + stall[1]) ? "height unchanged after" : "no block for"} ${formatDuration(stall[1])}`, b - a + 60);
+    parts.push(s("path", { class: "stall", d: `M${a} ${level - 4}v8M${a} ${level}H${b}M${b} ${level - 4}v8` }));
+    if (caption) parts.push(s("text", { class: "name", x: (a + b) / 2, y: level + 14, "text-anchor": "middle" }, caption));
+  }
+  parts.push(s("line", { class: "axis", x1: left, x2: right, y1: bottom, y2: bottom }));
+  // Mark findings that have a height at that height.
+  for (const finding of report.findings.slice(0, 50)) {
+    if (view.lag || finding.height === null || finding.height < low || finding.height > high || !inside(finding.since_ms, finding.since_ms)) continue;
+    parts.push(s("circle", { class: `ring ${severity(finding.class) === "warn" ? "warn" : ""}`, cx: scale(finding.since_ms), cy: up(finding.height), r: 7 }, title(`${finding.code} ${findingLocation(finding)}`)));
+  }
+
+  // Faults: one lane each, or shared lanes if there are many.
+  const shown = faults.filter((fault) => inside(fault.planned_ms, laneEnd(fault)));
+  const many = shown.length > 24;
+  const rows = many ? stack(shown, (fault) => fault.planned_ms, (fault) => laneEnd(fault) + 1) : shown.map((_, at) => at);
+  const first = y;
+  const pitch = named ? 20 : 30;
+  shown.forEach((fault, at) => {
+    const middle = first + rows[at] * pitch + (named ? 8 : 20);
+    if (!many) label(fault.id, middle + 4);
+    lanes.push(lane(fault, middle, clip, inside, right));
+  });
+  if (shown.length) {
+    if (many) label("faults", first + 11);
+    y = first + (Math.max(...rows) + 1) * pitch + 6;
+  }
+
+  // Distribution of versions and of voting power over time.
+  for (const [name, changes] of [["versions", versions()], ["validators", data.validators.map(([time, set]) => [time, Object.entries(set)])]]) {
+    if (changes.length < 2) continue;
+    const at = row(16, 8);
+    label(name, at + 12);
+    stackedBand(lanes, name, changes, at, clip, inside);
+  }
+
+  // Steps.
+  const steps = report.steps.filter((step) => step.began_ms !== null && inside(step.began_ms, stepEnd(step)));
+  if (steps.length) {
+    const placed = stack(steps, (step) => step.began_ms, (step) => stepEnd(step));
+    const at = row(17 * (Math.max(...placed) + 1), 8);
+    label("steps", at + 11);
+    steps.forEach((step, index) => {
+      const [a, b] = clip(step.began_ms, stepEnd(step));
+      const state = stepState(step);
+      const caption = `${step.index + 1}. ${step.title}: ${state}, ${formatTime(step.began_ms)} to ${formatTime(step.ended_ms)}${step.observed ? `; ${step.observed}` : ""}`;
+      lanes.push(s("rect", { class: `step ${step.state} ${step.index % 2 ? "odd" : ""}`, x: a, width: Math.max(1.5, b - a), y: at + placed[index] * 17, height: 15, tabindex: 0, role: "img", "aria-label": caption }, title(caption)));
+      const inner = truncate(`${step.index + 1}. ${step.title}`, b - a) || (b - a > 14 ? String(step.index + 1) : "");
+      if (inner) lanes.push(s("text", { class: "inner", x: a + 4, y: at + placed[index] * 17 + 11 }, inner));
+    });
+  }
+
+  // Load: accepted and rejected transactions per second.
+  if (data.load.length > 1) {
+    const deltas = [];
+    for (let i = 1; i < data.load.length; i++) {
+      const [one, next] = [data.load[i - 1], data.load[i]];
+      if (next.id === one.id && next.at > one.at) deltas.push([one.at, next.at, next.accepted - one.accepted, next.refused - one.refused]);
+    }
+    const max = Math.max(1e-9, ...deltas.map(([from, to, accepted, refused]) => (accepted + refused) / (to - from)));
+    const at = row(30, 8);
+    label("load", at + 18);
+    for (const [from, to, accepted, refused] of deltas) {
+      if (!inside(from, to)) continue;
+      const [a, b] = clip(from, to);
+      const size = (number) => number / (to - from) / max * 28;
+      const caption = `${round(accepted * 1000 / (to - from), 1)} accepted, ${round(refused * 1000 / (to - from), 1)} rejected per second`;
+      lanes.push(s("rect", { class: "accepted", x: a, width: Math.max(0.5, b - a - 0.5), y: at + 30 - size(accepted), height: size(accepted) }, title(caption)));
+      if (refused) lanes.push(s("rect", { class: "rejected", x: a, width: Math.max(0.5, b - a - 0.5), y: at + 30 - size(accepted) - size(refused), height: size(refused) }, title(caption)));
+    }
+  }
+
+  // Time axis.
+  plot = { left, right, top: 8, bottom: y };
+  const axis = ticks(view.from, view.to, (right - left) / 90, true);
+  for (const time of axis.list) {
+    parts.unshift(s("line", { class: "axis", x1: scale(time), x2: scale(time), y1: top, y2: y, opacity: 0.35 }));
+    parts.push(s("text", { x: Math.min(scale(time), right - 16), y: y + 14, "text-anchor": "middle" }, formatTime(time, axis.step)));
+  }
+  y += 22;
+  drawing.setAttribute("viewBox", `0 0 ${width} ${y}`);
+  drawing.setAttribute("height", y);
+  preserveView(drawing, () => drawing.replaceChildren(...parts, ...lanes));
+  bands();
+}
+
+function focusFinding(index) {
+  const card = document.getElementById(`finding-${index}`);
+  card?.scrollIntoView({ block: "center" });
+  card?.focus({ preventScroll: true });
+}
+
+// Draws a fault's five states and its recovery.
+function lane(fault, middle, clip, inside, right) {
+  const times = [fault.planned_ms, fault.injected_ms, fault.verified_ms, fault.reverted_ms, fault.revert_verified_ms];
+  const noEffect = fault.injected_ms !== null && fault.verified_ms === null && data.progress !== "live";
+  const recoveredAt = recovered(fault);
+  const state = fault.skipped ? "skipped" : fault.revert_verified_ms !== null ? "reverted" : fault.verified_ms !== null ? "active" : "pending";
+  const caption = [`${fault.id}: ${describeFault(fault)}`, ...["planned", "injected", "verified", "reverted", "revert verified"].map((name, i) => `${name} ${formatTime(times[i])}`),
+    (fault.manual_heal_ms ?? null) !== null && `healed manually ${formatTime(fault.manual_heal_ms)}`,
+    ...Object.entries(fault.dropped ?? {}).map(([node, time]) => `dropped on ${node} ${formatTime(time)}: its pod or container was replaced`),
+    fault.recovery_ms !== null && `recovered after ${formatDuration(fault.recovery_ms)} ± ${formatDuration(data.poll)}`, fault.skipped && `skipped: ${fault.skipped}`].filter(Boolean).join("\n");
+  const group = s("g", { tabindex: 0, role: "img", "aria-label": caption.replaceAll("\n", ", "), "data-lane": fault.id, "data-state": state }, title(caption));
+  const bar = (kind, from, to, height) => {
+    if (from === null || to === null || !inside(from, to)) return;
+    const [a, b] = clip(from, to);
+    group.append(s("rect", { class: kind, x: a, width: Math.max(1.5, b - a), y: middle - height / 2, height }));
+  };
+  const end = faultEnd(fault);
+  bar("planned", fault.planned_ms, fault.injected_ms ?? end, 12);
+  if (fault.injected_ms !== null) bar("injected", fault.injected_ms, fault.verified_ms ?? end, 15);
+  if (fault.verified_ms !== null) bar("verified", fault.verified_ms, end, 15);
+  if (fault.reverted_ms !== null && fault.revert_verified_ms !== null) bar("reverting", fault.reverted_ms, fault.revert_verified_ms, 15);
+  let free = clip(end, fault.revert_verified_ms ?? end)[1];
+  if (recoveredAt !== null && inside(fault.revert_verified_ms, recoveredAt + data.poll)) {
+    const [a, b] = clip(fault.revert_verified_ms, recoveredAt);
+    const [c, d] = clip(Math.max(fault.revert_verified_ms, recoveredAt - data.poll), recoveredAt + data.poll);
+    group.append(s("path", { class: "recovering", d: `M${a} ${middle}H${b}M${c} ${middle - 3}V${middle + 3}M${d} ${middle - 3}V${middle + 3}M${b} ${middle - 6}V${middle + 6}` }));
+    free = Math.max(free, b, d);
+  }
+  // Put the label inside the bar, or after it if more text fits there.
+  const [from, to] = clip(onset(fault), end);
+  const description = describeFault(fault);
+  if (inside(onset(fault), end)) {
+    const within = truncate(description, to - from);
+    const after = truncate(`${description}${recoveredAt === null ? "" : `, recovered after ${formatDuration(fault.recovery_ms)}`}`, right - free - 6);
+    if (within === description || within.length > after.length) group.append(s("text", { class: "inner on", x: from + 4, y: middle + 4 }, within));
+    else if (after) group.append(s("text", { class: "inner", x: free + 6, y: middle + 4 }, after));
+  }
+  for (const time of Object.values(fault.dropped ?? {})) {
+    if (!inside(time, time)) continue;
+    const [a] = clip(time, time);
+    group.append(s("path", { class: "no-effect", d: `M${a} ${middle - 8}v16` }));
+  }
+  if (noEffect) {
+    const [a] = clip(fault.injected_ms, fault.injected_ms);
+    group.append(s("path", { class: "no-effect", d: `M${a} ${middle - 5}l10 10m0 -10l-10 10` }));
+  }
+  return group;
+}
+
+// Returns the number of nodes per version after each change.
+function versions() {
+  const changes = data.nodes.flatMap((node, at) => node.versions.map(([time, version]) => [time, at, version])).sort((a, b) => a[0] - b[0]);
+  if (new Set(changes.map(([, , version]) => version)).size < 2) return [];
+  const now = new Map();
+  const list = [];
+  for (const [time, at, version] of changes) {
+    now.set(at, version);
+    const counts = new Map();
+    for (const one of now.values()) counts.set(one, (counts.get(one) ?? 0) + 1);
+    if (list.length && list[list.length - 1][0] === time) list.pop();
+    list.push([time, [...counts].sort(([a], [b]) => a < b ? -1 : 1)]);
+  }
+  return list;
+}
+// Draws a stacked band: in each interval, a part's height is proportional to its share of the total.
+function stackedBand(lanes, name, changes, y, clip, inside) {
+  const keys = [...new Set(changes.flatMap(([, parts]) => parts.map(([key]) => key)))].sort();
+  const node = (key) => data.nodes.findIndex((one) => one.name === key);
+  const hue = (key) => name === "validators" && node(key) >= 0 ? node(key) : keys.indexOf(key);
+  let lastLabel = "";
+  changes.forEach(([from, parts], at) => {
+    const to = changes[at + 1]?.[0] ?? data.teardown ?? data.end;
+    if (!inside(from, to) || to <= from) return;
+    const [a, b] = clip(from, to);
+    const all = parts.reduce((sum, [, amount]) => sum + amount, 0) || 1;
+    const caption = parts.map(([key, amount]) => name === "versions" ? `${key} on ${count(amount, "node")}` : `${key} ${amount}`).join(", ");
+    const group = s("g", { tabindex: 0, role: "img", "aria-label": `${name} from ${formatTime(from)}: ${caption}` }, title(`${formatTime(from)} to ${formatTime(to)}: ${caption}`));
+    let top = y;
+    for (const [key, amount] of parts) {
+      const high = 16 * amount / all;
+      group.append(s("rect", { x: a, width: Math.max(1, b - a), y: top, height: high, fill: color(hue(key), 62), opacity: 0.75 }));
+      top += high;
+    }
+    const short = name === "versions" ? parts.map(([key]) => key).join(" + ") : `${count(parts.length, "validator")}, power ${all}`;
+    const text = truncate(short, b - a);
+    if (text && text !== lastLabel) group.append(s("text", { class: "inner", x: a + 4, y: y + 12 }, text));
+    lastLabel = text || lastLabel;
+    lanes.push(group);
+  });
+}

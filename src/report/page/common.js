@@ -1,0 +1,112 @@
+// The state and helpers that the other scripts share; page.rs concatenates all of them into one scope.
+// Output from nodes and other programs is always inserted as text, never as markup.
+
+const NS = "http://www.w3.org/2000/svg";
+const HUES = [214, 28, 150, 330, 262, 190, 50, 0, 100, 300];
+const MAX_TOOLTIP_NODES = 12;
+const MAX_HISTOGRAMS = 30;
+let data, report, faults, injectedFaults, highest, runRange;
+
+// ---- DOM helpers
+
+function populate(element, attributes, children) {
+  for (const [name, value] of Object.entries(attributes || {})) {
+    if (value === null || value === undefined || value === false) continue;
+    if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
+    else element.setAttribute(name, value === true ? "" : value);
+  }
+  element.append(...children.flat(9).filter((child) => child !== null && child !== undefined && child !== false));
+  return element;
+}
+const h = (tag, attributes, ...children) => populate(document.createElement(tag), attributes, children);
+const s = (tag, attributes, ...children) => populate(document.createElementNS(NS, tag), attributes, children);
+const title = (text) => s("title", {}, text);
+const section = (id, name, ...rest) => h("section", { id, "aria-label": name }, h("h2", {}, name), rest);
+
+// ---- formatting
+
+const round = (value, digits) => Number(value.toFixed(digits));
+function formatDuration(ms) {
+  if (ms === null || ms === undefined) return "–";
+  const size = Math.abs(ms);
+  if (size < 1000) return `${Math.round(ms)} ms`;
+  if (size < 120000) return `${round(ms / 1000, size < 10000 ? 2 : 1)} s`;
+  return `${Math.floor(size / 60000) * Math.sign(ms)} min ${Math.round((size % 60000) / 1000)} s`;
+}
+function formatTime(ms, step) {
+  if (ms === null || ms === undefined) return "–";
+  const digits = step && step < 1000 ? (step < 100 ? 2 : 1) : step ? 0 : 1;
+  const size = Math.abs(ms);
+  const sign = ms < 0 ? "−" : "";
+  if (size < 100000) return `${sign}${(size / 1000).toFixed(digits)} s`;
+  const minutes = Math.floor(size / 60000);
+  return `${sign}${minutes}:${((size % 60000) / 1000).toFixed(digits).padStart(digits ? 3 + digits : 2, "0")}`;
+}
+const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+const count = (number, noun) => `${number} ${noun}${number === 1 ? "" : "s"}`;
+const spaced = (text) => text.replaceAll("-", " ");
+function formatNames(list) {
+  return list.length > 6 ? `${list.slice(0, 5).join(", ")} and ${list.length - 5} more` : list.join(", ");
+}
+const formatUtc = (ms) => new Date(data.wall + ms).toISOString().replace("T", " ").slice(0, 23) + " UTC";
+const severity = (verdict) => verdict === "passed" ? "good" : ["infrastructure", "interrupted", "inconclusive"].includes(verdict) ? "warn" : "bad";
+const findingLocation = (finding) => [finding.node && `on ${finding.node}`, finding.height !== null && `at height ${finding.height}`].filter(Boolean).join(" ");
+const describeFault = (fault) => data.fault_descriptions[fault.id] ?? `${fault.kind} on ${formatNames(fault.targets)}`;
+
+// ---- time series, as flattened (time, value) pairs
+
+function valueAt(flat, time) {
+  let low = 0, high = flat.length / 2 - 1, found = null;
+  while (low <= high) {
+    const middle = (low + high) >> 1;
+    if (flat[2 * middle] <= time) { found = flat[2 * middle + 1]; low = middle + 1; } else high = middle - 1;
+  }
+  return found;
+}
+function heightAt(node, time) {
+  for (const piece of node.heights) {
+    const last = piece[piece.length - 2];
+    if (time >= piece[0] && time <= last + 1500) return valueAt(piece, time);
+  }
+  return null;
+}
+// Returns the intervals in which enough nodes were observed to know the quorum height.
+function observedIntervals(from, to) {
+  const list = [];
+  for (const [gapStart, gapEnd] of data.unobserved) {
+    if (gapStart > from) list.push([from, Math.min(gapStart, to)]);
+    from = Math.max(from, gapEnd);
+  }
+  return from < to ? [...list, [from, to]] : list;
+}
+// Returns for how many milliseconds of an interval the quorum height was unknown.
+const unobservedMs = (from, to) => data.unobserved.reduce((sum, [gapStart, gapEnd]) => sum + Math.max(0, Math.min(to, gapEnd) - Math.max(from, gapStart)), 0);
+
+const onset = (fault) => fault.verified_ms ?? fault.injected_ms ?? fault.planned_ms;
+const faultEnd = (fault) => fault.reverted_ms ?? fault.revert_verified_ms ?? data.teardown ?? data.end;
+const recovered = (fault) => fault.recovery_ms === null || fault.revert_verified_ms === null ? null : fault.revert_verified_ms + fault.recovery_ms;
+const stepEnd = (step) => step.ended_ms ?? data.teardown ?? data.end;
+const laneEnd = (fault) => Math.max(faultEnd(fault), fault.revert_verified_ms ?? 0, recovered(fault) ?? 0);
+
+// The height at which a node without a block is drawn.
+let floor = 0;
+// Sets the page data, initially and after each update.
+function setData(next) {
+  data = next;
+  report = data.report;
+  faults = report.faults.filter((fault) => fault.planned_ms !== null);
+  // Upgrade batches have their own table.
+  injectedFaults = faults.filter((fault) => fault.kind !== "upgrade");
+  runRange = [data.start, Math.max(data.end, data.start + 1)];
+  // The maximum height across all nodes, over time.
+  const points = [];
+  for (const node of data.nodes) for (const piece of node.heights)
+    for (let i = 0; i < piece.length; i += 2) points.push([piece[i], piece[i + 1]]);
+  points.sort((a, b) => a[0] - b[0]);
+  // Nodes report 0 before their first block, whatever the chain's initial height is.
+  floor = points.reduce((min, [, height]) => height > 0 ? Math.min(min, height) : min, Infinity);
+  floor = floor === Infinity ? 0 : floor - 1;
+  highest = [];
+  let max = -1;
+  for (const [time, height] of points) if (height > max) { max = height; highest.push(time, height); }
+}

@@ -1,0 +1,308 @@
+//! The HTML report's data about one node.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use trialnet_model::record::{NodeEvent, RpcFailure, Sample};
+use trialnet_model::{Node, NodeName, Role, crash};
+
+use super::series::{GAP, downsample, flatten_curve, merge_to_limit, ms, push_change, shifted};
+use crate::describe::describe_exit;
+
+/// A node in the input of `page.js`.
+#[derive(Debug, Serialize)]
+pub(super) struct NodeData {
+    name: NodeName,
+    role: Role,
+    version: String,
+    /// Segments of the height curve, each as flattened (time, height) pairs. The node was not observed between
+    /// segments.
+    heights: Vec<Vec<i64>>,
+    /// RPC latency in milliseconds: median, p99 and maximum.
+    latency: Option<[u32; 3]>,
+    responses: u64,
+    /// Peer count: last, minimum and maximum.
+    peers: Option<[u64; 3]>,
+    /// The node's self-reported voting power over time.
+    powers: Vec<(i64, u64)>,
+    /// The node's reported version over time.
+    versions: Vec<(i64, String)>,
+    /// RPC failures, as (from, to, cause, count). A count above 1 means merged failures, with responses in between.
+    failures: Vec<FailureSpan>,
+    /// Process events, as (time, description, count). Events that are close together are merged into the last one.
+    events: Vec<ProcessEvent>,
+    restarts: u64,
+}
+
+pub(super) type FailureSpan = (i64, i64, RpcFailure, u32);
+type ProcessEvent = (i64, String, u32);
+
+/// The data collected for one node.
+#[derive(Debug, Default)]
+pub(super) struct Track {
+    segments: Vec<Segment>,
+    /// When the last sample was requested.
+    last_sample: Option<i64>,
+    /// Latency histogram: the number of responses for each duration in milliseconds.
+    latencies: BTreeMap<u32, u64>,
+    peers: Option<[u64; 3]>,
+    pub(super) powers: Vec<(i64, u64)>,
+    versions: Vec<(i64, String)>,
+    failures: Vec<FailureSpan>,
+    events: Vec<ProcessEvent>,
+    /// The number of starts of each component.
+    starts: BTreeMap<String, u64>,
+}
+
+/// A gap-free segment of a curve.
+#[derive(Debug, Default)]
+pub(super) struct Segment {
+    points: Vec<(i64, u64)>,
+    /// The number of points after the last downsampling.
+    downsampled_len: usize,
+}
+
+impl Track {
+    /// Adds a response. `width` is the width of a downsampling bucket, and `max_len` the limit on segments.
+    pub(super) fn add_sample(&mut self, sample: &Sample, width: i64, max_len: usize) {
+        let at = ms(sample.sent);
+        let mut is_new_segment = self.last_sample.is_none_or(|last| at - last > GAP);
+        // An RPC failure also ends a segment; it lasted until this sample.
+        if let Some((_, to, ..)) = self.failures.last_mut()
+            && self.last_sample < Some(*to)
+        {
+            (*to, is_new_segment) = (at, true);
+        }
+        if is_new_segment {
+            self.segments.push(Segment::default());
+        }
+        if let Some(segment) = self.segments.last_mut() {
+            segment.push((at, sample.height), width);
+        }
+        let begins = |segment: &Segment| segment.points.first().map_or(at, |first| first.0);
+        merge_to_limit(&mut self.segments, max_len, begins, |segment, next| {
+            segment.points.extend(next.points);
+            segment.points = downsample(&segment.points, width);
+        });
+        self.last_sample = Some(at);
+        *self
+            .latencies
+            .entry(sample.took.0.try_into().unwrap_or(u32::MAX))
+            .or_default() += 1;
+        push_change(&mut self.versions, at, &sample.version);
+    }
+
+    pub(super) fn add_failure(&mut self, at: i64, cause: RpcFailure, max_len: usize) {
+        // Without a response in between, the previous failure lasted until this one.
+        if let Some((_, to, previous_cause, _)) = self.failures.last_mut()
+            && self.last_sample <= Some(*to)
+        {
+            let previous = std::mem::replace(to, at);
+            if *previous_cause == cause && at - previous <= GAP {
+                return;
+            }
+        }
+        self.failures.push((at, at, cause, 1));
+        let join = |span: &mut FailureSpan, next: FailureSpan| (span.1, span.3) = (next.1, span.3 + next.3);
+        merge_to_limit(&mut self.failures, max_len, |span| span.0, join);
+    }
+
+    pub(super) fn add_peers(&mut self, count: u64) {
+        let [_, min, max] = self.peers.unwrap_or([count; 3]);
+        self.peers = Some([count, min.min(count), max.max(count)]);
+    }
+
+    pub(super) fn add_event(&mut self, at: i64, event: &NodeEvent, max_len: usize) {
+        let description = match event {
+            NodeEvent::Started {
+                component,
+                generation,
+                version,
+                ..
+            } => {
+                *self.starts.entry(component.clone()).or_default() += 1;
+                format!("{component} {version} started, generation {generation}")
+            }
+            NodeEvent::Exited {
+                component,
+                code,
+                signal,
+                requested,
+                cause,
+                ..
+            } => {
+                let (status, cause) = (describe_exit(*code, *signal), crash::explanation(cause.as_deref(), &[]));
+                match requested {
+                    true => format!("{component} terminated by trialnet, {status}{cause}"),
+                    false => format!("{component} exited unexpectedly, {status}{cause}"),
+                }
+            }
+            NodeEvent::Wiped => "data wiped".to_owned(),
+            NodeEvent::Damaged { file, .. } => format!("{file} corrupted"),
+        };
+        self.events.push((at, description, 1));
+        let join = |event: &mut ProcessEvent, next: ProcessEvent| *event = (next.0, next.1, event.2 + next.2);
+        merge_to_limit(&mut self.events, max_len, |event| event.0, join);
+    }
+
+    /// Returns the latency percentile `percent` (0 to 100) of `responses` responses, in milliseconds.
+    fn latency(&self, responses: u64, percent: u64) -> u32 {
+        let mut seen = 0;
+        let reached = self.latencies.iter().find(|(_, count)| {
+            seen += **count;
+            seen >= responses * percent / 100
+        });
+        reached.map_or(0, |(latency, _)| *latency)
+    }
+
+    fn restarts(&self) -> u64 {
+        self.starts.values().max().map_or(0, |starts| starts - 1)
+    }
+
+    /// Returns the node's data with its times relative to `zero`.
+    pub(super) fn data(&self, node: &Node, zero: i64, width: i64) -> NodeData {
+        let responses: u64 = self.latencies.values().sum();
+        let curve = |segment: &Segment| flatten_curve(&segment.points, width, zero);
+        let failure = |&(from, to, cause, count): &FailureSpan| (from - zero, to - zero, cause, count);
+        let event = |(at, description, count): &ProcessEvent| (at - zero, description.clone(), *count);
+        NodeData {
+            name: node.name.clone(),
+            role: node.role,
+            version: node.version.clone(),
+            heights: self.segments.iter().map(curve).collect(),
+            latency: (responses > 0).then(|| [50, 99, 100].map(|percent| self.latency(responses, percent))),
+            responses,
+            peers: self.peers,
+            powers: shifted(&self.powers, zero),
+            versions: shifted(&self.versions, zero),
+            failures: self.failures.iter().map(failure).collect(),
+            events: self.events.iter().map(event).collect(),
+            restarts: self.restarts(),
+        }
+    }
+}
+
+impl Segment {
+    /// Appends a point and downsamples periodically, so that a run of days uses no more memory than one of an hour.
+    fn push(&mut self, point: (i64, u64), width: i64) {
+        self.points.push(point);
+        if self.points.len() >= 2 * self.downsampled_len.max(2000) {
+            self.points = downsample(&self.points, width);
+            self.downsampled_len = self.points.len();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trialnet_model::record::Record;
+
+    use super::*;
+    use crate::page::collector::Collector;
+    use crate::sample;
+
+    #[test]
+    fn downsampling_keeps_endpoints_and_regressions() {
+        let points: Vec<(i64, u64)> = (0..1000_i64).map(|at| (at, at.unsigned_abs() / 10)).collect();
+        let thinned = downsample(&points, 100);
+        assert_eq!((thinned.first(), thinned.last()), (Some(&(0, 0)), Some(&(999, 99))));
+        assert!(thinned.len() <= 12, "{}", thinned.len());
+        let mut fallen = points.clone();
+        fallen[555].1 = 3;
+        let thinned = downsample(&fallen, 100);
+        for kept in [(554, 55), (555, 3)] {
+            assert!(thinned.contains(&kept), "{thinned:?}");
+        }
+        assert_eq!(
+            downsample(&[(0, 1), (50, 1), (150, 1), (250, 1), (350, 1)], 100),
+            [(0, 1), (350, 1)]
+        );
+    }
+
+    #[test]
+    fn incremental_downsampling_matches_batch() {
+        let points: Vec<(i64, u64)> = (0..200_000_i64)
+            .map(|at| (at * 200, at.unsigned_abs() / 3 - 5 * u64::from(at == 123_456)))
+            .collect();
+        let mut piece = Segment::default();
+        for point in &points {
+            piece.push(*point, 65_536);
+            assert!(piece.points.len() <= 4000);
+        }
+        assert_eq!(downsample(&piece.points, 65_536), downsample(&points, 65_536));
+    }
+
+    /// Simulates a node of a network of 100 that crashes and restarts continuously for an hour.
+    #[test]
+    fn the_data_of_a_flapping_node_stays_small() {
+        let plan = sample::wide_plan();
+        let (node, mut collector) = (&plan.network.nodes[0], Collector::new(plan.clone()));
+        collector.feed(&sample::at(3_600_000, Record::Tick));
+        let (width, max_len) = (collector.bucket_width(), collector.max_segments());
+        let (mut track, mut height) = (Track::default(), 0);
+        for at in (0..3_600_000).step_by(3_000) {
+            for (at, record) in [
+                (at, sample::exited(&node.name, false)),
+                (at + 900, sample::started(&node.name, 1)),
+            ] {
+                let Record::Node { event, .. } = record else {
+                    unreachable!("these are node records")
+                };
+                track.add_event(at, &event, max_len);
+            }
+            track.add_failure(at + 100, RpcFailure::Refused, max_len);
+            for after in [1_000, 1_700, 2_400] {
+                height += 1;
+                let Record::Sample(sample) = sample::status(&node.name, (at + after).unsigned_abs(), height) else {
+                    unreachable!("`status` returns a sample")
+                };
+                track.add_sample(&sample, width, max_len);
+            }
+        }
+        assert_eq!(
+            track.failures.iter().map(|failure| failure.3).sum::<u32>(),
+            1_200,
+            "every failure is counted"
+        );
+        assert_eq!(track.events.iter().map(|event| event.2).sum::<u32>(), 2_400);
+        assert_eq!(track.restarts(), 1_199);
+        let last = track.segments.last().unwrap().points.last();
+        assert_eq!(last, Some(&(3_599_400, 3_600)), "the last point is kept");
+        assert!(track.segments.len() > 50, "flapping must stay visible");
+        let bytes = serde_json::to_string(&track.data(node, 0, width)).unwrap().len();
+        assert!(100 * bytes < 4_900_000, "{bytes} bytes per node");
+    }
+
+    #[test]
+    fn failures_are_merged_only_above_the_limit() {
+        let mut all: Vec<FailureSpan> = (0..100)
+            .map(|at| (at * 10_000, at * 10_000 + 3_000, RpcFailure::Refused, 1))
+            .collect();
+        let join = |failure: &mut FailureSpan, next: FailureSpan| {
+            failure.1 = next.1;
+            failure.3 += next.3;
+        };
+        let before = all.clone();
+        merge_to_limit(&mut all, 100, |failure| failure.0, join);
+        assert_eq!(all, before);
+        all.push((1_000_000, 1_000_001, RpcFailure::Timeout, 1));
+        merge_to_limit(&mut all, 100, |failure| failure.0, join);
+        assert!((25..=50).contains(&all.len()), "{}", all.len());
+        assert_eq!(all[0], (0, 33_000, RpcFailure::Refused, 4));
+        assert_eq!(all.last().unwrap().1, 1_000_001);
+    }
+
+    #[test]
+    fn computes_latency_percentiles() {
+        let mut track = Track::default();
+        for (took, count) in [(1, 90), (5, 9), (700, 1)] {
+            track.latencies.insert(took, count);
+        }
+        assert_eq!(
+            [50, 90, 91, 99, 100].map(|percent| track.latency(100, percent)),
+            [1, 1, 5, 5, 700]
+        );
+        track.latencies = BTreeMap::from([(3, 1)]);
+        assert_eq!([50, 99, 100].map(|percent| track.latency(1, percent)), [3, 3, 3]);
+    }
+}

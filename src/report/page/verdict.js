@@ -1,0 +1,110 @@
+// ---- header: verdict and summary
+
+function verdict() {
+  const confirmed = report.findings.filter((finding) => finding.code !== "run/incomplete");
+  if (data.progress === "finished") return [spaced(report.verdict), severity(report.verdict)];
+  const soFar = confirmed.length ? `, so far ${spaced(confirmed[0].class)}` : "";
+  if (data.progress === "incomplete") return [`incomplete${soFar}`, confirmed.length ? severity(confirmed[0].class) : "warn"];
+  return [`${data.phase ?? "preparing"}${soFar}`, confirmed.length ? severity(confirmed[0].class) : "live"];
+}
+// Reports a recovery only if the network recovered from every fault.
+function recoverySummary() {
+  const real = injectedFaults.filter((fault) => !fault.skipped);
+  const open = real.filter((fault) => fault.recovery_ms === null).map((fault) => fault.id);
+  if (open.length) return `, no recovery from ${formatNames(open)} ${data.progress === "live" ? "yet" : "observed"}`;
+  return real.length ? `, the network recovered within ${formatDuration(Math.max(...real.map((fault) => fault.recovery_ms)))}` : "";
+}
+function summary() {
+  const first = report.findings[0];
+  if (first) {
+    const more = report.findings.length - 1;
+    return [h("a", { href: "#finding-0" }, capitalize(data.titles[first.code] ?? first.code)), ` ${findingLocation(first)}, ${formatTime(first.since_ms)} after ready`,
+      first.faults.length ? ` while ${formatNames(first.faults)} ${first.faults.length === 1 ? "was" : "were"} active` : "", more ? `; and ${count(more, "more finding")}.` : "."];
+  }
+  const done = report.steps.filter((step) => step.state === "ok").length;
+  const parts = [`${done} of ${count(report.steps.length, "step")} ${data.progress === "live" ? "done" : "passed"}`];
+  if (injectedFaults.length) parts.push(`${count(injectedFaults.length, "fault")}${recoverySummary()}`);
+  return `${parts.join("; ")}; no findings.`;
+}
+function head() {
+  const last = data.quorum.length ? data.quorum[data.quorum.length - 1] : 0;
+  const { compared, total } = report.coverage;
+  const stall = data.longest_stall && injectedFaults.find((fault) => onset(fault) < data.longest_stall[0] + data.longest_stall[1] && faultEnd(fault) > data.longest_stall[0]);
+  const cards = [
+    [String(last), "quorum height", "height"],
+    [data.longest_stall ? formatDuration(data.longest_stall[1]) : "–", `longest stall${stall ? `, during ${stall.id}` : ""}`],
+    [total ? `${Math.min(100, Math.floor(100 * compared / total))} %` : "–", `of heights compared between nodes (${compared} of ${total})`],
+    [String(injectedFaults.length), injectedFaults.length === 1 ? "fault" : "faults"],
+    [String(report.findings.length), report.findings.length === 1 ? "finding" : "findings"],
+    [formatDuration((data.teardown ?? data.end) - (data.ready ? 0 : data.start)), data.ready ? data.progress === "live" ? "since ready" : "from ready to the end" : data.progress === "live" ? "since the start; not ready yet" : "total; never ready"],
+  ];
+  const [status, kind] = verdict();
+  return h("div", {},
+    h("div", { class: "top" }, h("span", { class: `badge ${kind}`, id: "verdict" }, status), h("h1", {}, data.scenario)),
+    h("p", { class: "lead" }, summary()),
+    data.description && h("p", { class: "soft" }, `Scenario: ${data.description}`),
+    h("div", { class: "cards" }, cards.map(([value, name, id]) => h("div", { class: "card" }, h("b", { id }, value), h("span", {}, name)))));
+}
+
+// ---- active faults and manual healing
+
+let healStatus = null, disconnected = false;
+function activeFaults() {
+  if (data.progress !== "live") return null;
+  const on = injectedFaults.filter((fault) => onset(fault) !== null && !fault.skipped && fault.revert_verified_ms === null && fault.kind !== "restart");
+  const rows = on.map((fault) => {
+    const ending = fault.reverted_ms !== null || (fault.manual_heal_ms ?? null) !== null;
+    return h("li", {}, h("span", {}, h("b", {}, fault.id), ` ${describeFault(fault)}, since ${formatTime(onset(fault))}`),
+      ending ? h("span", { class: "soft" }, "reverting") : h("button", { type: "button", class: "heal", "data-fault": fault.id, onclick: () => confirmHeal(fault) }, "Heal"));
+  });
+  return h("section", { id: "active-faults", class: "card", "aria-label": "Active faults" },
+    rows.length ? h("ul", {}, rows) : h("p", { class: "soft" }, "No active faults."), healStatus && h("p", { class: "warn", role: "status" }, healStatus),
+    disconnected && h("p", { class: "warn", role: "status", id: "lost" }, "Connection to trialnet lost. Showing the last received data while reconnecting."));
+}
+function confirmHeal(fault) {
+  const close = () => dialog.remove();
+  const dialog = h("dialog", { "aria-labelledby": "confirm-heal", onclose: close },
+    h("h3", { id: "confirm-heal" }, `Heal ${fault.id} now?`),
+    h("p", {}, `This reverts the fault early: ${describeFault(fault)}. The run continues, and its report records the manual heal. Expectations that need the fault to be active, such as a halt, become inconclusive.`),
+    h("div", { class: "tools" },
+      h("button", { type: "button", autofocus: true, onclick: close }, "Cancel"),
+      h("button", { type: "button", class: "confirm", onclick: () => { close(); heal(fault.id); } }, "Heal now")));
+  document.body.append(dialog);
+  dialog.showModal();
+}
+async function heal(id) {
+  const setStatus = (text) => { healStatus = text; updatePart("active-faults", activeFaults()); };
+  setStatus(`Healing ${id}…`);
+  try {
+    const response = await fetch(`heal/${encodeURIComponent(id)}`, { method: "POST" });
+    const reply = await response.json();
+    setStatus(reply.Err ? `${id} was not healed: ${reply.Err}.` : `${id} was healed manually.`);
+  } catch (error) {
+    setStatus(`${id} was not healed: ${error.message}.`);
+  }
+}
+
+// ---- findings
+
+function findings() {
+  const list = report.findings.map((finding, at) => {
+    const rows = [
+      // An infrastructure error has no expected state, only a message.
+      finding.expected && ["expected", finding.expected], [finding.expected ? "observed" : "error", finding.observed],
+      ["since", `${formatTime(finding.since_ms)} after ready`],
+      ["faults", finding.faults.length ? finding.faults.join(", ") : "none"],
+      finding.step !== undefined && finding.step !== null && ["step", `${finding.step + 1}. ${report.steps[finding.step]?.title ?? ""}`],
+    ].filter(Boolean);
+    return h("div", { class: `card finding ${severity(finding.class) === "warn" ? "warn" : ""}`, id: `finding-${at}`, tabindex: -1 },
+      h("h3", {}, capitalize(data.titles[finding.code] ?? finding.code), " ", h("span", { class: "soft" }, findingLocation(finding))),
+      h("p", { class: "soft" }, h("code", {}, finding.code), `, ${spaced(finding.class)}`),
+      h("dl", {}, rows.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)])),
+      h("div", { class: "tools" }, h("button", { type: "button", onclick: () => zoomTo(finding.since_ms) }, "Show in timeline")),
+      (data.excerpts[at] ?? []).map((log) => h("details", { open: at === 0 },
+        h("summary", {}, log.file, h("span", { class: "soft" }, log.timed ? ", around the finding" : ", last lines")),
+        h("pre", { tabindex: 0 }, log.lines.join("\n")))),
+      data.progress !== "live" && at >= data.excerpted && h("p", { class: "soft" }, `Logs are shown for the first ${data.excerpted} findings only; all logs are in logs/ in the run directory.`),
+    );
+  });
+  return list.length ? section("findings", "Findings", list) : null;
+}
