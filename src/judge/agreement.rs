@@ -2,7 +2,9 @@
 //!
 //! While the nodes agree, a height costs one hash plus one bit per node. Full headers are kept only for recent heights.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeBounds;
 
 use trialnet_model::Ms;
 use trialnet_model::record::Header;
@@ -15,7 +17,7 @@ const KEEP_CONFLICTS: usize = 64;
 
 /// A bit set of node indices.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct NodeSet(Box<[u64]>);
+pub(crate) struct NodeSet(Box<[u64]>);
 
 impl NodeSet {
     fn new(nodes: usize) -> Self {
@@ -26,51 +28,62 @@ impl NodeSet {
         self.0[node / 64] |= 1 << (node % 64);
     }
 
-    pub(super) fn contains(&self, node: usize) -> bool {
+    pub(crate) fn contains(&self, node: usize) -> bool {
         self.0.get(node / 64).is_some_and(|word| word & (1 << (node % 64)) != 0)
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = usize> + '_ {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = usize> + '_ {
         (0..self.0.len() * 64).filter(|node| self.contains(*node))
     }
 }
 
-#[derive(Clone, Debug)]
-struct Row {
-    hash: Box<str>,
-    members: NodeSet,
-    first: usize,
-    header: Option<Box<Header>>,
-}
-
 /// The nodes that reported the same hash for a height.
 #[derive(Clone, Debug)]
-pub(super) struct Group {
-    pub(super) hash: Box<str>,
-    pub(super) members: NodeSet,
+pub(crate) struct Group {
+    pub(crate) hash: Box<str>,
+    pub(crate) members: NodeSet,
     /// The node that reported it first.
-    pub(super) first: usize,
+    pub(crate) first: usize,
     /// The header with this hash, if any node reported it.
-    pub(super) header: Option<Box<Header>>,
+    pub(crate) header: Option<Box<Header>>,
+}
+
+impl Group {
+    /// Creates a group without members.
+    fn new(hash: &str, first: usize, nodes: usize) -> Self {
+        Self {
+            hash: hash.into(),
+            members: NodeSet::new(nodes),
+            first,
+            header: None,
+        }
+    }
+
+    fn add(&mut self, node: usize, header: Option<&Header>) {
+        self.members.insert(node);
+        if self.header.is_none() {
+            self.header = header.cloned().map(Box::new);
+        }
+    }
 }
 
 /// A height with more than one reported hash.
 #[derive(Clone, Debug)]
-pub(super) struct Conflict {
-    pub(super) since: Ms,
-    pub(super) faults: Vec<String>,
+pub(crate) struct Conflict {
+    pub(crate) since: Ms,
+    pub(crate) faults: Vec<String>,
     /// The groups, in order of first observation.
-    pub(super) groups: Vec<Group>,
+    pub(crate) groups: Vec<Group>,
     last: BTreeMap<usize, usize>,
 }
 
 /// The result of comparing a reported hash with the known ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Comparison {
+pub(crate) enum HashMatch {
     /// The hash matches, or is the first for its height.
     Agrees,
     /// The hash differs from another node's.
@@ -84,19 +97,20 @@ pub(super) enum Comparison {
 
 /// The reported hashes of all heights.
 #[derive(Clone, Debug)]
-pub(super) struct AgreementTable {
+pub(crate) struct AgreementTable {
     nodes: usize,
-    rows: BTreeMap<u64, Row>,
+    /// The first hash of each height. Its members include the nodes that are in a conflict at that height.
+    rows: BTreeMap<u64, Group>,
     /// Heights with more than one hash.
-    pub(super) conflicts: BTreeMap<u64, Conflict>,
+    pub(crate) conflicts: BTreeMap<u64, Conflict>,
     /// The number of conflicting reports dropped because of `KEEP_CONFLICTS`.
-    pub(super) overflow: u64,
+    pub(crate) overflow: u64,
     /// The lowest required height that fewer than two nodes have reported.
     first_uncompared: u64,
 }
 
 impl AgreementTable {
-    pub(super) fn new(nodes: usize) -> Self {
+    pub(crate) fn new(nodes: usize) -> Self {
         Self {
             nodes,
             rows: BTreeMap::new(),
@@ -107,73 +121,48 @@ impl AgreementTable {
     }
 
     /// Exempts heights below `first` from coverage. They are still compared if nodes report them.
-    pub(super) fn require_from(&mut self, first: u64) {
+    pub(crate) fn require_from(&mut self, first: u64) {
         self.first_uncompared = self.first_uncompared.max(first);
         self.advance_compared(self.first_uncompared);
     }
 
     /// Returns the lowest height that any node has reported.
-    pub(super) fn lowest(&self) -> Option<u64> {
+    pub(crate) fn lowest(&self) -> Option<u64> {
         self.rows.keys().next().copied()
     }
 
     /// Records that `node` reported `hash` for `height`.
-    pub(super) fn insert(
+    pub(crate) fn insert(
         &mut self,
         node: usize,
         height: u64,
         hash: &str,
         header: Option<&Header>,
         at: Ms,
-    ) -> Comparison {
+    ) -> HashMatch {
         if let Some(conflict) = self.conflicts.get_mut(&height) {
             let comparison = conflict.insert(node, hash, header, self.nodes);
             self.mark_reported(node, height);
             return comparison;
         }
-        let Some(row) = self.rows.get_mut(&height) else {
-            let mut members = NodeSet::new(self.nodes);
-            members.insert(node);
-            let row = Row {
-                hash: hash.into(),
-                members,
-                first: node,
-                header: header.cloned().map(Box::new),
-            };
-            self.rows.insert(height, row);
-            let old = height.checked_sub(KEEP_HEADERS).and_then(|old| self.rows.get_mut(&old));
-            if let Some(old) = old {
-                old.header = None;
-            }
-            return Comparison::Agrees;
-        };
-        if *row.hash == *hash {
-            if row.header.is_none() {
-                row.header = header.cloned().map(Box::new);
-            }
-            row.members.insert(node);
-            self.advance_compared(height);
-            return Comparison::Agrees;
+        if !self.rows.contains_key(&height)
+            && let Some(old) = height.checked_sub(KEEP_HEADERS).and_then(|old| self.rows.get_mut(&old))
+        {
+            old.header = None;
         }
-        self.add_conflict(node, height, hash, header, at)
-    }
-
-    fn add_conflict(&mut self, node: usize, height: u64, hash: &str, header: Option<&Header>, at: Ms) -> Comparison {
-        let row = self
-            .rows
-            .get(&height)
-            .expect("the caller has checked that the row exists");
+        let row = self.rows.entry(height);
+        let row = row.or_insert_with(|| Group::new(hash, node, self.nodes));
+        if *row.hash == *hash {
+            row.add(node, header);
+            self.advance_compared(height);
+            return HashMatch::Agrees;
+        }
         let previous = row.members.contains(node).then(|| row.hash.to_string());
         if self.conflicts.len() < KEEP_CONFLICTS {
             let mut conflict = Conflict {
                 since: at,
                 faults: Vec::new(),
-                groups: vec![Group {
-                    hash: row.hash.clone(),
-                    members: row.members.clone(),
-                    first: row.first,
-                    header: row.header.clone(),
-                }],
+                groups: vec![row.clone()],
                 last: row.members.iter().map(|member| (member, 0)).collect(),
             };
             conflict.insert(node, hash, header, self.nodes);
@@ -183,7 +172,7 @@ impl AgreementTable {
             // Do not mark the node: it would count as agreeing with the others.
             self.overflow += 1;
         }
-        previous.map_or(Comparison::Differs, |previous| Comparison::Changed { previous })
+        previous.map_or(HashMatch::Differs, |previous| HashMatch::Changed { previous })
     }
 
     /// Marks the height as reported by the node, so that it counts as compared.
@@ -197,19 +186,14 @@ impl AgreementTable {
     /// Advances past all compared heights if `height` was the first uncompared one.
     fn advance_compared(&mut self, height: u64) {
         if height == self.first_uncompared {
-            while self.first_uncompared < u64::MAX
-                && self
-                    .rows
-                    .get(&self.first_uncompared)
-                    .is_some_and(|row| row.members.len() >= 2)
-            {
+            while self.first_uncompared < u64::MAX && self.reporter_count(self.first_uncompared) >= 2 {
                 self.first_uncompared += 1;
             }
         }
     }
 
     /// Returns the hash that `node` last reported for `height`.
-    pub(super) fn hash_from(&self, node: usize, height: u64) -> Option<&str> {
+    pub(crate) fn hash_from(&self, node: usize, height: u64) -> Option<&str> {
         if let Some(conflict) = self.conflicts.get(&height) {
             return conflict.last.get(&node).map(|&at| &*conflict.groups[at].hash);
         }
@@ -218,100 +202,72 @@ impl AgreementTable {
     }
 
     /// Returns the number of nodes that reported `height`.
-    pub(super) fn reporter_count(&self, height: u64) -> usize {
+    pub(crate) fn reporter_count(&self, height: u64) -> usize {
         self.rows.get(&height).map_or(0, |row| row.members.len())
     }
 
     /// Whether no node has reported a hash.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
-    /// Counts the heights up to `to` that at least two nodes reported.
-    pub(super) fn count_compared(&self, to: u64) -> u64 {
-        let both = self.rows.range(..=to).filter(|(_, row)| row.members.len() >= 2);
-        u64::try_from(both.count()).unwrap_or(u64::MAX)
+    /// Counts the heights in a range that at least two nodes reported.
+    pub(crate) fn count_compared(&self, heights: impl RangeBounds<u64>) -> u64 {
+        let rows = self.rows.range(heights);
+        rows.filter(|(_, row)| row.members.len() >= 2).count() as u64
     }
 
     /// Returns the number of required heights up to `to` that fewer than two nodes reported, and the first of them.
-    pub(super) fn uncompared(&self, to: u64) -> Option<(u64, u64)> {
+    pub(crate) fn uncompared(&self, to: u64) -> Option<(u64, u64)> {
         if self.first_uncompared > to {
             // Even if no height is required, agreement needs evidence.
             let none_compared = to > 0 && self.rows.values().all(|row| row.members.len() < 2);
             return none_compared.then_some((1, to));
         }
-        let compared = self
-            .rows
-            .range(self.first_uncompared..=to)
-            .filter(|(_, row)| row.members.len() >= 2)
-            .count();
-        let compared = u64::try_from(compared).unwrap_or(u64::MAX);
-        Some((
-            (to - self.first_uncompared).saturating_add(1).saturating_sub(compared),
-            self.first_uncompared,
-        ))
+        let first = self.first_uncompared;
+        let required = (to - first).saturating_add(1);
+        Some((required.saturating_sub(self.count_compared(first..=to)), first))
     }
 }
 
 impl Conflict {
-    fn insert(&mut self, node: usize, hash: &str, header: Option<&Header>, nodes: usize) -> Comparison {
+    fn insert(&mut self, node: usize, hash: &str, header: Option<&Header>, nodes: usize) -> HashMatch {
         let at = self.groups.iter().position(|group| *group.hash == *hash);
         let at = at.unwrap_or_else(|| {
-            self.groups.push(Group {
-                hash: hash.into(),
-                members: NodeSet::new(nodes),
-                first: node,
-                header: None,
-            });
+            self.groups.push(Group::new(hash, node, nodes));
             self.groups.len() - 1
         });
-        let group = &mut self.groups[at];
-        group.members.insert(node);
-        if group.header.is_none() {
-            group.header = header.cloned().map(Box::new);
-        }
+        self.groups[at].add(node, header);
         match self.last.insert(node, at) {
-            Some(before) if before != at => Comparison::Changed {
+            Some(before) if before != at => HashMatch::Changed {
                 previous: self.groups[before].hash.to_string(),
             },
-            Some(_) => Comparison::Agrees,
-            None => Comparison::Differs,
+            Some(_) => HashMatch::Agrees,
+            None => HashMatch::Differs,
         }
     }
 
     /// Whether the conflict involves at least two nodes, as opposed to one node that changed its hash.
-    pub(super) fn is_between_nodes(&self) -> bool {
-        let mut all: Vec<usize> = self.groups.iter().flat_map(|group| group.members.iter()).collect();
-        all.sort_unstable();
-        all.dedup();
-        all.len() >= 2
+    pub(crate) fn is_between_nodes(&self) -> bool {
+        self.last.len() >= 2
     }
 
     /// Whether the largest groups are the same size, so that the conflict does not show which nodes are wrong.
-    pub(super) fn is_tied(&self) -> bool {
-        let most = self.groups.iter().map(|group| group.members.len()).max();
-        self.groups
-            .iter()
-            .filter(|group| Some(group.members.len()) == most)
-            .count()
-            > 1
+    pub(crate) fn is_tied(&self) -> bool {
+        let sizes = || self.groups.iter().map(|group| group.members.len());
+        let largest = sizes().max();
+        sizes().filter(|size| Some(*size) == largest).count() > 1
     }
 
-    /// Returns the largest group and the other groups. A tie goes to the first group without a node in `doubted`, or
+    /// Returns the largest group and the other groups. A tie goes to the first group without a node in `suspects`, or
     /// else to the first group.
-    pub(super) fn split_majority(&self, suspects: &BTreeSet<usize>) -> (&Group, Vec<&Group>) {
-        let rank = |group: &Group| {
-            (
-                group.members.len(),
-                !group.members.iter().any(|node| suspects.contains(&node)),
-            )
+    pub(crate) fn split_majority(&self, suspects: &BTreeSet<usize>) -> (&Group, Vec<&Group>) {
+        let rank = |at: &usize| {
+            let members = &self.groups[*at].members;
+            let is_trusted = !members.iter().any(|node| suspects.contains(&node));
+            (members.len(), is_trusted, Reverse(*at))
         };
-        let mut most = 0;
-        for (at, group) in self.groups.iter().enumerate() {
-            if rank(group) > rank(&self.groups[most]) {
-                most = at;
-            }
-        }
+        let most = (0..self.groups.len()).max_by_key(rank).unwrap_or(0);
         let others = self.groups.iter().enumerate().filter(|(at, _)| *at != most);
         (&self.groups[most], others.map(|(_, group)| group).collect())
     }

@@ -1,13 +1,14 @@
 //! Chaos runs: checks the fault budget before each fault, and the recovery of its targets afterwards.
 
-use trialnet_model::Ms;
-use trialnet_model::quorum::ExpectedLiveness;
-use trialnet_model::verdict::Class;
+use std::collections::BTreeSet;
 
-use super::Judge;
-use super::effects::{effects_of, required_behavior};
-use super::faults::FaultTrack;
-use super::findings::DraftFinding;
+use trialnet_model::quorum::ExpectedLiveness;
+use trialnet_model::{Ms, Targets, quorum};
+
+use crate::Judge;
+use crate::effects::{effects_of, required_behavior};
+use crate::faults::FaultTrack;
+use crate::findings::DraftFinding;
 
 impl Judge {
     /// Checks whether a chaos fault may be injected now. A target counts against the budget until it has caught up or
@@ -52,15 +53,15 @@ impl Judge {
         if required_behavior(&self.net, &effects) == ExpectedLiveness::MustProgress {
             return Ok(());
         }
-        let why = trialnet_model::quorum::evaluate(&self.net, &effects).explanation;
-        Err(format!("the chain could halt: {why}"))
+        let reason = quorum::evaluate(&self.net, &effects).explanation;
+        Err(format!("the chain could halt: {reason}"))
     }
 
     /// Returns the nodes that a fault has taken out, as far as they are known.
-    fn affected_by(&self, tracked: &FaultTrack) -> std::collections::BTreeSet<usize> {
+    fn affected_by(&self, tracked: &FaultTrack) -> BTreeSet<usize> {
         let mut affected = match &tracked.fault.targets {
-            trialnet_model::Targets::Nodes(_) => self.plan.affected_nodes(&tracked.fault),
-            trialnet_model::Targets::Leader { .. } => tracked.targets.iter().copied().collect(),
+            Targets::Nodes(_) => self.plan.affected_nodes(&tracked.fault),
+            Targets::Leader { .. } => tracked.targets.iter().copied().collect(),
         };
         affected.retain(|i| !tracked.has_released(*i) || self.nodes[*i].join_by.is_some());
         affected
@@ -69,15 +70,13 @@ impl Judge {
     /// Whether no chaos fault is active.
     #[must_use]
     pub fn is_chaos_idle(&self) -> bool {
-        let scheduled = self.faults.iter().filter(|tracked| tracked.step.is_none());
-        !scheduled
-            .into_iter()
-            .any(|tracked| tracked.is_declared() && !tracked.has_failed())
+        let mut scheduled = self.faults.iter().filter(|tracked| tracked.step.is_none());
+        !scheduled.any(|tracked| tracked.is_declared() && !tracked.has_failed())
     }
 
     /// Returns the deadline by which the targets of a reverted chaos fault must catch up; `None` if no deadline
     /// applies.
-    pub(super) fn chaos_recovery_due(&self, at: usize) -> Option<Ms> {
+    pub(crate) fn chaos_recovery_due(&self, at: usize) -> Option<Ms> {
         let tracked = &self.faults[at];
         let pending =
             tracked.step.is_none() && tracked.recovered.is_none() && !tracked.recovery_judged && !tracked.has_failed();
@@ -86,21 +85,18 @@ impl Judge {
     }
 
     /// Reports the targets of chaos faults that did not recover in time.
-    pub(super) fn check_chaos_recovery(&mut self) {
+    pub(crate) fn check_chaos_recovery(&mut self) {
         for at in 0..self.faults.len() {
             if self.chaos_recovery_due(at).is_none_or(|due| self.now <= due) {
                 continue;
             }
             self.faults[at].recovery_judged = true;
-            if self.interrupted || self.infra_lost {
+            if self.run.interrupted || self.run.infra_lost {
                 continue;
             }
             let tracked = &self.faults[at];
-            let (kind, id, timeout) = (
-                tracked.fault.keyword().to_owned(),
-                tracked.fault.id.clone(),
-                tracked.recovery_timeout,
-            );
+            let fault = format!("{} {}", tracked.fault.keyword(), tracked.fault.id);
+            let timeout = tracked.recovery_timeout;
             let since = tracked.revert_verified.unwrap_or(self.now);
             // Targets that another fault holds down are checked after that fault.
             for i in self.unrecovered_nodes(at) {
@@ -108,34 +104,29 @@ impl Judge {
                 if !node.started || node.has_infra_error || self.has_crashed(i) {
                     continue;
                 }
-                let draft = DraftFinding {
-                    node: Some(i),
-                    height: node.last.as_ref().map(|sample| sample.height),
-                    expected: format!("the node catches up within {timeout} after {kind} {id}"),
-                    observed: format!("{}; quorum height is {}", node.describe(), self.heights.quorum),
-                    ..DraftFinding::new("liveness/not-recovered", Class::LivenessFailed, since)
-                };
-                self.report_unless_starved(draft, timeout);
+                let expected = format!("the node catches up within {timeout} after {fault}");
+                let observed = format!("{}; quorum height is {}", node.describe(), self.heights.quorum);
+                let draft = DraftFinding::new("liveness/not-recovered", since, expected, observed);
+                self.report_unless_starved(draft.on_node(i).at_height(node.height()), timeout);
             }
         }
     }
 
     /// Returns a finding if the chaos schedule has faults but none was verified.
-    pub(super) fn missing_chaos_evidence(&self) -> Option<DraftFinding> {
+    pub(crate) fn missing_chaos_evidence(&self) -> Option<DraftFinding> {
         let scheduled = || self.faults.iter().filter(|tracked| tracked.step.is_none());
         let all = scheduled().count();
         if all == 0 || scheduled().any(|tracked| tracked.verified.is_some()) {
             return None;
         }
         let skipped = scheduled().filter(|tracked| tracked.skipped.is_some()).count();
-        Some(DraftFinding {
-            expected: "at least one verified chaos fault".to_owned(),
-            observed: format!("0 of {all} verified; {skipped} skipped"),
-            ..DraftFinding::new(
-                "evidence/no-faults-injected",
-                Class::Inconclusive,
-                self.ready.unwrap_or(self.now),
-            )
-        })
+        let (expected, since) = ("at least one verified chaos fault", self.run.ready.unwrap_or(self.now));
+        let observed = format!("0 of {all} verified; {skipped} skipped");
+        Some(DraftFinding::new(
+            "evidence/no-faults-injected",
+            since,
+            expected,
+            observed,
+        ))
     }
 }

@@ -6,14 +6,14 @@ use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkMo
 use trialnet_model::{Fault, Plan, Targets, effects, quorum};
 
 /// Returns the number of in-flight blocks that may still be committed after a cut.
-pub(super) fn in_flight_blocks(net: &NetworkModel) -> u64 {
+pub(crate) fn in_flight_blocks(net: &NetworkModel) -> u64 {
     net.consensus
         .max_trailing_blocks(net.powers.iter().filter(|power| **power > 0).count())
 }
 
 /// Returns the plan's network with its genesis voting powers. One extra, unlinked entry holds the power of keys that
 /// belong to no node of the plan, so that it counts toward the total.
-pub(super) fn net_of(plan: &Plan) -> NetworkModel {
+pub(crate) fn net_of(plan: &Plan) -> NetworkModel {
     let mut net = effects::net_of(plan, plan.network.consensus);
     net.powers.push(0);
     net
@@ -21,7 +21,7 @@ pub(super) fn net_of(plan: &Plan) -> NetworkModel {
 
 /// Returns a fault's effects on the quorum. A fault whose leader target is not
 /// resolved yet may take down any one of the candidates.
-pub(super) fn effects_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Vec<Effect> {
+pub(crate) fn effects_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Vec<Effect> {
     let resolve = |effect| match (effect, &fault.targets, targets) {
         (Effect::Down(_), Targets::Leader { among }, []) => Effect::SomeDown {
             among: plan.node_indices(among),
@@ -36,7 +36,7 @@ pub(super) fn effects_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Vec<E
 }
 
 /// Returns the required behavior of the chain under these effects. Without any effect it must make progress.
-pub(super) fn required_behavior(net: &NetworkModel, effects: &[Effect]) -> ExpectedLiveness {
+pub(crate) fn required_behavior(net: &NetworkModel, effects: &[Effect]) -> ExpectedLiveness {
     if effects.is_empty() {
         return ExpectedLiveness::MustProgress;
     }
@@ -45,14 +45,14 @@ pub(super) fn required_behavior(net: &NetworkModel, effects: &[Effect]) -> Expec
 
 /// Nodes that are up and can reach one another.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Side {
-    pub(super) nodes: Vec<usize>,
+pub(crate) struct Side {
+    pub(crate) nodes: Vec<usize>,
     /// Whether the side holds a quorum. Byzantine power counts toward it.
-    pub(super) has_quorum: bool,
+    pub(crate) has_quorum: bool,
 }
 
 /// Returns the sides into which these effects divide the network. Nodes that are certainly down belong to no side.
-pub(super) fn sides(net: &NetworkModel, effects: &[Effect]) -> Vec<Side> {
+pub(crate) fn sides(net: &NetworkModel, effects: &[Effect]) -> Vec<Side> {
     let mut down = BTreeSet::new();
     let mut cut = BTreeSet::new();
     for effect in effects {
@@ -97,7 +97,7 @@ pub(super) fn sides(net: &NetworkModel, effects: &[Effect]) -> Vec<Side> {
 }
 
 /// Whether these nodes hold a quorum.
-pub(super) fn holds_quorum(net: &NetworkModel, nodes: &[usize]) -> bool {
+pub(crate) fn holds_quorum(net: &NetworkModel, nodes: &[usize]) -> bool {
     let sum = |powers: &mut dyn Iterator<Item = u64>| powers.map(|power| weight(net.consensus, power)).sum();
     let part = sum(&mut nodes.iter().filter_map(|&node| net.powers.get(node)).copied());
     let total = sum(&mut net.powers.iter().copied());
@@ -105,7 +105,7 @@ pub(super) fn holds_quorum(net: &NetworkModel, nodes: &[usize]) -> bool {
 }
 
 /// Returns the weight of a node with this voting power in the quorum calculation.
-pub(super) fn weight(consensus: ConsensusModel, power: u64) -> u128 {
+pub(crate) fn weight(consensus: ConsensusModel, power: u64) -> u128 {
     match consensus {
         ConsensusModel::Bft => u128::from(power),
         ConsensusModel::Clique
@@ -116,7 +116,7 @@ pub(super) fn weight(consensus: ConsensusModel, power: u64) -> u128 {
 }
 
 /// Whether `part` of the `total` weight is a quorum.
-pub(super) const fn is_quorum(consensus: ConsensusModel, part: u128, total: u128) -> bool {
+pub(crate) const fn is_quorum(consensus: ConsensusModel, part: u128, total: u128) -> bool {
     match consensus {
         ConsensusModel::Bft => part * 3 > total * 2,
         ConsensusModel::Clique | ConsensusModel::Raft => part * 2 > total,

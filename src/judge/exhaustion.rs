@@ -9,8 +9,8 @@ use trialnet_model::exhaustion::{Resource, is_exhaustion};
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::verdict::Class;
 
-use super::Judge;
-use super::findings::DraftFinding;
+use crate::Judge;
+use crate::findings::DraftFinding;
 
 /// A failure detected at most this long before an exhaustion is attributed to it, because resources and logs are only
 /// polled.
@@ -18,7 +18,7 @@ const DETECTION_DELAY: Ms = Ms::secs(5);
 
 /// The evidence of exhausted resources so far.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Exhaustion {
+pub(crate) struct Exhaustion {
     /// When the first resource that no step injected was exhausted, and the cause.
     first: Option<(Ms, String)>,
     /// The latest error message of each node and resource, until a failure makes it a finding or the node recovers.
@@ -26,19 +26,20 @@ pub(super) struct Exhaustion {
 }
 
 impl Judge {
-    /// Collects the evidence of exhaustion in a record.
-    pub(super) fn track_exhaustion(&mut self, record: &Record) {
+    /// Collects the evidence of exhaustion in an infrastructure error.
+    pub(crate) fn track_infra_exhaustion(&mut self, code: &str, node: Option<&str>, message: &str) {
+        let index = node.and_then(|node| self.node_index(node));
+        if !is_exhaustion(code) {
+            self.track_error(node, message, self.now);
+        } else if code != Resource::Memory.code() || !self.is_injected(Resource::Memory, index) {
+            self.mark_exhausted(self.now, message);
+        }
+    }
+
+    /// Collects the evidence of exhaustion in an observation.
+    pub(crate) fn track_exhaustion(&mut self, record: &Record) {
         let now = self.now;
         match record {
-            Record::InfraError {
-                code, node, observed, ..
-            } if is_exhaustion(code) => {
-                let node = node.as_deref().and_then(|node| self.node_index(node));
-                if code != Resource::Memory.code() || !self.is_injected(Resource::Memory, node) {
-                    self.mark_exhausted(now, observed);
-                }
-            }
-            Record::InfraError { node, observed, .. } => self.track_error(node.as_deref(), observed, now),
             Record::RpcFailure { node, detail, .. } => self.track_error(Some(node), detail, now),
             Record::Log {
                 node, line, written, ..
@@ -60,17 +61,15 @@ impl Judge {
         };
         let node = name.and_then(|name| self.node_index(name));
         let same = |draft: &DraftFinding| draft.code == resource.code() && draft.node == node;
-        if self.findings.entries.iter().any(|entry| same(&entry.draft)) || self.is_injected(resource, node) {
+        if self.findings.drafts().any(same) || self.is_injected(resource, node) {
             return;
         }
         self.exhaustion.reported.retain(|draft| !same(draft));
         let on = name.map(|name| format!(" on {name}")).unwrap_or_default();
-        self.exhaustion.reported.push(DraftFinding {
-            node,
-            expected: format!("enough {}", resource.name()),
-            observed: format!("out of {}{on}; error: {}", resource.name(), line.trim()),
-            ..DraftFinding::new(resource.code(), Class::Infrastructure, at)
-        });
+        let expected = format!("enough {}", resource.name());
+        let observed = format!("out of {}{on}; error: {}", resource.name(), line.trim());
+        let draft = DraftFinding::new(resource.code(), at, expected, observed);
+        self.exhaustion.reported.push(draft.on_node(node));
     }
 
     /// Whether a fault has consumed this resource on the node, or on any node if it is `None`.
@@ -82,21 +81,20 @@ impl Judge {
         })
     }
 
-    fn mark_exhausted(&mut self, at: Ms, observed: &str) {
+    fn mark_exhausted(&mut self, at: Ms, cause: &str) {
         if self.exhaustion.first.as_ref().is_none_or(|(first, _)| at < *first) {
-            let cause = observed.split(';').next().unwrap_or(observed);
             self.exhaustion.first = Some((at, cause.to_owned()));
         }
     }
 
     /// Turns the error messages that a failure has followed into findings.
-    pub(super) fn confirm_exhaustion(&mut self) {
+    pub(crate) fn confirm_exhaustion(&mut self) {
         for draft in std::mem::take(&mut self.exhaustion.reported) {
             let follows = |other: &DraftFinding| {
                 (Class::LivenessFailed..=Class::Infrastructure).contains(&other.class)
                     && other.detected + DETECTION_DELAY >= draft.since
             };
-            if self.findings.entries.iter().any(|entry| follows(&entry.draft)) {
+            if self.findings.drafts().any(follows) {
                 self.mark_exhausted(draft.since, &draft.observed);
                 self.add_finding(draft);
             } else if !self.has_recovered_from(&draft) {
@@ -113,7 +111,7 @@ impl Judge {
     }
 
     /// Returns the exhaustion that a liveness or expectation failure is attributed to, if any.
-    pub(super) fn exhaustion_behind(&self, draft: &DraftFinding) -> Option<&str> {
+    pub(crate) fn exhaustion_behind(&self, draft: &DraftFinding) -> Option<&str> {
         let (at, cause) = self.exhaustion.first.as_ref()?;
         let of_chain = matches!(draft.class, Class::LivenessFailed | Class::ExpectationFailed);
         (of_chain && draft.detected + DETECTION_DELAY >= *at).then_some(cause)

@@ -5,20 +5,20 @@ use std::collections::BTreeMap;
 use trialnet_model::record::Header;
 use trialnet_model::{Plan, effects};
 
-use super::Judge;
+use crate::Judge;
 
 /// The reported blocks and application states that are not final yet.
 #[derive(Clone, Debug)]
-pub(super) struct PendingBlocks {
+pub(crate) struct PendingBlocks {
     /// The number of confirmations after which a block counts as final.
-    pub(super) depth: u64,
+    pub(crate) depth: u64,
     /// The last reported header, by node and height.
     blocks: Vec<BTreeMap<u64, Header>>,
     states: Vec<BTreeMap<u64, String>>,
 }
 
 impl PendingBlocks {
-    pub(super) fn new(plan: &Plan) -> Self {
+    pub(crate) fn new(plan: &Plan) -> Self {
         let nodes = plan.network.nodes.len();
         Self {
             depth: effects::finality_depth(plan),
@@ -28,14 +28,14 @@ impl PendingBlocks {
     }
 
     /// Returns the highest final height on a node whose tip is at `height`.
-    pub(super) const fn final_height(&self, height: u64) -> u64 {
+    pub(crate) const fn final_height(&self, height: u64) -> u64 {
         height.saturating_sub(self.depth)
     }
 }
 
 impl Judge {
     /// Compares a reported header, or buffers it until it is final.
-    pub(super) fn on_header(&mut self, i: usize, header: &Header) {
+    pub(crate) fn on_header(&mut self, i: usize, header: &Header) {
         if self.is_final(i, header.height) {
             self.compare_hash(i, header.height, &header.hash, Some(header));
         } else {
@@ -44,7 +44,7 @@ impl Judge {
     }
 
     /// Compares the reported application state after `height`, or buffers it until it is final.
-    pub(super) fn on_app_state(&mut self, i: usize, height: u64, hash: &str) {
+    pub(crate) fn on_app_state(&mut self, i: usize, height: u64, hash: &str) {
         if self.is_final(i, height) {
             self.compare_state(i, height, hash);
         } else {
@@ -57,7 +57,7 @@ impl Judge {
     }
 
     /// Compares the buffered entries that became final when the node's height grew.
-    pub(super) fn flush_finalized(&mut self, i: usize) {
+    pub(crate) fn flush_finalized(&mut self, i: usize) {
         let from = self.pending.final_height(self.nodes[i].max_height).saturating_add(1);
         let pending = self.pending.blocks[i].split_off(&from);
         for header in std::mem::replace(&mut self.pending.blocks[i], pending).into_values() {

@@ -8,121 +8,144 @@ use trialnet_model::verdict::Class;
 
 /// A finding before node names and relative times are filled in.
 #[derive(Clone, Debug)]
-pub(super) struct DraftFinding {
-    pub(super) code: Cow<'static, str>,
-    pub(super) class: Class,
-    pub(super) node: Option<usize>,
-    pub(super) height: Option<u64>,
-    pub(super) expected: String,
-    pub(super) observed: String,
-    pub(super) since: Ms,
+pub(crate) struct DraftFinding {
+    pub(crate) code: Cow<'static, str>,
+    pub(crate) class: Class,
+    pub(crate) node: Option<usize>,
+    pub(crate) height: Option<u64>,
+    pub(crate) expected: String,
+    pub(crate) observed: String,
+    pub(crate) since: Ms,
     /// When the judge detected it.
-    pub(super) detected: Ms,
-    pub(super) step: Option<usize>,
+    pub(crate) detected: Ms,
+    pub(crate) step: Option<usize>,
     /// The faults whose effect this finding assumes. If one of them turns out to be ineffective, the finding proves
     /// nothing.
-    pub(super) depends_on: Vec<usize>,
+    pub(crate) depends_on: Vec<usize>,
 }
 
 impl DraftFinding {
-    /// Creates a draft about the whole network; the caller sets the other fields.
-    pub(super) fn new(code: impl Into<Cow<'static, str>>, class: Class, since: Ms) -> Self {
+    /// Creates a draft about the whole network, for a problem that began at `since`. The code determines the class.
+    pub(crate) fn new(
+        code: impl Into<Cow<'static, str>>,
+        since: Ms,
+        expected: impl Into<String>,
+        observed: impl Into<String>,
+    ) -> Self {
+        let code = code.into();
+        let class = match code.split_once('/') {
+            Some(("safety", _)) => Class::SafetyViolated,
+            Some(("liveness", _) | ("expect", "progress" | "recovery")) => Class::LivenessFailed,
+            Some(("expect" | "upgrade", _)) => Class::ExpectationFailed,
+            Some(("evidence", _)) => Class::Inconclusive,
+            Some(("run", _)) => Class::Interrupted,
+            _ => Class::Infrastructure,
+        };
         Self {
-            code: code.into(),
+            code,
             class,
             node: None,
             height: None,
-            expected: String::new(),
-            observed: String::new(),
+            expected: expected.into(),
+            observed: observed.into(),
             since,
             detected: since,
             step: None,
             depends_on: Vec::new(),
         }
     }
+
+    /// Overrides the class, for a code that comes from a record.
+    pub(crate) fn with_class(self, class: Class) -> Self {
+        Self { class, ..self }
+    }
+
+    pub(crate) fn on_node(mut self, node: impl Into<Option<usize>>) -> Self {
+        self.node = node.into();
+        self
+    }
+
+    pub(crate) fn at_height(mut self, height: impl Into<Option<u64>>) -> Self {
+        self.height = height.into();
+        self
+    }
+
+    pub(crate) fn in_step(mut self, step: impl Into<Option<usize>>) -> Self {
+        self.step = step.into();
+        self
+    }
 }
 
 /// A stored finding and its repetitions.
 #[derive(Clone, Debug)]
-pub(super) struct FindingEntry {
-    pub(super) draft: DraftFinding,
+pub(crate) struct FindingEntry {
+    pub(crate) draft: DraftFinding,
     /// The faults that were active.
-    pub(super) faults: Vec<String>,
+    pub(crate) faults: Vec<String>,
     /// The number of repetitions.
-    pub(super) repeats: u64,
+    pub(crate) repeats: u64,
     /// The height of the last repetition.
-    pub(super) last_height: Option<u64>,
+    pub(crate) last_height: Option<u64>,
 }
-
-type Key = (String, Option<usize>, Option<usize>);
 
 /// All findings, in order of detection.
 #[derive(Clone, Debug, Default)]
-pub(super) struct FindingLog {
-    pub(super) entries: Vec<FindingEntry>,
-    keys: BTreeMap<Key, usize>,
+pub(crate) struct FindingLog {
+    pub(crate) entries: Vec<FindingEntry>,
+    /// The index of the entry for each code, node and step.
+    keys: BTreeMap<(Cow<'static, str>, Option<usize>, Option<usize>), usize>,
+    /// The number of entries that [`Judge::feed`](crate::Judge::feed) has already returned.
+    pub(crate) announced: usize,
 }
 
-impl FindingLog {
-    /// Counts a repetition if this code was already recorded for this node and step. Returns whether it was.
-    pub(super) fn count_repeat(
-        &mut self,
-        code: &str,
-        node: Option<usize>,
-        step: Option<usize>,
-        height: Option<u64>,
-    ) -> bool {
-        let Some(&at) = self.keys.get(&(code.to_owned(), node, step)) else {
-            return false;
-        };
-        let entry = &mut self.entries[at];
-        entry.repeats += 1;
-        entry.last_height = height.or(entry.last_height);
-        true
-    }
-
-    /// Counts a repetition of the last finding with this code, whichever node it names.
-    pub(super) fn repeat_last(&mut self, code: &str, height: u64) {
-        if let Some(entry) = self.entries.iter_mut().rev().find(|entry| entry.draft.code == code) {
-            entry.repeats += 1;
-            entry.last_height = Some(height);
-        }
-    }
-
-    /// Stores a draft, or counts it if it is a repetition.
-    pub(super) fn add(&mut self, draft: DraftFinding, faults: Vec<String>) {
-        if self.count_repeat(&draft.code, draft.node, draft.step, draft.height) {
-            return;
-        }
-        let key = (draft.code.clone().into_owned(), draft.node, draft.step);
-        self.keys.insert(key, self.entries.len());
-        self.entries.push(FindingEntry {
+impl FindingEntry {
+    pub(crate) fn new(draft: DraftFinding, faults: Vec<String>) -> Self {
+        Self {
             draft,
             faults,
             repeats: 0,
             last_height: None,
-        });
+        }
+    }
+
+    fn repeat(&mut self, height: Option<u64>) {
+        self.repeats += 1;
+        self.last_height = height.or(self.last_height);
+    }
+}
+
+impl FindingLog {
+    pub(crate) fn drafts(&self) -> impl Iterator<Item = &DraftFinding> {
+        self.entries.iter().map(|entry| &entry.draft)
+    }
+
+    /// Counts a repetition of the last finding with this code, whichever node it names.
+    pub(crate) fn repeat_last(&mut self, code: &str, height: u64) {
+        if let Some(entry) = self.entries.iter_mut().rev().find(|entry| entry.draft.code == code) {
+            entry.repeat(Some(height));
+        }
+    }
+
+    /// Stores a draft, or counts a repetition if its code was already recorded for its node and step.
+    pub(crate) fn add(&mut self, draft: DraftFinding, faults: Vec<String>) {
+        let key = (draft.code.clone(), draft.node, draft.step);
+        let at = *self.keys.entry(key).or_insert(self.entries.len());
+        match self.entries.get_mut(at) {
+            Some(entry) => entry.repeat(draft.height),
+            None => self.entries.push(FindingEntry::new(draft, faults)),
+        }
     }
 
     /// Whether this step has a finding with this code, whichever node it names.
-    pub(super) fn has_for_step(&self, code: &str, step: usize) -> bool {
-        self.entries
-            .iter()
-            .any(|entry| entry.draft.code == code && entry.draft.step == Some(step))
+    pub(crate) fn has_for_step(&self, code: &str, step: usize) -> bool {
+        self.drafts()
+            .any(|draft| draft.code == code && draft.step == Some(step))
     }
 
     /// Assigns a matching finding that has no step to `step`. Returns `false` if there is none.
-    pub(super) fn assign_to_step(&mut self, code: &str, node: Option<usize>, step: usize) -> bool {
-        let found = self
-            .entries
-            .iter_mut()
-            .find(|entry| entry.draft.code == code && entry.draft.node == node && entry.draft.step.is_none());
-        match found {
-            Some(entry) => {
-                entry.draft.step = Some(step);
-                true
-            }
-            None => false,
-        }
+    pub(crate) fn assign_to_step(&mut self, code: &str, node: Option<usize>, step: usize) -> bool {
+        let mut drafts = self.entries.iter_mut().map(|entry| &mut entry.draft);
+        let found = drafts.find(|draft| draft.code == code && draft.node == node && draft.step.is_none());
+        found.map(|draft| draft.step = Some(step)).is_some()
     }
 }

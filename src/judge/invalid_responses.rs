@@ -2,30 +2,29 @@
 
 use std::collections::BTreeMap;
 
+use trialnet_model::Start;
 use trialnet_model::record::{Query, Record, RpcFailure};
-use trialnet_model::{Condition, Start};
 
-use super::findings::DraftFinding;
-use super::{Judge, join_list};
+use crate::expect::metrics::{Comparison, Source};
+use crate::findings::DraftFinding;
+use crate::nodes::NodeTrack;
+use crate::{Judge, join_list};
 
-impl Judge {
+impl NodeTrack {
     /// Remembers an invalid response until the node gives a valid one to the same query.
-    pub(super) fn track_invalid_responses(&mut self, record: &Record) {
-        let (node, query, detail) = match record {
-            Record::InvalidResponse { node, query, detail } => (node, *query, Some(detail)),
-            Record::Headers { node, .. } => (node, Query::Headers, None),
-            Record::AppState { node, .. } => (node, Query::AppState, None),
-            Record::Peers { node, .. } => (node, Query::Peers, None),
-            Record::Validators { node, .. } => (node, Query::Validators, None),
-            _ => return,
-        };
-        let Some(i) = self.node_index(node) else { return };
-        match detail {
-            Some(detail) => self.invalid_responses.insert((i, query), detail.clone()),
-            None => self.invalid_responses.remove(&(i, query)),
+    pub(crate) fn track_invalid_responses(&mut self, record: &Record) {
+        match record {
+            Record::InvalidResponse { query, detail, .. } => self.invalid_responses.insert(*query, detail.clone()),
+            Record::Headers { .. } => self.invalid_responses.remove(&Query::Headers),
+            Record::AppState { .. } => self.invalid_responses.remove(&Query::AppState),
+            Record::Peers { .. } => self.invalid_responses.remove(&Query::Peers),
+            Record::Validators { .. } => self.invalid_responses.remove(&Query::Validators),
+            _ => None,
         };
     }
+}
 
+impl Judge {
     /// Describes the auto-started nodes that have no valid status response; `None` if there are none. Nodes that fail
     /// in the same way are grouped, and invalid responses come first.
     #[must_use]
@@ -49,21 +48,17 @@ impl Judge {
     }
 
     /// Returns the invalid response that left a finding without the data it needed, as a suffix for its text.
-    pub(super) fn invalid_response_for(&self, draft: &DraftFinding) -> Option<String> {
-        let expected = draft
-            .step
-            .and_then(|step| self.expectation(step))
-            .map(|expect| &expect.condition);
-        let query = match (&*draft.code, expected) {
+    pub(crate) fn invalid_response_for(&self, draft: &DraftFinding) -> Option<String> {
+        let source = || Some(Comparison::of(&self.expectation(draft.step?)?.condition)?.metric.source);
+        let query = match (&*draft.code, source()) {
             ("evidence/coverage", _) => Query::Headers,
             ("evidence/app-state", _) => Query::AppState,
-            (_, Some(Condition::Peers(_))) => Query::Peers,
-            (_, Some(Condition::Validators { .. })) => Query::Validators,
+            (_, Some(Source::Query(query))) => query,
             _ => return None,
         };
         let concerned = |i: &usize| draft.node.is_none_or(|node| node == *i);
         (0..self.nodes.len()).filter(concerned).find_map(|i| {
-            let detail = self.invalid_responses.get(&(i, query))?;
+            let detail = self.nodes[i].invalid_responses.get(&query)?;
             Some(format!("; invalid response from {}: {detail}", self.nodes[i].name))
         })
     }

@@ -1,14 +1,14 @@
-//! Liveness checks: stalls, RPC failures, lag, and process exits and restarts.
+//! Liveness checks: stalls, RPC failures and lag.
 
 use trialnet_model::quorum::ExpectedLiveness;
-use trialnet_model::record::{NodeEvent, RpcFailure};
+use trialnet_model::record::{RpcFailure, Sample};
 use trialnet_model::verdict::Class;
-use trialnet_model::{Action, Invariant, Ms, crash};
+use trialnet_model::{Action, Invariant, Ms};
 
-use super::effects::{is_quorum, weight};
-use super::findings::DraftFinding;
-use super::nodes::{Corruption, FailureStreak, Reported, describe_cause};
-use super::{Judge, MAX_GAP, format_duration};
+use crate::effects::{is_quorum, weight};
+use crate::findings::DraftFinding;
+use crate::nodes::{FailureStreak, Reported, describe_cause, is_forward_failure};
+use crate::{Judge, format_duration};
 
 /// The number of consecutive lagging samples that make a finding.
 const LAG_SAMPLES: u32 = 3;
@@ -26,22 +26,22 @@ const FORWARD_OPEN_TIMEOUT: Ms = Ms(30_000);
 /// last at most this multiple of it.
 const MAX_STALL_FACTOR: u64 = 3;
 
-/// Infrastructure errors after which liveness cannot be judged, because the infrastructure that ran the nodes is gone.
-const INFRA_LOST_CODES: [&str; 2] = ["infra/supervisor-exited", "infra/lease-lost"];
-
 impl Judge {
     /// Returns the longest stall that is currently allowed.
-    pub(super) fn stall_limit(&self) -> Ms {
+    pub(crate) fn stall_limit(&self) -> Ms {
         self.plan.invariants.max_stall + self.liveness_view.delay_allowance
     }
 
     /// Returns the stall timers as (start, timeout), if progress is required: one since the last change of the faults,
     /// and one across all changes since progress became required.
     fn stall_spans(&self) -> impl Iterator<Item = (Ms, Ms)> {
-        let judged = self.stalled != Reported::Yes
-            && !self.infra_lost
+        let judged = self.heights.stalled != Reported::Yes
+            && !self.run.infra_lost
             && self.liveness_view.required == Some(ExpectedLiveness::MustProgress);
-        let ready = self.ready.filter(|_| judged && !self.is_disabled(Invariant::MaxStall));
+        let ready = self
+            .run
+            .ready
+            .filter(|_| judged && !self.is_disabled(Invariant::MaxStall));
         let spans = ready.map(|ready| {
             let grew = ready.max(self.heights.quorum_grew);
             let through = self.plan.invariants.max_stall + self.liveness_view.peak_delay_allowance;
@@ -51,18 +51,18 @@ impl Judge {
                 (since, Ms(through.0.saturating_mul(MAX_STALL_FACTOR))),
             ]
         });
-        let judged_from = |(from, timeout)| (self.timer_start(self.stalled, from, timeout), timeout);
+        let judged_from = |(from, timeout)| (self.timer_start(self.heights.stalled, from, timeout), timeout);
         spans.into_iter().flatten().map(judged_from)
     }
 
     /// Returns the deadlines by which the quorum height must grow.
-    pub(super) fn stalls_due(&self) -> impl Iterator<Item = Ms> {
+    pub(crate) fn stalls_due(&self) -> impl Iterator<Item = Ms> {
         self.stall_spans().map(|(from, timeout)| from + timeout)
     }
 
     /// Reports a stall of the quorum height. An ongoing stall counts only up to its last observation: without
     /// observations there is an RPC failure or a gap, not a stall.
-    pub(super) fn check_stall(&mut self) {
+    pub(crate) fn check_stall(&mut self) {
         let now = self.now;
         // This runs for every record, so the cheap check comes first.
         if !self.stall_spans().any(|(from, timeout)| now.since(from) > timeout) {
@@ -71,21 +71,14 @@ impl Judge {
         let Some(until) = self.stall_confirmed_until() else {
             return;
         };
-        let duration = self.stall_spans().find(|(from, timeout)| until.since(*from) > *timeout);
-        let Some((from, timeout)) = duration else { return };
+        let expired = self.stall_spans().find(|(from, timeout)| until.since(*from) > *timeout);
+        let Some((from, timeout)) = expired else { return };
         let q = self.heights.quorum;
-        let observed = format!(
-            "quorum height stayed at {q} for {}; {}",
-            format_duration(until.since(from)),
-            self.describe_heights()
-        );
-        let draft = DraftFinding {
-            height: Some(q),
-            expected: format!("the quorum height grows within {timeout}"),
-            observed,
-            ..DraftFinding::new("liveness/stall", Class::LivenessFailed, from)
-        };
-        self.stalled = self.report_unless_starved(draft, timeout);
+        let (duration, heights) = (format_duration(until.since(from)), self.describe_heights());
+        let observed = format!("quorum height stayed at {q} for {duration}; {heights}");
+        let expected = format!("the quorum height grows within {timeout}");
+        let draft = DraftFinding::new("liveness/stall", from, expected, observed);
+        self.heights.stalled = self.report_unless_starved(draft.at_height(q), timeout);
     }
 
     /// Returns the time until which the quorum height certainly did not grow: the latest time at which enough nodes to
@@ -95,7 +88,7 @@ impl Judge {
         let consensus = self.net.consensus;
         let weigh = |power: &u64| weight(consensus, *power);
         let total: u128 = self.net.powers.iter().map(weigh).sum();
-        let mut still: Vec<(Ms, u128)> = Vec::new();
+        let mut unchanged: Vec<(Ms, u128)> = Vec::new();
         for (node, power) in self.nodes.iter().zip(&self.net.powers) {
             if *power == 0 || node.max_height > self.heights.quorum {
                 continue;
@@ -110,29 +103,27 @@ impl Judge {
             } else {
                 last
             };
-            still.extend(until.map(|until| (until, weigh(power))));
+            unchanged.extend(until.map(|until| (until, weigh(power))));
         }
-        still.sort_unstable_by(|a, b| b.cmp(a));
+        unchanged.sort_unstable_by(|a, b| b.cmp(a));
         // Keys that belong to no node are not observed, so their votes cannot be relied on.
         let mut blocking = self.net.powers.last().map_or(0, weigh);
-        still.into_iter().find_map(|(until, weight)| {
+        unchanged.into_iter().find_map(|(until, weight)| {
             blocking += weight;
             (!is_quorum(consensus, total.saturating_sub(blocking), total)).then_some(until)
         })
     }
 
     /// Processes a failed status request.
-    pub(super) fn on_rpc_failure(&mut self, name: &str, sent: Ms, cause: RpcFailure, detail: &str) {
-        let Some(i) = self.node_index(name) else { return };
+    pub(crate) fn on_rpc_failure(&mut self, i: usize, sent: Ms, cause: RpcFailure, detail: &str) {
         self.record_poll(i, sent);
-        let excused = self.is_rpc_excused(i) || self.infra_lost;
+        let excused = self.is_rpc_excused(i) || self.run.infra_lost;
         let node = &mut self.nodes[i];
         if node.last.as_ref().is_some_and(|last| last.sent >= sent) {
             return;
         }
         // Node failures, a lost port-forward and a slowly opening port-forward are timed separately.
-        let forward_failure =
-            |cause| Some(cause).filter(|cause| matches!(cause, RpcFailure::PortForward | RpcFailure::Opening));
+        let forward_failure = |cause| is_forward_failure(cause).then_some(cause);
         let streak = match &mut node.rpc_failure {
             Some(streak) if forward_failure(streak.cause) == forward_failure(cause) => streak,
             other => other.insert(FailureStreak {
@@ -154,14 +145,15 @@ impl Judge {
 
     fn check_rpc_failure(&mut self, i: usize) {
         let node = &self.nodes[i];
-        let (Some(streak), Some(ready)) = (&node.rpc_failure, self.ready) else {
+        let (Some(streak), Some(ready)) = (&node.rpc_failure, self.run.ready) else {
             return;
         };
-        let timeout = match streak.cause {
-            RpcFailure::Opening => FORWARD_OPEN_TIMEOUT,
-            RpcFailure::PortForward => FORWARD_LOST_TIMEOUT,
-            RpcFailure::Timeout | RpcFailure::Refused | RpcFailure::Broken | RpcFailure::InvalidResponse => {
-                RPC_FAILURE_TIMEOUT
+        let (code, timeout) = match streak.cause {
+            RpcFailure::Opening => ("infra/port-forward", FORWARD_OPEN_TIMEOUT),
+            RpcFailure::PortForward => ("infra/port-forward", FORWARD_LOST_TIMEOUT),
+            RpcFailure::Timeout => ("liveness/hang", RPC_FAILURE_TIMEOUT),
+            RpcFailure::Refused | RpcFailure::Broken | RpcFailure::InvalidResponse => {
+                ("liveness/unreachable", RPC_FAILURE_TIMEOUT)
             }
         };
         let since = self.timer_start(streak.reported, streak.since.max(ready), timeout);
@@ -174,35 +166,19 @@ impl Judge {
             Some(false) => ", and its process has exited",
             None => "",
         };
-        let detail = if streak.detail.is_empty() {
-            String::new()
-        } else {
-            format!(" ({})", streak.detail)
+        let detail = match streak.detail.as_str() {
+            "" => String::new(),
+            detail => format!(" ({detail})"),
         };
-        let observed = format!(
-            "{} for {}{process}{detail}",
-            describe_cause(streak.cause),
-            format_duration(duration)
-        );
-        let (code, class, expected) = match streak.cause {
-            RpcFailure::PortForward | RpcFailure::Opening => (
-                "infra/port-forward",
-                Class::Infrastructure,
-                "a connection from trialnet to the node",
-            ),
-            RpcFailure::Timeout => ("liveness/hang", Class::LivenessFailed, "an RPC response"),
-            RpcFailure::Refused | RpcFailure::Broken | RpcFailure::InvalidResponse => {
-                ("liveness/unreachable", Class::LivenessFailed, "an RPC response")
-            }
+        let (cause, duration) = (describe_cause(streak.cause), format_duration(duration));
+        let observed = format!("{cause} for {duration}{process}{detail}");
+        let expected = match node.is_disconnected() {
+            true => "a connection from trialnet to the node",
+            false => "an RPC response",
         };
-        let draft = DraftFinding {
-            node: Some(i),
-            height: Some(node.max_height),
-            expected: format!("{expected} at least every {timeout}, as no fault targets this node"),
-            observed,
-            ..DraftFinding::new(code, class, since)
-        };
-        let reported = self.report_unless_starved(draft, timeout);
+        let expected = format!("{expected} at least every {timeout}, as no fault targets this node");
+        let draft = DraftFinding::new(code, since, expected, observed);
+        let reported = self.report_unless_starved(draft.on_node(i).at_height(node.max_height), timeout);
         if let Some(streak) = &mut self.nodes[i].rpc_failure {
             streak.reported = reported;
         }
@@ -210,12 +186,8 @@ impl Judge {
 
     /// Whether a finding already reports that the node does not respond or has exited.
     fn is_reported_down(&self, i: usize) -> bool {
-        let node = &self.nodes[i];
-        let silent = node
-            .rpc_failure
-            .as_ref()
-            .is_some_and(|streak| streak.reported == Reported::Yes);
-        silent || self.has_crashed(i)
+        let streak = self.nodes[i].rpc_failure.as_ref();
+        streak.is_some_and(|streak| streak.reported == Reported::Yes) || self.has_crashed(i)
     }
 
     /// Whether a request that the node failed at `since` is accounted for: a finding reports the failure, or the node
@@ -227,24 +199,17 @@ impl Judge {
     }
 
     /// Whether this step failure results from an unresponsive node that already has a finding.
-    pub(super) fn is_explained_by_node(&self, code: &str, step: usize) -> bool {
-        match self.plan.steps.get(step).map(|step| &step.action) {
-            Some(Action::Tx(tx)) => {
-                code == "infra/rpc" && self.node_index(&tx.node).is_some_and(|i| self.is_reported_down(i))
-            }
-            _ => false,
-        }
-    }
-
-    /// Whether the node has exited unexpectedly and has a finding for it, so that the judge no longer waits for it.
-    pub(super) fn has_crashed(&self, i: usize) -> bool {
-        self.nodes[i].crashed && !self.is_disabled(Invariant::Restarts)
+    pub(crate) fn is_explained_by_node(&self, code: &str, step: usize) -> bool {
+        let Action::Tx(tx) = &self.plan.steps[step].action else {
+            return false;
+        };
+        code == "infra/rpc" && self.node_index(&tx.node).is_some_and(|i| self.is_reported_down(i))
     }
 
     /// Reports a node that keeps returning a validator set without voting power. Runs on each sample, so at least once
     /// a second.
-    pub(super) fn check_zero_power(&mut self, i: usize, sent: Ms) {
-        let excused = self.is_rpc_excused(i) || self.infra_lost || self.ready.is_none();
+    pub(crate) fn check_zero_power(&mut self, i: usize, sent: Ms) {
+        let excused = self.is_rpc_excused(i) || self.run.infra_lost || self.run.ready.is_none();
         let node = &mut self.nodes[i];
         let Some((since, reported)) = &mut node.zero_power else {
             return;
@@ -257,26 +222,21 @@ impl Judge {
             return;
         }
         *reported = true;
-        let draft = DraftFinding {
-            node: Some(i),
-            height: Some(node.max_height),
-            expected: "a validator set with voting power, as no fault targets this node".to_owned(),
-            observed: format!(
-                "a validator set without any voting power for {}; it is ignored",
-                format_duration(duration)
-            ),
-            ..DraftFinding::new("liveness/invalid-response", Class::LivenessFailed, since)
-        };
-        self.add_finding(draft);
+        let duration = format_duration(duration);
+        let expected = "a validator set with voting power, as no fault targets this node";
+        let observed = format!("a validator set without any voting power for {duration}; it is ignored");
+        let draft = DraftFinding::new("liveness/invalid-response", since, expected, observed);
+        let height = node.max_height;
+        self.add_finding(draft.on_node(i).at_height(height));
     }
 
     /// Counts a sample toward the `max_lag` check.
-    pub(super) fn check_lag(&mut self, i: usize, height: u64, sent: Ms) {
-        // A slow response is compared with the quorum height at the time of its request.
-        let behind = self.blocks_behind(self.heights.quorum_at(sent), height);
+    pub(crate) fn check_lag(&mut self, i: usize, sample: &Sample) {
+        let (height, sent, behind) = (sample.height, sample.sent, self.lag(sample));
         let max = self.plan.invariants.max_lag;
-        let judged =
-            self.ready.is_some_and(|ready| sent >= ready) && !self.infra_lost && !self.is_disabled(Invariant::MaxLag);
+        let judged = self.run.ready.is_some_and(|ready| sent >= ready)
+            && !self.run.infra_lost
+            && !self.is_disabled(Invariant::MaxLag);
         let excused = !judged || behind <= max || self.is_lag_excused(i);
         let run = &mut self.nodes[i].behind;
         if excused {
@@ -291,16 +251,11 @@ impl Judge {
         if count != LAG_SAMPLES {
             return;
         }
-        let draft = DraftFinding {
-            node: Some(i),
-            height: Some(height),
-            expected: format!("at most {max} blocks behind the quorum"),
-            observed: format!(
-                "{behind} blocks behind in {LAG_SAMPLES} consecutive samples; {}",
-                self.describe_heights()
-            ),
-            ..DraftFinding::new("liveness/lag", Class::LivenessFailed, since)
-        };
+        let heights = self.describe_heights();
+        let expected = format!("at most {max} blocks behind the quorum");
+        let observed = format!("{behind} blocks behind in {LAG_SAMPLES} consecutive samples; {heights}");
+        let draft = DraftFinding::new("liveness/lag", since, expected, observed);
+        let draft = draft.on_node(i).at_height(height);
         // The node fell behind before that was observed, possibly while it was starved of CPU.
         let timeout = self.plan.invariants.max_stall;
         if self.report_unless_starved_since(draft, since.since(timeout), timeout) == Reported::Inconclusive {
@@ -309,179 +264,22 @@ impl Judge {
         }
     }
 
-    /// Processes an event of a node's process.
-    pub(super) fn on_node_event(&mut self, name: &str, event: &NodeEvent) {
-        let Some(i) = self.node_index(name) else { return };
-        let (now, node) = (self.now, &mut self.nodes[i]);
-        if matches!(event, NodeEvent::Exited { .. }) && node.alive != Some(false) {
-            let is_stale = node.last.as_ref().is_some_and(|last| now.since(last.sent) > MAX_GAP);
-            node.exited_unobserved = is_stale.then_some(now);
-        }
-        match event {
-            NodeEvent::Started { generation, .. } => self.on_process_started(i, *generation),
-            NodeEvent::Exited { requested: true, .. } => {
-                self.nodes[i].restarted = false;
-                self.on_requested_exit(i);
-            }
-            NodeEvent::Exited {
-                requested: false,
-                component,
-                code,
-                signal,
-                tail,
-                cause,
-                ..
-            } => {
-                self.nodes[i].alive = Some(false);
-                let exit = describe_exit(component, *code, *signal) + &crash::explanation(cause.as_deref(), tail);
-                self.nodes[i].exit = Some(exit.clone());
-                self.nodes[i].exit_code = *code;
-                self.attribute_halt_exit(i);
-                // A corrupted node that fails to start counts against the chain, even while the fault that held it down
-                // is being reverted.
-                let damaged = self.nodes[i].corruption == Corruption::Started;
-                if self.is_exit_excused(i) && !damaged {
-                    return;
-                }
-                self.nodes[i].restarts += 1;
-                self.nodes[i].crashed = true;
-                if self.is_disabled(Invariant::Restarts) || self.infra_lost {
-                    return;
-                }
-                // An exit during startup is not a liveness failure.
-                let (code, class) = match self.is_past_startup() {
-                    true => ("liveness/exit", Class::LivenessFailed),
-                    false => ("infra/exit-at-start", Class::Infrastructure),
-                };
-                self.add_finding(DraftFinding {
-                    node: Some(i),
-                    height: Some(self.nodes[i].max_height),
-                    expected: "no unexpected exit".to_owned(),
-                    observed: exit,
-                    ..DraftFinding::new(code, class, self.now)
-                });
-            }
-            NodeEvent::Wiped => {
-                self.mark_wiped_after_txs(i);
-                let node = &mut self.nodes[i];
-                node.wiped = self.now;
-                node.floor = 0;
-            }
-            NodeEvent::Damaged { .. } => {
-                let node = &mut self.nodes[i];
-                node.wiped = self.now;
-                node.floor = 0;
-                node.corruption = Corruption::Down;
-            }
-        }
-    }
-
-    fn on_process_started(&mut self, i: usize, generation: u32) {
-        self.mark_txs_stale(i);
-        self.record_restart(i);
-        let by_step = self.is_start_step_running(i);
-        let excused = by_step || self.is_restart_excused(i) || !self.is_past_startup();
-        let settle = self.plan.timeouts.settle;
-        let known = self.nodes[i].crashed;
-        let node = &mut self.nodes[i];
-        node.alive = Some(true);
-        node.restarted = generation > 1;
-        node.crashed = false;
-        node.exit_code = None;
-        if node.corruption == Corruption::Down {
-            node.corruption = Corruption::Started;
-        }
-        if !node.started || by_step {
-            node.started = true;
-            node.join_by = Some(self.now + settle);
-            self.views_stale = true;
-            self.update_mixed_periods();
-        }
-        if generation < 2 || excused || known {
-            return;
-        }
-        self.nodes[i].restarts += 1;
-        if self.is_disabled(Invariant::Restarts) || self.infra_lost {
-            return;
-        }
-        self.add_finding(DraftFinding {
-            node: Some(i),
-            height: Some(self.nodes[i].max_height),
-            expected: "no unexpected restart".to_owned(),
-            observed: format!("a process was restarted (start number {generation})"),
-            ..DraftFinding::new("liveness/restart", Class::LivenessFailed, self.now)
-        });
-    }
-
-    /// Processes a requested exit, which a step must explain.
-    fn on_requested_exit(&mut self, i: usize) {
-        self.nodes[i].alive = Some(false);
-        if self.is_restart_excused(i) || self.ready.is_none() || self.interrupted {
-            return;
-        }
-        self.nodes[i].crashed = true;
-        self.add_finding(DraftFinding {
-            node: Some(i),
-            height: Some(self.nodes[i].max_height),
-            expected: "faults affect only their targets".to_owned(),
-            observed: "the process was terminated, but no step targets this node".to_owned(),
-            ..DraftFinding::new("infra/fault-exceeded-scope", Class::Infrastructure, self.now)
-        });
-    }
-
-    fn is_start_step_running(&self, i: usize) -> bool {
-        let name = &self.nodes[i].name;
-        self.plan.steps.iter().any(|step| {
-            let runs = self
-                .steps
-                .get(step.index)
-                .is_some_and(|track| track.began.is_some() && track.ended.is_none());
-            runs && matches!(&step.action, Action::Start { nodes } if nodes.contains(name))
-        })
-    }
-
-    /// Processes an infrastructure error.
-    pub(super) fn on_infra_error(&mut self, code: &str, node: Option<&str>, expected: &str, observed: &str) {
-        if self.accepts_deletion(code) {
-            return;
-        }
-        self.deleted_externally |= self.ends_with_deletion(code);
-        self.infra_lost |= self.deleted_externally;
-        let i = node.and_then(|name| self.node_index(name));
-        if let Some(i) = i {
-            self.nodes[i].has_infra_error = true;
-        }
-        self.infra_lost |= INFRA_LOST_CODES.contains(&code);
-        // The component that maintained a fault may have released it.
-        self.mark_ending(|_| true);
-        // After an interruption, pending requests fail because the network is being torn down.
-        if self.interrupted {
-            return;
-        }
-        self.add_finding(DraftFinding {
-            node: i,
-            expected: expected.to_owned(),
-            observed: observed.to_owned(),
-            ..DraftFinding::new(code.to_owned(), Class::Infrastructure, self.now)
-        });
-    }
-
     /// Returns the longest poll delay since `since`.
     fn max_poll_delay(&self, since: Ms) -> Ms {
         let late = self.poll_delays.iter().rev().take_while(|(at, _)| *at >= since);
         late.map(|(_, by)| *by).max().unwrap_or_default()
     }
 
-    pub(super) fn describe_poll_delay(&self, since: Ms) -> String {
+    pub(crate) fn describe_poll_delay(&self, since: Ms) -> String {
         match self.max_poll_delay(since) {
             Ms(0) => String::new(),
             by => format!("; polls were up to {} late", format_duration(by)),
         }
     }
 
-    /// Returns the poll delay if trialnet was so starved of CPU since `since` that a timeout of `limit` proves nothing
+    /// Returns the poll delay if trialnet was so starved of CPU since `since` that a timeout of this length proves nothing
     /// about the chain.
-    pub(super) fn starvation_delay(&self, since: Ms, timeout: Ms) -> Option<Ms> {
+    pub(crate) fn starvation_delay(&self, since: Ms, timeout: Ms) -> Option<Ms> {
         let late = self.max_poll_delay(since);
         (late > tolerable_delay(timeout)).then_some(late)
     }
@@ -491,14 +289,12 @@ impl Judge {
     fn timer_start(&self, reported: Reported, from: Ms, timeout: Ms) -> Ms {
         let is_excessive = |(_, by): &&(Ms, Ms)| *by > tolerable_delay(timeout);
         let last = self.poll_delays.iter().rev().find(is_excessive);
-        let after = last
-            .filter(|_| reported == Reported::Inconclusive)
-            .map(|(at, _)| *at + Ms(1));
-        after.map_or(from, |after| from.max(after))
+        let last = last.filter(|_| reported == Reported::Inconclusive);
+        last.map_or(from, |(at, _)| from.max(*at + Ms(1)))
     }
 
     /// Reports a liveness failure, or `evidence/starved` if polls were too late to judge it.
-    pub(super) fn report_unless_starved(&mut self, draft: DraftFinding, timeout: Ms) -> Reported {
+    pub(crate) fn report_unless_starved(&mut self, draft: DraftFinding, timeout: Ms) -> Reported {
         let since = draft.since;
         self.report_unless_starved_since(draft, since, timeout)
     }
@@ -511,31 +307,16 @@ impl Judge {
             self.add_finding(draft);
             return Reported::Yes;
         };
-        self.add_finding(DraftFinding {
-            expected: format!(
-                "polls at most {} late, to evaluate: {}",
-                format_duration(tolerable_delay(timeout)),
-                draft.expected
-            ),
-            observed: format!("polls up to {} late, and {}", format_duration(late), draft.observed),
-            code: "evidence/starved".into(),
-            class: Class::Inconclusive,
-            ..draft
-        });
+        let (tolerable, late) = (format_duration(tolerable_delay(timeout)), format_duration(late));
+        let expected = format!("polls at most {tolerable} late, to evaluate: {}", draft.expected);
+        let observed = format!("polls up to {late} late, and {}", draft.observed);
+        let starved = DraftFinding::new("evidence/starved", draft.since, expected, observed);
+        self.add_finding(starved.on_node(draft.node).at_height(draft.height));
         Reported::Inconclusive
     }
 }
 
-/// Describes how a process exited.
-fn describe_exit(component: &str, code: Option<i32>, signal: Option<i32>) -> String {
-    match (code, signal) {
-        (_, Some(signal)) => format!("{component} was terminated by signal {signal}"),
-        (Some(code), None) => format!("{component} exited with code {code}"),
-        (None, None) => format!("{component} exited"),
-    }
-}
-
-/// Returns the longest poll delay that is tolerable when judging a timeout of `limit`.
+/// Returns the longest poll delay that is tolerable when judging this timeout.
 const fn tolerable_delay(timeout: Ms) -> Ms {
     Ms(timeout.0 / 5)
 }

@@ -1,39 +1,137 @@
-//! Validator set changes: when each takes effect, and block growth after one that halts the chain.
+//! The validator set: the effective voting powers, when each change takes effect, and block growth after a change that
+//! halts the chain.
 
 use std::collections::BTreeMap;
 
 use trialnet_model::membership::Membership;
 use trialnet_model::record::MembershipState;
-use trialnet_model::{Action, Ms, Step, Tx, TxBody};
+use trialnet_model::{Action, Ms, NodeName, Step, Tx, TxBody};
 
-use super::faults::CutBaseline;
-use super::{Judge, join_list};
+use crate::faults::views::CutBaseline;
+use crate::findings::DraftFinding;
+use crate::{Judge, join_list};
 
 /// The state of a step that changes the validator set.
 #[derive(Clone, Debug, Default)]
-pub(super) struct MembershipTrack {
+pub(crate) struct MembershipTrack {
     /// The applied changes, as (node, new power, height of the first validator set with that power).
     applied: Vec<(usize, u64, u64)>,
     /// The max height when the last change took effect, and any growth beyond it.
-    pub(super) cut: Option<CutBaseline>,
+    pub(crate) cut: Option<CutBaseline>,
     /// When a later step began to change the validator set or the set of running nodes.
-    pub(super) until: Option<Ms>,
+    pub(crate) until: Option<Ms>,
 }
 
 impl Judge {
+    /// Processes a reported validator set. The effective set is the one that most nodes last reported, with ties going
+    /// to the greater height; before any report it is the genesis set. A set without voting power is ignored, because
+    /// it would freeze the quorum height; [`Judge::check_zero_power`] reports it.
+    pub(crate) fn on_validator_set(&mut self, i: usize, sent: Ms, height: u64, powers: &BTreeMap<String, u64>) {
+        if powers.values().all(|power| *power == 0) {
+            self.nodes[i].zero_power.get_or_insert((sent, false));
+            return;
+        }
+        self.nodes[i].zero_power = None;
+        self.nodes[i].validators = Some((height, self.by_key_holder(powers)));
+        // If the mapping of keys to nodes is unknown, the scenario's voting powers apply.
+        if self.plan.network.knows_keys() {
+            self.update_powers();
+        } else {
+            self.check_attached_powers(i, powers);
+        }
+    }
+
+    /// Updates the voting powers from the effective validator set.
+    pub(crate) fn update_powers(&mut self) {
+        let mut sets: Vec<(usize, u64, &BTreeMap<String, u64>)> = Vec::new();
+        for (height, set) in self.nodes.iter().filter_map(|node| node.validators.as_ref()) {
+            match sets.iter_mut().find(|(_, _, known)| *known == set) {
+                Some((count, at, _)) => {
+                    *count += 1;
+                    *at = (*at).max(*height);
+                }
+                None => sets.push((1, *height, set)),
+            }
+        }
+        let Some((count, _, set)) = sets.into_iter().max_by_key(|(count, at, _)| (*count, *at)) else {
+            return;
+        };
+        let power_of = |name: &str| set.get(name).copied().unwrap_or(0);
+        let mut powers: Vec<u64> = self.nodes.iter().map(|node| power_of(&node.name)).collect();
+        let sum = |powers: &mut dyn Iterator<Item = &u64>| powers.fold(0, |sum: u64, power| sum.saturating_add(*power));
+        let foreign = sum(&mut set.values()).saturating_sub(sum(&mut powers.iter()));
+        powers.push(foreign);
+        if powers != self.net.powers {
+            self.net.powers = powers;
+            self.views_stale = true;
+            self.update_quorum_height(self.now);
+        }
+        if count * 2 > self.nodes.len() {
+            self.check_jailed();
+        }
+    }
+
+    /// Reports validators that lost their power without a step that removes it. The chain has jailed them, which
+    /// invalidates the earlier quorum analysis.
+    fn check_jailed(&mut self) {
+        if !self.plan.network.jails || self.run.power_mismatch {
+            return;
+        }
+        let voting = self.plan.network.nodes.iter().zip(&self.net.powers);
+        let lost = voting.filter(|(node, power)| node.power > 0 && **power == 0);
+        let is_removed = |name: &NodeName| {
+            self.plan
+                .power_changes()
+                .any(|(_, node, power)| node == name && power == 0)
+        };
+        let names = lost.map(|(node, _)| node.name.clone());
+        let names: Vec<NodeName> = names.filter(|name| !is_removed(name)).collect();
+        let Some(first) = names.first() else { return };
+        let node = self.node_index(first);
+        self.run.power_mismatch = true;
+        let expected = "validators keep their power unless a step changes it";
+        let observed = format!("the chain removed the voting power of {}", join_list(names));
+        self.report_infra_error(DraftFinding::new("infra/jailed", self.now, expected, observed).on_node(node));
+    }
+
+    /// Checks that the voting powers that attached nodes report match the scenario, on which the quorum analysis
+    /// relies: the same number of validators, with shares that differ by at most 1% of the total.
+    fn check_attached_powers(&mut self, i: usize, reported: &BTreeMap<String, u64>) {
+        if self.plan.network.attach.is_none() || self.run.power_mismatch {
+            return;
+        }
+        let voting = |powers: &mut dyn Iterator<Item = u64>| {
+            let mut powers: Vec<u64> = powers.filter(|power| *power > 0).collect();
+            powers.sort_unstable_by(|a, b| b.cmp(a));
+            powers
+        };
+        let declared = voting(&mut self.plan.network.nodes.iter().map(|node| node.power));
+        let observed = voting(&mut reported.values().copied());
+        let sum = |powers: &[u64]| powers.iter().map(|power| u128::from(*power)).sum::<u128>();
+        let (declared_total, observed_total) = (sum(&declared), sum(&observed));
+        let near = |(a, b): (&u64, &u64)| {
+            (u128::from(*a) * observed_total).abs_diff(u128::from(*b) * declared_total) * 100
+                <= declared_total * observed_total
+        };
+        if declared.len() == observed.len() && declared.iter().zip(&observed).all(near) {
+            return;
+        }
+        self.run.power_mismatch = true;
+        let shown = |powers: &[u64]| join_list(powers.iter().map(u64::to_string));
+        let expected = format!("validators with the scenario's voting powers: {}", shown(&declared));
+        let observed = format!("voting powers {}", shown(&observed));
+        self.report_infra_error(DraftFinding::new("infra/attach-powers", self.now, expected, observed).on_node(i));
+    }
+
     /// Processes the progress of a voting power change.
-    pub(super) fn on_membership(&mut self, id: &str, node: &str, power: u64, state: &MembershipState) {
+    pub(crate) fn on_membership(&mut self, id: &str, node: &str, power: u64, state: &MembershipState) {
         let (Some(step), Some(i)) = (self.membership_step(id), self.node_index(node)) else {
             return;
         };
         let MembershipState::InForce { height } = state else {
             return;
         };
-        let cut = CutBaseline {
-            from: self.now + self.grace_period(),
-            base: self.heights.max,
-            growth: None,
-        };
+        let cut = self.cut_baseline();
         let changed = self.memberships.entry(step).or_default();
         changed.applied.push((i, power, *height));
         changed.cut = Some(cut);
@@ -45,7 +143,7 @@ impl Judge {
     }
 
     /// Ends the halt window of earlier validator set changes if `action` may let the chain resume.
-    pub(super) fn end_membership_halts(&mut self, action: &Action) {
+    pub(crate) fn end_membership_halts(&mut self, action: &Action) {
         let changes = match action {
             Action::Start { .. } | Action::Heal { .. } | Action::Membership(_) => true,
             Action::Tx(Tx { body, .. }) => matches!(body, TxBody::Power { .. }),
@@ -60,7 +158,7 @@ impl Judge {
 
     /// Returns the baseline of the fault or validator set change `id`, and the time until which it certainly halts the
     /// chain. `None` if it is not verified yet.
-    pub(super) fn cut_of(&self, id: &str) -> Option<(&CutBaseline, Option<Ms>)> {
+    pub(crate) fn cut_of(&self, id: &str) -> Option<(&CutBaseline, Option<Ms>)> {
         if let Some(tracked) = self.faults.iter().find(|tracked| tracked.fault.id == id) {
             return Some((tracked.cut.as_ref()?, tracked.certain_until()));
         }
@@ -69,21 +167,21 @@ impl Judge {
     }
 
     /// Re-keys a validator set by the current holder of each key. The observer names keys after their original nodes.
-    pub(super) fn by_key_holder(&self, powers: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
+    pub(crate) fn by_key_holder(&self, powers: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
         let holder = |name: &String| match self.node_index(name) {
-            Some(i) => self.nodes[self.key_holders[i]].name.clone(),
+            Some(i) => self.nodes[self.nodes[i].key_holder].name.clone(),
             None => name.clone(),
         };
         powers.iter().map(|(name, power)| (holder(name), *power)).collect()
     }
 
     /// Swaps the keys of two nodes. The chain's validator set is unchanged, so the observer does not report it again.
-    pub(super) fn swap_keys(&mut self, from: &str, to: &str) {
+    pub(crate) fn swap_keys(&mut self, from: &str, to: &str) {
         let (Some(a), Some(b)) = (self.node_index(from), self.node_index(to)) else {
             return;
         };
-        for holder in &mut self.key_holders {
-            *holder = match *holder {
+        for node in &mut self.nodes {
+            node.key_holder = match node.key_holder {
                 holder if holder == a => b,
                 holder if holder == b => a,
                 other => other,
@@ -123,17 +221,16 @@ impl Judge {
     }
 
     /// Describes the validator set changes that a step made.
-    pub(super) fn describe_membership(&self, step: usize) -> String {
+    pub(crate) fn describe_membership(&self, step: usize) -> String {
         let applied = self.memberships.get(&step).map(|changed| changed.applied.as_slice());
         let mut at: BTreeMap<u64, Vec<String>> = BTreeMap::new();
         for (i, power, height) in applied.unwrap_or_default() {
-            at.entry(*height)
-                .or_default()
-                .push(format!("{}={power}", self.nodes[*i].name));
+            let change = format!("{}={power}", self.nodes[*i].name);
+            at.entry(*height).or_default().push(change);
         }
-        let by_height = at.into_iter();
-        join_list(
-            by_height.map(|(height, powers)| format!("{} in the validator set at height {height}", powers.join(", "))),
-        )
+        let describe = |(height, powers): (u64, Vec<String>)| {
+            format!("{} in the validator set at height {height}", powers.join(", "))
+        };
+        join_list(at.into_iter().map(describe))
     }
 }

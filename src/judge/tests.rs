@@ -22,6 +22,7 @@ mod upgrades;
 
 use std::collections::BTreeMap;
 
+use trialnet_model::error::InfraError;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::{
     FaultState, Header, NodeEvent, Phase, Record, RpcFailure, Sample, StepState, TimedRecord,
@@ -638,5 +639,14 @@ fn at_most(most: u64) -> Bounds {
     Bounds {
         at_least: None,
         at_most: Some(most),
+    }
+}
+
+/// Returns the record of an infrastructure error, optionally on a validator.
+fn infra_record(code: &str, node: Option<usize>, message: &str) -> Record {
+    let error = InfraError::new(serde_json::from_value(code.into()).unwrap(), message);
+    match node {
+        Some(i) => error.on_node(format!("validator-{i}")).into(),
+        None => error.into(),
     }
 }

@@ -1,17 +1,17 @@
 //! Upgrades: the progress of each node, the periods of mixed versions, and the gate between batches.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trialnet_model::crash::TAIL_LABEL;
 use trialnet_model::record::UpgradeState;
 use trialnet_model::upgrade::{KeyMove, Upgrade};
 use trialnet_model::verdict::{Class, MixedReport, MoveReport, UpgradeReport};
 use trialnet_model::{Action, Ms, NodeName, Step};
 
-use super::faults::FaultTrack;
-use super::findings::DraftFinding;
-use super::nodes::NodeTrack;
-use super::{Judge, join_list};
+use crate::faults::FaultTrack;
+use crate::findings::DraftFinding;
+use crate::nodes::NodeTrack;
+use crate::{Judge, join_list};
 
 /// How long the max height must stay unchanged for the chain to count as halted, unless three block times are longer.
 const MIN_HALT_TIME: Ms = Ms::secs(3);
@@ -27,9 +27,18 @@ pub enum GateStatus {
     Waiting(Option<NodeName>, String),
 }
 
+/// The state of all upgrades.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Upgrades {
+    /// Passed upgrade proposals whose height has not been reached, as (step ID, height).
+    pub(crate) proposals: Vec<(String, u64)>,
+    nodes: Vec<NodeUpgrade>,
+    mixed_periods: Vec<MixedPeriod>,
+}
+
 /// The upgrade or rollback of one node.
-#[derive(Clone, Debug)]
-pub(super) struct NodeUpgrade {
+#[derive(Clone, Debug, Default)]
+struct NodeUpgrade {
     step: usize,
     node: usize,
     from: String,
@@ -41,21 +50,21 @@ pub(super) struct NodeUpgrade {
     reported_version: Option<String>,
     genesis: Option<String>,
     gated: Option<Ms>,
-    failed: Option<(Ms, String)>,
+    failed: Option<Ms>,
 }
 
 /// A period in which the nodes ran different versions.
 #[derive(Clone, Debug)]
-pub(super) struct MixedPeriod {
+struct MixedPeriod {
     from: Ms,
     to: Option<Ms>,
-    versions: Vec<String>,
+    versions: BTreeSet<String>,
 }
 
 impl FaultTrack {
     /// Whether this is an upgrade batch that has not passed its gate. Until then, the upgrade explains any behavior of
     /// its nodes.
-    pub(super) const fn is_upgrading(&self) -> bool {
+    pub(crate) const fn is_upgrading(&self) -> bool {
         self.impact.upgrades && self.planned.is_some() && self.gated.is_none()
     }
 
@@ -68,7 +77,7 @@ impl FaultTrack {
 
 impl Judge {
     /// Processes the progress of a node's upgrade.
-    pub(super) fn on_upgrade(
+    pub(crate) fn on_upgrade(
         &mut self,
         id: &str,
         node: &str,
@@ -83,31 +92,26 @@ impl Judge {
         };
         let Some(i) = self.node_index(node) else { return };
         if *state == UpgradeState::Begun {
-            self.node_upgrades.push(NodeUpgrade {
+            self.upgrades.nodes.push(NodeUpgrade {
                 step,
                 node: i,
                 from: from.to_owned(),
                 to: to.to_owned(),
                 rollback,
                 begun: now,
-                replaced: None,
-                verified: None,
-                reported_version: None,
-                genesis: None,
-                gated: None,
-                failed: None,
+                ..NodeUpgrade::default()
             });
             return;
         }
         let known = |entry: &&mut NodeUpgrade| (entry.step, entry.node, entry.rollback) == (step, i, rollback);
-        let Some(entry) = self.node_upgrades.iter_mut().rev().find(known) else {
+        let Some(entry) = self.upgrades.nodes.iter_mut().rev().find(known) else {
             return;
         };
         match state {
             UpgradeState::Begun => {}
             UpgradeState::Replaced => {
                 entry.replaced = Some(now);
-                to.clone_into(&mut self.versions[i]);
+                to.clone_into(&mut self.nodes[i].version);
                 self.update_mixed_periods();
                 let plan = Arc::clone(&self.plan);
                 if let Action::Upgrade(Upgrade { keys: Some(keys), .. }) = &plan.steps[step].action
@@ -116,15 +120,11 @@ impl Judge {
                     self.swap_keys(&keys.from, &keys.to);
                 }
             }
-            UpgradeState::Verified {
-                reported_version: reported,
-            } => {
+            UpgradeState::Verified { reported_version } => {
                 entry.verified = Some(now);
-                entry.reported_version = Some(reported.clone());
+                entry.reported_version = Some(reported_version.clone());
             }
-            UpgradeState::Genesis {
-                reported_genesis: reported,
-            } => entry.genesis = Some(reported.clone()),
+            UpgradeState::Genesis { reported_genesis } => entry.genesis = Some(reported_genesis.clone()),
             UpgradeState::Gated { .. } => {
                 entry.gated = Some(now);
                 self.on_gate_passed(step, i, rollback);
@@ -134,21 +134,14 @@ impl Judge {
                 expected,
                 observed,
             } => {
-                entry.failed = Some((now, observed.clone()));
+                entry.failed = Some(now);
                 let (begun, text) = (entry.begun, self.with_exit(i, observed));
                 for at in self.batches_of(step, i, rollback) {
                     self.faults[at].failed = Some(now);
                 }
                 self.views_stale = true;
-                let height = self.nodes[i].last.as_ref().map(|observed| observed.height);
-                self.add_finding(DraftFinding {
-                    node: Some(i),
-                    height,
-                    expected: expected.clone(),
-                    observed: text,
-                    step: Some(step),
-                    ..DraftFinding::new(code.clone(), Class::ExpectationFailed, begun)
-                });
+                let draft = DraftFinding::new(code.clone(), begun, expected, text).with_class(Class::ExpectationFailed);
+                self.add_finding(draft.on_node(i).at_height(self.nodes[i].height()).in_step(step));
             }
         }
     }
@@ -171,7 +164,7 @@ impl Judge {
             let tracked = &self.faults[at];
             let passed = tracked.targets.iter().all(|node| {
                 let last = |entry: &&NodeUpgrade| (entry.step, entry.node, entry.rollback) == (step, *node, rollback);
-                self.node_upgrades.iter().rev().find(last).is_some_and(done)
+                self.upgrades.nodes.iter().rev().find(last).is_some_and(done)
             });
             if !passed {
                 continue;
@@ -207,42 +200,37 @@ impl Judge {
     }
 
     /// Updates the periods of mixed versions, once an upgrade has started.
-    pub(super) fn update_mixed_periods(&mut self) {
-        if self.node_upgrades.is_empty() {
+    pub(crate) fn update_mixed_periods(&mut self) {
+        if self.upgrades.nodes.is_empty() {
             return;
         }
-        let now = self.now;
-        let started = self.nodes.iter().zip(&self.versions).filter(|(node, _)| node.started);
-        let mut versions: Vec<String> = started.map(|(_, version)| version.clone()).collect();
-        versions.sort();
-        versions.dedup();
-        let open = self.mixed_periods.last_mut().filter(|mixed| mixed.to.is_none());
-        match (open, versions.len() > 1) {
-            (Some(open), true) if open.versions == versions => {}
-            (open, mixed) => {
-                if let Some(open) = open {
-                    open.to = Some(now);
-                }
-                if mixed {
-                    self.mixed_periods.push(MixedPeriod {
-                        from: now,
-                        to: None,
-                        versions,
-                    });
-                }
-            }
+        let from = self.now;
+        let started = self.nodes.iter().filter(|node| node.started);
+        let versions: BTreeSet<String> = started.map(|node| node.version.clone()).collect();
+        let periods = &mut self.upgrades.mixed_periods;
+        match periods.last_mut().filter(|mixed| mixed.to.is_none()) {
+            Some(open) if open.versions == versions => return,
+            Some(open) => open.to = Some(from),
+            None => {}
+        }
+        if versions.len() > 1 {
+            periods.push(MixedPeriod {
+                from,
+                to: None,
+                versions,
+            });
         }
     }
 
     /// Returns the status of a batch's gate. `id` is the batch's fault ID, and `goal` is the required quorum height.
     #[must_use]
     pub fn gate_status(&self, id: &str, goal: u64) -> GateStatus {
-        let Some(at) = self.faults.iter().position(|tracked| tracked.fault.id == id) else {
+        let Some(at) = self.fault_index(id) else {
             return GateStatus::Waiting(None, format!("unknown batch \"{id}\""));
         };
         let tracked = &self.faults[at];
-        let gone = |i: &&usize| self.nodes[**i].alive == Some(false) && !self.is_held_down(**i);
-        if let Some(i) = tracked.targets.iter().find(gone) {
+        let has_exited = |i: &&usize| self.nodes[**i].alive == Some(false) && !self.is_held_down(**i);
+        if let Some(i) = tracked.targets.iter().find(has_exited) {
             return GateStatus::Exited(self.nodes[*i].name.clone());
         }
         let (q, lag) = (self.heights.quorum, self.plan.invariants.max_lag);
@@ -250,7 +238,7 @@ impl Judge {
         let is_caught_up = |i: &usize| {
             let node = &self.nodes[*i];
             let near = |height: u64| self.blocks_behind(q, height) <= lag;
-            node.rpc_failure.is_none() && node.last.as_ref().is_some_and(|observed| near(observed.height))
+            node.rpc_failure.is_none() && node.height().is_some_and(near)
         };
         let lagging = if tracked.recovered.is_some() {
             tracked.targets.iter().copied().find(|i| !is_caught_up(i))
@@ -275,19 +263,14 @@ impl Judge {
 
     /// Attributes a node's exit to an upgrade that requires it to halt at this height, even if the step has not
     /// started.
-    pub(super) fn attribute_halt_exit(&mut self, i: usize) {
+    pub(crate) fn attribute_halt_exit(&mut self, i: usize) {
         let name = &self.nodes[i].name;
         let upgrades = self.plan.upgrades().map(|(_, upgrade)| upgrade);
-        let ends = |upgrade: &&Upgrade| {
-            upgrade
-                .halt
-                .is_some_and(|height| self.check_halt_exit(name, height) == Some(Ok(())))
-        };
-        let batches = upgrades.filter(ends).flat_map(|upgrade| &upgrade.batches);
-        let ids: Vec<String> = batches
-            .filter(|batch| batch.nodes().contains(name))
-            .map(|batch| batch.forward.id.clone())
-            .collect();
+        let halts_at = |height| self.check_halt_exit(name, height) == Some(Ok(()));
+        let halting = upgrades.filter(|upgrade| upgrade.halt.is_some_and(halts_at));
+        let batches = halting.flat_map(|upgrade| &upgrade.batches);
+        let batches = batches.filter(|batch| batch.nodes().contains(name));
+        let ids: Vec<String> = batches.map(|batch| batch.forward.id.clone()).collect();
         self.mark_started(&ids);
     }
 
@@ -317,9 +300,13 @@ impl Judge {
     }
 
     /// Attributes the halt to the upgrade step once the chain reaches the height of a passed upgrade plan.
-    pub(super) fn attribute_plan_halts(&mut self) {
+    pub(crate) fn attribute_plan_halts(&mut self) {
         let m = self.heights.max;
-        let reached: Vec<_> = self.proposals.extract_if(.., |(_, height)| *height <= m).collect();
+        let reached: Vec<_> = self
+            .upgrades
+            .proposals
+            .extract_if(.., |(_, height)| *height <= m)
+            .collect();
         for (id, _) in reached {
             let upgrades = self.plan.upgrades().filter(|(_, upgrade)| upgrade.id == id);
             let batches = upgrades.flat_map(|(_, upgrade)| &upgrade.batches);
@@ -342,8 +329,8 @@ impl Judge {
         if last.height > height {
             return Some(Err(format!("the node continued to height {}", last.height)));
         }
-        let still = MIN_HALT_TIME.max(Ms(3 * self.plan.network.block_time.0));
-        let long = last.sent.since(self.heights.max_grew) >= still;
+        let min_time = MIN_HALT_TIME.max(Ms(3 * self.plan.network.block_time.0));
+        let long = last.sent.since(self.heights.max_grew) >= min_time;
         (last.height == height && node.rpc_failure.is_none() && long).then_some(Ok(()))
     }
 
@@ -353,13 +340,13 @@ impl Judge {
         let matching = |(_, upgrade): &(&Step, &Upgrade)| upgrade.id == id;
         let step = self.plan.upgrades().find(matching).map(|(step, _)| step.index);
         let passed = |entry: &&NodeUpgrade| Some(entry.step) == step && !entry.rollback && entry.gated.is_some();
-        self.node_upgrades.iter().filter(passed).count()
+        self.upgrades.nodes.iter().filter(passed).count()
     }
 
     /// Whether no fault is known to hold any of these nodes down. A failed upgrade holds no node down.
     #[must_use]
     pub fn are_free(&self, nodes: &[NodeName]) -> bool {
-        let nodes: Vec<usize> = nodes.iter().filter_map(|node| self.node_index(node)).collect();
+        let nodes = self.node_indices(nodes);
         let holds = |tracked: &FaultTrack| {
             let taken = !tracked.halted_early || tracked.injected.is_some();
             !tracked.has_failed() && taken && nodes.iter().any(|i| tracked.holds_down(*i))
@@ -381,65 +368,32 @@ impl Judge {
     }
 
     /// Describes the result of an upgrade briefly.
-    pub(super) fn describe_upgrade(&self, step: usize, upgrade: &Upgrade) -> String {
+    pub(crate) fn describe_upgrade(&self, step: usize, upgrade: &Upgrade) -> String {
         let moved = self.upgraded_count(&upgrade.id);
-        let rolled_back = self
-            .node_upgrades
-            .iter()
-            .filter(|entry| entry.step == step && entry.rollback);
-        let rolled_back: Vec<String> = rolled_back
-            .filter(|entry| entry.gated.is_some())
-            .map(|entry| self.nodes[entry.node].name.clone())
-            .collect();
+        let is_rollback = |entry: &&NodeUpgrade| entry.step == step && entry.rollback && entry.gated.is_some();
+        let rolled_back = self.upgrades.nodes.iter().filter(is_rollback);
+        let rolled_back = Vec::from_iter(rolled_back.map(|entry| self.nodes[entry.node].name.clone()));
         if let Some(KeyMove { from, to, .. }) = &upgrade.keys {
             return match moved {
                 2 => format!("{to} validates with the key of {from}"),
                 _ => format!("{to} did not take over from {from}"),
             };
         }
-        let text = format!(
-            "{moved} of {} nodes upgraded to {}",
-            upgrade.nodes().count(),
-            upgrade.to
-        );
+        let total = upgrade.nodes().count();
+        let text = format!("{moved} of {total} nodes upgraded to {}", upgrade.to);
         if rolled_back.is_empty() {
             return text;
         }
         format!("{text}; rolled back: {}", join_list(rolled_back))
     }
 
-    /// Returns a finding's observation with a fatal log line of its node, which is more informative than the log's
-    /// tail: the first line since the upgrade began, or the last line for a liveness finding.
-    pub(super) fn with_fatal_line(&self, draft: &DraftFinding) -> String {
-        let observed = draft.observed.as_str();
-        let Some(i) = draft.node else {
-            return observed.to_owned();
-        };
-        let mut matching = self.fatal_lines.iter().filter(|(_, of, _)| *of == i);
-        let line = if draft.code.starts_with("upgrade/") {
-            matching.find(|(at, _, _)| *at >= draft.since)
-        } else if draft.code.starts_with("liveness/") {
-            matching.next_back()
-        } else {
-            None
-        };
-        let Some((_, _, line)) = line else {
-            return observed.to_owned();
-        };
-        let head = observed.split_once(TAIL_LABEL).map_or(observed, |(head, _)| head);
-        if head.contains(line.trim()) {
-            return head.to_owned();
-        }
-        format!("{head}; log: {line}")
-    }
-
-    pub(super) fn upgrade_reports(&self) -> Vec<UpgradeReport> {
+    pub(crate) fn upgrade_reports(&self) -> Vec<UpgradeReport> {
         let ms = |at: Ms| self.since_ready(at);
         let report = |(step, upgrade): (&Step, &Upgrade)| UpgradeReport {
             id: upgrade.id.clone(),
             step: step.index,
             to: upgrade.to.clone(),
-            nodes: (self.node_upgrades.iter())
+            nodes: (self.upgrades.nodes.iter())
                 .filter(|entry| entry.step == step.index)
                 .map(|entry| MoveReport {
                     node: self.nodes[entry.node].name.clone(),
@@ -452,32 +406,27 @@ impl Judge {
                     reported_version: entry.reported_version.clone(),
                     genesis: entry.genesis.clone(),
                     gated_ms: entry.gated.map(ms),
-                    failed_ms: entry.failed.as_ref().map(|(at, _)| ms(*at)),
+                    failed_ms: entry.failed.map(ms),
                 })
                 .collect(),
         };
         self.plan.upgrades().map(report).collect()
     }
 
-    pub(super) fn mixed_reports(&self) -> Vec<MixedReport> {
+    pub(crate) fn mixed_reports(&self) -> Vec<MixedReport> {
         let ms = |at: Ms| self.since_ready(at);
         let report = |mixed: &MixedPeriod| MixedReport {
-            versions: mixed.versions.clone(),
+            versions: mixed.versions.iter().cloned().collect(),
             from_ms: ms(mixed.from),
             to_ms: mixed.to.map(ms),
         };
-        self.mixed_periods.iter().map(report).collect()
+        self.upgrades.mixed_periods.iter().map(report).collect()
     }
 
     /// Returns the version that each node runs now; empty if no node was upgraded.
-    pub(super) fn current_versions(&self) -> std::collections::BTreeMap<NodeName, String> {
-        if self.node_upgrades.is_empty() {
-            return std::collections::BTreeMap::new();
-        }
-        let nodes = self.nodes.iter().zip(&self.versions);
-        nodes
-            .map(|(node, version)| (node.name.clone(), version.clone()))
-            .collect()
+    pub(crate) fn current_versions(&self) -> BTreeMap<NodeName, String> {
+        let nodes = self.nodes.iter().filter(|_| !self.upgrades.nodes.is_empty());
+        nodes.map(|node| (node.name.clone(), node.version.clone())).collect()
     }
 }
 

@@ -56,8 +56,7 @@ impl Resource {
     }
 }
 
-/// Whether a finding with this code reports an exhausted resource. Its `observed` text states the cause before the
-/// first `;`.
+/// Whether a finding with this code reports an exhausted resource.
 #[must_use]
 pub fn is_exhaustion(code: &str) -> bool {
     let resources = [Resource::Disk, Resource::FileDescriptors, Resource::Memory];

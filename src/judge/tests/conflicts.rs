@@ -165,7 +165,7 @@ fn two_nodes_are_enough_to_compare() {
     for (node, height) in [(0, 1), (1, 1), (0, 2), (0, 3), (2, 3)] {
         table.insert(node, height, "A", None, Ms(0));
     }
-    assert_eq!(table.count_compared(u64::MAX), 2);
+    assert_eq!(table.count_compared(..=u64::MAX), 2);
     let holes = [1, 2, 3, 4].map(|to| table.uncompared(to));
     assert_eq!(holes, [None, Some((1, 2)), Some((1, 2)), Some((2, 2))]);
 }

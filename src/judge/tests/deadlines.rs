@@ -20,12 +20,7 @@ impl Sim {
     }
 
     fn infra_error(&mut self, code: &str, node: Option<usize>) {
-        self.push(Record::InfraError {
-            code: code.to_owned(),
-            node: node.map(|i| format!("validator-{i}")),
-            expected: "it keeps running".to_owned(),
-            observed: "it did not".to_owned(),
-        });
+        self.push(infra_record(code, node, "it did not"));
     }
 
     pub(super) fn header(&mut self, i: usize, height: u64, hash: &str, parent: &str) {

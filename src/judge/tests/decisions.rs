@@ -434,12 +434,7 @@ fn a_load_that_sends_too_little_is_reported() {
     let mut plan = plan(4);
     let step = plan.with_load(100.0, &[0], 2000);
     let died = |sim: &mut Sim| {
-        sim.push(Record::InfraError {
-            code: "infra/supervisor-exited".to_owned(),
-            node: None,
-            expected: "a local supervisor".to_owned(),
-            observed: "it was killed".to_owned(),
-        });
+        sim.push(infra_record("infra/supervisor-exited", None, "it was killed"));
     };
     let removed = |sim: &mut Sim| sim.push(Record::Phase(Phase::TearingDown));
     let healthy = |_: &mut Sim| {};

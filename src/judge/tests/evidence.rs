@@ -269,12 +269,7 @@ fn observations_during_the_teardown_are_not_judged() {
 fn an_infra_error_gives_an_infrastructure_verdict() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    sim.push(Record::InfraError {
-        code: "infra/io".to_owned(),
-        node: Some("validator-2".to_owned()),
-        expected: "a file".to_owned(),
-        observed: "no space left".to_owned(),
-    });
+    sim.push(infra_record("infra/io", Some(2), "no space left"));
     assert_only_finding(&sim.tear_down(), "infra/io", Class::Infrastructure, Some(2));
 }
 
@@ -289,12 +284,7 @@ fn growth_after_a_lost_lease_is_not_a_violation() {
         sim.live = false;
         sim.run(3000);
         if lost {
-            sim.push(Record::InfraError {
-                code: "infra/lease-lost".to_owned(),
-                node: None,
-                expected: "a renewal".to_owned(),
-                observed: "none came".to_owned(),
-            });
+            sim.push(infra_record("infra/lease-lost", None, "none came"));
         }
         sim.live = true;
         sim.run(1000);
@@ -314,12 +304,7 @@ fn exits_after_the_local_supervisor_dies_are_not_reported() {
     let mut sim = Sim::up(&plan);
     sim.began(step);
     sim.run(1000);
-    sim.push(Record::InfraError {
-        code: "infra/supervisor-exited".to_owned(),
-        node: None,
-        expected: "a local supervisor".to_owned(),
-        observed: "it was killed".to_owned(),
-    });
+    sim.push(infra_record("infra/supervisor-exited", None, "it was killed"));
     sim.exited(0, false);
     sim.live = false;
     sim.mode = vec![Mode::Unreachable(RpcFailure::Refused); 4];
@@ -498,12 +483,7 @@ fn errors_after_an_interruption_are_not_reported() {
                 signal: "SIGINT".to_owned(),
             });
         }
-        sim.push(Record::InfraError {
-            code: "infra/supervisor-exited".to_owned(),
-            node: None,
-            expected: "a local supervisor that lives as long as the run".to_owned(),
-            observed: "it is gone".to_owned(),
-        });
+        sim.push(infra_record("infra/supervisor-exited", None, "it is gone"));
         let report = sim.tear_down();
         let (code, class) = match requested {
             true => ("run/interrupted", Class::Interrupted),

@@ -5,12 +5,7 @@ use super::*;
 const DISK_FULL: &str = "write wal: no space left on device";
 
 fn measure(sim: &mut Sim, code: &str) {
-    sim.push(Record::InfraError {
-        code: code.to_owned(),
-        node: None,
-        expected: "enough of it".to_owned(),
-        observed: "none is left".to_owned(),
-    });
+    sim.push(infra_record(code, None, "none is left"));
 }
 
 #[test]

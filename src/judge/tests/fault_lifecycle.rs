@@ -676,12 +676,7 @@ fn a_step_failure_caused_by_an_infra_error_adds_no_finding() {
         plan.with_fault("f", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.inject(0);
-        sim.push(Record::InfraError {
-            code: "infra/image".to_owned(),
-            node: Some(format!("validator-{node}")),
-            expected: String::new(),
-            observed: String::new(),
-        });
+        sim.push(infra_record("infra/image", Some(node), "it failed"));
         let state = StepState::Failed {
             code: "infra/fault-failed".to_owned(),
             class: Class::Infrastructure,

@@ -803,12 +803,7 @@ fn an_external_deletion_is_the_only_finding_with_or_without_a_fault() {
             if let Some(kill) = kill {
                 sim.kill(kill, 0);
             }
-            sim.push(Record::InfraError {
-                code: code.to_owned(),
-                node: names(&[1]).pop(),
-                expected: String::new(),
-                observed: "deleted externally".to_owned(),
-            });
+            sim.push(infra_record(code, Some(1), "deleted externally"));
             sim.exited(1, requested);
             sim.live = false;
             sim.run(8000);

@@ -8,14 +8,16 @@ use trialnet_model::record::Sample;
 use trialnet_model::verdict::Class;
 use trialnet_model::{Condition, Expect, ExpectScope, FaultDuration, Invariant, Ms, Window, quorum};
 
-use super::effects::in_flight_blocks;
-use super::faults::FaultTrack;
-use super::findings::DraftFinding;
-use super::{Judge, StepOutcome, format_duration};
+use crate::effects::in_flight_blocks;
+use crate::expect::conditions::describe_condition;
+use crate::expect::metrics::Comparison;
+use crate::faults::FaultTrack;
+use crate::findings::DraftFinding;
+use crate::{Judge, format_duration, join_list};
 
 /// The growth of the quorum height while one fault was active.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Commits {
+pub(crate) struct Commits {
     /// One poll interval after the fault was verified. A poll sent until then may return a block from before the fault.
     from: Ms,
     /// The highest height that any poll sent until `from` returned.
@@ -27,7 +29,7 @@ pub(super) struct Commits {
 }
 
 impl Commits {
-    pub(super) fn new(base: u64, verified: Ms, poll_interval: Ms) -> Self {
+    pub(crate) fn new(base: u64, verified: Ms, poll_interval: Ms) -> Self {
         Self {
             from: verified + poll_interval,
             base,
@@ -37,20 +39,20 @@ impl Commits {
     }
 
     /// Returns the number of blocks committed.
-    pub(super) const fn blocks(&self) -> u64 {
+    pub(crate) const fn blocks(&self) -> u64 {
         self.last.saturating_sub(self.base)
     }
 }
 
 /// The faults that an expectation started under, and the blocks committed while all of them were active.
 #[derive(Clone, Debug)]
-pub(super) struct FaultScope {
+pub(crate) struct FaultScope {
     /// Step IDs. The ID of a repeated fault stands for whichever repetition is active.
     faults: Vec<String>,
     /// Heights up to this one are already counted or discarded.
     cursor: u64,
     /// Blocks that show progress under the faults.
-    pub(super) blocks: u64,
+    pub(crate) blocks: u64,
 }
 
 impl FaultTrack {
@@ -67,29 +69,23 @@ impl FaultTrack {
 
 impl Judge {
     /// Returns the scope of an expectation that starts now, or `None` if no fault limits it.
-    pub(super) fn fault_scope(&self, expect: &Expect) -> Option<FaultScope> {
+    pub(crate) fn fault_scope(&self, expect: &Expect) -> Option<FaultScope> {
         // The other conditions do not become true merely because a fault ends.
-        let restored_by_revert = matches!(
-            expect.condition,
-            Condition::Progress { .. }
-                | Condition::Height(_)
-                | Condition::Tx { .. }
-                | Condition::Lag(_)
-                | Condition::Peers(_)
-        );
+        let restored_by_revert = match Comparison::of(&expect.condition) {
+            Some(comparison) => comparison.metric.restored_by_revert,
+            None => matches!(expect.condition, Condition::Progress { .. } | Condition::Tx { .. }),
+        };
         if !restored_by_revert || !matches!(expect.window, Window::Within(_)) {
             return None;
         }
         // An expectation that names a node which the fault has taken out is waiting for that node to return.
         let named: Vec<usize> = match expect.scope() {
-            ExpectScope::Nodes(names) => names.iter().filter_map(|name| self.node_index(name)).collect(),
+            ExpectScope::Nodes(names) => self.node_indices(names),
             ExpectScope::Network | ExpectScope::Unaffected => Vec::new(),
         };
         let awaits_target = |tracked: &FaultTrack| {
-            !tracked.impact.only_degrades()
-                && named
-                    .iter()
-                    .any(|i| tracked.targets.contains(i) && self.is_taken_out(*i))
+            let is_taken_out = |i: &usize| tracked.targets.contains(i) && self.is_taken_out(*i);
+            !tracked.impact.only_degrades() && named.iter().any(is_taken_out)
         };
         // Chaos faults and upgrade batches overlap a step by chance, and a restart is over when its step ends.
         let from_steps = self.faults.iter().filter(|tracked| {
@@ -115,9 +111,7 @@ impl Judge {
 
     /// Returns the repetition of a fault that is active now.
     fn active_repetition(&self, id: &str) -> Option<&FaultTrack> {
-        self.faults
-            .iter()
-            .find(|tracked| tracked.matches_id(id) && tracked.is_active(self.now))
+        self.repetitions(id).find(|tracked| tracked.is_active(self.now))
     }
 
     /// Whether it is too late to meet `condition` under a fault.
@@ -125,22 +119,18 @@ impl Judge {
     /// Progress adds up over repetitions, because each block is attributed when it is seen. Any other condition could
     /// become true between two repetitions and still hold in the next one, so it gets only one repetition.
     fn has_ended(&self, id: &str, condition: &Condition) -> bool {
-        let repeats = || {
-            self.faults
-                .iter()
-                .any(|tracked| tracked.matches_id(id) && tracked.is_pending_repeat())
-        };
+        let repeats = || self.repetitions(id).any(FaultTrack::is_pending_repeat);
         self.active_repetition(id).is_none() && !(matches!(condition, Condition::Progress { .. }) && repeats())
     }
 
     /// Whether all faults that the step started under are active; true for a step without any.
-    pub(super) fn is_in_scope(&self, step: usize) -> bool {
+    pub(crate) fn is_in_scope(&self, step: usize) -> bool {
         let mut faults = self.steps[step].scope.iter().flat_map(|scope| &scope.faults);
         faults.all(|id| self.active_repetition(id).is_some())
     }
 
     /// Attributes the blocks that a sample shows to the active faults, and to the expectations that started under them.
-    pub(super) fn count_blocks_under_faults(&mut self, sample: &Sample) {
+    pub(crate) fn count_blocks_under_faults(&mut self, sample: &Sample) {
         let (now, q) = (self.now, self.heights.quorum);
         for tracked in &mut self.faults {
             let is_active = tracked.is_active(now);
@@ -166,10 +156,7 @@ impl Judge {
                 // Growth that `expect.halt` would tolerate may have been in flight. It counts once more blocks follow.
                 Some(repetitions) if repetitions.iter().any(|tracked| q <= self.in_flight_limit(tracked)) => continue,
                 Some(repetitions) => {
-                    let bases = repetitions
-                        .iter()
-                        .filter_map(|tracked| tracked.commits)
-                        .map(|commits| commits.base);
+                    let bases = repetitions.iter().filter_map(|tracked| Some(tracked.commits?.base));
                     q.saturating_sub(bases.fold(scope.cursor, u64::max))
                 }
             };
@@ -187,18 +174,13 @@ impl Judge {
     }
 
     /// Decides an unmet expectation if one of the faults that it started under has ended. Returns whether it did.
-    pub(super) fn decide_if_fault_ended(&mut self, step: usize, expect: &Expect) -> bool {
+    pub(crate) fn decide_if_fault_ended(&mut self, step: usize, expect: &Expect) -> bool {
         let mut faults = self.steps[step].scope.iter().flat_map(|scope| &scope.faults);
         let Some(id) = faults.find(|id| self.has_ended(id, &expect.condition)).cloned() else {
             return false;
         };
         // The infrastructure error that ended the fault also ends the run, and is the cause to report.
-        if self
-            .findings
-            .entries
-            .iter()
-            .any(|entry| entry.draft.class == Class::Infrastructure)
-        {
+        if self.findings.drafts().any(|draft| draft.class == Class::Infrastructure) {
             return false;
         }
         let when = format!("while \"{id}\" is active");
@@ -211,16 +193,10 @@ impl Judge {
             return true;
         }
         let observed = format!("\"{id}\" ended first; {}", self.describe(expect, step));
-        self.add_finding(DraftFinding {
-            expected: format!(
-                "{} {when}; hold the fault until a `heal` step, or wait for its `expect.recovery` first",
-                super::expect::describe_condition(&expect.condition)
-            ),
-            observed: observed.clone(),
-            step: Some(step),
-            ..DraftFinding::new("evidence/fault-ended", Class::Inconclusive, self.now)
-        });
-        self.decide(step, StepOutcome::Inconclusive(observed));
+        let help = "hold the fault until a `heal` step, or wait for its `expect.recovery` first";
+        let expected = format!("{} {when}; {help}", describe_condition(expect));
+        let draft = DraftFinding::new("evidence/fault-ended", self.now, expected, observed);
+        self.mark_inconclusive(step, draft);
         true
     }
 
@@ -229,17 +205,16 @@ impl Judge {
         let limit = self.stall_limit();
         let stalled = |tracked: &FaultTrack| {
             let from = tracked.commits?.grew.max(self.liveness_view.live_since?);
-            let until = self
-                .stall_confirmed_until()?
-                .min(tracked.active_until().unwrap_or(self.now));
+            let active_until = tracked.active_until().unwrap_or(self.now);
+            let until = self.stall_confirmed_until()?.min(active_until);
             Some(until.since(from) > limit && self.starvation_delay(from, limit).is_none())
         };
-        let mut repetitions = self.faults.iter().filter(|tracked| tracked.matches_id(id));
+        let mut repetitions = self.repetitions(id);
         !self.is_disabled(Invariant::MaxStall) && repetitions.any(|tracked| stalled(tracked) == Some(true))
     }
 
     /// Whether a progress expectation lacks only blocks that were committed but cannot be attributed to its faults.
-    pub(super) fn has_unattributed_progress(&self, step: usize, blocks: u64) -> bool {
+    pub(crate) fn has_unattributed_progress(&self, step: usize, blocks: u64) -> bool {
         let track = &self.steps[step];
         let stalled = |scope: &FaultScope| scope.faults.iter().any(|id| self.stalled_under(id));
         track.scope.as_ref().is_some_and(|scope| !stalled(scope))
@@ -247,8 +222,8 @@ impl Judge {
     }
 
     /// Describes the progress under a step's faults, for example `5 blocks were committed during "victim"`.
-    pub(super) fn describe_scoped_progress(&self, scope: &FaultScope) -> String {
-        let names = super::join_list(scope.faults.iter().map(|id| format!("\"{id}\"")));
+    pub(crate) fn describe_scoped_progress(&self, scope: &FaultScope) -> String {
+        let names = join_list(scope.faults.iter().map(|id| format!("\"{id}\"")));
         match scope.blocks {
             0 => {}
             1 => return format!("1 block was committed during {names}"),
@@ -260,17 +235,12 @@ impl Judge {
         };
         let set: Vec<usize> = scope.faults.iter().filter_map(latest).collect();
         let repetitions = || set.iter().map(|at| &self.faults[*at]);
-        let from = repetitions()
-            .filter_map(|tracked| tracked.verified)
-            .max()
-            .unwrap_or(self.now);
+        let from = repetitions().filter_map(|tracked| tracked.verified).max();
         let until = repetitions()
             .filter_map(FaultTrack::active_until)
             .fold(self.now, Ms::min);
-        let mut text = format!(
-            "no block was committed during {names} ({})",
-            format_duration(until.since(from))
-        );
+        let duration = format_duration(until.since(from.unwrap_or(self.now)));
+        let mut text = format!("no block was committed during {names} ({duration})");
         if repetitions().all(|tracked| tracked.commits.is_some_and(|commits| commits.blocks() > 0)) {
             text += ", apart from blocks before this step or in flight";
         }

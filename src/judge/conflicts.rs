@@ -1,0 +1,229 @@
+//! Reports forks, diverging application states, and nodes that contradict their own earlier reports.
+
+use std::collections::BTreeSet;
+
+use trialnet_model::record::Header;
+use trialnet_model::{Invariant, Ms};
+
+use crate::Judge;
+use crate::agreement::{AgreementTable, Conflict, Group, HashMatch};
+use crate::findings::{DraftFinding, FindingEntry, FindingLog};
+
+/// How long reporting a hash conflict waits for the remaining reachable nodes. The first two hashes do not show which
+/// node is in the minority.
+const CONFLICT_WAIT: Ms = Ms(2000);
+
+/// How long reporting a hash conflict waits if the largest groups of nodes are tied.
+const TIED_CONFLICT_WAIT: Ms = Ms::secs(20);
+
+/// The maximum number of stored parent hash mismatches.
+const MAX_MISMATCHES: usize = 1000;
+
+/// A header whose parent hash differs from the hash that the same node reported for the previous height.
+#[derive(Clone, Debug)]
+struct ParentMismatch {
+    node: usize,
+    height: u64,
+    /// The hash that the node reported for the previous height.
+    below: String,
+    parent: String,
+    since: Ms,
+    faults: Vec<String>,
+}
+
+/// The reported hashes, and the conflicts between them.
+#[derive(Clone, Debug)]
+pub(crate) struct Agreement {
+    pub(crate) blocks: AgreementTable,
+    pub(crate) states: AgreementTable,
+    mismatches: Vec<ParentMismatch>,
+    /// Whether there is new evidence since conflicts were last announced.
+    changed: bool,
+    /// The code and node of each finding that [`Judge::feed`] has already returned.
+    announced: BTreeSet<(String, Option<usize>)>,
+}
+
+impl Agreement {
+    pub(crate) fn new(nodes: usize) -> Self {
+        Self {
+            blocks: AgreementTable::new(nodes),
+            states: AgreementTable::new(nodes),
+            mismatches: Vec::new(),
+            changed: false,
+            announced: BTreeSet::new(),
+        }
+    }
+}
+
+impl Judge {
+    /// Compares the block hash that a node reported for a height.
+    pub(crate) fn compare_hash(&mut self, i: usize, height: u64, hash: &str, header: Option<&Header>) {
+        let result = self.compare(|agreement| &mut agreement.blocks, (i, height), hash, header);
+        if let HashMatch::Changed { previous } = result
+            && !self.is_disabled(Invariant::HashChange)
+        {
+            let expected = format!("hash {previous}, as this node reported before");
+            let observed = format!("hash {hash}");
+            let draft = DraftFinding::new("safety/hash-change", self.now, expected, observed);
+            self.add_finding(draft.on_node(i).at_height(height));
+        }
+        let Some(header) = header else { return };
+        if height < 2 || header.parent.is_empty() || self.is_disabled(Invariant::ParentLink) {
+            return;
+        }
+        if let Some(below) = self.agreement.blocks.hash_from(i, height - 1)
+            && below != header.parent
+            && self.agreement.mismatches.len() < MAX_MISMATCHES
+        {
+            self.agreement.mismatches.push(ParentMismatch {
+                node: i,
+                height,
+                below: below.to_owned(),
+                parent: header.parent.clone(),
+                since: self.now,
+                faults: self.active_fault_ids(),
+            });
+            self.agreement.changed = true;
+        }
+    }
+
+    /// Compares the application state that a node reported after a height.
+    pub(crate) fn compare_state(&mut self, i: usize, height: u64, hash: &str) {
+        self.compare(|agreement| &mut agreement.states, (i, height), hash, None);
+    }
+
+    /// Adds a node's hash for a height to one of the tables. A new conflict is tagged with the active faults.
+    fn compare(
+        &mut self,
+        table: fn(&mut Agreement) -> &mut AgreementTable,
+        (i, height): (usize, u64),
+        hash: &str,
+        header: Option<&Header>,
+    ) -> HashMatch {
+        let was_agreed = !table(&mut self.agreement).conflicts.contains_key(&height);
+        let result = table(&mut self.agreement).insert(i, height, hash, header, self.now);
+        if result != HashMatch::Agrees {
+            self.agreement.changed = true;
+            let faults = self.active_fault_ids();
+            if was_agreed && let Some(conflict) = table(&mut self.agreement).conflicts.get_mut(&height) {
+                conflict.faults = faults;
+            }
+        }
+        result
+    }
+
+    /// Returns the findings about conflicts that can be reported and were not returned before.
+    pub(crate) fn take_new_conflicts(&mut self) -> Vec<FindingEntry> {
+        if !self.agreement.changed || !self.is_conflict_reportable() {
+            return Vec::new();
+        }
+        self.agreement.changed = false;
+        let mut entries = self.conflict_findings();
+        let announced = &mut self.agreement.announced;
+        entries.retain(|entry| announced.insert((entry.draft.code.to_string(), entry.draft.node)));
+        entries
+    }
+
+    /// Whether some conflict can be reported: every reachable node has reported that height, or the wait has expired.
+    fn is_conflict_reportable(&self) -> bool {
+        let is_missing = |i: usize, conflict: &Conflict| {
+            !self.is_rpc_excused(i) && !conflict.groups.iter().any(|group| group.members.contains(i))
+        };
+        let all_reported = |conflict: &Conflict| !(0..self.nodes.len()).any(|i| is_missing(i, conflict));
+        let is_due = |conflict: &Conflict| self.now > conflict_deadline(conflict) || all_reported(conflict);
+        // A second report of the previous height shows whether that height is the wrong one.
+        let is_decided = |link: &ParentMismatch| {
+            self.now > link.since + CONFLICT_WAIT || self.agreement.blocks.reporter_count(link.height - 1) >= 2
+        };
+        self.conflicts().any(is_due) || self.parent_mismatches().any(is_decided)
+    }
+
+    /// Returns the next time at which the wait for a conflict expires.
+    pub(crate) fn conflict_due(&self) -> Option<Ms> {
+        let conflicts = self.conflicts().map(conflict_deadline);
+        let links = self.parent_mismatches().map(|link| link.since + CONFLICT_WAIT);
+        let due = conflicts.chain(links).filter(|due| *due >= self.now).min();
+        due.filter(|_| self.agreement.changed)
+    }
+
+    fn conflicts(&self) -> impl Iterator<Item = &Conflict> {
+        let tables = [&self.agreement.blocks, &self.agreement.states].into_iter();
+        let conflicts = tables.flat_map(|table| table.conflicts.values());
+        conflicts.filter(|conflict| conflict.is_between_nodes())
+    }
+
+    /// Returns the parent hash mismatches, except those whose previous height has a conflict and so has the same cause.
+    fn parent_mismatches(&self) -> impl Iterator<Item = &ParentMismatch> {
+        let undisputed = |link: &&ParentMismatch| !self.agreement.blocks.conflicts.contains_key(&(link.height - 1));
+        self.agreement.mismatches.iter().filter(undisputed)
+    }
+
+    /// Returns the findings about conflicts, based on all reports so far: one for each code and node.
+    pub(crate) fn conflict_findings(&self) -> Vec<FindingEntry> {
+        let mut log = FindingLog::default();
+        if !self.is_disabled(Invariant::Fork) {
+            self.add_conflict_findings(&self.agreement.blocks, "safety/fork", "block", &mut log);
+        }
+        if !self.is_disabled(Invariant::AppState) {
+            self.add_conflict_findings(
+                &self.agreement.states,
+                "safety/app-state",
+                "application state",
+                &mut log,
+            );
+        }
+        for link in self.parent_mismatches() {
+            let (below, previous) = (&link.below, link.height - 1);
+            let expected = format!("parent {below}, as this node reported for height {previous}");
+            let observed = format!("parent {}", link.parent);
+            let draft = DraftFinding::new("safety/parent-link", link.since, expected, observed);
+            log.add(draft.on_node(link.node).at_height(link.height), link.faults.clone());
+        }
+        log.entries
+    }
+
+    /// Adds a finding for each node outside the largest group of a conflict. `item` names what the table's hashes cover.
+    fn add_conflict_findings(&self, table: &AgreementTable, code: &'static str, item: &str, log: &mut FindingLog) {
+        let conflicts = table
+            .conflicts
+            .iter()
+            .filter(|(_, conflict)| conflict.is_between_nodes());
+        // In a tie, suspect the nodes that are in the minority at another height, or that contradict themselves.
+        let clear = conflicts.clone().filter(|(_, conflict)| !conflict.is_tied());
+        let minorities = clear.flat_map(|(_, conflict)| conflict.split_majority(&BTreeSet::new()).1);
+        let mut suspects: BTreeSet<usize> = minorities.flat_map(|group| group.members.iter()).collect();
+        suspects.extend(self.parent_mismatches().map(|link| link.node));
+        for (height, conflict) in conflicts {
+            let (most, others) = conflict.split_majority(&suspects);
+            let expected = format!("one {item} per height: {}", self.describe_group(most));
+            for group in others {
+                let draft = DraftFinding::new(code, conflict.since, &expected, self.describe_group(group));
+                for node in group.members.iter() {
+                    log.add(draft.clone().on_node(node).at_height(*height), conflict.faults.clone());
+                }
+            }
+        }
+        if let Some(entry) = log.entries.last_mut() {
+            entry.repeats += table.overflow;
+        }
+    }
+
+    fn describe_group(&self, group: &Group) -> String {
+        let mut text = format!("{} from {}", group.hash, self.nodes[group.first].name);
+        let others = group.members.len().saturating_sub(1);
+        text.extend((others > 0).then(|| format!(" and {others} more")));
+        text.extend(group.header.as_deref().map(|header| {
+            let (height, parent, time) = (header.height, &header.parent, &header.time);
+            format!(" (height {height}, parent {parent}, time {time})")
+        }));
+        text
+    }
+}
+
+/// Returns until when reporting a conflict waits for the remaining nodes.
+fn conflict_deadline(conflict: &Conflict) -> Ms {
+    match conflict.is_tied() {
+        true => conflict.since + TIED_CONFLICT_WAIT,
+        false => conflict.since + CONFLICT_WAIT,
+    }
+}

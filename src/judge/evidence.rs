@@ -1,0 +1,194 @@
+//! Checks at the end of a run that there is evidence for a pass.
+
+use trialnet_model::verdict::{Class, Coverage};
+use trialnet_model::{Action, FaultDuration, Invariant, Ms};
+
+use crate::findings::DraftFinding;
+use crate::nodes::NodeTrack;
+use crate::steps::StepTrack;
+use crate::{Judge, MAX_GAP, StepOutcome, format_duration, join_list};
+
+/// The number of blocks after which application states must have been observed. They are polled only once a second.
+const APP_STATE_MIN_BLOCKS: u64 = 10;
+
+const NEVER_STARTED: &str = "it never started";
+const UNCONFIRMED: &str = "no confirmation was recorded";
+
+impl Judge {
+    /// Returns the number of required heights that were not compared, and the first of them. A height is required only
+    /// if at least two nodes that no declared fault has taken out have reached it.
+    pub(crate) fn uncompared_heights(&self) -> Option<(u64, u64)> {
+        let free = |(i, node): (usize, &NodeTrack)| {
+            (node.started && !node.has_infra_error && !self.is_taken_out(i)).then_some(node.max_height)
+        };
+        let mut best: Vec<u64> = self.nodes.iter().enumerate().filter_map(free).collect();
+        best.sort_unstable_by(|a, b| b.cmp(a));
+        let second = self.pending.final_height(best.get(1).copied().unwrap_or(0));
+        let uncompared = self.agreement.blocks.uncompared(self.coverage_height()?.min(second));
+        uncompared.filter(|_| !self.is_disabled(Invariant::Coverage))
+    }
+
+    /// Returns the height up to which blocks must be compared: the quorum height at the end of the last step. If the
+    /// run did not get that far, it uses two seconds before the end, because headers are fetched after heights.
+    fn coverage_height(&self) -> Option<u64> {
+        let q = self.settle.coverage_goal.or_else(|| {
+            let end = self.run.closed.unwrap_or(self.now);
+            self.run.ready?;
+            Some(self.heights.quorum_at(Ms(end.0.saturating_sub(2000))))
+        });
+        q.map(|q| self.pending.final_height(q))
+    }
+
+    pub(crate) fn coverage(&self) -> Coverage {
+        let goal = self.coverage_height().unwrap_or(0);
+        let holes = self.agreement.blocks.uncompared(goal).map_or(0, |(count, _)| count);
+        // An aborted run has no goal of its own, and its findings may concern its very last heights.
+        let compared = self
+            .agreement
+            .blocks
+            .count_compared(..=self.settle.coverage_goal.map_or(u64::MAX, |_| goal));
+        Coverage {
+            compared,
+            total: compared.saturating_add(holes),
+            app_states: self.agreement.states.count_compared(..),
+        }
+    }
+
+    /// Returns the most severe class so far.
+    fn worst_class(&self) -> Class {
+        let entries = self.findings.entries.iter().map(|entry| self.to_finding(entry).class);
+        let conflicts = self.conflict_findings().into_iter().map(|entry| entry.draft.class);
+        entries.chain(conflicts).min().unwrap_or(Class::Passed)
+    }
+
+    /// Reports missing evidence at the end of observation, unless the run has already failed for a known reason.
+    pub(crate) fn check_evidence(&mut self) {
+        if self.settle.mark.is_some() && !self.settle.judged && self.worst_class() >= Class::Inconclusive {
+            let missing = self.unmet_recovery();
+            if missing.iter().any(|(i, _)| i.is_some()) {
+                let missing = join_list(missing.into_iter().map(|(_, text)| text));
+                let expected = "the run waits until recovery after the last step completes or times out";
+                let observed = format!("still waiting for {missing}");
+                self.add_finding(DraftFinding::new(
+                    "evidence/not-evaluated",
+                    self.now,
+                    expected,
+                    observed,
+                ));
+            }
+        }
+        let Some(ready) = self.run.ready.filter(|_| self.worst_class() >= Class::Inconclusive) else {
+            return;
+        };
+        let now = self.now;
+        if self.nodes.iter().all(|node| node.last.is_none()) {
+            let expected = "status samples from the nodes";
+            let observed = "no node returned a sample";
+            self.add_finding(DraftFinding::new("evidence/no-samples", ready, expected, observed));
+            return;
+        }
+        for i in 0..self.nodes.len() {
+            if self.is_rpc_excused(i) || self.is_taken_out(i) {
+                continue;
+            }
+            let polled_at = self.nodes[i].last_polled.unwrap_or(ready);
+            if self.nodes[i].last.is_none() {
+                let expected = "a sample from each started node that has no declared fault";
+                let draft = DraftFinding::new("evidence/unreachable", ready, expected, "no sample");
+                self.add_finding(draft.on_node(i));
+            } else if now.since(polled_at) > MAX_GAP.max(self.plan.invariants.max_stall) {
+                self.report_gap(i, polled_at, now.since(polled_at));
+            }
+        }
+        let met = |track: &StepTrack| matches!(track.decided, Some((_, StepOutcome::Met(_))));
+        if self.heights.quorum <= self.run.ready_height && !self.steps.iter().any(met) {
+            let heights = self.describe_heights();
+            let expected = "a met expectation, or new blocks";
+            let observed = format!("no expectation was met and no block was committed; {heights}");
+            let draft = DraftFinding::new("evidence/no-progress", ready, expected, observed);
+            self.add_finding(draft.at_height(self.heights.quorum));
+        }
+        self.check_load_commits();
+        self.check_app_state_evidence(ready);
+
+        if let Some((count, first)) = self.uncompared_heights() {
+            let expected = "the hash of every height from at least two nodes";
+            let observed = format!("{count} heights from fewer than two nodes, starting at {first}");
+            let draft = DraftFinding::new("evidence/coverage", ready, expected, observed);
+            self.add_finding(draft.at_height(first));
+        }
+    }
+
+    /// Checks that a long enough run has observed some application state. Common heights cannot be required, because
+    /// some binaries report only their current state.
+    fn check_app_state_evidence(&mut self, ready: Ms) {
+        let responded = self.nodes.iter().filter(|node| node.last.is_some()).count();
+        let long =
+            self.blocks_behind(self.heights.quorum, 0) >= APP_STATE_MIN_BLOCKS && self.now.since(ready) >= MAX_GAP;
+        if self.is_disabled(Invariant::AppState) || responded < 2 || !long || !self.agreement.states.is_empty() {
+            return;
+        }
+        let expected = "application states from the nodes, for comparison";
+        let observed = "no node returned an application state";
+        let draft = DraftFinding::new("evidence/app-state", ready, expected, observed);
+        self.add_finding(draft.at_height(self.heights.quorum));
+    }
+
+    /// Returns the findings for evidence that is missing after the last record.
+    pub(crate) fn missing_at_end(&self) -> Vec<DraftFinding> {
+        let now = self.now;
+        if self.run.ended.is_none() {
+            let expected = "records up to the end of the run";
+            let observed = format!("the records end {} after the start", format_duration(now));
+            return vec![DraftFinding::new("run/incomplete", now, expected, observed)];
+        }
+        let (worst, mut missing) = (self.worst_class(), Vec::new());
+        if worst < Class::Inconclusive {
+            return missing;
+        }
+        let mut add = |code, step: Option<usize>, since, expected: &str, observed: &str| {
+            missing.push(DraftFinding::new(code, since, expected, observed).in_step(step));
+        };
+        if self.run.ready.is_none() {
+            let awaited = self.waiting_for_ready().unwrap_or("the `ready` record".into());
+            let observed = format!("waiting for {awaited}");
+            add("evidence/not-ready", None, now, "a network that is ready", &observed);
+        }
+        for (step, track) in self.plan.steps.iter().zip(&self.steps) {
+            let done = match step.action {
+                Action::Expect(_) => track.decided.is_some(),
+                _ => track.ended.is_some(),
+            };
+            if !done {
+                let expected = format!("step {} ({}) completes", step.index + 1, self.step_title(step));
+                let (since, observed) = track.began.map_or((now, NEVER_STARTED), |at| (at, "it did not finish"));
+                add("evidence/not-evaluated", Some(step.index), since, &expected, observed);
+            }
+        }
+        for tracked in self.faults.iter().filter(|tracked| !tracked.has_failed()) {
+            let (id, step) = (&tracked.fault.id, tracked.step);
+            if let (Some(planned), None) = (tracked.planned, tracked.verified)
+                && tracked.fault.duration != FaultDuration::Immediate
+            {
+                let expected = format!("a probe confirms the effect of \"{id}\"");
+                add("evidence/fault-unverified", step, planned, &expected, UNCONFIRMED);
+            }
+            let step_ended = |step: usize| self.steps[step].ended.is_some();
+            if tracked.is_pending_repeat() && tracked.planned.is_none() && step.is_some_and(step_ended) {
+                let expected = format!("\"{id}\" starts at its scheduled time");
+                add("evidence/not-evaluated", step, now, &expected, NEVER_STARTED);
+            }
+            let ended = tracked.reverted.or(tracked.verified.filter(|_| !tracked.may_persist()));
+            if let (Some(reverted), None) = (ended, tracked.revert_verified) {
+                let expected = format!("a probe confirms the revert of \"{id}\"");
+                add("evidence/revert-unverified", step, reverted, &expected, UNCONFIRMED);
+            }
+        }
+        missing.extend(self.missing_chaos_evidence());
+        if missing.is_empty() && worst == Class::Passed && self.run.running.is_some() && self.settle.mark.is_none() {
+            let (expected, observed) = ("recovery after the last step", "the run ended before it was judged");
+            missing.push(DraftFinding::new("evidence/not-evaluated", now, expected, observed));
+        }
+        missing
+    }
+}

@@ -1,0 +1,223 @@
+//! Checks and describes the condition of an expectation at one moment.
+
+use trialnet_model::record::BalancesResult;
+use trialnet_model::{Condition, Expect, ExpectScope, SyncMode, Window};
+
+use crate::expect::metrics::{Comparison, SLOW_READ, in_bounds};
+use crate::nodes::NodeTrack;
+use crate::{Judge, join_list};
+
+/// Whether a condition holds in the observations since the step started. Ordered from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Check {
+    Holds,
+    /// The observations are incomplete.
+    Unobserved,
+    Fails,
+    /// The condition can no longer become true.
+    Impossible,
+}
+
+impl From<Option<bool>> for Check {
+    fn from(holds: Option<bool>) -> Self {
+        match holds {
+            Some(true) => Self::Holds,
+            Some(false) => Self::Fails,
+            None => Self::Unobserved,
+        }
+    }
+}
+
+/// Returns the code of a failed expectation, and a description of its condition.
+pub(crate) fn define(condition: &Condition) -> (&'static str, String) {
+    match condition {
+        Condition::Progress { blocks } => ("expect/progress", format!("{blocks} more blocks")),
+        Condition::Halt { of } => ("expect/halt", format!("no new blocks during \"{of}\"")),
+        Condition::Recovery { of } => ("expect/recovery", format!("recovery from \"{of}\"")),
+        Condition::Log { contains } => ("expect/log", format!("a log line with \"{contains}\"")),
+        Condition::Tx { of } => ("expect/tx", format!("transaction \"{of}\" committed on every node")),
+        Condition::Balances => (
+            "expect/balances",
+            "balances sum to the total supply on every node".into(),
+        ),
+        _ => {
+            let comparison = Comparison::of(condition).expect("all other conditions are comparisons");
+            (comparison.metric.code, comparison.describe())
+        }
+    }
+}
+
+/// Describes the condition of an expectation.
+pub(crate) fn describe_condition(expect: &Expect) -> String {
+    define(&expect.condition).1
+}
+
+impl Judge {
+    /// Returns the nodes that an expectation checks; empty if it is about the network as a whole.
+    pub(crate) fn checked_nodes(&self, expect: &Expect) -> Vec<usize> {
+        match expect.scope() {
+            ExpectScope::Network => Vec::new(),
+            ExpectScope::Nodes(names) => self.node_indices(names),
+            ExpectScope::Unaffected => {
+                // A node that state-synced does not have earlier transactions.
+                let knows = |i: &usize| match &expect.condition {
+                    Condition::Tx { of } if self.plan.network.nodes[*i].sync == SyncMode::State => {
+                        self.txs.get(of).is_none_or(|tx| !tx.late_nodes.contains(i))
+                    }
+                    _ => true,
+                };
+                let started = || (0..self.nodes.len()).filter(|i| self.nodes[*i].started).filter(knows);
+                // A forbidden line may be read only after its node has been stopped permanently.
+                if matches!(expect.condition, Condition::Log { .. }) && expect.window == Window::Never {
+                    return started().collect();
+                }
+                let free: Vec<usize> = started().filter(|i| !self.is_under_fault(*i)).collect();
+                // Nodes that are only slowed down are checked too, except for lag when unaffected nodes exist.
+                if matches!(expect.condition, Condition::Lag(_)) && !free.is_empty() {
+                    return free;
+                }
+                started().filter(|i| !self.is_taken_out(*i)).collect()
+            }
+        }
+    }
+
+    pub(crate) fn check_all(&self, expect: &Expect, step: usize, nodes: &[usize]) -> Check {
+        if expect.scope() == ExpectScope::Network {
+            return self.check_network(expect, step);
+        }
+        let mut checks = nodes.iter().map(|i| self.check_node(expect, step, *i));
+        match (&expect.condition, &expect.nodes) {
+            // Without `nodes`, a log line on one node is enough.
+            (Condition::Log { .. }, None) => Some(checks.any(|check| check == Check::Holds)).into(),
+            _ => checks.max().unwrap_or(Check::Unobserved),
+        }
+    }
+
+    /// Returns the result of `check_all`, or `Unobserved` until every node has been observed.
+    pub(crate) fn check_all_observed(&self, expect: &Expect, step: usize, nodes: &[usize]) -> Check {
+        let unobserved = |i: &usize| self.check_node(expect, step, *i) == Check::Unobserved;
+        if nodes.iter().any(unobserved) {
+            Check::Unobserved
+        } else {
+            self.check_all(expect, step, nodes)
+        }
+    }
+
+    /// Returns the node to name for an unmet condition, preferring one on which it can no longer become true.
+    pub(crate) fn failing_node(&self, expect: &Expect, step: usize, nodes: &[usize]) -> Option<usize> {
+        let check = |i: &usize| self.check_node(expect, step, *i);
+        // Every node is wrong, or no sum has a majority, so no single node can be named.
+        if expect.condition == Condition::Balances && nodes.iter().all(|i| check(i) == Check::Impossible) {
+            return None;
+        }
+        let impossible = nodes.iter().copied().find(|i| check(i) == Check::Impossible);
+        impossible.or_else(|| nodes.iter().copied().find(|i| check(i) != Check::Holds))
+    }
+
+    /// Returns `Some` if a `never` condition has occurred, holding the node, or `None` for the whole network.
+    pub(crate) fn violator(&self, expect: &Expect, step: usize, nodes: &[usize]) -> Option<Option<usize>> {
+        if expect.scope() == ExpectScope::Network {
+            return (self.check_network(expect, step) == Check::Holds).then_some(None);
+        }
+        let holds = |i: &&usize| self.check_node(expect, step, **i) == Check::Holds;
+        nodes.iter().find(holds).map(|i| Some(*i))
+    }
+
+    fn check_network(&self, expect: &Expect, step: usize) -> Check {
+        let track = &self.steps[step];
+
+        let holds = match &expect.condition {
+            Condition::Height(bounds) => in_bounds(*bounds, self.heights.quorum),
+            Condition::Progress { blocks } => match &track.scope {
+                Some(scope) => scope.blocks >= *blocks,
+                None => self.heights.quorum >= track.start_height.saturating_add(*blocks),
+            },
+            _ => return Check::Unobserved,
+        };
+        self.has_sample_since(self.began(step)).then_some(holds).into()
+    }
+
+    fn check_node(&self, expect: &Expect, step: usize, i: usize) -> Check {
+        let began = self.began(step);
+        match &expect.condition {
+            Condition::Log { contains } => {
+                let found = self.log_line(contains, step, i).is_some();
+                (found || self.now >= began + SLOW_READ).then_some(found).into()
+            }
+            Condition::Tx { of } => self.check_tx(of, i),
+            Condition::Balances => self.check_balances(expect, step, i),
+            other => {
+                let comparison = Comparison::of(other);
+                comparison
+                    .and_then(|comparison| comparison.holds(self, &self.nodes[i], began))
+                    .into()
+            }
+        }
+    }
+
+    /// Checks that the node's sum of balances equals both the total supply and the sum on most nodes. A wrong supply is
+    /// final at once; a deviating sum is final once a majority agrees or all nodes have reported.
+    fn check_balances(&self, expect: &Expect, step: usize, i: usize) -> Check {
+        let known = |i: &usize| match self.steps[step].balances.get(i)? {
+            (_, BalancesResult::Known { sum, supply }) => Some((sum, supply)),
+            (_, BalancesResult::Unknown { .. }) => None,
+        };
+        let checked = self.checked_nodes(expect);
+        let sums: Vec<&String> = checked.iter().filter_map(known).map(|(sum, _)| sum).collect();
+        let alike = |sum: &String| sums.iter().filter(|other| **other == sum).count();
+        let is_majority = |sum: &String| 2 * alike(sum) > checked.len();
+        match known(&i) {
+            Some((sum, supply)) if sum != supply => Check::Impossible,
+            Some((sum, _)) if alike(sum) == sums.len() || is_majority(sum) => Check::Holds,
+            Some(_) if sums.len() == checked.len() || sums.iter().any(|sum| is_majority(sum)) => Check::Impossible,
+            _ => Check::Unobserved,
+        }
+    }
+
+    /// Describes the latest observation that is relevant to an expectation.
+    pub(crate) fn describe(&self, expect: &Expect, step: usize) -> String {
+        let nodes = self.checked_nodes(expect);
+        let each = |text: &dyn Fn(&NodeTrack, usize) -> String| {
+            if nodes.is_empty() {
+                return "no node to check: all are under a fault or not started; set `nodes` to choose them".to_owned();
+            }
+            join_list(nodes.iter().map(|i| text(&self.nodes[*i], *i)))
+        };
+        match &expect.condition {
+            Condition::Height(_) if expect.nodes.is_none() => {
+                format!("quorum height is {}; {}", self.heights.quorum, self.describe_heights())
+            }
+            Condition::Height(_) => each(&|node, _| node.describe()),
+            Condition::Progress { .. } => {
+                let (track, quorum) = (&self.steps[step], self.heights.quorum);
+                let growth = match &track.scope {
+                    Some(scope) => self.describe_scoped_progress(scope),
+                    None => format!("quorum height went from {} to {quorum}", track.start_height),
+                };
+                format!("{growth}; {}", self.describe_heights())
+            }
+            Condition::Halt { of } => self.describe_halt(of),
+            Condition::Recovery { of } => self.describe_recovery(of),
+            Condition::Log { contains } => self.describe_log(contains, step, &nodes),
+            Condition::Tx { of } => self.describe_tx(of, &nodes),
+            Condition::Balances => each(&|node, i| {
+                let balance = match self.steps[step].balances.get(&i) {
+                    Some((height, BalancesResult::Known { sum, supply })) if sum == supply => {
+                        format!("{sum} at height {height}")
+                    }
+                    Some((height, BalancesResult::Known { sum, supply })) => {
+                        format!("{sum} at height {height}, but the total supply is {supply}")
+                    }
+                    Some((height, BalancesResult::Unknown { reason })) => {
+                        format!("unavailable at height {height}: {reason}")
+                    }
+                    None => "not reported yet".to_owned(),
+                };
+                format!("{}: {balance}", node.name)
+            }),
+            other => Comparison::of(other).map_or_else(String::new, |comparison| {
+                each(&|node, _| comparison.metric.describe(self, node))
+            }),
+        }
+    }
+}

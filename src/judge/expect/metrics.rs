@@ -1,0 +1,208 @@
+//! The conditions that compare one value of each node: a [`Metric`] reads the value, and a [`Predicate`] tests it.
+
+use std::collections::BTreeMap;
+
+use trialnet_model::record::Query;
+use trialnet_model::{Bounds, Condition, Ms};
+
+use crate::nodes::NodeTrack;
+use crate::{Judge, join_list};
+
+/// How long a value that is polled once a second, and recorded only on change, takes to be up to date.
+pub(crate) const SLOW_READ: Ms = Ms(1500);
+
+/// A value that the judge knows about each node.
+pub(crate) struct Metric {
+    /// The code of a failed expectation.
+    pub(crate) code: &'static str,
+    /// How to word the expected value, which replaces `{}`.
+    expected: &'static str,
+    /// How to word a node's value, which replaces `{}`.
+    observed: &'static str,
+    pub(crate) source: Source,
+    /// Whether the value returns to normal when a fault ends, so that an expectation must be met before that.
+    pub(crate) restored_by_revert: bool,
+    /// Returns the node's latest value.
+    read: for<'a> fn(&Judge, &'a NodeTrack) -> Option<Value<'a>>,
+}
+
+/// The records that a metric comes from. They determine when its value is current.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// Status samples.
+    Status,
+    /// A query that is sent once a second, and recorded only if its result changes.
+    Query(Query),
+    /// The backend's events of the node's process.
+    Process,
+}
+
+enum Value<'a> {
+    Number(u64),
+    Text(&'a str),
+    /// A height and the voting powers at it.
+    Validators(&'a (u64, BTreeMap<String, u64>)),
+}
+
+enum Predicate<'a> {
+    InRange(Bounds),
+    /// The text is this version's name, or what the version reports.
+    IsVersion(&'a str),
+    /// The validator set has this size, if given, and these powers.
+    HasValidators(Option<u64>, &'a BTreeMap<String, u64>),
+}
+
+const HEIGHT: Metric = Metric {
+    code: "expect/height",
+    expected: "height {}",
+    observed: "{}",
+    source: Source::Status,
+    restored_by_revert: true,
+    read: |_, node| node.height().map(Value::Number),
+};
+
+const LAG: Metric = Metric {
+    code: "expect/lag",
+    expected: "{} blocks behind",
+    observed: "{} behind",
+    source: Source::Status,
+    restored_by_revert: true,
+    read: |judge, node| Some(Value::Number(judge.lag(node.last.as_ref()?))),
+};
+
+const VERSION: Metric = Metric {
+    code: "expect/version",
+    expected: "version {}",
+    observed: "{}",
+    source: Source::Status,
+    restored_by_revert: false,
+    read: |_, node| Some(Value::Text(&node.last.as_ref()?.version)),
+};
+
+const PEERS: Metric = Metric {
+    code: "expect/peers",
+    expected: "{} peers",
+    observed: "{} peers",
+    source: Source::Query(Query::Peers),
+    restored_by_revert: true,
+    read: |_, node| node.peers.map(Value::Number),
+};
+
+const VALIDATORS: Metric = Metric {
+    code: "expect/validators",
+    expected: "{}",
+    observed: "{}",
+    source: Source::Query(Query::Validators),
+    restored_by_revert: false,
+    read: |_, node| node.validators.as_ref().map(Value::Validators),
+};
+
+const RESTARTS: Metric = Metric {
+    code: "expect/restarts",
+    expected: "{} restarts",
+    observed: "{}",
+    source: Source::Process,
+    restored_by_revert: false,
+    read: |_, node| Some(Value::Number(node.restarts)),
+};
+
+/// A condition as a metric and a predicate.
+pub(crate) struct Comparison<'a> {
+    pub(crate) metric: &'static Metric,
+    predicate: Predicate<'a>,
+}
+
+impl<'a> Comparison<'a> {
+    /// Returns `None` for a condition that is not a comparison.
+    pub(crate) fn of(condition: &'a Condition) -> Option<Self> {
+        let (metric, predicate) = match condition {
+            Condition::Height(bounds) => (&HEIGHT, Predicate::InRange(*bounds)),
+            Condition::Lag(bounds) => (&LAG, Predicate::InRange(*bounds)),
+            Condition::Peers(bounds) => (&PEERS, Predicate::InRange(*bounds)),
+            Condition::Restarts(bounds) => (&RESTARTS, Predicate::InRange(*bounds)),
+            Condition::Version { is } => (&VERSION, Predicate::IsVersion(is)),
+            Condition::Validators { count, powers } => (&VALIDATORS, Predicate::HasValidators(*count, powers)),
+            Condition::Progress { .. }
+            | Condition::Halt { .. }
+            | Condition::Recovery { .. }
+            | Condition::Log { .. }
+            | Condition::Tx { .. }
+            | Condition::Balances => return None,
+        };
+        Some(Self { metric, predicate })
+    }
+
+    /// Returns whether the predicate holds on the node, or `None` without a value that is current as of `since`.
+    pub(crate) fn holds(&self, judge: &Judge, node: &NodeTrack, since: Ms) -> Option<bool> {
+        let responds = node.sample_since(since).is_some();
+        let is_current = match self.metric.source {
+            Source::Status => responds,
+            // A validator set without voting power is not stored, so the stored one is out of date.
+            Source::Query(Query::Validators) if node.zero_power.is_some() => false,
+            Source::Query(_) => responds && judge.now >= since + SLOW_READ,
+            Source::Process => node.was_polled_since(since),
+        };
+        let value = (self.metric.read)(judge, node).filter(|_| is_current)?;
+        Some(match (&self.predicate, value) {
+            (Predicate::InRange(bounds), Value::Number(number)) => in_bounds(*bounds, number),
+            (Predicate::IsVersion(name), Value::Text(reported)) => {
+                let version = judge.plan.versions.get(*name);
+                *name == reported
+                    || version.is_some_and(|version| version.reported_version.as_deref() == Some(reported))
+            }
+            (Predicate::HasValidators(count, powers), Value::Validators((_, set))) => {
+                let members = set.values().filter(|power| **power > 0).count() as u64;
+                let equal = |(name, power): (&String, &u64)| set.get(name).unwrap_or(&0) == power;
+                count.is_none_or(|count| count == members) && powers.iter().all(equal)
+            }
+            (Predicate::InRange(_) | Predicate::IsVersion(_) | Predicate::HasValidators(..), _) => false,
+        })
+    }
+
+    /// Describes the expected value, for example `at least 3 peers`.
+    pub(crate) fn describe(&self) -> String {
+        let value = match self.predicate {
+            Predicate::InRange(bounds) => match (bounds.at_least, bounds.at_most) {
+                (Some(least), Some(most)) if least == most => format!("exactly {least}"),
+                (Some(least), Some(most)) => format!("{least} to {most}"),
+                (Some(least), None) => format!("at least {least}"),
+                (None, Some(most)) => format!("at most {most}"),
+                (None, None) => "any".to_owned(),
+            },
+            Predicate::IsVersion(name) => name.to_owned(),
+            Predicate::HasValidators(count, powers) => {
+                let count = count.map(|count| format!("{count} validators"));
+                Vec::from_iter(count.into_iter().chain(describe_powers(powers))).join(", ")
+            }
+        };
+        self.metric.expected.replace("{}", &value)
+    }
+}
+
+impl Metric {
+    /// Whether the value is unknown while the node does not respond.
+    pub(crate) fn needs_rpc(&self) -> bool {
+        self.source != Source::Process
+    }
+
+    /// Describes a node's latest value, for example `validator-0: 3 peers`.
+    pub(crate) fn describe(&self, judge: &Judge, node: &NodeTrack) -> String {
+        let value = match (self.read)(judge, node) {
+            Some(Value::Validators((height, set))) => {
+                return format!("{} at {height}: {}", node.name, join_list(describe_powers(set)));
+            }
+            Some(Value::Number(number)) => number.to_string(),
+            Some(Value::Text(text)) => text.to_owned(),
+            None => "unknown".to_owned(),
+        };
+        format!("{}: {}", node.name, self.observed.replace("{}", &value))
+    }
+}
+
+pub(crate) fn in_bounds(bounds: Bounds, value: u64) -> bool {
+    bounds.at_least.is_none_or(|least| value >= least) && bounds.at_most.is_none_or(|most| value <= most)
+}
+
+fn describe_powers(powers: &BTreeMap<String, u64>) -> impl Iterator<Item = String> {
+    powers.iter().map(|(name, power)| format!("{name}={power}"))
+}

@@ -1,0 +1,118 @@
+//! Decides which behavior of a node the declared faults explain.
+
+use trialnet_model::{Action, Ms};
+
+use crate::Judge;
+use crate::faults::FaultTrack;
+
+impl Judge {
+    /// Whether a declared fault explains an unrequested exit on the node. A kill, stop or restart no longer does once
+    /// the process has restarted: an exit then counts against the chain, even before the revert is verified.
+    pub(crate) fn is_exit_excused(&self, i: usize) -> bool {
+        let over = |tracked: &FaultTrack| self.nodes[i].restarted && tracked.is_one_shot();
+        let applies = |tracked: &FaultTrack| {
+            tracked.is_declared() && tracked.impact.explains_exit && tracked.explains(i, self.now) && !over(tracked)
+        };
+        self.faults.iter().any(applies) || self.may_be_evicted(i) || self.may_fail_liveness_probe(i)
+    }
+
+    /// Whether a declared fault explains that trialnet stops or starts a process of the node.
+    pub(crate) fn is_restart_excused(&self, i: usize) -> bool {
+        let applies = |tracked: &FaultTrack| {
+            tracked.is_declared() && tracked.restarts_processes() && tracked.explains(i, self.now)
+        };
+        self.faults.iter().any(applies) || self.may_be_evicted(i) || self.may_fail_liveness_probe(i)
+    }
+
+    /// Whether the kubelet may have killed an attached pod because a pause made it fail a liveness probe. The early end
+    /// of the pause is reported separately.
+    fn may_fail_liveness_probe(&self, i: usize) -> bool {
+        let applies = |tracked: &FaultTrack| {
+            tracked.impact.pauses && tracked.may_be_in_effect(self.now) && tracked.explains(i, self.now)
+        };
+        self.plan.network.attach.is_some() && self.faults.iter().any(applies)
+    }
+
+    /// Whether an eviction that should have been blocked may have removed the node. If it did, the step has failed.
+    fn may_be_evicted(&self, i: usize) -> bool {
+        self.plan.steps.iter().any(|step| {
+            let track = &self.steps[step.index];
+            let may_have_evicted = track.began.is_some() && (track.ended.is_none() || track.failed.is_some());
+            may_have_evicted
+                && matches!(&step.action, Action::Evict { nodes, .. } if nodes.contains(&self.nodes[i].name))
+        })
+    }
+
+    /// Returns the lowest height that declared faults allow the node to fall back to: 0 if its data is deleted, or its
+    /// height before it lost write access. `None` if no fault allows a regression.
+    pub(crate) fn regression_floor(&self, i: usize) -> Option<u64> {
+        let of = |tracked: &FaultTrack| {
+            if !tracked.explains(i, self.now) {
+                None
+            } else if tracked.is_declared() && tracked.fault.wipe && tracked.impact.removes_pods {
+                // The data is deleted with the pod, at a time that only Kubernetes knows.
+                Some(0)
+            } else if tracked.may_be_in_effect(self.now) && tracked.impact.blocks_writes {
+                // Lost writes show only after a restart, which may come after the heal.
+                Some(tracked.persisted_heights.get(&i).copied().unwrap_or(0))
+            } else {
+                None
+            }
+        };
+        self.faults.iter().filter_map(of).min()
+    }
+
+    /// Whether the node is not expected to respond, for example because of a fault.
+    pub(crate) fn is_rpc_excused(&self, i: usize) -> bool {
+        let node = &self.nodes[i];
+        let applies =
+            |at: &usize| self.faults[*at].impact.explains_rpc_failure && self.faults[*at].explains(i, self.now);
+        let excused = !node.started || node.crashed || node.has_infra_error || node.join_by.is_some();
+        excused || self.liveness_view.set.iter().any(applies) || self.may_be_evicted(i)
+    }
+
+    /// Whether a fault has prevented the node from responding at any time since `since`.
+    pub(crate) fn was_rpc_blocked(&self, i: usize, since: Ms) -> bool {
+        let overlaps =
+            |tracked: &FaultTrack| tracked.planned.is_some() && tracked.revert_verified.is_none_or(|at| at >= since);
+        (self.faults.iter())
+            .any(|tracked| tracked.impact.explains_rpc_failure && tracked.targets.contains(&i) && overlaps(tracked))
+    }
+
+    /// Whether the node is not expected to keep up, for example because of a fault.
+    pub(crate) fn is_lag_excused(&self, i: usize) -> bool {
+        let node = &self.nodes[i];
+        let applies = |at: &usize| !self.faults[*at].impact.partitions && self.faults[*at].explains(i, self.now);
+        // A node that is not started or is still catching up belongs to no side.
+        let on_quorum_side = self.liveness_view.quorum_side.get(i).copied().unwrap_or(true);
+        node.has_infra_error || !on_quorum_side || self.liveness_view.set.iter().any(applies)
+    }
+
+    /// Whether a declared fault applies to the node now. A partition applies only to the nodes that it cuts off from
+    /// the quorum.
+    pub(crate) fn is_under_fault(&self, i: usize) -> bool {
+        self.is_targeted_now(i, |_| true)
+    }
+
+    /// Whether a declared fault does more than slow the node down now, so that it need not respond or keep up.
+    pub(crate) fn is_taken_out(&self, i: usize) -> bool {
+        self.is_targeted_now(i, |tracked| !tracked.impact.only_degrades())
+    }
+
+    fn is_targeted_now(&self, i: usize, counts: impl Fn(&FaultTrack) -> bool) -> bool {
+        let on_quorum_side = self.liveness_view.quorum_side.get(i).copied().unwrap_or(true);
+        let applies = |tracked: &FaultTrack| {
+            tracked.is_declared() && tracked.applies_to(i) && !(tracked.impact.partitions && on_quorum_side)
+        };
+        self.faults.iter().any(|tracked| counts(tracked) && applies(tracked))
+    }
+
+    /// Whether a verified fault has kept all of the node's processes stopped or paused since `since`.
+    pub(crate) fn is_stopped_since(&self, i: usize, since: Ms) -> bool {
+        let applies = |tracked: &FaultTrack| {
+            let throughout = tracked.verified.is_some_and(|verified| verified <= since);
+            tracked.impact.stops_running && tracked.fault.component.is_none() && tracked.applies_to(i) && throughout
+        };
+        self.safety_view.set.iter().any(|at| applies(&self.faults[*at]))
+    }
+}

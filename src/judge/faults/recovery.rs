@@ -1,0 +1,95 @@
+//! Tracks whether the targets of a reverted fault have caught up.
+
+use trialnet_model::{FaultDuration, Ms};
+
+use crate::Judge;
+use crate::faults::FaultTrack;
+
+/// The number of consecutive caught-up samples that count as a recovery.
+pub(crate) const RECOVERY_SAMPLES: u32 = 3;
+
+impl Judge {
+    /// Counts a sample toward the node's recovery.
+    pub(crate) fn track_recovery(&mut self, i: usize, height: u64, sent: Ms) {
+        let (q, lag) = (self.heights.quorum, self.plan.invariants.max_lag);
+        if self.nodes[i].join_by.is_some() && self.has_joined(height) {
+            self.nodes[i].join_by = None;
+            self.views_stale = true;
+        }
+        if let Some((mark, from)) = self.settle.mark {
+            let caught_up = sent >= from && height > mark && q.saturating_sub(height) <= lag;
+            let node = &mut self.nodes[i];
+            node.settled = if caught_up { node.settled + 1 } else { 0 };
+        }
+        for at in 0..self.faults.len() {
+            let tracked = &mut self.faults[at];
+            let since = tracked.revert_verified.filter(|since| sent >= *since);
+            let (Some(since), None, Some((mark, counts))) = (since, tracked.recovered, &mut tracked.recovery) else {
+                continue;
+            };
+            let count = counts.entry(i).or_insert(0);
+            if height > *mark && q.saturating_sub(height) <= lag {
+                *count += 1;
+            } else if *count < RECOVERY_SAMPLES {
+                *count = 0;
+            }
+            if self.unrecovered_nodes(at).is_empty() && !self.must_recover(at).is_empty() {
+                self.faults[at].recovered = Some(sent.max(since));
+                self.views_stale = true;
+            }
+        }
+    }
+
+    /// Returns the nodes that must recover from a fault: its targets, or all nodes for a partition. Nodes that another
+    /// fault holds down are excluded.
+    fn must_recover(&self, at: usize) -> Vec<usize> {
+        let tracked = &self.faults[at];
+        // A batch still waits for nodes that are only slowed down.
+        let batch = tracked.impact.upgrades;
+        let takes_out =
+            |FaultTrack { impact, .. }: &FaultTrack| impact.cuts_links || impact.explains_exit || impact.pauses;
+        let is_held_down = |node: &usize| {
+            // A failed batch holds no node down: its nodes are rolling back or are left as they are. Neither does a
+            // fault that only slows nodes down.
+            let counts = |tracked: &FaultTrack| {
+                tracked.failed.is_none() && !tracked.impact.only_degrades() && (!batch || takes_out(tracked))
+            };
+            let holds = |tracked: &FaultTrack| tracked.is_declared() && counts(tracked) && tracked.applies_to(*node);
+            let by = |(other, tracked): (usize, &FaultTrack)| other != at && holds(tracked);
+            self.faults.iter().enumerate().any(by)
+        };
+        if tracked.impact.partitions {
+            return self.nodes_where(|i| self.nodes[i].started && !is_held_down(&i));
+        }
+        tracked.targets.iter().copied().filter(|i| !is_held_down(i)).collect()
+    }
+
+    /// Returns the nodes that have not recovered from a fault yet.
+    pub(crate) fn unrecovered_nodes(&self, at: usize) -> Vec<usize> {
+        let Some((_, counts)) = &self.faults[at].recovery else {
+            return self.must_recover(at);
+        };
+        let has_recovered = |node: &usize| counts.get(node).is_some_and(|count| *count >= RECOVERY_SAMPLES);
+        self.must_recover(at)
+            .into_iter()
+            .filter(|node| !has_recovered(node))
+            .collect()
+    }
+
+    /// Whether the fault's revert is under way or will start automatically: by expiry, by Kubernetes, or by a running
+    /// step. If so, a verified or failed revert is recorded in bounded time.
+    pub(crate) fn is_revert_expected(&self, tracked: &FaultTrack) -> bool {
+        let is_automatic = match tracked.fault.duration {
+            FaultDuration::For(_) => tracked.verified.is_some(),
+            FaultDuration::UntilKubeletRestart => tracked.verified.is_some() && tracked.auto_restarts,
+            // The fault controller runs a chaos restart from start to finish.
+            FaultDuration::Immediate => tracked.step.is_none_or(|step| self.steps[step].is_running()),
+            FaultDuration::UntilHealed => false,
+        };
+        let being_ended = || {
+            self.running_actions()
+                .any(|action| tracked.is_ended_by(action, &self.plan))
+        };
+        tracked.reverted.is_some() || self.settle.mark.is_some() || is_automatic || being_ended()
+    }
+}

@@ -1,0 +1,255 @@
+//! The two views of the combined effect of the faults, and the check that a side without a quorum does not grow.
+
+use std::collections::BTreeSet;
+
+use trialnet_model::quorum::{Effect, ExpectedLiveness};
+use trialnet_model::{Invariant, Ms};
+
+use crate::Judge;
+use crate::effects::{Side, effects_of, in_flight_blocks, required_behavior, sides};
+use crate::findings::DraftFinding;
+
+/// The height at a cut, and any growth after it.
+#[derive(Clone, Debug)]
+pub(crate) struct CutBaseline {
+    /// One block time after verification. Only samples sent later are judged.
+    pub(crate) from: Ms,
+    /// The highest height in any sample sent until `from`.
+    pub(crate) base: u64,
+    /// The first sample above `base` plus the in-flight blocks, as (node, height, time).
+    pub(crate) growth: Option<(usize, u64, Ms)>,
+}
+
+impl CutBaseline {
+    fn observe(&mut self, node: usize, height: u64, sent: Ms, slack: u64) {
+        if sent <= self.from {
+            self.base = self.base.max(height);
+        } else if height > self.base.saturating_add(slack) && self.growth.is_none() {
+            self.growth = Some((node, height, sent));
+        }
+    }
+}
+
+/// The combined effect of the faults that may be in effect. Liveness is judged against this pessimistic view.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LivenessView {
+    pub(crate) set: Vec<usize>,
+    /// Nodes that are not part of the network yet.
+    absent: Vec<usize>,
+    pub(crate) since: Ms,
+    pub(crate) required: Option<ExpectedLiveness>,
+    /// Since when the network has continuously been required to make progress.
+    pub(crate) live_since: Option<Ms>,
+    /// By node: whether it is on a side with a quorum.
+    pub(crate) quorum_side: Vec<bool>,
+    /// The time that link delays add to `max_stall`.
+    pub(crate) delay_allowance: Ms,
+    /// The largest such allowance since the quorum height last grew.
+    pub(crate) peak_delay_allowance: Ms,
+}
+
+/// The combined effect of the faults that are certainly active. In this view, a side without a quorum must not grow.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SafetyView {
+    pub(crate) set: Vec<usize>,
+    absent: Vec<usize>,
+    /// The voting powers that the view was computed with.
+    powers: Vec<u64>,
+    cut: Option<CutBaseline>,
+    /// By node: whether it is up on a side without a quorum.
+    lacks_quorum: Vec<bool>,
+    /// Whether no side has a quorum.
+    pub(crate) halted: bool,
+}
+
+impl Judge {
+    /// Returns the baseline of a cut that takes effect now. In-flight messages may take one block time plus a round trip
+    /// over the slowest delayed link.
+    pub(crate) fn cut_baseline(&self) -> CutBaseline {
+        let delay = self.max_link_delay();
+        CutBaseline {
+            from: self.now + self.plan.network.block_time + delay + delay,
+            base: self.heights.max,
+            growth: None,
+        }
+    }
+
+    fn max_link_delay(&self) -> Ms {
+        let in_effect = self.faults.iter().filter(|tracked| tracked.may_be_in_effect(self.now));
+        in_effect.map(|tracked| tracked.impact.max_delay).fold(Ms(0), Ms::max)
+    }
+
+    /// Returns the nodes that are not part of the network yet: not started, or started late and still catching up.
+    pub(crate) fn absent(&self) -> Vec<usize> {
+        self.nodes_where(|i| !self.nodes[i].started || self.nodes[i].join_by.is_some())
+    }
+
+    pub(crate) fn effects(&self, set: &[usize], absent: &[usize]) -> Vec<Effect> {
+        let of = |&at: &usize| {
+            let tracked = &self.faults[at];
+            let targets = tracked.targets.iter().copied().filter(|i| !tracked.started.contains(i));
+            effects_of(&self.plan, &tracked.fault, &targets.collect::<Vec<_>>())
+        };
+        let mut effects: Vec<Effect> = set.iter().flat_map(of).collect();
+        if !absent.is_empty() {
+            effects.push(Effect::Down(absent.iter().copied().collect()));
+        }
+        effects
+    }
+
+    /// Returns the required behavior if only the faults in `set` are active, and whether each node is then on a side
+    /// with a quorum.
+    pub(crate) fn analyze_faults(&self, set: &[usize]) -> (ExpectedLiveness, Vec<bool>) {
+        let absent = self.absent();
+        let effects = self.effects(set, &absent);
+        if effects.is_empty() {
+            return (ExpectedLiveness::MustProgress, vec![true; self.nodes.len()]);
+        }
+        let quorum_side = self.members(&sides(&self.net, &effects), true);
+        let required = match required_behavior(&self.net, &effects) {
+            ExpectedLiveness::MustProgress if self.may_lack_links() => ExpectedLiveness::Undetermined,
+            required => required,
+        };
+        (required, quorum_side)
+    }
+
+    /// Returns, by node, whether it belongs to a side with a quorum, or to one without.
+    fn members(&self, sides: &[Side], with_quorum: bool) -> Vec<bool> {
+        let sides = sides.iter().filter(|side| side.has_quorum == with_quorum);
+        let members: BTreeSet<&usize> = sides.flat_map(|side| &side.nodes).collect();
+        (0..self.nodes.len()).map(|i| members.contains(&i)).collect()
+    }
+
+    /// Whether the network may have fewer links than the quorum analysis assumes. Attached nodes count as a full mesh
+    /// unless one has too few peers; a network behind sentries, for example, may split when a full mesh would not.
+    fn may_lack_links(&self) -> bool {
+        let others = self.nodes.len() as u64 - 1;
+        self.plan.network.attach.is_some() && self.nodes.iter().any(|node| node.max_peers < Some(others))
+    }
+
+    /// Updates both views of the faults. This is cheap if nothing has changed.
+    pub(crate) fn refresh_views(&mut self) {
+        let now = self.now;
+        // Nodes that are still catching up are among the absent ones.
+        for at in 0..self.liveness_view.absent.len() {
+            let node = &mut self.nodes[self.liveness_view.absent[at]];
+            if node.join_by.is_some_and(|by| now > by) {
+                node.join_by = None;
+                self.views_stale = true;
+            }
+        }
+        let in_effect = |at: &usize| self.faults[*at].may_be_in_effect(now);
+        let is_certain = |at: &usize| self.faults[*at].is_certain(now);
+        let all = 0..self.faults.len();
+        let same = all.clone().filter(in_effect).eq(self.liveness_view.set.iter().copied())
+            && all.clone().filter(is_certain).eq(self.safety_view.set.iter().copied());
+        if !self.views_stale && same {
+            return;
+        }
+        let set: Vec<usize> = all.clone().filter(in_effect).collect();
+        let certain: Vec<usize> = all.filter(is_certain).collect();
+        self.views_stale = false;
+        let absent = self.absent();
+        // Nodes that are still catching up may already vote.
+        let not_started = self.nodes_where(|i| !self.nodes[i].started);
+        let view = &self.safety_view;
+        if certain != view.set || not_started != view.absent || self.net.powers != view.powers {
+            self.rebuild_safety_view(certain, &not_started);
+        }
+        let (required, quorum_side) = self.analyze_faults(&set);
+        // A block takes three sequential messages, and several rounds if the consensus timeouts are shorter than the
+        // link delay.
+        let allowance = Ms(self.max_link_delay().0.saturating_mul(10));
+        let view = &self.liveness_view;
+        let grew = self.heights.quorum_grew > view.since;
+        let before = if grew {
+            view.delay_allowance
+        } else {
+            view.peak_delay_allowance
+        };
+        // Upgrade batches do not reset the stall timer: the total stall across them is what an upgrade tests.
+        let other = |at: &&usize| !self.faults[**at].impact.upgrades;
+        let same_faults = set.iter().filter(other).eq(view.set.iter().filter(other));
+        let same = same_faults && absent == view.absent && view.required == Some(required);
+        let live_since = (required == ExpectedLiveness::MustProgress).then(|| view.live_since.unwrap_or(now));
+        self.liveness_view = LivenessView {
+            since: if same { view.since } else { now },
+            live_since,
+            set,
+            absent,
+            required: Some(required),
+            quorum_side,
+            delay_allowance: allowance,
+            peak_delay_allowance: before.max(allowance),
+        };
+    }
+
+    fn rebuild_safety_view(&mut self, set: Vec<usize>, absent: &[usize]) {
+        let effects = self.effects(&set, absent);
+        let sides = sides(&self.net, &effects);
+        let lacks_quorum = self.members(&sides, false);
+        self.safety_view = SafetyView {
+            cut: (!set.is_empty()).then(|| self.cut_baseline()),
+            halted: !sides.iter().any(|side| side.has_quorum),
+            set,
+            absent: absent.to_vec(),
+            powers: self.net.powers.clone(),
+            lacks_quorum,
+        };
+    }
+
+    /// Checks whether a sample shows that a node's height rose while its side of a partition had no quorum.
+    pub(crate) fn check_cut_growth(&mut self, i: usize, height: u64, sent: Ms) {
+        let slack = in_flight_blocks(&self.net);
+        let now = self.now;
+        let faults = self
+            .faults
+            .iter_mut()
+            .map(|tracked| (tracked.certain_until(), &mut tracked.cut));
+        let changes = self
+            .memberships
+            .values_mut()
+            .map(|change| (change.until, &mut change.cut));
+        for (until, cut) in faults.chain(changes) {
+            // A response may reflect a later state than its send time, so it counts only if it arrived before the fault
+            // ended.
+            if let Some(cut) = cut.as_mut().filter(|_| until.is_none_or(|until| now < until)) {
+                cut.observe(i, height, sent, slack);
+            }
+        }
+        let disabled = self.is_disabled(Invariant::Minority);
+        let Some(cut) = &mut self.safety_view.cut else { return };
+        if sent <= cut.from {
+            cut.base = cut.base.max(height);
+            return;
+        }
+        let base = cut.base;
+        if height <= base.saturating_add(slack) || !self.safety_view.lacks_quorum[i] || disabled {
+            return;
+        }
+        // Further growth under the same cut has the same cause, and counts as a repetition.
+        let first = cut.growth.is_none();
+        cut.growth.get_or_insert((i, height, sent));
+        let draft = self.growth_draft(i, height, base, sent);
+        if first {
+            self.add_finding(draft);
+        } else {
+            self.findings.repeat_last(&draft.code, height);
+        }
+    }
+
+    /// Builds the finding for a node that grew although its side has no quorum.
+    pub(crate) fn growth_draft(&self, i: usize, height: u64, base: u64, sent: Ms) -> DraftFinding {
+        let limit = base.saturating_add(in_flight_blocks(&self.net));
+        let (code, reason) = if self.safety_view.halted {
+            ("safety/grew-without-quorum", "no side has a quorum")
+        } else {
+            ("safety/minority-growth", "its side has no quorum")
+        };
+        let expected = format!("no height above {limit} while {reason}: the max height at the cut was {base}");
+        let observed = format!("height {height}; {}", self.describe_heights());
+        let mut draft = DraftFinding::new(code, sent, expected, observed);
+        draft.depends_on.clone_from(&self.safety_view.set);
+        draft.on_node(i).at_height(height)
+    }
+}

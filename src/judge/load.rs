@@ -1,0 +1,117 @@
+//! Checks that a `load` step sends its transactions, and that the chain accepts and commits some.
+
+use trialnet_model::record::Record;
+use trialnet_model::{Action, Load, Ms, Step};
+
+use crate::Judge;
+use crate::findings::DraftFinding;
+
+/// The transactions of a load so far.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LoadTrack {
+    /// The numbers of sent, accepted and rejected transactions.
+    counts: Option<(u64, u64, u64)>,
+    /// The number of transactions that were tracked until commit.
+    tracked: usize,
+    /// The commit latencies of the tracked transactions.
+    latencies: Vec<Ms>,
+}
+
+impl LoadTrack {
+    fn describe_counts(&self) -> String {
+        let describe = |(sent, accepted, rejected)| format!("sent {sent}, accepted {accepted}, rejected {rejected}");
+        self.counts.map(describe).unwrap_or_default()
+    }
+
+    /// Describes the counts and the commit latencies.
+    pub(crate) fn describe(&self) -> String {
+        let counts = self.describe_counts();
+        if self.counts.is_none() || self.tracked == 0 {
+            return counts;
+        }
+        let mut times = self.latencies.clone();
+        times.sort_unstable();
+        let text = format!("{counts}; {} of {} tracked were committed", times.len(), self.tracked);
+        if times.is_empty() {
+            return text;
+        }
+        // Nearest-rank percentiles.
+        let [median, p95, p99] = [50, 95, 99].map(|share| times[(times.len() * share).div_ceil(100) - 1]);
+        format!("{text} after {median} (median), {p95} (p95), {p99} (p99)")
+    }
+}
+
+impl Judge {
+    /// Processes a record about the load `id`.
+    pub(crate) fn on_load(&mut self, id: &str, record: &Record) {
+        let has_id = |step: &Step| matches!(&step.action, Action::Load(load) if load.id == id);
+        let Some(step) = self.plan.steps.iter().position(has_id) else {
+            return;
+        };
+        let load = &mut self.steps[step].load;
+        match *record {
+            Record::Load {
+                sent,
+                accepted,
+                refused,
+                ..
+            } => load.counts = Some((sent, accepted, refused)),
+            Record::Followed { .. } => load.tracked += 1,
+            Record::Committed { after, .. } => load.latencies.push(after),
+            _ => {}
+        }
+    }
+
+    /// Reports a finished load if none of its transactions was accepted, or less than half of them were sent.
+    pub(crate) fn on_load_ended(&mut self, step: usize, load: &Load) {
+        let track = &self.steps[step];
+        if track.began.is_none() || self.run.closed.is_some() || self.run.infra_lost {
+            return;
+        }
+        match track.load.counts {
+            Some((1.., 0, _)) => self.fail_load(step, "accepted", track.load.describe_counts()),
+            Some((sent, ..)) => self.check_load_rate(step, load, sent),
+            None => {}
+        }
+    }
+
+    /// Reports each load that has no committed tracked transaction at the end of the run.
+    pub(crate) fn check_load_commits(&mut self) {
+        for step in 0..self.steps.len() {
+            let load = &self.steps[step].load;
+            if load.tracked > 0 && load.latencies.is_empty() {
+                self.fail_load(step, "committed", load.describe());
+            }
+        }
+    }
+
+    fn fail_load(&mut self, step: usize, expected: &str, observed: String) {
+        let expected = format!("some of the load's transactions are {expected}");
+        let draft = DraftFinding::new("expect/load", self.began(step), expected, &observed);
+        self.steps[step].failed = Some(observed);
+        self.add_finding(draft.in_step(step));
+    }
+
+    /// Reports a load that sent less than half of its transactions, which happens if the nodes or the host are too
+    /// slow.
+    fn check_load_rate(&mut self, step: usize, load: &Load, sent: u64) {
+        let began = self.began(step);
+        // A load without a duration lasts until all other steps and faults have ended. After that it only waits for
+        // responses.
+        let others = self.steps.iter().enumerate().filter(|(other, _)| *other != step);
+        let faults = self.faults.iter().filter_map(|tracked| tracked.revert_verified);
+        let last_end = others.filter_map(|(_, track)| track.ended).chain(faults).max();
+        let lasted = load.duration.unwrap_or(last_end.unwrap_or(self.now).since(began));
+        #[expect(clippy::cast_precision_loss, reason = "the counts are far below 2^53")]
+        let (sent, requested) = (sent as f64, load.rate * lasted.0 as f64 / 1000.0);
+        let mut nodes = load.nodes.iter().filter_map(|name| self.node_index(name));
+        let blocked = nodes.any(|i| self.was_rpc_blocked(i, began));
+        if blocked || sent >= requested / 2.0 {
+            return;
+        }
+        let rate = load.rate;
+        let expected = format!("about {requested:.0} transactions are sent: {rate} per second for {lasted}");
+        let observed = self.steps[step].load.describe_counts();
+        self.add_finding(DraftFinding::new("evidence/load-short", began, expected, observed).in_step(step));
+    }
+}

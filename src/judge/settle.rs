@@ -1,0 +1,119 @@
+//! The final recovery: after the last step, all faults must be reverted and all nodes must catch up.
+
+use trialnet_model::Ms;
+use trialnet_model::quorum::ExpectedLiveness;
+
+use crate::faults::recovery::RECOVERY_SAMPLES;
+use crate::findings::DraftFinding;
+use crate::{Judge, join_list};
+
+/// The state of the final recovery.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Settle {
+    /// The max height and the time from which the recovery is measured.
+    pub(crate) mark: Option<(u64, Ms)>,
+    /// Whether `timeouts.settle` has expired.
+    pub(crate) judged: bool,
+    /// The quorum height up to which blocks must be compared.
+    pub(crate) coverage_goal: Option<u64>,
+}
+
+impl Judge {
+    /// Checks whether the final recovery is complete. It is measured from [`Phase::Settling`], or from the last revert
+    /// verified after that.
+    ///
+    /// # Errors
+    /// A description of the conditions that are still unmet.
+    pub fn check_settled(&self) -> Result<(), String> {
+        let missing = self.unmet_recovery();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        Err(join_list(missing.into_iter().map(|(_, text)| text)))
+    }
+
+    /// Whether `timeouts.settle` has expired, so that any unmet recovery condition is in the report.
+    #[must_use]
+    pub const fn is_settle_over(&self) -> bool {
+        self.settle.judged
+    }
+
+    pub(crate) fn begin_settle(&mut self) {
+        self.mark_ending(|_| true);
+        self.settle.coverage_goal.get_or_insert(self.heights.quorum);
+        self.settle.mark = Some((self.heights.max, self.now));
+        self.restart_settle();
+    }
+
+    /// Returns the unmet conditions of the final recovery, each with its node if it has one.
+    pub(crate) fn unmet_recovery(&self) -> Vec<(Option<usize>, String)> {
+        let Some((mark, _)) = self.settle.mark else {
+            return vec![(None, "the end of the last step".to_owned())];
+        };
+        let mut missing = Vec::new();
+        let mut remaining = Vec::new();
+        let faults = self.faults.iter().enumerate();
+        for (at, tracked) in faults.filter(|(_, tracked)| tracked.is_declared()) {
+            if tracked.may_persist() || tracked.has_failed() {
+                remaining.push(at);
+            } else {
+                missing.push((None, format!("the revert of \"{}\"", tracked.fault.id)));
+            }
+        }
+        let (required, quorum_side) = self.analyze_faults(&remaining);
+        let is_held_down = |i: usize| remaining.iter().any(|at| self.faults[*at].applies_to(i));
+        if required == ExpectedLiveness::MustProgress {
+            for (i, node) in self.nodes.iter().enumerate() {
+                // A node that started late must catch up now, although the quorum analysis does not count it yet.
+                let counts = quorum_side[i] || node.join_by.is_some();
+                let awaited = node.started && !node.has_infra_error && !self.has_crashed(i);
+                if awaited && counts && !is_held_down(i) && node.settled < RECOVERY_SAMPLES {
+                    let text = format!("{} to pass height {mark} and catch up", node.describe());
+                    missing.push((Some(i), text));
+                }
+            }
+        }
+        if let Some((count, first)) = self.uncompared_heights() {
+            let text = format!("{count} heights from {first} on to be compared between two nodes");
+            missing.push((None, text));
+        }
+        missing
+    }
+
+    /// Restarts the final recovery, because the max height may have grown while a fault was being reverted.
+    pub(crate) fn restart_settle(&mut self) {
+        if self.settle.mark.is_none() || self.settle.judged {
+            return;
+        }
+        self.settle.mark = Some((self.heights.max, self.now));
+        for node in &mut self.nodes {
+            node.settled = 0;
+        }
+    }
+
+    pub(crate) fn settle_due(&self) -> Option<Ms> {
+        Some(self.settle.mark?.1 + self.plan.timeouts.settle)
+    }
+
+    /// Reports the nodes that have not recovered when `timeouts.settle` expires.
+    pub(crate) fn check_settle_timeout(&mut self) {
+        if self.settle.judged || self.settle_due().is_none_or(|due| self.now <= due) {
+            return;
+        }
+        self.settle.judged = true;
+        if self.run.interrupted || self.run.infra_lost {
+            return;
+        }
+        let since = self.settle.mark.map_or(self.now, |(_, from)| from);
+        for (i, text) in self.unmet_recovery() {
+            let Some(i) = i else { continue };
+            let expected = format!("recovery within {} after the last step", self.plan.timeouts.settle);
+            let observed = format!("waiting for {text}; quorum height is {}", self.heights.quorum);
+            let draft = DraftFinding::new("liveness/not-recovered", since, expected, observed);
+            self.report_unless_starved(
+                draft.on_node(i).at_height(self.nodes[i].height()),
+                self.plan.timeouts.settle,
+            );
+        }
+    }
+}

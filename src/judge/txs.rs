@@ -1,0 +1,122 @@
+//! Tracks the transaction of each `tx` step on every node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trialnet_model::Ms;
+use trialnet_model::record::TxEvent;
+
+use crate::expect::conditions::Check;
+use crate::findings::DraftFinding;
+use crate::{Judge, join_list};
+
+/// The state of a transaction.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TxTrack {
+    hash: String,
+    refused: Option<String>,
+    /// Height and result code by node.
+    committed: BTreeMap<usize, (u64, u64)>,
+    /// The nodes that have restarted since they reported the commit.
+    stale: BTreeSet<usize>,
+    /// A contradiction between the nodes' reports.
+    conflict: Option<String>,
+    /// The nodes that had not started when it was accepted, or were wiped since.
+    pub(crate) late_nodes: Vec<usize>,
+}
+
+impl Judge {
+    /// Processes a transaction event.
+    pub(crate) fn on_tx(&mut self, id: &str, event: &TxEvent) {
+        let tx = self.txs.entry(id.to_owned()).or_default();
+        match event {
+            TxEvent::Accepted { hash, .. } => {
+                tx.hash.clone_from(hash);
+                let later = (0..self.nodes.len()).filter(|i| !self.nodes[*i].started);
+                tx.late_nodes = later.collect();
+            }
+            TxEvent::Refused { node, reason } => {
+                tx.refused = Some(format!("{node} rejected the transaction: {reason}"))
+            }
+            TxEvent::Committed { node, height, code } => {
+                let Some(&i) = self.by_name.get(node) else { return };
+                let other = tx.committed.values().find(|known| **known != (*height, *code));
+                if let Some((at, with)) = other {
+                    tx.conflict = Some(format!(
+                        "{node} reports height {height} with code {code}, but another node reports height {at} with \
+                         code {with}"
+                    ));
+                }
+                tx.committed.insert(i, (*height, *code));
+                tx.stale.remove(&i);
+            }
+            TxEvent::Lost { node } => {
+                let Some(&i) = self.by_name.get(node) else { return };
+                let Some((height, _)) = tx.committed.remove(&i) else {
+                    return;
+                };
+                if self.nodes[i].floor < height && self.nodes[i].wiped > Ms(0) {
+                    // The node was wiped and has not reached that height again.
+                    return;
+                }
+                let expected = format!("transaction \"{id}\" stays committed at height {height}");
+                let observed = "the node no longer has the transaction";
+                let draft = DraftFinding::new("safety/tx-lost", self.now, expected, observed);
+                self.add_finding(draft.on_node(i).at_height(height));
+            }
+        }
+    }
+
+    /// Marks a restarted node's transaction reports as stale: they came from another process, possibly of another
+    /// version.
+    pub(crate) fn mark_txs_stale(&mut self, i: usize) {
+        for tx in self.txs.values_mut().filter(|tx| tx.committed.contains_key(&i)) {
+            tx.stale.insert(i);
+        }
+    }
+
+    /// Records that a wiped node starts over after all transactions so far. This does not apply if older data was
+    /// restored instead.
+    pub(crate) fn mark_wiped_after_txs(&mut self, i: usize) {
+        if (self.faults.iter()).any(|tracked| tracked.fault.wipe && tracked.is_declared() && tracked.applies_to(i)) {
+            self.txs.values_mut().for_each(|tx| tx.late_nodes.push(i));
+        }
+    }
+
+    /// Returns the hash of a transaction if the node has restarted since it reported the commit.
+    #[must_use]
+    pub fn stale_tx(&self, id: &str, node: &str) -> Option<String> {
+        let tx = self.txs.get(id)?;
+        tx.stale.contains(&self.node_index(node)?).then(|| tx.hash.clone())
+    }
+
+    pub(crate) fn check_tx(&self, of: &str, i: usize) -> Check {
+        let Some(tx) = self.txs.get(of) else {
+            return Check::Fails;
+        };
+        if tx.refused.is_some() || tx.conflict.is_some() {
+            return Check::Impossible;
+        }
+        match tx.committed.get(&i) {
+            Some((_, 0)) if tx.stale.contains(&i) => Check::Fails,
+            Some((_, 0)) => Check::Holds,
+            Some(_) => Check::Impossible,
+            None => Check::Fails,
+        }
+    }
+
+    pub(crate) fn describe_tx(&self, of: &str, nodes: &[usize]) -> String {
+        let Some(tx) = self.txs.get(of) else {
+            return format!("\"{of}\" was not sent");
+        };
+        if let Some(wrong) = tx.refused.as_ref().or(tx.conflict.as_ref()) {
+            return wrong.clone();
+        }
+        let named = nodes.iter().map(|i| (i, &self.nodes[*i].name));
+        join_list(named.map(|(i, name)| match tx.committed.get(i) {
+            Some((_, 0)) if tx.stale.contains(i) => format!("{name}: not reported since its last start"),
+            Some((height, 0)) => format!("{name}: height {height}"),
+            Some((height, code)) => format!("{name}: height {height}, code {code}"),
+            None => format!("{name}: not committed"),
+        }))
+    }
+}
