@@ -28,11 +28,11 @@ pub fn set_tx_steps(plan: &mut Plan, all: &[Tx]) {
         .collect();
 }
 
-/// Builds a plan with a validator group and a full node group, the adapter's topology and no steps.
+/// Builds a plan with a validator group and a full node group, the chain's topology and no steps.
 #[must_use]
 pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
-    let adapter = adapter(chain);
-    let version = adapter.info().default_version.to_owned();
+    let definition = adapter(chain);
+    let version = definition.info().default_version.to_owned();
     let groups = [
         ("validator", Role::Validator, validators, 10),
         ("full", Role::Full, full, 0),
@@ -53,7 +53,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
         .iter()
         .flat_map(|(group, role, count, power)| (0..*count).map(move |index| node(group, *role, index, *power)))
         .collect();
-    let links = adapter.topology(&nodes);
+    let links = definition.topology(&nodes);
     Plan {
         format: trialnet_model::FORMAT,
         scenario: "a-test".into(),
@@ -63,10 +63,10 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
             chain: chain.to_owned(),
-            consensus: adapter.info().consensus,
+            consensus: definition.info().consensus,
             jails: false,
             custom: None,
-            block_time: adapter.info().default_block_time,
+            block_time: definition.info().default_block_time,
             initial_height: Some(1),
             persistence: Persistence::Volume,
             config: BTreeMap::new(),
@@ -77,7 +77,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
             keys: trialnet_model::Keys::Seed,
             attach: None,
         },
-        versions: IndexMap::from([(version.clone(), adapter.version(&version).unwrap_or_default())]),
+        versions: IndexMap::from([(version.clone(), definition.version(&version).unwrap_or_default())]),
         timeouts: Timeouts {
             start: Ms::secs(60),
             run: Ms::secs(600),

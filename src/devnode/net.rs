@@ -1,9 +1,9 @@
 //! Links between nodes: framing, the handshake, dialing, and a reader and a writer task per link.
 //!
 //! A frame is a length (4 bytes, big-endian, at most [`MAX_FRAME`]) followed by that many bytes of JSON: a
-//! [`Message`](super::codec::Message), or during the handshake a `Hello` and then a signature. A peer is identified only
-//! by the handshake, never by its address, so proxies are transparent. The node never blocks on a link: a link that
-//! cannot keep up is closed and dialed again.
+//! [`Message`](super::codec::Message), or during the handshake a `Hello` and then a signature. A peer is identified
+//! only by the handshake, never by its address, so proxies are transparent. The node never blocks on a link: a link
+//! that cannot keep up is closed and dialed again.
 
 use std::io;
 use std::net::IpAddr;

@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 use trialnet_chain::Chain;
 use trialnet_chain::clock::Clock;
 use trialnet_chain::observe::stream::StreamEvent;
-use trialnet_judge::{GateStatus, Judge, StepOutcome};
+use trialnet_judge::{GateStatus, HaltStatus, Judge, StepOutcome};
 use trialnet_model::record::{Event, Record, TimedRecord};
 use trialnet_model::verdict::{Class, Report, Verdict};
 use trialnet_model::{FORMAT, Ms, Plan};
@@ -465,7 +465,7 @@ impl Dispatcher<'_> {
                 self.waiting.push(Waiter::Crashed(node, before, reply));
             }
             Message::Reachability(node, reply) => self.waiting.push(Waiter::Reachability(node, self.last, reply)),
-            Message::FaultBudget(id, reply) => drop(reply.send(self.judge.check_budget(&id))),
+            Message::FaultBudget(id, reply) => drop(reply.send(self.judge.budget_conflict(&id).map_or(Ok(()), Err))),
             Message::StaleTx(id, node, reply) => drop(reply.send(self.judge.stale_tx(&id, &node))),
             Message::Missing(reply) => drop(reply.send(self.wait_status())),
             Message::Verdict(reply) => drop(reply.send(self.verdict_now())),
@@ -519,7 +519,7 @@ impl Dispatcher<'_> {
                 Waiter::Ready(reply) if self.judge.is_ready() => drop(reply.send(())),
                 Waiter::CaughtUp(reply) if reply.is_closed() || self.judge.is_caught_up() => drop(reply.send(())),
                 Waiter::Height(height, reply) if self.judge.quorum_height() >= height => drop(reply.send(())),
-                Waiter::Settled(reply) if self.judge.check_settled().is_ok() || self.judge.is_settle_over() => {
+                Waiter::Settled(reply) if self.judge.is_settled() || self.judge.is_settle_over() => {
                     let _gone = reply.send(());
                 }
                 Waiter::ChaosIdle(reply) if self.judge.is_chaos_idle() => drop(reply.send(())),
@@ -541,12 +541,14 @@ impl Dispatcher<'_> {
                     None => self.waiting.push(Waiter::Power(node, power, reply)),
                 },
                 Waiter::ExitedAt(node, height, reply) => match self.judge.check_halt_exit(&node, height) {
-                    Some(outcome) => drop(reply.send(outcome)),
-                    None => self.waiting.push(Waiter::ExitedAt(node, height, reply)),
+                    HaltStatus::Halted => drop(reply.send(Ok(()))),
+                    HaltStatus::Deviated(observed) => drop(reply.send(Err(observed))),
+                    HaltStatus::Waiting => self.waiting.push(Waiter::ExitedAt(node, height, reply)),
                 },
                 Waiter::HaltedAt(node, height, reply) => match self.judge.check_plan_halt(&node, height) {
-                    Some(outcome) => drop(reply.send(outcome)),
-                    None => self.waiting.push(Waiter::HaltedAt(node, height, reply)),
+                    HaltStatus::Halted => drop(reply.send(Ok(()))),
+                    HaltStatus::Deviated(observed) => drop(reply.send(Err(observed))),
+                    HaltStatus::Waiting => self.waiting.push(Waiter::HaltedAt(node, height, reply)),
                 },
                 Waiter::Gate(id, goal, reply) => match self.judge.gate_status(&id, goal) {
                     GateStatus::Waiting(..) => self.waiting.push(Waiter::Gate(id, goal, reply)),

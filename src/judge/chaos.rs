@@ -11,16 +11,12 @@ use crate::faults::FaultTrack;
 use crate::findings::DraftFinding;
 
 impl Judge {
-    /// Checks whether a chaos fault may be injected now. A target counts against the budget until it has caught up or
-    /// its recovery timeout expires, so a schedule that runs slower than generated never exceeds the budget.
-    ///
-    /// # Errors
-    /// The reason why the fault has to wait.
-    pub fn check_budget(&self, id: &str) -> Result<(), String> {
-        let Some(chaos) = &self.plan.chaos else { return Ok(()) };
-        let Some(tracked) = self.faults.iter().find(|tracked| tracked.fault.id == id) else {
-            return Ok(());
-        };
+    /// Returns why a chaos fault has to wait, or `None` if it may be injected now. A target counts against the budget
+    /// until it has caught up or its recovery timeout expires, so a schedule that runs slower than generated never
+    /// exceeds the budget.
+    #[must_use]
+    pub fn budget_conflict(&self, id: &str) -> Option<String> {
+        let (chaos, tracked) = (self.plan.chaos.as_ref()?, &self.faults[self.fault_index(id)?]);
         let targets = self.plan.affected_nodes(&tracked.fault);
         let mut affected = targets.clone();
         let in_effect: Vec<usize> = (0..self.faults.len())
@@ -31,7 +27,7 @@ impl Judge {
             if let Some(node) = targets.intersection(&theirs).next() {
                 let name = &self.nodes[*node].name;
                 let (kind, other_id) = (other.fault.keyword(), &other.fault.id);
-                return Err(if other.is_declared() {
+                return Some(if other.is_declared() {
                     format!("{kind} {other_id} is still active on {name}")
                 } else {
                     format!("{name} has not caught up after {kind} {other_id}")
@@ -40,21 +36,21 @@ impl Judge {
             affected.extend(theirs);
         }
         if let Some(max_targets) = chaos.max_targets.filter(|max_targets| affected.len() > *max_targets) {
-            return Err(format!(
+            return Some(format!(
                 "{} nodes would be targeted at once, more than the limit of {max_targets}",
                 affected.len()
             ));
         }
         if chaos.allow_halt {
-            return Ok(());
+            return None;
         }
         let mut effects = self.effects(&in_effect, &self.absent());
         effects.extend(effects_of(&self.plan, &tracked.fault, &tracked.targets));
         if required_behavior(&self.net, &effects) == ExpectedLiveness::MustProgress {
-            return Ok(());
+            return None;
         }
         let reason = quorum::evaluate(&self.net, &effects).explanation;
-        Err(format!("the chain could halt: {reason}"))
+        Some(format!("the chain could halt: {reason}"))
     }
 
     /// Returns the nodes that a fault has taken out, as far as they are known.

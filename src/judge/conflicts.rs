@@ -182,7 +182,8 @@ impl Judge {
         log.entries
     }
 
-    /// Adds a finding for each node outside the largest group of a conflict. `item` names what the table's hashes cover.
+    /// Adds a finding for each node outside the largest group of a conflict. `item` names what the table's hashes
+    /// cover.
     fn add_conflict_findings(&self, table: &AgreementTable, code: &'static str, item: &str, log: &mut FindingLog) {
         let conflicts = table
             .conflicts

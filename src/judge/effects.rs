@@ -64,34 +64,20 @@ pub(crate) fn sides(net: &NetworkModel, effects: &[Effect]) -> Vec<Side> {
     }
     let mut neighbors = vec![Vec::new(); net.powers.len()];
     for &(a, b) in net.links.difference(&cut) {
-        if !down.contains(&a) && !down.contains(&b) {
-            neighbors[a].push(b);
-            neighbors[b].push(a);
-        }
+        neighbors[a].push(b);
+        neighbors[b].push(a);
     }
-    let mut visited = vec![false; net.powers.len()];
+    let mut unvisited: BTreeSet<usize> = (0..net.powers.len()).filter(|node| !down.contains(node)).collect();
     let mut sides = Vec::new();
-    for start in 0..net.powers.len() {
-        if visited[start] || down.contains(&start) {
-            continue;
-        }
+    while let Some(start) = unvisited.pop_first() {
         let (mut nodes, mut next) = (Vec::new(), vec![start]);
-        visited[start] = true;
         while let Some(node) = next.pop() {
             nodes.push(node);
-            for &other in &neighbors[node] {
-                if !visited[other] {
-                    visited[other] = true;
-                    next.push(other);
-                }
-            }
+            next.extend(neighbors[node].iter().filter(|other| unvisited.remove(other)));
         }
         nodes.sort_unstable();
-        let quorum = holds_quorum(net, &nodes);
-        sides.push(Side {
-            nodes,
-            has_quorum: quorum,
-        });
+        let has_quorum = holds_quorum(net, &nodes);
+        sides.push(Side { nodes, has_quorum });
     }
     sides
 }

@@ -6,7 +6,7 @@ use trialnet_model::{Action, FaultDuration, Invariant, Ms};
 use crate::findings::DraftFinding;
 use crate::nodes::NodeTrack;
 use crate::steps::StepTrack;
-use crate::{Judge, MAX_GAP, StepOutcome, format_duration, join_list};
+use crate::{Judge, MAX_GAP, StepOutcome, format_duration};
 
 /// The number of blocks after which application states must have been observed. They are polled only once a second.
 const APP_STATE_MIN_BLOCKS: u64 = 10;
@@ -43,10 +43,8 @@ impl Judge {
         let goal = self.coverage_height().unwrap_or(0);
         let holes = self.agreement.blocks.uncompared(goal).map_or(0, |(count, _)| count);
         // An aborted run has no goal of its own, and its findings may concern its very last heights.
-        let compared = self
-            .agreement
-            .blocks
-            .count_compared(..=self.settle.coverage_goal.map_or(u64::MAX, |_| goal));
+        let highest = self.settle.coverage_goal.map_or(u64::MAX, |_| goal);
+        let compared = self.agreement.blocks.count_compared(..=highest);
         Coverage {
             compared,
             total: compared.saturating_add(holes),
@@ -63,19 +61,13 @@ impl Judge {
 
     /// Reports missing evidence at the end of observation, unless the run has already failed for a known reason.
     pub(crate) fn check_evidence(&mut self) {
-        if self.settle.mark.is_some() && !self.settle.judged && self.worst_class() >= Class::Inconclusive {
-            let missing = self.unmet_recovery();
-            if missing.iter().any(|(i, _)| i.is_some()) {
-                let missing = join_list(missing.into_iter().map(|(_, text)| text));
-                let expected = "the run waits until recovery after the last step completes or times out";
-                let observed = format!("still waiting for {missing}");
-                self.add_finding(DraftFinding::new(
-                    "evidence/not-evaluated",
-                    self.now,
-                    expected,
-                    observed,
-                ));
-            }
+        let is_settling = self.settle.mark.is_some() && !self.settle.judged;
+        let awaits_node = || self.unmet_recovery().iter().any(|(i, _)| i.is_some());
+        if is_settling && self.worst_class() >= Class::Inconclusive && awaits_node() {
+            let expected = "the run waits until recovery after the last step completes or times out";
+            let observed = format!("still waiting for {}", self.describe_unsettled());
+            let draft = DraftFinding::new("evidence/not-evaluated", self.now, expected, observed);
+            self.add_finding(draft);
         }
         let Some(ready) = self.run.ready.filter(|_| self.worst_class() >= Class::Inconclusive) else {
             return;
@@ -110,7 +102,6 @@ impl Judge {
         }
         self.check_load_commits();
         self.check_app_state_evidence(ready);
-
         if let Some((count, first)) = self.uncompared_heights() {
             let expected = "the hash of every height from at least two nodes";
             let observed = format!("{count} heights from fewer than two nodes, starting at {first}");

@@ -357,8 +357,8 @@ impl Judge {
         self.views_stale = true;
     }
 
-    /// Reports a fault whose effect or revert was not as declared. `collateral` lists the affected nodes that it does not
-    /// target.
+    /// Reports a fault whose effect or revert was not as declared. `collateral` lists the affected nodes that it does
+    /// not target.
     fn report_fault_failure(&mut self, at: usize, state: FaultState, collateral: &[usize], detail: &str) {
         let now = self.now;
         let tracked = &mut self.faults[at];

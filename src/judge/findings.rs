@@ -88,12 +88,15 @@ pub(crate) struct FindingEntry {
     pub(crate) last_height: Option<u64>,
 }
 
+/// A code, a node and a step.
+type Cause = (Cow<'static, str>, Option<usize>, Option<usize>);
+
 /// All findings, in order of detection.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FindingLog {
     pub(crate) entries: Vec<FindingEntry>,
-    /// The index of the entry for each code, node and step.
-    keys: BTreeMap<(Cow<'static, str>, Option<usize>, Option<usize>), usize>,
+    /// The index of the entry for each cause.
+    keys: BTreeMap<Cause, usize>,
     /// The number of entries that [`Judge::feed`](crate::Judge::feed) has already returned.
     pub(crate) announced: usize,
 }

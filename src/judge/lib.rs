@@ -59,8 +59,8 @@ use crate::settle::Settle;
 pub use crate::steps::StepOutcome;
 use crate::steps::StepTrack;
 use crate::txs::TxTrack;
-pub use crate::upgrade::GateStatus;
 use crate::upgrade::Upgrades;
+pub use crate::upgrade::{GateStatus, HaltStatus};
 
 /// Three heartbeat intervals of one second. If a node is not observed for longer, that is an observation gap, not a
 /// stall.

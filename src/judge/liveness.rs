@@ -95,14 +95,9 @@ impl Judge {
             }
             let last = node.last.as_ref().map(|observed| observed.sent);
             // A node that exited unobserved may have followed the chain until then.
-            let may_have_grown = node
-                .exited_unobserved
-                .is_some_and(|at| self.now.since(at) <= self.stall_limit());
-            let until = if node.alive == Some(false) && !may_have_grown {
-                Some(self.now)
-            } else {
-                last
-            };
+            let is_recent = |at| self.now.since(at) <= self.stall_limit();
+            let is_dead = node.alive == Some(false) && !node.exited_unobserved.is_some_and(is_recent);
+            let until = if is_dead { Some(self.now) } else { last };
             unchanged.extend(until.map(|until| (until, weigh(power))));
         }
         unchanged.sort_unstable_by(|a, b| b.cmp(a));
@@ -194,8 +189,8 @@ impl Judge {
     /// has responded since.
     #[must_use]
     pub fn is_failure_resolved(&self, node: &str, since: Ms) -> bool {
-        let known = |i: usize| self.is_reported_down(i) || self.nodes[i].sample_since(since).is_some();
-        self.node_index(node).is_none_or(known)
+        let is_resolved = |i: usize| self.is_reported_down(i) || self.nodes[i].sample_since(since).is_some();
+        self.node_index(node).is_none_or(is_resolved)
     }
 
     /// Whether this step failure results from an unresponsive node that already has a finding.
@@ -277,8 +272,8 @@ impl Judge {
         }
     }
 
-    /// Returns the poll delay if trialnet was so starved of CPU since `since` that a timeout of this length proves nothing
-    /// about the chain.
+    /// Returns the poll delay if trialnet was so starved of CPU since `since` that this timeout proves nothing about
+    /// the chain.
     pub(crate) fn starvation_delay(&self, since: Ms, timeout: Ms) -> Option<Ms> {
         let late = self.max_poll_delay(since);
         (late > tolerable_delay(timeout)).then_some(late)

@@ -19,17 +19,16 @@ pub(crate) struct Settle {
 }
 
 impl Judge {
-    /// Checks whether the final recovery is complete. It is measured from [`Phase::Settling`], or from the last revert
-    /// verified after that.
-    ///
-    /// # Errors
-    /// A description of the conditions that are still unmet.
-    pub fn check_settled(&self) -> Result<(), String> {
-        let missing = self.unmet_recovery();
-        if missing.is_empty() {
-            return Ok(());
-        }
-        Err(join_list(missing.into_iter().map(|(_, text)| text)))
+    /// Whether the final recovery is complete. It is measured from the start of the settling phase, or from the last
+    /// revert verified after that.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.unmet_recovery().is_empty()
+    }
+
+    /// Describes what is missing before the network [is settled](Self::is_settled); empty if nothing is.
+    pub(crate) fn describe_unsettled(&self) -> String {
+        join_list(self.unmet_recovery().into_iter().map(|(_, text)| text))
     }
 
     /// Whether `timeouts.settle` has expired, so that any unmet recovery condition is in the report.

@@ -31,6 +31,7 @@ use trialnet_model::verdict::{Class, Finding, Report, Verdict};
 use trialnet_model::*;
 
 use super::{Judge, StepOutcome};
+use crate::HaltStatus;
 
 const BLOCK: u64 = 200;
 

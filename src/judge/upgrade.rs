@@ -10,7 +10,7 @@ use trialnet_model::{Action, Ms, NodeName, Step};
 
 use crate::faults::FaultTrack;
 use crate::findings::DraftFinding;
-use crate::nodes::NodeTrack;
+
 use crate::{Judge, join_list};
 
 /// How long the max height must stay unchanged for the chain to count as halted, unless three block times are longer.
@@ -25,6 +25,17 @@ pub enum GateStatus {
     Exited(NodeName),
     /// Not passed yet. Holds the node that has not caught up, if any, and the observation.
     Waiting(Option<NodeName>, String),
+}
+
+/// Whether a node has halted as an upgrade requires.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HaltStatus {
+    /// Not known yet, for example because another fault holds the node down.
+    Waiting,
+    /// The node has halted at the required height.
+    Halted,
+    /// The node did something else, as described.
+    Deviated(String),
 }
 
 /// The state of all upgrades.
@@ -266,7 +277,7 @@ impl Judge {
     pub(crate) fn attribute_halt_exit(&mut self, i: usize) {
         let name = &self.nodes[i].name;
         let upgrades = self.plan.upgrades().map(|(_, upgrade)| upgrade);
-        let halts_at = |height| self.check_halt_exit(name, height) == Some(Ok(()));
+        let halts_at = |height| self.check_halt_exit(name, height) == HaltStatus::Halted;
         let halting = upgrades.filter(|upgrade| upgrade.halt.is_some_and(halts_at));
         let batches = halting.flat_map(|upgrade| &upgrade.batches);
         let batches = batches.filter(|batch| batch.nodes().contains(name));
@@ -284,19 +295,26 @@ impl Judge {
     }
 
     /// Checks that a node exited cleanly with `height` as its last block, allowing for final blocks that were not
-    /// observed. The error describes the actual exit. `None` if the node is still running, or another fault stopped it.
+    /// observed.
     #[must_use]
-    pub fn check_halt_exit(&self, node: &str, height: u64) -> Option<Result<(), String>> {
-        let i = self.node_index(node)?;
-        let node = &self.nodes[i];
-        if node.alive != Some(false) {
-            return None;
-        }
+    pub fn check_halt_exit(&self, node: &str, height: u64) -> HaltStatus {
+        let Some(i) = self.node_index(node).filter(|i| self.nodes[*i].alive == Some(false)) else {
+            return HaltStatus::Waiting;
+        };
         let near = height.saturating_sub(self.plan.invariants.max_lag)..=height;
-        if node.exit_code == Some(0) && near.contains(&node.max_height) {
-            return Some(Ok(()));
+        if self.nodes[i].exit_code == Some(0) && near.contains(&self.nodes[i].max_height) {
+            return HaltStatus::Halted;
         }
-        (!self.is_held_down(i)).then(|| Err(describe_exit(node)))
+        self.exit_status(i)
+    }
+
+    /// Returns the status of a node that exited instead of halting.
+    fn exit_status(&self, i: usize) -> HaltStatus {
+        if self.is_held_down(i) {
+            return HaltStatus::Waiting;
+        }
+        let exit = self.nodes[i].exit.as_deref().unwrap_or("the process was terminated");
+        HaltStatus::Deviated(format!("{exit}; last height {}", self.nodes[i].max_height))
     }
 
     /// Attributes the halt to the upgrade step once the chain reaches the height of a passed upgrade plan.
@@ -317,21 +335,23 @@ impl Judge {
     }
 
     /// Checks that a node is halted at an upgrade plan's height: it runs and responds, and no node has advanced for a
-    /// while. The error describes its actual behavior. `None` if that is not established yet.
+    /// while.
     #[must_use]
-    pub fn check_plan_halt(&self, node: &str, height: u64) -> Option<Result<(), String>> {
-        let i = self.node_index(node)?;
+    pub fn check_plan_halt(&self, node: &str, height: u64) -> HaltStatus {
+        let Some(i) = self.node_index(node) else {
+            return HaltStatus::Waiting;
+        };
         let node = &self.nodes[i];
-        if node.alive == Some(false) {
-            return (!self.is_held_down(i)).then(|| Err(describe_exit(node)));
-        }
-        let last = node.last.as_ref()?;
-        if last.height > height {
-            return Some(Err(format!("the node continued to height {}", last.height)));
-        }
         let min_time = MIN_HALT_TIME.max(Ms(3 * self.plan.network.block_time.0));
-        let long = last.sent.since(self.heights.max_grew) >= min_time;
-        (last.height == height && node.rpc_failure.is_none() && long).then_some(Ok(()))
+        let is_stable = |sent: Ms| node.rpc_failure.is_none() && sent.since(self.heights.max_grew) >= min_time;
+        match &node.last {
+            _ if node.alive == Some(false) => self.exit_status(i),
+            Some(last) if last.height > height => {
+                HaltStatus::Deviated(format!("the node continued to height {}", last.height))
+            }
+            Some(last) if last.height == height && is_stable(last.sent) => HaltStatus::Halted,
+            _ => HaltStatus::Waiting,
+        }
     }
 
     /// Returns the number of nodes of an upgrade that have passed their gates.
@@ -428,10 +448,4 @@ impl Judge {
         let nodes = self.nodes.iter().filter(|_| !self.upgrades.nodes.is_empty());
         nodes.map(|node| (node.name.clone(), node.version.clone())).collect()
     }
-}
-
-/// Describes how a node exited, and at which height.
-fn describe_exit(node: &NodeTrack) -> String {
-    let exit = node.exit.as_deref().unwrap_or("the process was terminated");
-    format!("{exit}; last height {}", node.max_height)
 }

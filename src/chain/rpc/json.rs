@@ -85,7 +85,8 @@ pub(super) fn parse_result(body: &[u8]) -> Result<Value, RpcError> {
     Ok(from_json::<Response>(body)?.into_result()?.unwrap_or_default())
 }
 
-/// A number up to [`MAX_NUMBER`]: a JSON number, or a string that is decimal (as Go writes 64-bit integers) or `0x` hex.
+/// A number up to [`MAX_NUMBER`]: a JSON number, or a string that is decimal (as Go writes 64-bit integers) or `0x`
+/// hex.
 #[derive(Default, Deserialize)]
 #[serde(try_from = "Value")]
 pub(super) struct Number(pub(super) u64);

@@ -63,8 +63,8 @@ pub(crate) struct SafetyView {
 }
 
 impl Judge {
-    /// Returns the baseline of a cut that takes effect now. In-flight messages may take one block time plus a round trip
-    /// over the slowest delayed link.
+    /// Returns the baseline of a cut that takes effect now. In-flight messages may take one block time plus a round
+    /// trip over the slowest delayed link.
     pub(crate) fn cut_baseline(&self) -> CutBaseline {
         let delay = self.max_link_delay();
         CutBaseline {

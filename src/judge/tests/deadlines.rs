@@ -197,10 +197,10 @@ fn a_node_with_an_infra_error_is_not_judged() {
             sim.push(Record::Phase(Phase::Settling));
             sim.run(1000);
             assert_eq!(
-                sim.judge.check_settled().is_ok(),
+                sim.judge.is_settled(),
                 errors == 1,
                 "{:?}",
-                sim.judge.check_settled()
+                sim.judge.describe_unsettled()
             );
         }
     }
@@ -466,7 +466,7 @@ fn settling_does_not_wait_for_headers_of_a_lost_node() {
         happens(&mut sim);
         sim.push(Record::Phase(Phase::Settling));
         sim.run(1000);
-        let missing = sim.judge.check_settled().err().unwrap_or_default();
+        let missing = sim.judge.describe_unsettled();
         assert_eq!(missing.contains("compared between two nodes"), awaited, "{missing}");
     }
 }

@@ -52,7 +52,7 @@ fn heights_reported_by_one_node_are_not_covered() {
             again.push(record);
         }
         // Settling waits for the missing comparison.
-        assert!(again.judge.check_settled().is_err());
+        assert!(!again.judge.is_settled());
         let report = again.tear_down();
         let finding = assert_only_finding(&report, "evidence/coverage", Class::Inconclusive, None);
         assert_eq!(finding.height, Some(5));
@@ -62,7 +62,7 @@ fn heights_reported_by_one_node_are_not_covered() {
         for record in &again.records {
             off.feed(record);
         }
-        assert_eq!(off.check_settled(), Ok(()));
+        assert!(off.is_settled());
         assert_eq!(off.report().verdict, Verdict::Passed);
     }
 }
@@ -365,7 +365,7 @@ fn an_unverified_revert_is_inconclusive() {
     sim.run(400);
     sim.push(Record::Phase(Phase::Settling));
     sim.run(400);
-    assert!(sim.judge.check_settled().unwrap_err().contains("the revert of \"k\""));
+    assert!(sim.judge.describe_unsettled().contains("the revert of \"k\""));
     let report = sim.tear_down();
     assert_finding(&report, "evidence/revert-unverified", Class::Inconclusive, None);
 }
@@ -397,11 +397,11 @@ fn a_node_of_another_chain_is_noticed() {
 fn settling_completes_after_recovery() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    assert!(sim.judge.check_settled().is_err());
+    assert!(!sim.judge.is_settled());
     sim.push(Record::Phase(Phase::Settling));
-    assert!(sim.judge.check_settled().is_err());
+    assert!(!sim.judge.is_settled());
     sim.run(800);
-    assert_eq!(sim.judge.check_settled(), Ok(()));
+    assert!(sim.judge.is_settled());
     assert!(sim.judge.next_due().is_some());
     assert_passed(&sim.tear_down());
 }

@@ -658,16 +658,16 @@ fn a_plan_halts_the_chain_at_its_height() {
         }
         assert_eq!(
             sim.judge.check_plan_halt("validator-0", 12),
-            None,
+            HaltStatus::Waiting,
             "the node may still advance"
         );
         assert!(
-            matches!(sim.judge.check_plan_halt("validator-0", 11), Some(Err(observed)) if observed.contains("continued to height 12"))
+            matches!(sim.judge.check_plan_halt("validator-0", 11), HaltStatus::Deviated(observed) if observed.contains("continued to height 12"))
         );
         sim.live = false;
         // Longer than `max_stall`.
         sim.run(5000);
-        assert_eq!(sim.judge.check_plan_halt("validator-0", 12), Some(Ok(())));
+        assert_eq!(sim.judge.check_plan_halt("validator-0", 12), HaltStatus::Halted);
         for state in [FaultState::Planned, FaultState::Injected, FaultState::Verified] {
             sim.fault("v2", state);
         }
@@ -685,7 +685,7 @@ fn a_plan_halts_the_chain_at_its_height() {
     sim.began(stop);
     sim.exited(1, false);
     assert!(
-        matches!(sim.judge.check_plan_halt("validator-1", 12), Some(Err(observed)) if observed.contains("code 13"))
+        matches!(sim.judge.check_plan_halt("validator-1", 12), HaltStatus::Deviated(observed) if observed.contains("code 13"))
     );
 }
 

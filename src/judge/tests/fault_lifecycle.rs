@@ -299,7 +299,7 @@ fn three_consecutive_caught_up_samples_are_a_recovery() {
             for (at, by) in (1..).zip(behind) {
                 sim.run(200);
                 sim.sample(1, sim.tip - by);
-                if sim.judge.check_settled().is_ok() {
+                if sim.judge.is_settled() {
                     settled.get_or_insert(200 * at);
                 }
             }
@@ -467,13 +467,8 @@ fn only_stopped_processes_may_persist_at_the_end() {
         sim.mode[1] = Mode::Unreachable(RpcFailure::Refused);
         sim.push(Record::Phase(Phase::Settling));
         sim.run(1000);
-        let settled = sim.judge.check_settled();
-        assert_eq!(settled.is_ok(), settles, "{kind:?} {duration:?} {backend:?}");
-        assert!(
-            settled
-                .err()
-                .is_none_or(|awaited| awaited.starts_with("the revert of \"f\""))
-        );
+        assert_eq!(sim.judge.is_settled(), settles, "{kind:?} {duration:?} {backend:?}");
+        assert!(settles || sim.judge.describe_unsettled().starts_with("the revert of \"f\""));
     }
 }
 
@@ -889,7 +884,7 @@ fn a_restarted_node_frees_the_fault_budget() {
     sim.began(start);
     sim.started(1, 2);
     sim.ended(start);
-    let within_budget = |sim: &Sim| ["chaos-1", "chaos-2"].map(|id| sim.judge.check_budget(id).is_ok());
+    let within_budget = |sim: &Sim| ["chaos-1", "chaos-2"].map(|id| sim.judge.budget_conflict(id).is_none());
     assert_eq!(within_budget(&sim), [false, false]);
     sim.mode[1] = Mode::Follows;
     sim.run(400);

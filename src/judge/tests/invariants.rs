@@ -951,7 +951,7 @@ fn a_run_must_recover_after_the_last_step() {
     sim.restart("k", 1);
     stall_node(&mut sim, 1);
     sim.push(Record::Phase(Phase::Settling));
-    assert!(sim.judge.check_settled().unwrap_err().contains("validator-1"));
+    assert!(sim.judge.describe_unsettled().contains("validator-1"));
     sim.run(5200);
     let report = sim.tear_down();
     assert_finding(&report, "liveness/not-recovered", Class::LivenessFailed, Some(1));
@@ -973,7 +973,7 @@ fn settling_does_not_wait_for_a_crashed_node() {
         sim.run(1000);
         sim.push(Record::Phase(Phase::Settling));
         sim.run(1000);
-        assert_eq!(sim.judge.check_settled().is_ok(), found);
+        assert_eq!(sim.judge.is_settled(), found);
         sim.run(5000);
         let code = if found {
             "liveness/exit"

@@ -348,7 +348,7 @@ proptest! {
             drop(judge.feed(&stamped));
             prop_assert!(judge.next_due().is_none_or(|due| due > stamped.at));
             (0..plan.steps.len()).for_each(|step| drop(judge.step_outcome(step)));
-            drop(judge.check_settled());
+            drop(judge.describe_unsettled());
         }
         judge.feed(&TimedRecord { at: Ms(0), record: Record::End });
         drop(judge.report());

@@ -438,12 +438,13 @@ fn an_exit_at_the_halt_height_is_expected() {
         while sim.tip < height {
             sim.run(BLOCK);
         }
-        assert_eq!(sim.judge.check_halt_exit("validator-1", 12), None);
+        assert_eq!(sim.judge.check_halt_exit("validator-1", 12), HaltStatus::Waiting);
         sim.exit_with(1, code);
         assert_eq!(
-            sim.judge
-                .check_halt_exit("validator-1", 12)
-                .map(|halted| halted.is_ok()),
+            match sim.judge.check_halt_exit("validator-1", 12) {
+                HaltStatus::Waiting => None,
+                status => Some(status == HaltStatus::Halted),
+            },
             Some(fits),
             "{height} {code}"
         );
@@ -474,8 +475,14 @@ fn a_node_stopped_by_a_fault_may_still_reach_the_halt_height() {
         let mut sim = Sim::up(&plan);
         sim.inject(other);
         sim.exited(1, true);
-        assert_eq!(sim.judge.check_halt_exit("validator-1", 99).is_none(), waits);
-        assert_eq!(sim.judge.check_plan_halt("validator-1", 99).is_none(), waits);
+        assert_eq!(
+            sim.judge.check_halt_exit("validator-1", 99) == HaltStatus::Waiting,
+            waits
+        );
+        assert_eq!(
+            sim.judge.check_plan_halt("validator-1", 99) == HaltStatus::Waiting,
+            waits
+        );
     }
 }
 
@@ -560,15 +567,15 @@ fn a_passed_plan_excuses_a_halt_at_its_height() {
         sim.run(4000);
         sim.mode[0] = Mode::Follows;
         sim.run(400);
-        assert_eq!(sim.judge.check_plan_halt("validator-1", 7), None);
+        assert_eq!(sim.judge.check_plan_halt("validator-1", 7), HaltStatus::Waiting);
         sim.run(200);
         sim.mode[2] = Mode::Unreachable(RpcFailure::Timeout);
         sim.run(1000);
-        assert_eq!(sim.judge.check_plan_halt("validator-1", 7), Some(Ok(())));
-        assert_eq!(sim.judge.check_plan_halt("validator-1", 8), None);
+        assert_eq!(sim.judge.check_plan_halt("validator-1", 7), HaltStatus::Halted);
+        assert_eq!(sim.judge.check_plan_halt("validator-1", 8), HaltStatus::Waiting);
         assert_eq!(
             sim.judge.check_plan_halt("validator-2", 7),
-            None,
+            HaltStatus::Waiting,
             "the node does not respond"
         );
         assert_eq!(
