@@ -130,7 +130,8 @@ pub fn from_agent(binary: &Path) -> Result<BuiltImage, InfraError> {
 }
 
 /// Returns whether a binary is built for another operating system, or for an architecture other than `arch`.
-pub(crate) fn is_foreign(binary: &Path, arch: &str) -> bool {
+#[must_use]
+pub fn is_foreign(binary: &Path, arch: &str) -> bool {
     match elf::open(binary) {
         Ok(elf) => elf.arch != arch,
         Err(error) => matches!(error, ElfError::Format(_) | ElfError::Machine(_)),

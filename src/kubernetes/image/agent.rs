@@ -70,6 +70,8 @@ pub enum Agent {
     Image(String),
     /// A binary on the host, from which trialnet builds the image.
     Binary(PathBuf),
+    /// The running executable, chosen because no other agent has the chains that it registers.
+    TestBinary(PathBuf),
 }
 
 impl Agent {
@@ -79,8 +81,13 @@ impl Agent {
     /// # Errors
     /// `infra/image-name` if the cluster needs `agent_image`; `infra/agent-binary` if no binary fits.
     pub fn choose(settings: &Kubernetes, platform: &Platform, exe: &Path) -> Result<Self, InfraError> {
-        let has_own_chains = Registry::current().chains().count() > Registry::builtin().chains().count();
-        Self::choose_with(settings, platform, exe, has_own_chains)
+        Self::choose_with(settings, platform, exe, has_own_chains())
+    }
+
+    /// Returns whether this process registers chains that the agent does not have.
+    #[must_use]
+    pub fn lacks_chains(&self) -> bool {
+        has_own_chains() && !matches!(self, Self::TestBinary(_))
     }
 
     fn choose_with(
@@ -100,10 +107,9 @@ impl Agent {
             ));
         }
         let arch = &platform.arch;
-        // `trialnet-agent` lacks the chains that a test binary has registered.
         if has_own_chains {
             if let Some(exe) = use_as_agent(exe, arch) {
-                return Ok(Self::Binary(exe));
+                return Ok(Self::TestBinary(exe));
             }
             if settings.observe == ObserveFrom::Cluster {
                 let message = format!(
@@ -116,6 +122,10 @@ impl Agent {
         }
         find_agent(exe, arch).map(Self::Binary)
     }
+}
+
+fn has_own_chains() -> bool {
+    Registry::current().chains().count() > Registry::builtin().chains().count()
 }
 
 /// Finds the agent for `arch` on the host: `trialnet-agent-TARGET` beside the running executable `exe`, or else `exe`
@@ -171,7 +181,9 @@ impl std::fmt::Display for Agent {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Image(name) => write!(f, "the image {name}"),
-            Self::Binary(path) => path.canonicalize().as_ref().unwrap_or(path).display().fmt(f),
+            Self::Binary(path) | Self::TestBinary(path) => {
+                path.canonicalize().as_ref().unwrap_or(path).display().fmt(f)
+            }
         }
     }
 }
@@ -266,7 +278,7 @@ mod tests {
         };
         assert_eq!(
             choose("amd64", ObserveFrom::Cluster).unwrap(),
-            Agent::Binary(exe.clone())
+            Agent::TestBinary(exe.clone())
         );
         assert_eq!(choose("arm64", ObserveFrom::Host).unwrap(), Agent::Binary(other));
         let error = choose("arm64", ObserveFrom::Cluster).unwrap_err();

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use trialnet_agent::binary::{AGENT_PATH, find_binary};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::spec::{NodeSpec, Program};
+use trialnet_model::spec::{Component, NodeSpec, Program};
 use trialnet_model::{Kubernetes, NodeName, PullPolicy};
 
 use super::Image;
@@ -22,6 +22,8 @@ pub struct Images {
     /// The agent's image.
     pub agent: Image,
     platform: Platform,
+    /// See [`Agent::lacks_chains`].
+    agent_lacks_chains: bool,
     /// The policy for images from a registry.
     pull: PullPolicy,
     /// The images that were built, by the host path of their binary; the agent's under [`AGENT_PATH`].
@@ -38,9 +40,11 @@ impl Images {
             settings.pull_policy.unwrap_or(PullPolicy::IfNotPresent),
             BTreeMap::new(),
         );
-        let (name, agent_pull) = match Agent::choose(settings, &platform, exe)? {
+        let agent = Agent::choose(settings, &platform, exe)?;
+        let agent_lacks_chains = agent.lacks_chains();
+        let (name, agent_pull) = match agent {
             Agent::Image(name) => (name, pull),
-            Agent::Binary(path) => {
+            Agent::Binary(path) | Agent::TestBinary(path) => {
                 let image = built.entry(AGENT_PATH.into()).or_insert(image::from_agent(&path)?);
                 (image.tag.clone(), PullPolicy::Never)
             }
@@ -53,6 +57,7 @@ impl Images {
         Ok(Self {
             agent,
             platform,
+            agent_lacks_chains,
             pull,
             built,
         })
@@ -101,16 +106,23 @@ impl Images {
         let mut images = BTreeMap::new();
         for spec in specs {
             for component in &spec.components {
-                let image = self
-                    .choose_for(&component.program)
-                    .map_err(|error| error.on_node(&spec.name))?;
+                let image = self.choose_for(component).map_err(|error| error.on_node(&spec.name))?;
                 images.extend(image.map(|image| ((spec.name.clone(), component.name.clone()), image)));
             }
         }
         Ok(images)
     }
 
-    fn choose_for(&mut self, program: &Program) -> Result<Option<Image>, InfraError> {
+    fn choose_for(&mut self, component: &Component) -> Result<Option<Image>, InfraError> {
+        let is_devnode = component.args.first().is_some_and(|arg| arg == "devnode");
+        if self.agent_lacks_chains && component.program == Program::Trialnet && !is_devnode {
+            let message = format!(
+                "the node is part of this executable, but pods use the agent {}",
+                self.agent.name
+            );
+            let help = "run on Linux with kind or minikube and without `agent_image`, or give the node its own image";
+            return Err(InfraError::new(InfraCode::AgentBinary, message).with_help(help));
+        }
         let Program::Chain {
             binary,
             image,
@@ -118,7 +130,7 @@ impl Images {
             hint,
             table,
             ..
-        } = program
+        } = &component.program
         else {
             return Ok(None);
         };
@@ -293,6 +305,18 @@ mod tests {
             assert!(built.is_empty());
         }
         assert_eq!(images(kind(), Some(PullPolicy::Always)).agent.pull, PullPolicy::Always);
+    }
+
+    #[test]
+    fn a_node_that_is_part_of_a_test_binary_needs_that_binary() {
+        let mut images = Images {
+            agent_lacks_chains: true,
+            ..images(kind(), None)
+        };
+        let mut specs = specs(Program::Trialnet);
+        assert_eq!(images.choose(&specs).unwrap_err().code(), InfraCode::AgentBinary);
+        specs[0].components[0].args = vec!["devnode".into()];
+        assert!(images.choose(&specs[..1]).is_ok());
     }
 
     #[test]

@@ -2,8 +2,9 @@
 
 use itertools::Itertools;
 use trialnet_agent::binary::find_binary;
+use trialnet_kubernetes::image::{Platform, is_foreign};
 use trialnet_model::spec::Program;
-use trialnet_model::{BackendKind, Node, Plan};
+use trialnet_model::{BackendKind, Node, Plan, Provider};
 
 use super::Check;
 
@@ -79,7 +80,15 @@ fn check_program(name: &str, program: &Program, backend: BackendKind, runs_host_
         return None;
     };
     let path = binary.as_deref().filter(|_| runs_host_binaries).and_then(find_binary);
-    let missing = format!("the binary {} was not found", binary.as_deref().unwrap_or_default());
+    let (binary, arch) = (
+        binary.as_deref().unwrap_or_default(),
+        Platform::assume(Provider::Kind).arch,
+    );
+    let is_foreign = backend == BackendKind::Kubernetes && path.as_ref().is_some_and(|path| is_foreign(path, &arch));
+    let (path, missing) = match is_foreign {
+        true => (None, format!("{binary} is not a Linux binary for {arch}")),
+        false => (path, format!("the binary {binary} was not found")),
+    };
     Some(match (path, image) {
         (Some(path), _) => Check::pass(name, path.to_string_lossy()),
         _ if backend != BackendKind::Kubernetes => Check::fail(name, missing, hint),
