@@ -4,14 +4,12 @@
 //! They are separate processes so that they outlive trialnet. Each reverts its faults when their [`lease`] expires.
 
 pub mod binary;
-pub mod client;
 pub mod corrupt;
 pub mod files;
 pub mod host;
 pub mod launch;
 pub mod lease;
 pub mod link_probe;
-pub mod local_supervisor;
 pub mod node_agent;
 pub mod ownership;
 pub mod process_group;
@@ -51,9 +49,6 @@ pub const INSTALL: &str = "supervise-install";
 
 /// The arguments that start an in-cluster observer, followed by the path of its [`trialnet_model::spec::ObserverFile`].
 pub const OBSERVE: [&str; 2] = ["observe-pod", "--config"];
-
-/// The arguments that start the lease holder for cluster node faults, followed by the run's namespace.
-pub const HOLD_KUBE_NODES: [&str; 2] = ["hold-kube-nodes", "--namespace"];
 
 /// Removes the variables that would mark the command's process as part of a node.
 fn remove_markers(command: &mut Command) -> &mut Command {

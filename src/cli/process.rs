@@ -13,8 +13,7 @@ use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use trialnet_agent::registry::RunEntry;
 use trialnet_engine::Cancel;
-use trialnet_kubernetes::kube_nodes::lease::HoldKubeNodesArgs;
-use trialnet_kubernetes::reaper::GuardKubernetesArgs;
+use trialnet_kubernetes::reaper::ReaperArgs;
 use trialnet_model::env;
 use trialnet_report::ui::Ui;
 
@@ -31,8 +30,7 @@ const DEFAULT_LOG: &str = "warn,kube_client=off";
 #[command(name = "trialnet", disable_help_subcommand = true)]
 enum Internal {
     SuperviseLocal,
-    GuardKubernetes(GuardKubernetesArgs),
-    HoldKubeNodes(HoldKubeNodesArgs),
+    Reaper(ReaperArgs),
     #[command(flatten)]
     Pod(trialnet_pod::Command),
 }
@@ -42,8 +40,7 @@ enum Internal {
 pub fn run_subcommand() -> Option<ExitCode> {
     Some(match parse_internal(&trialnet_pod::args())? {
         Ok(Internal::SuperviseLocal) => trialnet_agent::supervise::local::run(),
-        Ok(Internal::GuardKubernetes(args)) => trialnet_kubernetes::reaper::run(args),
-        Ok(Internal::HoldKubeNodes(args)) => trialnet_kubernetes::kube_nodes::lease::run(&args),
+        Ok(Internal::Reaper(args)) => trialnet_kubernetes::reaper::run(&args),
         Ok(Internal::Pod(command)) => command.run(),
         Err(error) => {
             Ui::new(trialnet_report::ui::Color::Never).err(&error.to_string());

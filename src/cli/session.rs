@@ -20,7 +20,6 @@ use tokio::sync::mpsc::{self, UnboundedSender};
 use trialnet_agent::registry::{self, RunEntry, RunLiveness};
 use trialnet_engine::SessionClient;
 use trialnet_engine::backend::{Deployer, Teardown};
-use trialnet_kubernetes::Kubernetes;
 use trialnet_kubernetes::provider::{self, Flags};
 use trialnet_kubernetes::session::SessionNamespace;
 use trialnet_local::Local;
@@ -29,9 +28,8 @@ use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::record::Record;
 use trialnet_model::spec::Addresses;
 
-use self::state::{SessionState, unix_now};
+use self::state::SessionState;
 pub(crate) use self::up::{UpOutcome, up};
-use crate::backend::BackendOptions;
 
 /// The file in the run directory that holds the [`SessionState`].
 const STATE_FILE: &str = "session.json";
@@ -55,13 +53,6 @@ pub(crate) enum Session {
     Local(Box<RunEntry>),
     /// In a namespace of a cluster.
     Cluster(Box<SessionNamespace>),
-}
-
-/// A connection to a session's network.
-struct Attachment {
-    client: SessionClient,
-    /// Keeps the backend's connections open.
-    _deployer: Arc<dyn Deployer>,
 }
 
 impl Session {
@@ -139,33 +130,20 @@ impl Session {
         exe: &Path,
         state: &SessionState,
         records: UnboundedSender<Record>,
-    ) -> Result<Attachment, InfraError> {
+    ) -> Result<SessionClient, InfraError> {
         let (plan, chain) = (&state.plan, state.chain());
         let rendered = state.resources.render(plan, chain)?;
         let (specs, addresses) = (rendered.nodes.clone(), state.resources.addresses());
-        let deployer: Arc<dyn Deployer> = match self {
-            Self::Local(entry) => {
-                Arc::new(Local::reattach(entry, exe.to_owned(), specs, addresses, records.clone()).await?)
-            }
+        let ops = match self {
+            Self::Local(entry) => Local::reattach(entry, exe.to_owned(), specs, addresses, records.clone())
+                .await?
+                .ops(),
             Self::Cluster(session) => {
-                let options = BackendOptions {
-                    plan,
-                    run_id: &state.run,
-                    run_dir: Path::new(""),
-                    exe,
-                    cluster: Flags::default(),
-                    lease: Ms(state.until.saturating_sub(unix_now())),
-                };
-                let (options, links) = (options.for_kubernetes(), trialnet_engine::all_links(plan));
-                let network = Kubernetes::reattach(session, options, specs, (addresses, links), records.clone());
-                Arc::new(Box::pin(network).await?)
+                Box::pin(session.reattach(&specs, addresses, plan.kubernetes.link_faults, records.clone())).await?
             }
         };
         let (plan, network) = (Arc::new(plan.clone()), (&state.resources, &rendered));
-        Ok(Attachment {
-            client: SessionClient::new(plan, network, chain, deployer.ops(), state.fault_set(), records)?,
-            _deployer: deployer,
-        })
+        SessionClient::new(plan, network, chain, ops, state.fault_set(), records)
     }
 
     /// Removes the session and all its resources. Returns descriptions of those that could not be removed.

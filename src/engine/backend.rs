@@ -42,6 +42,12 @@ pub trait Deployer: Send + Sync {
         Ok(())
     }
 
+    /// Makes `apply` deploy an observer next to the nodes, and returns a dialer that works once the observer runs. The
+    /// observer is removed with the nodes. Called at most once.
+    fn add_observer(&self, _observer: &Observer) -> Result<Dialer, InfraError> {
+        Err(unsupported("run an in-cluster observer"))
+    }
+
     /// Creates the nodes: writes their files and, in parallel, starts those with `started = true`. Does not wait for
     /// them to respond. After an error, `destroy` removes everything that was started.
     async fn apply(&self, specs: &[NodeSpec]) -> Result<(), InfraError>;
@@ -57,7 +63,7 @@ pub trait Deployer: Send + Sync {
         None
     }
 
-    /// Returns the operations on the deployed nodes.
+    /// Returns the operations on the deployed nodes. May panic unless `apply` has succeeded.
     fn ops(&self) -> NodeOps;
 
     /// Reverts every fault, terminates every process and removes everything that was created, including node homes
@@ -92,8 +98,6 @@ pub struct NodeOps {
     pub pods: Option<Arc<dyn Pods>>,
     /// Disrupts cluster nodes and the API server.
     pub cluster: Option<Arc<dyn ClusterFaults>>,
-    /// Runs the observer next to the nodes.
-    pub observer: Option<Arc<dyn ObserverHost>>,
 }
 
 impl NodeOps {
@@ -107,7 +111,6 @@ impl NodeOps {
             stressors: None,
             pods: None,
             cluster: None,
-            observer: None,
         }
     }
 
@@ -134,11 +137,6 @@ impl NodeOps {
     /// Returns the [`ClusterFaults`] ability, or `infra/unsupported`.
     pub fn cluster(&self) -> Result<&dyn ClusterFaults, InfraError> {
         self.cluster.as_deref().ok_or_else(|| unsupported("disrupt a cluster"))
-    }
-
-    /// Returns the [`ObserverHost`] ability, or `infra/unsupported`.
-    pub fn observer(&self) -> Result<&dyn ObserverHost, InfraError> {
-        (self.observer.as_deref()).ok_or_else(|| unsupported("run an in-cluster observer"))
     }
 }
 
@@ -312,13 +310,6 @@ pub enum KubeNodeDisruption {
     Cordon,
     /// Stop or pause them.
     Fail(Outage),
-}
-
-/// Runs the observer next to the nodes.
-pub trait ObserverHost: Send + Sync {
-    /// Makes [`Deployer::apply`] deploy the observer, and returns a dialer that works once the observer runs. The
-    /// observer is removed with the nodes. Called at most once, after [`Deployer::reserve`].
-    fn add_observer(&self, observer: &Observer) -> Result<Dialer, InfraError>;
 }
 
 /// An observer that runs in the cluster.

@@ -243,7 +243,7 @@ impl RunDriver {
             // A session is observed only until it is ready; nothing would fetch later records.
             let concurrent = observer(&self.plan, self.adapter, &rendered).filter(|_| !self.detach);
             let dial = concurrent
-                .map(|concurrent| self.deployer.ops().observer()?.add_observer(&concurrent))
+                .map(|concurrent| self.deployer.add_observer(&concurrent))
                 .transpose()?;
             self.deployer.apply(&rendered.nodes).await?;
             let network = self.connect(&rendered, dial)?;

@@ -8,18 +8,10 @@ use std::collections::BTreeMap;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use trialnet_model::PullSecret;
-use trialnet_model::error::{InfraError, infra_error};
+use trialnet_model::error::{InfraCode, InfraError};
 
-use super::api::{Api, Cause};
-
-/// The type of the Secrets that hold credentials for registries.
-pub const TYPE: &str = "kubernetes.io/dockerconfigjson";
-/// The only key in such a Secret.
-pub const KEY: &str = ".dockerconfigjson";
-/// A valid placeholder for credentials that are unknown or redacted.
-pub const PLACEHOLDER: &[u8] = br#"{"auths":{}}"#;
-
-const MISSING: &str = "infra/pull-secret";
+use crate::api::{Api, Cause};
+use crate::objects::{PULL_SECRET_KEY as KEY, PULL_SECRET_TYPE as TYPE};
 
 /// Credentials, by source Secret.
 pub type Credentials = BTreeMap<PullSecret, ByteString>;
@@ -39,38 +31,32 @@ pub async fn read(api: &Api, requested: &[PullSecret]) -> Result<Credentials, In
 
 async fn read_one(api: &Api, requested: &PullSecret) -> Result<ByteString, InfraError> {
     let PullSecret { namespace, name } = requested;
-    let expected = format!("the Secret {requested} with registry credentials, named in `pull_secrets`");
-    let missing = |observed: String| infra_error(MISSING, expected.clone(), observed);
+    let unusable = |reason: &str| {
+        InfraError::new(
+            InfraCode::PullSecret,
+            format!("the Secret {requested} in `pull_secrets` {reason}"),
+        )
+    };
     let found = match api.get::<Secret>(Some(namespace), name).await {
-        Ok(Some(found)) => found,
-        Ok(None) => {
-            let make = format!(
-                "create secret docker-registry {name} --docker-server=… --docker-username=… --docker-password=…"
-            );
-            let make = api.kubectl(Some(namespace), &make);
-            return Err(missing(format!(
-                "it does not exist; create it with `{make}`, or write \"namespace/name\" for a Secret in another \
-                 namespace"
-            )));
-        }
         Err(failure) if failure.cause == Cause::Forbidden => {
-            let error = failure.into_infra_error();
-            return Err(InfraError {
-                observed: format!(
-                    "{}; `trialnet rbac --pull-secret {requested}` prints a sufficient role",
-                    error.observed
-                ),
-                ..error
-            });
+            let help = format!("`trialnet rbac --pull-secret {requested}` prints a sufficient role");
+            return Err(InfraError::new(failure.cause.code(), failure.to_string()).with_help(help));
         }
-        Err(failure) => return Err(failure.into_infra_error()),
+        found => found?,
+    };
+    let Some(found) = found else {
+        let create =
+            format!("create secret docker-registry {name} --docker-server=… --docker-username=… --docker-password=…");
+        let create = api.kubectl(Some(namespace), &create);
+        let help = format!("create it with `{create}`, or write \"namespace/name\" for a Secret in another namespace");
+        return Err(unusable("does not exist").with_help(help));
     };
     let kind = found.type_.unwrap_or_default();
     if kind != TYPE {
-        return Err(missing(format!("it has type {kind}, not {TYPE}")));
+        return Err(unusable(&format!("has type {kind}, not {TYPE}")));
     }
     let value = found.data.and_then(|mut data| data.remove(KEY));
-    value.ok_or_else(|| missing(format!("it has no key {KEY}")))
+    value.ok_or_else(|| unusable(&format!("has no key {KEY}")))
 }
 
 #[cfg(test)]
@@ -108,24 +94,29 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn errors_explain_how_to_fix_the_secret() {
         let none = read_from(|_| status(404, "NotFound", "")).await.unwrap_err();
-        assert_eq!(none.code, MISSING);
+        assert_eq!(none.code(), InfraCode::PullSecret);
         assert!(
-            none.expected.contains("ci/registry")
-                && none.observed.contains("-n ci create secret docker-registry registry"),
+            none.to_string().contains("ci/registry")
+                && none
+                    .to_string()
+                    .contains("-n ci create secret docker-registry registry"),
             "{none}"
         );
         let other = read_from(|_| MockResponse::Json(200, secret("Opaque", KEY)))
             .await
             .unwrap_err();
-        assert!(other.observed.contains("type Opaque"), "{other}");
+        assert!(other.to_string().contains("type Opaque"), "{other}");
         let empty = read_from(|_| MockResponse::Json(200, secret(TYPE, "else")))
             .await
             .unwrap_err();
-        assert!(empty.observed.contains(KEY), "{empty}");
+        assert!(empty.to_string().contains(KEY), "{empty}");
         let message =
             "secrets \"registry\" is forbidden: User \"me\" cannot get resource \"secrets\" in the namespace \"ci\"";
         let hidden = read_from(move |_| status(403, "Forbidden", message)).await.unwrap_err();
-        assert_eq!(hidden.code, "infra/cluster-forbidden");
-        assert!(hidden.observed.contains("rbac --pull-secret ci/registry"), "{hidden}");
+        assert_eq!(hidden.code(), InfraCode::ClusterForbidden);
+        assert!(
+            hidden.to_string().contains("rbac --pull-secret ci/registry"),
+            "{hidden}"
+        );
     }
 }

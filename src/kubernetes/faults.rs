@@ -4,5 +4,13 @@ pub(crate) mod agents;
 pub(crate) mod api_outage;
 pub mod capabilities;
 pub mod control;
+pub(crate) mod kube_nodes;
 pub(crate) mod packet_links;
 pub(crate) mod udp_probe;
+
+use std::time::Duration;
+
+/// Timeout for a quick request to a supervisor or a node agent, including the time to connect.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for a lease renewal, and the interval between renewals.
+pub(crate) const RENEW_TIMEOUT: Duration = Duration::from_secs(2);

@@ -6,33 +6,29 @@
 
 pub mod images;
 pub mod job;
+pub mod node_agents;
 pub mod observer;
 pub mod quantity;
 
 mod files;
+mod manifest;
 pub(crate) mod pod;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::time::SystemTime;
 
 use k8s_openapi::ByteString;
-use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{
-    ConfigMap, LimitRange, LimitRangeItem, LimitRangeSpec, Namespace, ResourceQuota, ResourceQuotaSpec, Secret,
-    Service, ServicePort, ServiceSpec,
-};
-use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
-use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kube::core::ApiResource;
-use trialnet_model::error::{InfraError, infra_error, node_infra_error};
+use k8s_openapi::api::core::v1::{LimitRange, Namespace, ResourceQuota, Secret, Service};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use serde_json::{Value, json};
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkId, LinkShape};
 use trialnet_model::spec::{Addresses, Component, NodeAddresses, NodeRequest, NodeSpec, Program};
-use trialnet_model::{Kubernetes, Ms, NodeName, Persistence, PullPolicy, PullSecret};
+use trialnet_model::{Kubernetes, LinkFaults, Ms, NodeName, Persistence, PullPolicy, PullSecret};
 
-use crate::credentials::{self, Credentials};
+use self::manifest::with;
+pub use self::manifest::{Kind, Manifest};
 
 /// The field manager for server-side apply.
 pub const MANAGER: &str = "trialnet";
@@ -50,6 +46,21 @@ pub const VOTING: &str = "trialnet.dev/voting";
 pub const OWNER: &str = "trialnet.dev/owner";
 /// The namespace annotation with the time after which it may be deleted, RFC 3339 in UTC.
 pub const EXPIRES: &str = "trialnet.dev/expires";
+/// The label by which the scheduler identifies a cluster node.
+pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
+/// The label on control-plane nodes.
+pub(crate) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+/// The label selector for the objects of all runs.
+pub(crate) const ANY_RUN: &str = "app.kubernetes.io/managed-by=trialnet,trialnet.dev/run";
+/// The name of the Secret that holds a session's state.
+pub(crate) const SESSION_SECRET: &str = "trialnet-session";
+
+/// The type of the Secrets that hold credentials for registries.
+pub(crate) const PULL_SECRET_TYPE: &str = "kubernetes.io/dockerconfigjson";
+/// The only key in such a Secret.
+pub(crate) const PULL_SECRET_KEY: &str = ".dockerconfigjson";
+/// A valid placeholder for credentials that are unknown or redacted.
+const PULL_SECRET_PLACEHOLDER: &[u8] = br#"{"auths":{}}"#;
 
 /// The first control port of a pod's supervisors.
 const CONTROL_PORT_BASE: u16 = 20_000;
@@ -87,7 +98,7 @@ pub struct Options {
     pub images: BTreeMap<(NodeName, String), Image>,
     /// The contents of the Secrets listed in `pull_secrets`. A Secret that was not read (in `render`) is copied with a
     /// placeholder.
-    pub credentials: Credentials,
+    pub credentials: BTreeMap<PullSecret, ByteString>,
     /// The nodes whose pods the disruption budget counts.
     pub voting: Vec<NodeName>,
     /// The disruption budget's `minAvailable`; `None` creates no budget.
@@ -96,7 +107,8 @@ pub struct Options {
     pub dedicated: BTreeSet<NodeName>,
     /// The `kubernetes.io/hostname` labels of the cluster nodes reserved for dedicated use; empty if not chosen yet.
     pub reserved_kube_nodes: Vec<String>,
-    /// The `kubernetes.io/hostname` of the cluster node on which all pods must run; see [`crate::api::storage`].
+    /// The `kubernetes.io/hostname` of the cluster node on which all pods must run, because only there are volumes
+    /// writable.
     pub pinned_to: Option<String>,
     /// The `kubernetes.io/arch` that all pods must select; see [`images::Images::required_arch`].
     pub arch: Option<String>,
@@ -106,6 +118,13 @@ pub struct Options {
     pub token_digest: String,
     /// The time after which the namespace may be deleted, RFC 3339 in UTC; `None` if it never expires.
     pub expires: Option<String>,
+}
+
+impl Options {
+    /// Returns the size of each claim.
+    fn volume_size(&self) -> &str {
+        self.settings.storage.as_deref().unwrap_or(DEFAULT_STORAGE)
+    }
 }
 
 /// An image and the binary to run in it.
@@ -119,129 +138,6 @@ pub struct Image {
     pub pull: PullPolicy,
 }
 
-/// A Kubernetes object of a run.
-#[derive(Clone, Debug, PartialEq)]
-#[expect(missing_docs, reason = "each is the Kubernetes kind of that name")]
-#[expect(clippy::large_enum_variant, reason = "a run has a few hundred of them")]
-pub enum Object {
-    Namespace(Namespace),
-    ResourceQuota(ResourceQuota),
-    LimitRange(LimitRange),
-    PodDisruptionBudget(PodDisruptionBudget),
-    ConfigMap(ConfigMap),
-    Secret(Secret),
-    Service(Service),
-    StatefulSet(StatefulSet),
-}
-
-/// Evaluates an expression on the inner object, whatever its kind.
-macro_rules! each {
-    ($object:expr, $inner:ident => $value:expr) => {
-        match $object {
-            Object::Namespace($inner) => $value,
-            Object::ResourceQuota($inner) => $value,
-            Object::LimitRange($inner) => $value,
-            Object::PodDisruptionBudget($inner) => $value,
-            Object::ConfigMap($inner) => $value,
-            Object::Secret($inner) => $value,
-            Object::Service($inner) => $value,
-            Object::StatefulSet($inner) => $value,
-        }
-    };
-}
-
-impl Object {
-    /// Returns the kind, for example `StatefulSet`.
-    #[must_use]
-    pub fn kind(&self) -> &'static str {
-        fn kind<K: k8s_openapi::Resource>(_: &K) -> &'static str {
-            K::KIND
-        }
-        each!(self, object => kind(object))
-    }
-
-    /// Returns the object's name.
-    #[must_use]
-    pub fn name(&self) -> &str {
-        self.metadata().name.as_deref().unwrap_or_default()
-    }
-
-    /// Returns the object's namespace, or `None` for a Namespace.
-    #[must_use]
-    pub fn namespace(&self) -> Option<&str> {
-        self.metadata().namespace.as_deref()
-    }
-
-    /// Returns the API resource of the object's kind.
-    #[must_use]
-    pub fn resource(&self) -> ApiResource {
-        fn resource<K: kube::Resource<DynamicType = ()>>(_: &K) -> ApiResource {
-            ApiResource::erase::<K>(&())
-        }
-        each!(self, object => resource(object))
-    }
-
-    /// Serializes the object to JSON, including `apiVersion` and `kind`.
-    ///
-    /// # Panics
-    /// Never: these types have only string keys.
-    #[must_use]
-    pub fn value(&self) -> serde_json::Value {
-        each!(self, object => serde_json::to_value(object)).expect("objects have only string keys")
-    }
-
-    /// Serializes the object as a YAML document that starts with `---`.
-    ///
-    /// # Errors
-    /// If serialization fails, which would be a bug.
-    pub fn yaml(&self) -> Result<String, InfraError> {
-        yaml(&self.value())
-    }
-
-    /// Replaces each value of a Secret with `REDACTED`, or, in a pull secret, with a placeholder that the API server
-    /// accepts. Other kinds are unchanged.
-    #[must_use]
-    pub fn redacted(mut self) -> Self {
-        if let Self::Secret(Secret {
-            data: Some(data),
-            type_,
-            ..
-        }) = &mut self
-        {
-            let credentials = type_.as_deref() == Some(credentials::TYPE);
-            let instead = if credentials {
-                credentials::PLACEHOLDER
-            } else {
-                b"REDACTED"
-            };
-            for value in data.values_mut() {
-                *value = ByteString(instead.to_vec());
-            }
-        }
-        self
-    }
-
-    fn metadata(&self) -> &ObjectMeta {
-        each!(self, object => &object.metadata)
-    }
-}
-
-/// Serializes an object as a YAML document that starts with `---`.
-pub(crate) fn yaml(object: &serde_json::Value) -> Result<String, InfraError> {
-    let options = serde_saphyr::ser_options! {
-        // Never fold lines: line breaks may be significant in embedded files.
-        folded_wrap_chars: 1 << 24,
-    };
-    let text = serde_saphyr::to_string_with_options(object, options).map_err(|error| {
-        infra_error(
-            "infra/internal",
-            "an object that can be serialized as YAML",
-            error.to_string(),
-        )
-    })?;
-    Ok(format!("---\n{text}"))
-}
-
 /// Returns the name of a run's namespace: `trialnet-<scenario>-<run>`, at most 63 characters.
 #[must_use]
 pub fn namespace_name(scenario: &str, run: &str) -> String {
@@ -251,6 +147,12 @@ pub fn namespace_name(scenario: &str, run: &str) -> String {
     let scenario: String = scenario.chars().take(available - run.len()).collect();
     let scenario = label_value(&scenario.to_ascii_lowercase()).replace(['.', '_'], "-");
     format!("trialnet-{scenario}-{run}").trim_end_matches('-').to_owned()
+}
+
+/// Returns the time `ahead` from now, in the format of [`EXPIRES`].
+#[must_use]
+pub fn expires_in(ahead: Ms) -> String {
+    humantime::format_rfc3339_seconds(SystemTime::now() + ahead.duration()).to_string()
 }
 
 /// Returns the name of a node's pod.
@@ -305,138 +207,92 @@ fn link_address(
     nodes: &BTreeMap<NodeName, NodeAddresses>,
 ) -> Result<SocketAddr, InfraError> {
     let LinkId { from, to, port } = link;
-    let reject = |expected: &str, observed: String| Err(node_infra_error("infra/render", from, expected, observed));
+    let reject = |message: String| Err(render_error(from, message));
     let known = index
         .get(to.as_str())
         .zip(nodes.get(to).and_then(|to| to.ports.get(port)));
-    let (Some((&at, &number)), Some(dialling)) = (known, nodes.get(from)) else {
-        return reject(
-            "a link between nodes of the plan, to a port that the target has",
-            format!("{from} -> {to} ({port})"),
-        );
+    let (Some((&at, &number)), Some(dialer)) = (known, nodes.get(from)) else {
+        return reject(format!(
+            "the link {from} -> {to} ({port}) names an unknown node or port"
+        ));
     };
     let Some(listen) = number.checked_add(LINK_PORT_OFFSET) else {
-        return reject(
-            "a linked port of at most 55535, since its link proxy listens on that port plus 10000",
-            format!("port `{port}` of {to} is {number}"),
-        );
+        return reject(format!(
+            "port `{port}` of {to} is {number}, but must be at most 55535: its link proxy listens on that port plus \
+             10000"
+        ));
     };
-    if let Some((name, _)) = dialling.ports.iter().find(|(_, number)| **number == listen) {
-        return reject(
-            "no conflict between a node's ports and its link proxies, which listen on the peer's port plus 10000",
-            format!("port `{name}` is {listen}, which the link to {to} needs"),
-        );
+    if let Some((name, _)) = dialer.ports.iter().find(|(_, number)| **number == listen) {
+        return reject(format!(
+            "port `{name}` is {listen}, which the link proxy to {to} needs: it listens on the peer's port plus 10000"
+        ));
     }
-    let third = u8::try_from(at / 250);
     let fourth = u8::try_from(1 + at % 250).expect("at most 250");
-    match third {
+    match u8::try_from(at / 250) {
         Ok(third) => Ok(SocketAddr::from(([127, 77, third, fourth], listen))),
-        Err(_) => reject("at most 64000 nodes", format!("{} nodes", index.len())),
+        Err(_) => reject(format!("the network has {} nodes, but the limit is 64000", index.len())),
     }
 }
 
-/// Builds the run's Namespace and namespace-wide objects, in apply order. Apply [`quota`] after them.
+/// Builds the run's Namespace.
 #[must_use]
-pub fn namespace(options: &Options) -> Vec<Object> {
-    let metadata = ObjectMeta {
-        name: Some(options.namespace.clone()),
-        labels: Some({
-            let mut labels = labels(options);
-            labels.insert("pod-security.kubernetes.io/enforce".into(), "restricted".into());
-            let user = options.owner.as_deref().and_then(|owner| owner.split('@').next());
-            labels.extend(user.map(|user| (OWNER.into(), label_value(user))));
-            labels
-        }),
-        annotations: Some(
-            [(OWNER, &options.owner), (EXPIRES, &options.expires)]
-                .into_iter()
-                .filter_map(|(name, value)| Some((name.to_owned(), value.clone()?)))
-                .collect(),
-        )
-        .filter(|annotations: &BTreeMap<_, _>| !annotations.is_empty()),
-        ..ObjectMeta::default()
-    };
-    let mut objects = vec![
-        Object::Namespace(Namespace {
-            metadata,
-            ..Namespace::default()
-        }),
-        // Default requests, so that the quota does not reject pods that declare none. There are no default limits,
-        // since they could be lower than a node's requests.
-        Object::LimitRange(LimitRange {
-            metadata: meta("defaults", options),
-            spec: Some(LimitRangeSpec {
-                limits: vec![LimitRangeItem {
-                    type_: "Container".into(),
-                    default_request: Some(quantities([
-                        ("cpu", DEFAULT_REQUESTS.0.to_owned()),
-                        ("memory", DEFAULT_REQUESTS.1.to_owned()),
-                    ])),
-                    ..LimitRangeItem::default()
-                }],
-            }),
-        }),
-    ];
+pub fn namespace(options: &Options) -> Manifest {
+    let user = options.owner.as_deref().and_then(|owner| owner.split('@').next());
+    let own_labels = json!({ "pod-security.kubernetes.io/enforce": "restricted", OWNER: user.map(label_value) });
+    Manifest::new::<Namespace>(json!({ "metadata": {
+        "name": options.namespace,
+        "labels": with(labels(options), own_labels),
+        "annotations": { OWNER: options.owner, EXPIRES: options.expires },
+    } }))
+}
+
+/// Builds the run's Namespace and the objects that any pod in it depends on, in apply order.
+#[must_use]
+pub fn shared(options: &Options) -> Vec<Manifest> {
+    // Default requests, so that the quota does not reject pods that declare none. There are no default limits, since
+    // they could be lower than a node's requests.
+    let requests = json!({ "cpu": DEFAULT_REQUESTS.0, "memory": DEFAULT_REQUESTS.1 });
+    let defaults = Manifest::new::<LimitRange>(json!({
+        "metadata": meta("defaults", options),
+        "spec": { "limits": [{ "type": "Container", "defaultRequest": requests }] },
+    }));
+    let mut objects = vec![namespace(options), defaults];
     if let Some(min) = options.min_available {
-        objects.push(Object::PodDisruptionBudget(PodDisruptionBudget {
-            metadata: meta("voting", options),
-            spec: Some(PodDisruptionBudgetSpec {
-                min_available: Some(IntOrString::Int(i32::try_from(min).unwrap_or(i32::MAX))),
-                selector: Some(LabelSelector {
-                    match_labels: Some(BTreeMap::from([(VOTING.to_owned(), "true".to_owned())])),
-                    ..LabelSelector::default()
-                }),
-                ..PodDisruptionBudgetSpec::default()
-            }),
-            ..PodDisruptionBudget::default()
-        }));
+        objects.push(Manifest::new::<PodDisruptionBudget>(json!({
+            "metadata": meta("voting", options),
+            "spec": { "minAvailable": min, "selector": { "matchLabels": { VOTING: "true" } } },
+        })));
     }
-    objects.extend(
-        options
-            .settings
-            .pull_secrets
-            .iter()
-            .map(|secret| copy_pull_secret(secret, options)),
-    );
+    objects.extend(pull_secrets(options, &options.namespace));
     objects
 }
 
 /// Returns the name of a pull secret's copy. It cannot collide with a node's Secret, because node names have no dots.
-#[must_use]
-pub fn pull_secret_name(secret: &PullSecret) -> String {
+fn pull_secret_name(secret: &PullSecret) -> String {
     format!("pull.{}", secret.name)
 }
 
-/// Builds copies of the pull secrets for a namespace other than the run's.
-#[must_use]
-pub fn pull_secret_copies(options: &Options, namespace: &str) -> Vec<Object> {
-    let there = Options {
-        namespace: namespace.to_owned(),
-        ..options.clone()
+/// Builds copies of the pull secrets in a namespace.
+pub(crate) fn pull_secrets(options: &Options, namespace: &str) -> Vec<Manifest> {
+    let placeholder = ByteString(PULL_SECRET_PLACEHOLDER.to_vec());
+    let copy = |secret| {
+        Manifest::new::<Secret>(json!({
+            "metadata": { "name": pull_secret_name(secret), "namespace": namespace, "labels": labels(options) },
+            "type": PULL_SECRET_TYPE,
+            "data": { PULL_SECRET_KEY: options.credentials.get(secret).unwrap_or(&placeholder) },
+        }))
     };
-    let secrets = there.settings.pull_secrets.iter();
-    secrets.map(|secret| copy_pull_secret(secret, &there)).collect()
-}
-
-fn copy_pull_secret(secret: &PullSecret, options: &Options) -> Object {
-    let value = options.credentials.get(secret).cloned();
-    let value = value.unwrap_or_else(|| ByteString(credentials::PLACEHOLDER.to_vec()));
-    Object::Secret(Secret {
-        metadata: meta(&pull_secret_name(secret), options),
-        type_: Some(credentials::TYPE.to_owned()),
-        data: Some(BTreeMap::from([(credentials::KEY.to_owned(), value)])),
-        ..Secret::default()
-    })
+    options.settings.pull_secrets.iter().map(copy).collect()
 }
 
 /// Builds the namespace's ResourceQuota: exactly the nodes' requests, plus one small pod for a job or the observer. The
 /// scenario's `quota` settings take precedence.
-///
-/// # Errors
-/// If a resource request is not a valid quantity.
-pub fn quota(specs: &[NodeSpec], options: &Options) -> Result<Object, InfraError> {
-    let [mut cpu, mut memory] =
-        [DEFAULT_REQUESTS.0, DEFAULT_REQUESTS.1].map(|spare| quantity::parse(spare).unwrap_or(0));
+fn quota(specs: &[NodeSpec], options: &Options) -> Result<Manifest, InfraError> {
+    let small = (
+        parse_quantity("cpu", DEFAULT_REQUESTS.0)?,
+        parse_quantity("memory", DEFAULT_REQUESTS.1)?,
+    );
+    let (mut cpu, mut memory) = small;
     for spec in specs {
         let mut sum = (0, 0);
         for component in &spec.components {
@@ -444,33 +300,24 @@ pub fn quota(specs: &[NodeSpec], options: &Options) -> Result<Object, InfraError
             sum = (sum.0 + requests.0, sum.1 + requests.1);
         }
         // The init container runs before the others, so the larger request counts.
-        cpu += sum.0.max(quantity::parse(DEFAULT_REQUESTS.0).unwrap_or(0));
-        memory += sum.1.max(quantity::parse(DEFAULT_REQUESTS.1).unwrap_or(0));
+        cpu += sum.0.max(small.0);
+        memory += sum.1.max(small.1);
     }
     let claims: usize = match options.persistence {
         Persistence::Volume => specs.iter().map(|spec| spec.volumes.len()).sum(),
         Persistence::Memory | Persistence::Ephemeral => 0,
     };
-    let size = options.settings.storage.as_deref().unwrap_or(DEFAULT_STORAGE);
-    let storage = quantity::parse(size).ok_or_else(|| invalid_quantity(None, "storage", size))?;
-    let mut hard = quantities([
-        ("pods", (specs.len() + 1).to_string()),
-        ("requests.cpu", quantity::cpu(cpu)),
-        ("requests.memory", quantity::bytes(memory)),
-        ("persistentvolumeclaims", claims.to_string()),
-        ("requests.storage", quantity::bytes(storage * claims as u128)),
-    ]);
-    for (name, value) in &options.settings.quota {
-        hard.insert(name.clone(), Quantity(value.clone()));
-    }
-    Ok(Object::ResourceQuota(ResourceQuota {
-        metadata: meta("plan", options),
-        spec: Some(ResourceQuotaSpec {
-            hard: Some(hard),
-            ..ResourceQuotaSpec::default()
-        }),
-        ..ResourceQuota::default()
-    }))
+    let hard = json!({
+        "pods": (specs.len() + 1).to_string(),
+        "requests.cpu": quantity::cpu(cpu),
+        "requests.memory": quantity::bytes(memory),
+        "persistentvolumeclaims": claims.to_string(),
+        "requests.storage": quantity::bytes(parse_quantity("storage", options.volume_size())? * claims as u128),
+    });
+    Ok(Manifest::new::<ResourceQuota>(json!({
+        "metadata": meta("plan", options),
+        "spec": { "hard": with(hard, json!(options.settings.quota)) },
+    })))
 }
 
 /// Builds the objects of each node, in apply order.
@@ -483,17 +330,14 @@ pub fn nodes(
     addresses: &Addresses,
     links: &[LinkId],
     options: &Options,
-) -> Result<Vec<Object>, InfraError> {
+) -> Result<Vec<Manifest>, InfraError> {
     let mut objects = Vec::new();
     for spec in specs {
         validate_spec(spec, addresses)?;
         let mounted = files::MountedFiles::new(spec, addresses, links, options)?;
-        let set = pod::stateful_set(spec, addresses, &mounted, options)?;
-        let metadata = || node_meta(spec, options);
-        objects.push(Object::ConfigMap(mounted.config_map(metadata())));
-        objects.extend(mounted.secret(metadata()).map(Object::Secret));
-        objects.extend(service(spec, addresses, options, metadata()).map(Object::Service));
-        objects.push(Object::StatefulSet(set));
+        objects.extend(mounted.objects(&node_meta(&spec.name, options)));
+        objects.extend(service(spec, addresses, options));
+        objects.push(pod::node_stateful_set(spec, addresses, &mounted, options)?);
     }
     Ok(objects)
 }
@@ -501,14 +345,14 @@ pub fn nodes(
 /// Builds all objects of a run, in apply order.
 ///
 /// # Errors
-/// As [`quota`] and [`nodes`].
+/// As [`nodes`], or if a resource request is not a valid quantity.
 pub fn network(
     specs: &[NodeSpec],
     addresses: &Addresses,
     links: &[LinkId],
     options: &Options,
-) -> Result<Vec<Object>, InfraError> {
-    let mut objects = namespace(options);
+) -> Result<Vec<Manifest>, InfraError> {
+    let mut objects = shared(options);
     objects.push(quota(specs, options)?);
     objects.extend(nodes(specs, addresses, links, options)?);
     Ok(objects)
@@ -516,7 +360,7 @@ pub fn network(
 
 /// Builds the Service that gives a node a stable address. It also routes to a pod that is not ready, since peers
 /// discover each other through it.
-fn service(spec: &NodeSpec, addresses: &Addresses, options: &Options, metadata: ObjectMeta) -> Option<Service> {
+fn service(spec: &NodeSpec, addresses: &Addresses, options: &Options) -> Option<Manifest> {
     let ports: BTreeMap<&str, u16> = (spec.components.iter())
         .flat_map(|component| ports(spec, component, addresses))
         .collect();
@@ -524,33 +368,23 @@ fn service(spec: &NodeSpec, addresses: &Addresses, options: &Options, metadata: 
     if ports.is_empty() {
         return None;
     }
-    let port = |(name, number): (&str, u16)| ServicePort {
-        name: Some(port_name(name)),
-        port: i32::from(number),
-        protocol: Some("TCP".into()),
-        ..ServicePort::default()
-    };
-    let mut ports: Vec<ServicePort> = ports.into_iter().map(port).collect();
+    let tcp = |(name, number): (&&str, _)| json!({ "name": port_name(name), "port": number, "protocol": "TCP" });
+    let mut exposed: Vec<Value> = ports.iter().map(tcp).collect();
     // Packet rules also act on UDP, so nodes may reach each other that way.
-    if options.settings.link_faults == trialnet_model::LinkFaults::Packets {
-        let udp = |tcp: ServicePort| ServicePort {
-            name: tcp.name.as_ref().map(|name| format!("{name}-udp")),
-            protocol: Some("UDP".into()),
-            ..tcp
-        };
-        ports.extend(ports.clone().into_iter().map(udp));
+    if options.settings.link_faults == LinkFaults::Packets {
+        for (name, number) in ports {
+            exposed.push(json!({ "name": format!("{}-udp", port_name(name)), "port": number, "protocol": "UDP" }));
+        }
     }
-    Some(Service {
-        metadata,
-        spec: Some(ServiceSpec {
-            type_: Some("ClusterIP".into()),
-            publish_not_ready_addresses: Some(true),
-            selector: Some(node_label(spec)),
-            ports: Some(ports),
-            ..ServiceSpec::default()
-        }),
-        ..Service::default()
-    })
+    Some(Manifest::new::<Service>(json!({
+        "metadata": node_meta(&spec.name, options),
+        "spec": {
+            "type": "ClusterIP",
+            "publishNotReadyAddresses": true,
+            "selector": { NODE: spec.name },
+            "ports": exposed,
+        },
+    })))
 }
 
 /// Returns the name and number of each of a component's ports.
@@ -566,7 +400,7 @@ fn ports<'a>(
 /// Returns a component's (cpu, memory) requests in thousandths. A limit below the default request lowers the request.
 fn requests(spec: &NodeSpec, component: &Component) -> Result<(u128, u128), InfraError> {
     let of = |what: &str, given: &Option<String>, limit: &Option<String>, default: &str| {
-        let parsed = |text: &str| quantity::parse(text).ok_or_else(|| invalid_quantity(Some(&spec.name), what, text));
+        let parsed = |text: &str| parse_quantity(what, text).map_err(|error| error.on_node(&spec.name));
         match (given, limit) {
             (Some(given), _) => parsed(given),
             (None, Some(limit)) => Ok(parsed(limit)?.min(parsed(default)?)),
@@ -580,117 +414,86 @@ fn requests(spec: &NodeSpec, component: &Component) -> Result<(u128, u128), Infr
     ))
 }
 
-fn invalid_quantity(node: Option<&str>, what: &str, observed: &str) -> InfraError {
-    InfraError {
-        node: node.map(str::to_owned),
-        ..infra_error(
-            "infra/render",
-            format!("{what} as a Kubernetes quantity, for example 500m, 64Mi or 2"),
-            format!("\"{observed}\""),
-        )
-    }
+fn parse_quantity(what: &str, text: &str) -> Result<u128, InfraError> {
+    quantity::parse(text).ok_or_else(|| {
+        let message = format!("{what} is \"{text}\", which is not a Kubernetes quantity such as 500m, 64Mi or 2");
+        InfraError::new(InfraCode::Render, message)
+    })
 }
 
-fn quantities<const N: usize>(of: [(&str, String); N]) -> BTreeMap<String, Quantity> {
-    of.map(|(name, value)| (name.to_owned(), Quantity(value))).into()
+fn render_error(node: &str, message: impl Into<String>) -> InfraError {
+    InfraError::new(InfraCode::Render, message).on_node(node)
 }
 
 /// Validates a node spec before its objects are built.
 fn validate_spec(spec: &NodeSpec, addresses: &Addresses) -> Result<(), InfraError> {
-    let name = &spec.name;
-    let reject = |expected: &str, observed: String| Err(node_infra_error("infra/render", name, expected, observed));
+    let node = &spec.name;
+    let reject = |message: String| Err(render_error(node, message));
     // The pod's `controller-revision-hash` label is the name plus eleven characters.
-    if !is_dns_label(name, 52) {
-        return reject("a node name of at most 52 letters, digits and dashes", name.clone());
+    if !is_dns_label(node, 52) {
+        return reject(format!(
+            "the node name {node} must be at most 52 letters, digits and dashes"
+        ));
     }
-    let Some(reserved) = addresses.nodes.get(name) else {
-        return reject("addresses for the node", "none were reserved".into());
+    let Some(reserved) = addresses.nodes.get(node) else {
+        return reject(format!("no addresses were reserved for {node}"));
     };
     if spec.components.is_empty() {
-        return reject("at least one component in the node", "none".into());
+        return reject(format!("{node} has no component"));
     }
     let mut names = BTreeSet::from([pod::INSTALL]);
-    for component in &spec.components {
-        if !is_dns_label(&component.name, 63) || !names.insert(&component.name) {
-            return reject(
-                "unique component names of letters, digits and dashes",
-                component.name.clone(),
-            );
+    for Component { name, user, ports, .. } in &spec.components {
+        if !is_dns_label(name, 63) || !names.insert(name) {
+            return reject(format!(
+                "the component name {name} must be unique, and letters, digits and dashes"
+            ));
         }
-        if component.user == Some(0) {
-            return reject(
-                "a non-root user, as the `restricted` Pod Security Standard requires",
-                format!("{} runs as user 0", component.name),
-            );
+        if *user == Some(0) {
+            return reject(format!(
+                "{name} runs as root, which the `restricted` Pod Security Standard forbids"
+            ));
         }
-        if let Some(port) = component.ports.iter().find(|port| !reserved.ports.contains_key(*port)) {
-            return reject(
-                "components use only reserved ports",
-                format!("{} lists `{port}`", component.name),
-            );
+        if let Some(port) = ports.iter().find(|port| !reserved.ports.contains_key(*port)) {
+            return reject(format!("{name} lists the port `{port}`, which was not reserved"));
         }
     }
     let control = CONTROL_PORT_BASE..CONTROL_PORT_BASE + 1000;
     if let Some((port, number)) = reserved.ports.iter().find(|(_, number)| control.contains(number)) {
-        return reject(
-            "ports outside 20000 to 20999, where the supervisors listen",
-            format!("`{port}` is {number}"),
-        );
+        return reject(format!(
+            "port `{port}` is {number}, but the supervisors use 20000 to 20999"
+        ));
     }
-    if let Some(volume) = spec
-        .volumes
-        .iter()
-        .find(|volume| !is_dns_label(volume, 30) || volume.starts_with("trialnet"))
-    {
-        return reject(
-            "volume names of letters, digits and dashes that do not start with `trialnet`",
-            volume.clone(),
-        );
+    let is_invalid = |volume: &&String| !is_dns_label(volume, 30) || volume.starts_with("trialnet");
+    match spec.volumes.iter().find(is_invalid) {
+        Some(volume) => reject(format!(
+            "the volume name {volume} must be letters, digits and dashes, and not start with `trialnet`"
+        )),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// Returns the labels common to all objects of a run.
-fn labels(options: &Options) -> BTreeMap<String, String> {
-    BTreeMap::from([
-        (MANAGED_BY.to_owned(), MANAGER.to_owned()),
-        (RUN.to_owned(), label_value(&options.run)),
-        (SCENARIO.to_owned(), label_value(&options.scenario)),
-    ])
+fn labels(options: &Options) -> Value {
+    json!({ MANAGED_BY: MANAGER, RUN: label_value(&options.run), SCENARIO: label_value(&options.scenario) })
 }
 
-fn node_label(spec: &NodeSpec) -> BTreeMap<String, String> {
-    BTreeMap::from([(NODE.to_owned(), spec.name.clone())])
+/// Returns the metadata of an object in the run's namespace.
+pub(crate) fn meta(name: &str, options: &Options) -> Value {
+    json!({ "name": name, "namespace": options.namespace, "labels": labels(options) })
 }
 
-fn meta(name: &str, options: &Options) -> ObjectMeta {
-    ObjectMeta {
-        name: Some(name.to_owned()),
-        namespace: Some(options.namespace.clone()),
-        labels: Some(labels(options)),
-        ..ObjectMeta::default()
-    }
-}
-
-fn node_meta(spec: &NodeSpec, options: &Options) -> ObjectMeta {
-    let mut meta = meta(&spec.name, options);
-    meta.labels.get_or_insert_default().extend(node_label(spec));
+fn node_meta(node: &str, options: &Options) -> Value {
+    let mut meta = meta(node, options);
+    meta["labels"][NODE] = node.into();
     meta
 }
 
 /// Returns the image of a component.
 fn image_of<'a>(spec: &NodeSpec, component: &Component, options: &'a Options) -> Result<&'a Image, InfraError> {
     let key = (spec.name.clone(), component.name.clone());
-    match (options.images.get(&key), &component.program) {
-        (Some(image), _) => Ok(image),
-        (None, Program::Trialnet) => Ok(&options.own_image),
-        (None, Program::Chain { .. } | Program::Attached) => Err(node_infra_error(
-            "infra/render",
-            &spec.name,
-            format!("an image for the component {}", component.name),
-            "none was chosen",
-        )),
-    }
+    let own = (component.program == Program::Trialnet).then_some(&options.own_image);
+    let missing = || render_error(&spec.name, format!("the component {} needs an image", component.name));
+    options.images.get(&key).or(own).ok_or_else(missing)
 }
 
 /// Returns whether `text` is an RFC 1035 DNS label, as Service names must be.
@@ -726,10 +529,5 @@ fn label_value(text: &str) -> String {
         .to_owned()
 }
 
-/// Joins `parts` into an absolute path inside a container.
-fn container_path(parts: &[&str]) -> PathBuf {
-    parts.iter().fold(PathBuf::from("/"), |path, part| path.join(part))
-}
-
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

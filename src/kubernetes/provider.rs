@@ -9,10 +9,9 @@ use std::path::{Path, PathBuf};
 pub use created::{delete_created, is_abandoned, list_created};
 use kube::Client;
 use kube::config::Kubeconfig;
+pub(crate) use requests::with_retries;
 pub use requests::{API_SERVER_TIMEOUT, server_version, wait_until_unreachable};
-pub(crate) use requests::{RequestError, with_retries};
 use trialnet_agent::registry::ClusterLocation;
-pub(crate) use trialnet_model::error::with_causes as error_chain;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::{Kubernetes, Provider};
 

@@ -147,3 +147,50 @@ fn only_the_chain_crate_distinguishes_real_chains() {
     let names: Vec<_> = sources.iter().map(|(name, _)| name).collect();
     assert!(names.is_empty(), "ask the chain adapter instead: {names:?}");
 }
+
+/// The top-level modules of `src/kubernetes`, from the lowest layer to the highest.
+const KUBERNETES_LAYERS: [&[&str]; 9] = [
+    &["command", "kubeconfig", "local_cluster", "provider"],
+    &["image"],
+    &["objects"],
+    &["api"],
+    &["credentials", "lifecycle"],
+    &["faults"],
+    &["run"],
+    &["managed"],
+    &["attach"],
+];
+
+#[test]
+fn kubernetes_modules_use_only_lower_layers() {
+    let layer = |module: &str| KUBERNETES_LAYERS.iter().position(|layer| layer.contains(&module));
+    for (path, text) in product_sources() {
+        let Some(file) = path
+            .strip_prefix("kubernetes/")
+            .filter(|file| !["lib.rs", "mock.rs"].contains(file))
+        else {
+            continue;
+        };
+        let own = layer(file.split(['/', '.']).next().unwrap()).unwrap_or_else(|| panic!("{path} is in no layer"));
+        let root = if file.contains('/') {
+            "super::super::"
+        } else {
+            "super::"
+        };
+        let from_root = text.replace(&format!("use {root}"), "use crate::");
+        for rest in from_root.split("crate::").skip(1) {
+            let names = match rest.strip_prefix('{') {
+                Some(group) => group.split('}').next(),
+                None => rest.split(|c: char| !c.is_alphanumeric() && c != '_').next(),
+            };
+            for name in names.unwrap().trim().split_terminator(',').map(str::trim) {
+                // The root re-exports parts of all layers, so only its own function is allowed.
+                let is_allowed = name == "state_dir" || layer(name).is_some_and(|used| used <= own);
+                assert!(
+                    is_allowed,
+                    "{path} uses {name}, which is not in its own or a lower layer"
+                );
+            }
+        }
+    }
+}

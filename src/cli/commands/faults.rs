@@ -6,6 +6,7 @@ use serde::Serialize;
 use trialnet_kubernetes::capabilities::ClusterCapabilities;
 use trialnet_kubernetes::{capabilities, provider};
 use trialnet_model::BackendKind;
+use trialnet_model::error::InfraError;
 use trialnet_report::ui::{Ui, paint};
 
 use super::options::{Backend, ReadClusterArgs};
@@ -53,7 +54,7 @@ enum ClusterFeature {
 }
 
 impl ClusterFeature {
-    fn support_in(self, supported: &ClusterCapabilities) -> Option<&Result<String, String>> {
+    fn support_in(self, supported: &ClusterCapabilities) -> Option<&Result<String, InfraError>> {
         match self {
             Self::Nothing => None,
             Self::Agents => Some(&supported.agents),
@@ -327,7 +328,7 @@ fn fault_support(backend: BackendKind, cluster: Option<&ClusterCapabilities>) ->
             .and_then(|capability| capabilities.unsupported.get(capability));
         let details = cluster
             .and_then(|cluster| entry.requires.support_in(cluster))
-            .cloned()
+            .map(|support| support.clone().map_err(|error| error.to_string()))
             .transpose();
         let support = match (unsupported, details) {
             (Some(reason), _) => Support::Unsupported {
@@ -423,7 +424,10 @@ mod tests {
 
     #[test]
     fn reachable_cluster_refines_support() {
-        let few = Err("too few cluster nodes".to_owned());
+        let few = Err(InfraError::new(
+            trialnet_model::error::InfraCode::KubeNodesInsufficient,
+            "too few cluster nodes",
+        ));
         let cluster = ClusterCapabilities {
             context: "kind-small".to_owned(),
             agents: Ok("node agents can be created".to_owned()),

@@ -5,9 +5,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use trialnet_agent::registry::{self, RunLiveness};
-use trialnet_kubernetes::api::Failure;
 use trialnet_kubernetes::gc::{self, ClusterRun, time_until};
 use trialnet_model::Ms;
+use trialnet_model::error::InfraError;
 use trialnet_report::describe::{count, format_seconds, table_with_header};
 use trialnet_report::ui::Ui;
 
@@ -49,7 +49,7 @@ pub(super) async fn run(args: &PsArgs, ui: &Ui) -> Result {
         }));
     if let Some(api) = Box::pin(gc::connect(&args.cluster.flags(), CLUSTER_TIMEOUT)).await? {
         let runs = Box::pin(gc::list(&api.with_timeout(CLUSTER_TIMEOUT))).await;
-        listing.cluster = runs.map_err(Failure::into_infra_error)?;
+        listing.cluster = runs.map_err(InfraError::from)?;
         listing.context = api.context().unwrap_or_default().to_owned();
     }
     ui.out(&listing.render());

@@ -9,7 +9,7 @@ use trialnet_kubernetes::api::Manifest;
 use trialnet_kubernetes::credentials::Credentials;
 use trialnet_kubernetes::image::Platform;
 use trialnet_kubernetes::objects::images::Images;
-use trialnet_kubernetes::objects::{Image, Object, Options};
+use trialnet_kubernetes::objects::{Image, Options};
 use trialnet_kubernetes::{node_agents, objects};
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::spec::NodeSpec;
@@ -64,16 +64,9 @@ pub(super) fn run(args: &RenderArgs, ui: &Ui, exe: &Path) -> Result<u8, CommandE
     let needs_agents = plan.agent_requirements().any();
     let yaml: Result<String, _> = match (args.agents, needs_agents) {
         (true, false) => Ok(String::new()),
-        (true, true) => {
-            let agents = node_agents::objects(&node_agents::AgentConfig {
-                agent_command: options.agent_command.clone(),
-                image: options.own_image.clone(),
-                secrets: objects::pull_secret_copies(&options, node_agents::SYSTEM),
-            });
-            agents.iter().map(Manifest::yaml).collect()
-        }
+        (true, true) => node_agents::objects(&options).iter().map(Manifest::yaml).collect(),
         (false, _) => {
-            let redact = |object: Object| if args.show_secrets { object } else { object.redacted() };
+            let redact = |object: Manifest| if args.show_secrets { object } else { object.redacted() };
             objects.into_iter().map(|object| redact(object).yaml()).collect()
         }
     };
@@ -102,7 +95,7 @@ pub fn objects_with_images(
     plan: &Plan,
     namespace: Option<&str>,
     images: impl FnOnce(&[NodeSpec]) -> Result<PodImages, InfraError>,
-) -> Result<(Vec<Object>, Options), InfraError> {
+) -> Result<(Vec<Manifest>, Options), InfraError> {
     let adapter = adapter(&plan.network.chain);
     let links = trialnet_engine::all_links(plan);
     let addresses = objects::addresses(&trialnet_engine::node_requests(plan, adapter), &links)?;

@@ -57,7 +57,7 @@ impl Session {
         mut step: Step,
         printer: RecordPrinter,
     ) -> Result<Option<Injected>, CommandError> {
-        let attachment = Box::pin(self.attach(context.exe, &state, printer.records)).await?;
+        let client = Box::pin(self.attach(context.exe, &state, printer.records)).await?;
         let (mut fault, mut duration) = (None, None);
         if let Action::Fault(step_fault) = &mut step.action {
             // The caller reverts a timed fault, so that the lock is not held in the meantime.
@@ -79,7 +79,7 @@ impl Session {
             self.save(&intended).await?;
         }
         let result = tokio::select! {
-            result = attachment.client.act(&step) => result.map_err(CommandError::from),
+            result = client.act(&step) => result.map_err(CommandError::from),
             () = context.cancel.stop.cancelled() => {
                 Err(CommandError::new(exit::INTERRUPTED, "interrupted; partial changes were reverted"))
             }
@@ -89,9 +89,9 @@ impl Session {
         {
             // Revert a failed injection, or wait for the kubelet to restart the targets. If that fails, the saved state
             // still lists the fault, so `heal` can retry.
-            attachment.client.heal(vec![fault.id.clone()]).await?;
+            client.heal(vec![fault.id.clone()]).await?;
         }
-        state.update(attachment.client.fault_set().await?, duration);
+        state.update(client.fault_set().await?, duration);
         self.save(&state).await?;
         result?;
         if matches!(step.action, Action::Tx(_)) && !wait_for_commit(printer.committed).await {
@@ -118,10 +118,10 @@ impl Session {
             // Heal in injection order, regardless of the order of `ids`.
             active.retain(|id| ids.is_empty() || ids.contains(id));
             if !active.is_empty() {
-                let attachment = Box::pin(self.attach(context.exe, &state, printer.records)).await?;
+                let client = Box::pin(self.attach(context.exe, &state, printer.records)).await?;
                 // On failure, the saved state still lists the faults, so `heal` can retry.
-                attachment.client.heal(active.clone()).await?;
-                state.update(attachment.client.fault_set().await?, None);
+                client.heal(active.clone()).await?;
+                state.update(client.fault_set().await?, None);
                 self.save(&state).await?;
             }
             Ok(active)

@@ -84,9 +84,9 @@ impl Session {
     pub(crate) async fn status(&self, exe: &Path) -> Result<Status, InfraError> {
         let state = self.load_state().await?;
         let (records, _receiver) = tokio::sync::mpsc::unbounded_channel();
-        let attachment = Box::pin(self.attach(exe, &state, records)).await?;
+        let client = Box::pin(self.attach(exe, &state, records)).await?;
         let nodes = state.plan.network.nodes.iter();
-        let nodes = nodes.map(|node| query_node(&attachment.client, &node.name, state.present.contains(&node.name)));
+        let nodes = nodes.map(|node| query_node(&client, &node.name, state.present.contains(&node.name)));
         let nodes = futures::future::join_all(nodes).await;
         let now = unix_now();
         let faults = state.faults.iter().map(|fault| FaultStatus {

@@ -11,13 +11,12 @@ use k8s_openapi::api::core::v1::Namespace;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use trialnet_model::NodeName;
-use trialnet_model::error::{InfraError, infra_error};
-use trialnet_model::exhaustion::EVICTED;
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
 
-use crate::api::Api;
 use crate::api::watch::{self, NamespaceView, Pod, PodWatcher};
+use crate::api::{Api, is_terminating, on_node};
 use crate::objects::{observer, pod_name};
 
 /// Timeout for the request that checks whether the whole namespace is being deleted.
@@ -113,8 +112,8 @@ impl Deletions {
         let Some(first) = deleted.first() else { return };
         let namespace = &first.namespace;
         let api = self.api.with_timeout(NAMESPACE_TIMEOUT);
-        let found = Box::pin(api.get::<Namespace>(None, namespace)).await;
-        let errors = if found.is_ok_and(|found| found.is_none_or(|found| found.metadata.deletion_timestamp.is_some())) {
+        let found = api.get::<Namespace>(None, namespace).await;
+        let errors = if found.is_ok_and(|found| found.is_none_or(|found| is_terminating(&found))) {
             vec![namespace_deleted(namespace)]
         } else {
             deleted.iter().map(pod_deleted).collect()
@@ -169,9 +168,9 @@ impl Tracker {
             });
         }
         // A controller deletes a pod that has terminated by itself. That is a consequence and not a cause.
-        let is_live = |pod: &&Pod| !is_removed(pod) && !matches!(pod.phase.as_str(), "Succeeded" | "Failed");
+        let is_live = |pod: &&Pod| pod.is_live() && !is_removed(pod);
         let is_tracked =
-            |pod: &&Pod| pod.node.is_some() || view.seats.is_none() && pod.name == pod_name(observer::NAME);
+            |pod: &&Pod| pod.node.is_some() || view.bindings.is_none() && pod.name == pod_name(observer::NAME);
         let live = view.pods.values().filter(is_live).filter(is_tracked);
         self.live = live.map(|pod| (pod.uid.clone(), pod.clone())).collect();
         self.detected |= !deleted.is_empty();
@@ -185,31 +184,22 @@ fn is_removed(pod: &Pod) -> bool {
 
 /// Returns the error for a run's namespace that was deleted externally.
 pub(crate) fn namespace_deleted(namespace: &str) -> InfraError {
-    infra_error(
-        "infra/namespace-gone",
-        format!("the namespace {namespace} exists until the run ends"),
+    InfraError::new(
+        InfraCode::NamespaceGone,
         format!("the namespace {namespace} was deleted externally"),
     )
 }
 
 fn pod_deleted(pod: &Pod) -> InfraError {
-    let name = format!("the pod {}/{}", pod.namespace, pod.name);
-    let (code, observed) = match pod.reason.as_ref().or(pod.disruption.as_ref()) {
-        Some((reason, message)) => (
-            // Only the kubelet sets a reason, and it evicts because resources are exhausted.
-            if pod.reason.is_some() {
-                EVICTED
-            } else {
-                "infra/pod-evicted"
-            },
-            format!("{name} was evicted externally ({reason}: {message})"),
-        ),
-        None => ("infra/pod-deleted", format!("{name} was deleted externally")),
+    let evicted = |(reason, message): &(String, String)| format!("evicted externally ({reason}: {message})");
+    let (code, what) = match (&pod.reason, &pod.disruption) {
+        // Only the kubelet sets a reason, and it evicts because resources are exhausted.
+        (Some(cause), _) => (InfraCode::Evicted, evicted(cause)),
+        (None, Some(cause)) => (InfraCode::PodEvicted, evicted(cause)),
+        (None, None) => (InfraCode::PodDeleted, "deleted externally".to_owned()),
     };
-    InfraError {
-        node: pod.node.clone(),
-        ..infra_error(code, "only steps of the scenario delete or evict pods", observed)
-    }
+    let error = InfraError::new(code, format!("the pod {}/{} was {what}", pod.namespace, pod.name));
+    on_node(error, pod.node.clone())
 }
 
 #[cfg(test)]
@@ -239,7 +229,7 @@ mod tests {
                 deleted
                     .iter()
                     .map(pod_deleted)
-                    .map(|error| format!("{}: {}", error.code, error.observed)),
+                    .map(|error| format!("{}: {}", error.code(), error)),
             );
         }
         errors
@@ -275,7 +265,7 @@ mod tests {
             reason: cause,
             ..pod("1")
         };
-        for (evicted, code) in [(by_api, "infra/pod-evicted"), (by_kubelet, EVICTED)] {
+        for (evicted, code) in [(by_api, "infra/pod-evicted"), (by_kubelet, "infra/evicted")] {
             let expected = [format!(
                 "{code}: the pod run/a-0 was evicted externally (Reason: message)"
             )];

@@ -31,7 +31,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_chain::endpoint::{Endpoint, PortForwardStatus};
-use trialnet_model::error::{InfraError, infra_error};
+use trialnet_model::error::{Context as _, InfraCode, InfraError, with_causes};
 use trialnet_model::record::RpcFailure;
 
 /// Timeout for one attempt to open a port-forward.
@@ -93,28 +93,26 @@ pub fn open_dynamic(
     port: u16,
     pod: impl Fn() -> String + Send + 'static,
 ) -> Result<PortForward, InfraError> {
-    let bind = || {
+    let bind = || -> io::Result<_> {
         let listener = std::net::TcpListener::bind(("127.0.0.1", 0))?;
         listener.set_nonblocking(true)?;
         let listener = TcpListener::from_std(listener)?;
         Ok((listener.local_addr()?, listener))
     };
-    let (address, listener) = bind().map_err(|error: io::Error| {
-        let expected = format!("a free loopback port for the port-forward to {node}:{port}");
-        infra_error("infra/address", expected, error.to_string())
-    })?;
-    let tunnel = PortForwardStatus::default();
+    let message = format!("cannot listen on a loopback port for the port-forward to {node}:{port}");
+    let (address, listener) = bind().context(InfraCode::Address, message)?;
+    let status = PortForwardStatus::default();
     let pods = Api::namespaced(client, namespace);
     let target = move || Target {
         pods: pods.clone(),
         pod: pod(),
         port,
     };
-    let accepting = tokio::spawn(accept(listener, target, tunnel.clone()));
+    let accepting = tokio::spawn(accept(listener, target, status.clone()));
     Ok(PortForward {
         endpoint: Endpoint {
             address,
-            port_forward: Some(tunnel),
+            port_forward: Some(status),
             client: None,
         },
         _accepting: AbortOnDropHandle::new(accepting),
@@ -162,12 +160,7 @@ impl Target {
         let ports = [*port];
         let opening = Box::pin(timeout(OPEN_TIMEOUT, pods.portforward(pod, &ports)));
         match opening.await {
-            Ok(Ok(forwarder)) => Connection::new(forwarder, *port).ok_or_else(|| {
-                (
-                    RpcFailure::Opening,
-                    format!("the port-forward to {pod}:{port} has no stream"),
-                )
-            }),
+            Ok(Ok(forwarder)) => Connection::new(forwarder, *port).ok_or_else(|| self.still_opening("no stream")),
             // A refusal here comes from the API server or the kubelet. The pod's own refusal arrives over the
             // port-forward.
             Ok(Err(error)) => {
@@ -206,8 +199,14 @@ impl Target {
         match found.as_ref().map(not_running_reason) {
             None => (RpcFailure::Refused, format!("pod {pod} does not exist")),
             Some(Some(state)) => (RpcFailure::Refused, format!("pod {pod} {state}")),
-            Some(None) => (RpcFailure::Opening, format!("port-forward to {pod}:{port}: {reason}")),
+            Some(None) => self.still_opening(reason),
         }
+    }
+
+    /// Returns a failure of the port-forward itself, after which a retry may succeed.
+    fn still_opening(&self, reason: &str) -> (RpcFailure, String) {
+        let Self { pod, port, .. } = self;
+        (RpcFailure::Opening, format!("port-forward to {pod}:{port}: {reason}"))
     }
 }
 
@@ -246,22 +245,11 @@ fn error_message(error: &Error) -> String {
     match error {
         Error::Api(status) if !status.message.is_empty() => status.message.clone(),
         Error::Api(status) => format!("HTTP status {}", status.code),
-        other => {
-            let mut text = other.to_string();
-            let mut source = std::error::Error::source(other);
-            while let Some(inner) = source {
-                let inner_text = inner.to_string();
-                if !text.contains(&inner_text) {
-                    text = format!("{text}: {inner_text}");
-                }
-                source = inner.source();
-            }
-            text
-        }
+        other => with_causes(other),
     }
 }
 
-async fn accept(listener: TcpListener, target: impl Fn() -> Target, tunnel: PortForwardStatus) {
+async fn accept(listener: TcpListener, target: impl Fn() -> Target, status: PortForwardStatus) {
     let (mut open, mut openings) = (JoinSet::new(), JoinSet::new());
     // Waiting clients, the most recent last.
     let mut waiting = Vec::new();
@@ -271,10 +259,11 @@ async fn accept(listener: TcpListener, target: impl Fn() -> Target, tunnel: Port
                 Ok((local, _)) => {
                     let (sender, opened) = oneshot::channel();
                     waiting.push(sender);
-                    open.spawn(forward_connection(local, opened, target(), tunnel.clone()));
+                    open.spawn(forward_connection(local, opened, target(), status.clone()));
                 }
                 Err(error) => {
-                    tunnel.record_failure(RpcFailure::PortForward, format!("could not accept a local connection: {error}"));
+                    let reason = format!("could not accept a local connection: {error}");
+                    status.record_failure(RpcFailure::PortForward, reason);
                     sleep(RETRY_DELAY).await;
                 }
             },
@@ -307,16 +296,16 @@ async fn forward_connection(
     mut local: TcpStream,
     opened: oneshot::Receiver<OpenResult>,
     target: Target,
-    tunnel: PortForwardStatus,
+    status: PortForwardStatus,
 ) {
     // A failure only makes requests slower.
     drop(local.set_nodelay(true));
-    let result = match wait_for_open(opened, &target, &tunnel).await {
-        Ok(connection) => relay(&mut local, connection, &target, &tunnel).await,
+    let result = match wait_for_open(opened, &target, &status).await {
+        Ok(connection) => relay(&mut local, connection, &target, &status).await,
         Err(failed) => Err(failed),
     };
     if let Err((cause, reason)) = result {
-        tunnel.record_failure(cause, reason);
+        status.record_failure(cause, reason);
         // Reset the connection, so that the client sees an error rather than EOF.
         drop(local.set_zero_linger());
     }
@@ -326,27 +315,21 @@ async fn forward_connection(
 async fn wait_for_open(
     mut opened: oneshot::Receiver<OpenResult>,
     target: &Target,
-    tunnel: &PortForwardStatus,
+    status: &PortForwardStatus,
 ) -> OpenResult {
-    let (pod, port) = (&target.pod, target.port);
     let late = |after: Duration| format!("not open after {} ms", after.as_millis());
-    let never = || {
-        Err((
-            RpcFailure::Opening,
-            format!("port-forward to {pod}:{port}: {}", late(OPEN_RETRY_TIMEOUT)),
-        ))
-    };
+    let never = || Err(target.still_opening(&late(OPEN_RETRY_TIMEOUT)));
     if let Ok(opened) = timeout(SLOW_OPEN_THRESHOLD, &mut opened).await {
         return opened.unwrap_or_else(|_| never());
     }
-    if tunnel.last_failure().is_none() {
-        let reason = format!("port-forward to {pod}:{port}: {}", late(SLOW_OPEN_THRESHOLD));
-        tunnel.record_failure(RpcFailure::Opening, reason);
+    if status.last_failure().is_none() {
+        let (cause, reason) = target.still_opening(&late(SLOW_OPEN_THRESHOLD));
+        status.record_failure(cause, reason);
     }
     let diagnose = async {
         // Distinguishes a busy cluster from an unreachable one.
         let (cause, reason) = target.classify_by_pod_state(&late(SLOW_OPEN_THRESHOLD)).await;
-        tunnel.record_failure(cause, reason);
+        status.record_failure(cause, reason);
         std::future::pending().await
     };
     let opened = tokio::select! {
@@ -355,7 +338,7 @@ async fn wait_for_open(
     };
     let opened = opened.map_or_else(|_| never(), |opened| opened.unwrap_or_else(|_| never()));
     if opened.is_ok() {
-        tunnel.record_success();
+        status.record_success();
     }
     opened
 }
@@ -365,7 +348,7 @@ async fn relay(
     local: &mut TcpStream,
     connection: Connection,
     target: &Target,
-    tunnel: &PortForwardStatus,
+    status: &PortForwardStatus,
 ) -> Result<(), (RpcFailure, String)> {
     let (mut from_pod, mut to_pod) = tokio::io::split(connection);
     let (mut from_local, mut to_local) = local.split();
@@ -395,7 +378,7 @@ async fn relay(
                 match timeout(REFUSAL_WINDOW, reading).await {
                     Ok(read) => read?,
                     Err(_) => {
-                        tunnel.record_success();
+                        status.record_success();
                         continue;
                     }
                 }
@@ -410,7 +393,7 @@ async fn relay(
                 drop(to_local.shutdown().await);
                 return Ok(());
             }
-            tunnel.record_success();
+            status.record_success();
             if to_local.write_all(&buffer[..read]).await.is_err() {
                 return Ok(());
             }

@@ -8,11 +8,11 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use trialnet_model::Persistence;
-use trialnet_model::error::{InfraError, infra_error};
+use trialnet_model::error::{InfraCode, InfraError};
 
-use crate::api::inspect::is_default_class;
-use crate::api::{Api, Cause, Failure};
-use crate::lifecycle::kube_nodes::{CONTROL_PLANE, HOSTNAME};
+use super::inspect::is_default_class;
+use super::{Api, Cause, Failure, hostname};
+use crate::objects::CONTROL_PLANE;
 
 const MINIKUBE_HOSTPATH: &str = "k8s.io/minikube-hostpath";
 /// The label that is `true` on the node where minikube runs its provisioner.
@@ -44,7 +44,7 @@ impl Pin {
         }
         match Self::read(api, class).await {
             Err(failure) if failure.cause == Cause::Forbidden => Ok(None),
-            found => found.map_err(Failure::into_infra_error),
+            found => Ok(found?),
         }
     }
 
@@ -63,7 +63,7 @@ impl Pin {
             .or_else(|| nodes.iter().find(|node| node.labels().contains_key(CONTROL_PLANE)));
         Ok(primary.filter(|_| nodes.len() > 1).map(|node| Self {
             class: class.name_any(),
-            hostname: node.labels().get(HOSTNAME).cloned().unwrap_or_else(|| node.name_any()),
+            hostname: hostname(node),
         }))
     }
 
@@ -71,11 +71,8 @@ impl Pin {
     /// nodes.
     #[must_use]
     pub fn conflict(&self) -> InfraError {
-        infra_error(
-            "infra/kube-nodes-insufficient",
-            "a dedicated cluster node for each target of `drain` and `cordon`",
-            format!("{self}; {REMEDY}"),
-        )
+        let message = format!("each target of `drain` and `cordon` needs its own cluster node, but {self}");
+        InfraError::new(InfraCode::KubeNodesInsufficient, message).with_help(REMEDY)
     }
 }
 
@@ -96,6 +93,7 @@ mod tests {
 
     use super::*;
     use crate::mock::{MockResponse, server, status};
+    use crate::objects::HOSTNAME;
 
     /// A cluster with minikube's default class, a class `local-path`, and this many nodes.
     fn minikube(nodes: usize) -> Api {

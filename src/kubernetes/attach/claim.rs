@@ -4,43 +4,37 @@
 //! The claim is an annotation on the run's own namespace, which exists before the run registers with the agents. So the
 //! later of two runs always sees the earlier one; if they start at the same time, each may see the other.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Namespace;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
-use trialnet_model::error::{InfraError, infra_error};
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::{Attach, labels};
 
 use crate::api::watch::Pod;
-use crate::api::{Api, Failure};
-use crate::lifecycle::gc::{self, has_expired};
+use crate::api::{Api, is_terminating};
+use crate::lifecycle::gc;
 use crate::lifecycle::node_agents;
 
 /// The namespace annotation that holds a run's [`Claim`] as JSON.
-pub const CLAIM_ANNOTATION: &str = "trialnet.dev/targets";
+pub(super) const CLAIM_ANNOTATION: &str = "trialnet.dev/targets";
 
 /// The pods in a namespace that match any of the selectors.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claim {
+pub(super) struct Claim {
     namespace: String,
     selectors: Vec<String>,
 }
 
 impl Claim {
     /// Returns the claim on all pods that `attach` selects.
-    #[must_use]
-    pub fn of(attach: &Attach) -> Self {
-        let whole = attach.selector.as_str();
-        let part = |own: &str| {
-            let both = [whole, own].into_iter().filter(|text| !text.trim().is_empty());
-            both.collect::<Vec<_>>().join(",")
-        };
-        let selectors = if attach.parts.is_empty() {
-            vec![whole.to_owned()]
-        } else {
-            attach.parts.iter().map(|one| part(&one.selector)).collect()
-        };
+    pub(super) fn of(attach: &Attach) -> Self {
+        let groups = attach.parts.iter().map(|group| group_selector(attach, &group.selector));
+        let mut selectors: Vec<String> = groups.collect();
+        if selectors.is_empty() {
+            selectors.push(attach.selector.clone());
+        }
         Self {
             namespace: attach.namespace.clone(),
             selectors,
@@ -48,12 +42,8 @@ impl Claim {
     }
 
     /// Returns the annotation value.
-    ///
-    /// # Panics
-    /// Never: the claim contains only strings.
-    #[must_use]
-    pub fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("strings serialize to JSON")
+    pub(super) fn to_json(&self) -> String {
+        serde_json::json!(self).to_string()
     }
 
     /// Returns the name of one of this claim's pods (`own`) that `other` also selects.
@@ -67,40 +57,34 @@ impl Claim {
     }
 }
 
+/// Returns the selector for the pods of a group: the network's and the group's own together.
+pub(super) fn group_selector(attach: &Attach, own: &str) -> String {
+    let both = [&attach.selector, own].into_iter();
+    both.filter(|text| !text.trim().is_empty())
+        .collect::<Vec<_>>()
+        .join(",")
+}
+
 /// Checks that no other run registered with the node agents targets any of the claimed pods (`own`).
 ///
 /// # Errors
 /// `infra/attach-pods`, naming the pod and the other run; or an API error.
-pub async fn ensure_exclusive(api: &Api, run: &str, claim: &Claim, own: &[Pod]) -> Result<(), InfraError> {
-    for (other, namespace) in node_agents::registered_runs(api)
-        .await
-        .map_err(Failure::into_infra_error)?
-    {
-        if other == run {
-            continue;
-        }
-        let existing = api
-            .get::<Namespace>(None, &namespace)
-            .await
-            .map_err(Failure::into_infra_error)?;
-        let Some(existing) = existing.filter(|existing| existing.metadata.deletion_timestamp.is_none()) else {
-            continue;
-        };
+pub(super) async fn ensure_exclusive(api: &Api, run: &str, claim: &Claim, own: &[Pod]) -> Result<(), InfraError> {
+    let mut others = node_agents::registered_runs(api).await?;
+    others.remove(run);
+    for (other, namespace) in others {
         // An expired run has no active faults.
-        let expired =
-            gc::expiry(&existing).is_some_and(|expires| has_expired(expires, SystemTime::now(), Duration::ZERO));
-        let theirs = existing.annotations().get(CLAIM_ANNOTATION).filter(|_| !expired);
-        let theirs = theirs.and_then(|text| serde_json::from_str::<Claim>(text).ok());
+        let is_active = |found: &Namespace| !is_terminating(found) && !gc::is_expired(found, Duration::ZERO);
+        let found = api.get::<Namespace>(None, &namespace).await?.filter(is_active);
+        let theirs = found.and_then(|found| serde_json::from_str(found.annotations().get(CLAIM_ANNOTATION)?).ok());
         if let Some(pod) = theirs.and_then(|theirs| claim.overlapping_pod(&theirs, own)) {
-            return Err(infra_error(
-                "infra/attach-pods",
-                format!("pods in {} that no other run targets", claim.namespace),
-                format!(
-                    "{pod} is targeted by run {other} (namespace {namespace}), and the two runs' faults would be \
-                     indistinguishable; retry when that run has finished, or remove the faults; if that run is dead, \
-                     `trialnet gc` removes it after it expires"
-                ),
-            ));
+            let message = format!(
+                "{pod} is targeted by run {other} (namespace {namespace}), and the two runs' faults would be \
+                 indistinguishable"
+            );
+            let help = "retry when that run has finished, or remove the faults; if that run is dead, `trialnet gc` \
+                        removes it after it expires";
+            return Err(InfraError::new(InfraCode::AttachPods, message).with_help(help));
         }
     }
     Ok(())
@@ -164,9 +148,10 @@ mod tests {
         let later = "2999-01-01T00:00:00Z";
         let full = Claim::of(&attach("chain", "app=tm", &["role=full", "role=seed"]));
         let refused = check_against(&full, later, false).await.unwrap_err();
-        assert_eq!(refused.code, "infra/attach-pods");
+        assert_eq!(refused.code(), InfraCode::AttachPods);
         assert!(
-            refused.observed.contains("watcher-x is targeted by run b") && refused.observed.contains("trialnet-b"),
+            refused.to_string().contains("watcher-x is targeted by run b")
+                && refused.to_string().contains("trialnet-b"),
             "{refused}"
         );
         // Runs that are expired, terminating, or target other pods do not conflict.

@@ -17,25 +17,24 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::node_agent::protocol::{AgentRequest, Feature, PodRules, Rules};
-use trialnet_model::error::{InfraCode, InfraError, infra_error, node_infra_error};
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkShape, PacketShape};
 use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
-use trialnet_model::{AgentRequirements, Ms, NodeName, Stress};
+use trialnet_model::{AgentRequirements, Ms, Stress};
 
-use self::connection::{AgentConnection, Deadlines, REQUEST_TIMEOUT, RETRY_DELAY};
-use self::rules::{
-    PlacedRules, ServiceAddress, Target, add_delays, addresses, container_stressors, packet_rules, rules_of, target,
-};
-use crate::api::watch::{self, NamespaceView, PodWatcher, State};
-use crate::api::{Api, Failure};
+use self::connection::{AgentConnection, Deadlines, RETRY_DELAY};
+use self::rules::{DesiredState, PlacedRules, ServiceAddress, Target, addresses, target};
+use super::{RENEW_TIMEOUT, REQUEST_TIMEOUT};
+use crate::api::watch::{self, NamespaceView, PodWatcher};
+use crate::api::{Api, on_node};
 use crate::lifecycle::node_agents::{NAME, SYSTEM, placement};
+use crate::objects::Options;
 
-/// A client for the node agents on the cluster nodes of one run's pods. Clones share state.
-#[derive(Clone)]
+/// A client for the node agents on the cluster nodes of one run's pods.
 pub(crate) struct NodeAgents {
     inner: Arc<Inner>,
-    _following: Arc<AbortOnDropHandle<()>>,
+    _following: AbortOnDropHandle<()>,
 }
 
 struct Inner {
@@ -60,25 +59,8 @@ struct Inner {
     idle_connections: Mutex<BTreeMap<String, Vec<AgentConnection>>>,
 }
 
-/// The faults that the agents should apply.
-#[derive(Clone, Default)]
-struct DesiredState {
-    packets: Vec<PacketShape>,
-    /// Links whose packets are delayed in both directions.
-    delayed: Vec<LinkShape>,
-    /// Paused nodes. A pause applies only to these containers, not to their replacements.
-    paused: BTreeMap<NodeName, Target>,
-    /// For each node, the IDs of the containers in which its stressors started, and the stressors by fault ID.
-    stressors: BTreeMap<NodeName, (Vec<String>, BTreeMap<String, Stress>)>,
-}
-
-impl DesiredState {
-    fn is_empty(&self) -> bool {
-        self.packets.is_empty() && self.delayed.is_empty() && self.paused.is_empty() && self.stressors.is_empty()
-    }
-}
-
 /// The state that the agents have acknowledged.
+#[derive(Default)]
 struct AppliedState {
     /// Control connections to the agents, by cluster node.
     connections: BTreeMap<String, AgentConnection>,
@@ -101,16 +83,16 @@ impl AppliedState {
         let now = Instant::now();
         let before = self.agents.insert(host.to_owned(), (incarnation, now));
         let restarted = before.is_some_and(|(before, _)| before != incarnation);
-        let expired = before.is_some_and(|(_, held)| now.duration_since(held) > lease);
+        let expired = before.is_some_and(|(_, acknowledged)| now.duration_since(acknowledged) > lease);
         let mut interrupted = Vec::new();
         for PodRules { pod, rules } in pods {
-            let there = !absent.contains(&pod);
-            let earlier = if rules.is_empty() || !there {
+            let exists = !absent.contains(&pod);
+            let earlier = if rules.is_empty() || !exists {
                 self.rules.remove(&pod)
             } else {
                 self.rules.insert(pod.clone(), (host.to_owned(), rules))
             };
-            let Some((_, earlier)) = earlier.filter(|_| there) else {
+            let Some((_, earlier)) = earlier.filter(|_| exists) else {
                 continue;
             };
             if restarted && earlier.ends_with_agent() {
@@ -134,20 +116,15 @@ enum Interruption {
 
 impl NodeAgents {
     /// Creates the client for a registered run. `key` is the agents' key. Interrupted faults are reported to `records`.
-    ///
-    /// # Errors
-    /// If the run's Services cannot be listed.
     pub(crate) async fn new(
         api: &Api,
-        (run, namespace): (&str, &str),
+        options: &Options,
         key: &[u8],
         pods: PodWatcher,
-        lease: Ms,
         records: mpsc::UnboundedSender<Record>,
     ) -> Result<Self, InfraError> {
-        let services = Box::pin(api.list::<Service>(Some(namespace), ""))
-            .await
-            .map_err(Failure::into_infra_error)?;
+        let namespace = pods.with_view(|view| view.namespace.clone());
+        let services = api.list::<Service>(Some(&namespace), "").await?;
         let services = services.iter().filter_map(|service| {
             let spec = service.spec.as_ref()?;
             let selector = spec.selector.clone().filter(|selector| !selector.is_empty())?;
@@ -155,20 +132,16 @@ impl NodeAgents {
         });
         let inner = Arc::new(Inner {
             client: api.client().clone(),
-            run: run.to_owned(),
+            run: options.run.clone(),
             key: key.to_vec(),
             placement_error: Mutex::default(),
-            lease,
+            lease: options.lease,
             records,
             agents: PodWatcher::spawn(api, SYSTEM, None),
             pods,
             services: services.collect(),
             desired: Mutex::default(),
-            applied: tokio::sync::Mutex::new(AppliedState {
-                connections: BTreeMap::new(),
-                agents: BTreeMap::new(),
-                rules: BTreeMap::new(),
-            }),
+            applied: tokio::sync::Mutex::default(),
             renewed: Mutex::default(),
             idle_connections: Mutex::default(),
         });
@@ -179,7 +152,7 @@ impl NodeAgents {
         }));
         Ok(Self {
             inner,
-            _following: Arc::new(AbortOnDropHandle::new(following)),
+            _following: AbortOnDropHandle::new(following),
         })
     }
 
@@ -188,20 +161,16 @@ impl NodeAgents {
     ///
     /// # Errors
     /// `infra/agent-timeout` or an agent's error; a missing pod or mount, if `read_only` is set.
-    pub(crate) async fn remount(
-        &self,
-        node: &str,
-        path: &Path,
-        read_only: bool,
-        timeout: Duration,
-    ) -> Result<(), InfraError> {
+    pub(crate) async fn remount(&self, node: &str, path: &Path, read_only: bool) -> Result<(), InfraError> {
         let inner = &self.inner;
-        let location = inner.pods.with_view(|view| {
-            let pod = view.pod_of(node)?;
-            Some((pod.uid.clone(), pod.host.clone()?))
-        });
-        let Some((pod, host)) = location else {
-            return if read_only { Err(no_mount(node)) } else { Ok(()) };
+        let no_mount = || match read_only {
+            true => Err(
+                InfraError::new(InfraCode::AgentFailed, "the node agent found no mount of the volume").on_node(node),
+            ),
+            false => Ok(()),
+        };
+        let Some((host, pod)) = self.pod_of(node).and_then(|pod| Some((pod.host?, pod.uid))) else {
+            return no_mount();
         };
         let request = AgentRequest::Mount {
             pod,
@@ -211,13 +180,10 @@ impl NodeAgents {
         let mut state = inner.applied.lock().await;
         let connection = state.connections.remove(&host);
         let (connection, absent) = inner
-            .request::<Vec<String>>(&host, connection, &request, Deadlines::allowing_slow_connect(timeout))
+            .request::<Vec<String>>(&host, connection, &request, Deadlines::allowing_slow_connect())
             .await?;
         state.connections.insert(host, connection);
-        if read_only && !absent.is_empty() {
-            return Err(no_mount(node));
-        }
-        Ok(())
+        if absent.is_empty() { Ok(()) } else { no_mount() }
     }
 
     /// Waits until an agent responds on every cluster node of the run's pods, and checks that it supports the required
@@ -256,90 +222,67 @@ impl NodeAgents {
     }
 
     /// Locates the processes of a node, or of one of its components.
-    ///
-    /// # Errors
-    /// If there is no pod, or no matching container is running.
     pub(crate) fn target(&self, node: &str, component: Option<&str>) -> Result<Target, InfraError> {
-        let found = self.inner.pods.with_view(|view| target(view, node, component));
-        found.map_err(|observed| node_infra_error("infra/io", node, "a running container", observed))
+        self.inner.pods.with_view(|view| target(view, node, component))
     }
 
-    /// Pauses or resumes a node's processes. Replacement containers are not paused.
-    ///
-    /// # Errors
-    /// As [`NodeAgents::set_packet_rules`], or if there is no running container to pause.
-    pub(crate) async fn set_paused(&self, node: &str, on: bool, timeout: Duration) -> Result<(), InfraError> {
-        let target = if on { Some(self.target(node, None)?) } else { None };
-        {
-            let paused = &mut lock(&self.inner.desired).paused;
-            match target {
-                Some(target) => drop(paused.insert(node.to_owned(), target)),
-                None => drop(paused.remove(node)),
-            }
-        }
+    /// Returns a node's current pod.
+    pub(super) fn pod_of(&self, node: &str) -> Option<watch::Pod> {
+        self.inner.pods.pod_of(node)
+    }
+
+    /// Changes the desired faults, and sends them to the agents.
+    async fn update(&self, change: impl FnOnce(&mut DesiredState)) -> Result<(), InfraError> {
+        change(&mut lock(&self.inner.desired));
         let mut state = self.inner.applied.lock().await;
-        self.inner
-            .apply(&mut state, Deadlines::allowing_slow_connect(timeout))
+        self.inner.apply(&mut state, Deadlines::allowing_slow_connect()).await
+    }
+
+    /// Pauses a node's running containers. Replacement containers are not paused.
+    pub(crate) async fn pause(&self, node: &str) -> Result<(), InfraError> {
+        let target = self.target(node, None)?;
+        self.update(|desired| drop(desired.paused.insert(node.to_owned(), target)))
             .await
+    }
+
+    pub(crate) async fn resume(&self, node: &str) -> Result<(), InfraError> {
+        self.update(|desired| drop(desired.paused.remove(node))).await
     }
 
     /// Sets the CPU stressors in a node's containers, by fault ID. A stressor also applies to replacement containers,
     /// unless it is set to be dropped on restart.
-    ///
-    /// # Errors
-    /// As [`NodeAgents::set_packet_rules`].
-    pub(crate) async fn stress(
+    pub(crate) async fn set_stressors(&self, node: &str, all: &BTreeMap<String, Stress>) -> Result<(), InfraError> {
+        let containers = self.target(node, None).map(|target| target.ids()).unwrap_or_default();
+        self.update(|desired| {
+            desired.stressors.insert(node.to_owned(), (containers, all.clone()));
+            desired.stressors.retain(|_, (_, all)| !all.is_empty());
+        })
+        .await
+    }
+
+    /// Replaces the packet losses and rate limits, and the delayed links.
+    pub(super) async fn set_packet_rules(
         &self,
-        node: &str,
-        all: &BTreeMap<String, Stress>,
-        timeout: Duration,
+        packets: Vec<PacketShape>,
+        delayed: Vec<LinkShape>,
     ) -> Result<(), InfraError> {
-        let now = self.target(node, None).map(|target| target.ids()).unwrap_or_default();
-        {
-            let busy = &mut lock(&self.inner.desired).stressors;
-            if all.is_empty() {
-                busy.remove(node);
-            } else {
-                busy.insert(node.to_owned(), (now, all.clone()));
-            }
-        }
-        let mut state = self.inner.applied.lock().await;
-        self.inner
-            .apply(&mut state, Deadlines::allowing_slow_connect(timeout))
+        self.update(|desired| (desired.packets, desired.delayed) = (packets, delayed))
             .await
     }
 
-    /// Kills all processes of the target's containers. The kubelet then restarts the containers.
-    ///
-    /// # Errors
-    /// As [`NodeAgents::set_packet_rules`].
-    pub(crate) async fn kill(&self, target: &Target, timeout: Duration) -> Result<(), InfraError> {
-        let request = AgentRequest::Kill {
-            pod: target.pod.clone(),
-            containers: target.ids(),
-        };
-        self.request(&target.host, &request, timeout).await
-    }
-
     /// Sends a request to a cluster node's agent on a separate connection, concurrently with rule updates.
-    ///
-    /// # Errors
-    /// `infra/agent-timeout` or an agent's error.
     pub(crate) async fn request<T: DeserializeOwned>(
         &self,
         host: &str,
         request: &AgentRequest,
-        timeout: Duration,
     ) -> Result<T, InfraError> {
-        let inner = &self.inner;
-        let connection = lock(&inner.idle_connections).get_mut(host).and_then(Vec::pop);
-        let (connection, reply) = inner
-            .request(host, connection, request, Deadlines::allowing_slow_connect(timeout))
-            .await?;
-        lock(&inner.idle_connections)
-            .entry(host.to_owned())
-            .or_default()
-            .push(connection);
+        let idle = &self.inner.idle_connections;
+        let (connection, deadlines) = (
+            lock(idle).get_mut(host).and_then(Vec::pop),
+            Deadlines::allowing_slow_connect(),
+        );
+        let (connection, reply) = self.inner.request(host, connection, request, deadlines).await?;
+        lock(idle).entry(host.to_owned()).or_default().push(connection);
         Ok(reply)
     }
 
@@ -352,33 +295,12 @@ impl NodeAgents {
         inner.pods.with_view(|view| addresses(view, &inner.services, node))
     }
 
-    /// Replaces the packet rules: losses and rate limits from `shapes`, and delays from `slow`.
-    ///
-    /// # Errors
-    /// `infra/agent-timeout` or an agent's error.
-    pub(crate) async fn set_packet_rules(
-        &self,
-        shapes: &[PacketShape],
-        slow: &[LinkShape],
-        timeout: Duration,
-    ) -> Result<(), InfraError> {
-        {
-            let desired = &mut lock(&self.inner.desired);
-            desired.packets = shapes.to_vec();
-            desired.delayed = slow.to_vec();
-        }
-        let mut state = self.inner.applied.lock().await;
-        self.inner
-            .apply(&mut state, Deadlines::allowing_slow_connect(timeout))
-            .await
-    }
-
-    /// Renews the leases. Call this at intervals of `timeout`.
+    /// Renews the leases. Call this at intervals of [`RENEW_TIMEOUT`].
     ///
     /// # Errors
     /// If renewal has failed for so long that the rules in the kernel are about to expire.
-    pub(crate) async fn renew(&self, timeout: Duration) -> Result<(), InfraError> {
-        let inner = &self.inner;
+    pub(crate) async fn renew(&self) -> Result<(), InfraError> {
+        let (inner, timeout) = (&self.inner, RENEW_TIMEOUT);
         if lock(&inner.desired).is_empty() {
             return Ok(());
         }
@@ -386,21 +308,17 @@ impl NodeAgents {
         let last = renewed.and_then(|renewed| final_renewal_deadline(renewed, inner.lease.duration(), timeout));
         let deadline = last.unwrap_or_else(|| Instant::now() + timeout);
         let renewing = async {
-            let mut state = inner.applied.lock().await;
-            let timeout = Deadlines {
-                deadline,
-                opening: deadline,
-            };
-            inner.apply(&mut state, timeout).await
+            inner
+                .apply(&mut *inner.applied.lock().await, Deadlines::at(deadline))
+                .await
         };
         let failed = match tokio::time::timeout_at(deadline + RETRY_DELAY, renewing).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(failed)) => failed,
-            Err(_) => infra_error(
-                "infra/lease-lost",
-                format!("the node agents' leases are renewed within {}", inner.lease),
-                "a request to an agent took longer",
-            ),
+            Err(_) => {
+                let message = format!("the node agents' leases were not renewed within {}", inner.lease);
+                InfraError::new(InfraCode::LeaseLost, message)
+            }
         };
         // An immediate failure is retried while there is time. A concurrent rule update also renews the leases.
         let next = Instant::now() + timeout;
@@ -432,22 +350,18 @@ async fn reapply_on_changes(inner: Arc<Inner>) {
         if lock(&inner.desired).is_empty() {
             continue;
         }
-        let stale = {
-            let state = inner.applied.lock().await;
-            let all_there = || {
-                let runs = |host: &String| inner.agents.with_view(|view| agent(view, host).is_some());
-                state.rules.values().all(|(host, _)| runs(host))
-            };
-            let other = |rules: BTreeMap<String, PlacedRules>| {
-                rules.iter().any(|(pod, rules)| state.rules.get(pod) != Some(rules))
-            };
-            (of_agents && all_there()) || inner.rules().is_ok_and(other)
-        };
-        if !stale {
-            continue;
-        }
         let mut state = inner.applied.lock().await;
-        if let Err(failed) = inner.apply(&mut state, Deadlines::after(REQUEST_TIMEOUT)).await {
+        let is_stale = {
+            let has_agent = |(host, _): &PlacedRules| inner.agents.with_view(|view| agent(view, host).is_some());
+            let is_applied = |(pod, rules): (&String, &PlacedRules)| state.rules.get(pod) == Some(rules);
+            of_agents && state.rules.values().all(has_agent)
+                || inner.rules().as_ref().is_ok_and(|rules| !rules.iter().all(is_applied))
+        };
+        if is_stale
+            && let Err(failed) = inner
+                .apply(&mut state, Deadlines::after(connection::CALL_TIMEOUT))
+                .await
+        {
             // The next renewal retries, and reports the error if necessary.
             tracing::debug!("could not send a new pod's rules to its agent yet: {failed}");
         }
@@ -459,10 +373,11 @@ impl Inner {
     async fn apply(&self, state: &mut AppliedState, limit: Deadlines) -> Result<(), InfraError> {
         let mut rules = self.rules()?;
         // Pods that no longer have faults get empty rules once, if they still exist.
-        let there: BTreeSet<String> = self
-            .pods
-            .with_view(|view| view.pods.values().map(|pod| pod.uid.clone()).collect());
-        state.rules.retain(|pod, _| there.contains(pod));
+        (self.pods).with_view(|view| {
+            state
+                .rules
+                .retain(|uid, _| view.pods.values().any(|pod| pod.uid == *uid))
+        });
         for (pod, (host, _)) in &state.rules {
             rules
                 .entry(pod.clone())
@@ -477,30 +392,8 @@ impl Inner {
 
     /// Computes the desired rules of each pod, by UID.
     fn rules(&self) -> Result<BTreeMap<String, PlacedRules>, InfraError> {
-        let DesiredState {
-            packets,
-            delayed: slow,
-            paused: halted,
-            stressors: busy,
-        } = lock(&self.desired).clone();
-        self.pods.with_view(|view| {
-            let mut rules = packet_rules(view, &self.services, &packets)?;
-            add_delays(view, &self.services, &slow, &mut rules)?;
-            for (node, target) in &halted {
-                let same = view.pod_of(node).is_some_and(|pod| pod.uid == target.pod);
-                if let Some(rules) = rules_of(&mut rules, view, node).filter(|_| same) {
-                    rules.paused = target.ids();
-                }
-            }
-            for (node, (began, all)) in &busy {
-                // A node without running containers gets its stressors when it returns.
-                let now = target(view, node, None).map(|target| target.ids()).unwrap_or_default();
-                if let Some(rules) = rules_of(&mut rules, view, node) {
-                    rules.stressors = now.iter().flat_map(|id| container_stressors(id, began, all)).collect();
-                }
-            }
-            Ok(rules)
-        })
+        self.pods
+            .with_view(|view| lock(&self.desired).rules(view, &self.services))
     }
 
     /// Sends each cluster node's rules to its agent, concurrently.
@@ -525,54 +418,37 @@ impl Inner {
                 (host, pods, done)
             });
         }
-        let mut failed = None;
+        let mut result = Ok(());
         for (host, pods, done) in join_all(pending).await {
-            match done {
-                Ok((connection, absent)) => {
-                    let lease = self.lease.duration();
-                    for (pod, interruption) in
-                        state.record_ack((&host, connection.info.incarnation), lease, pods, &absent)
-                    {
-                        // The receiver is gone once the run is over.
-                        drop(
-                            self.records
-                                .send(self.interruption_error(&host, &pod, interruption).into()),
-                        );
-                    }
-                    state.connections.insert(host, connection);
+            result = result.and(done.map(|(connection, absent)| {
+                let agent = (host.as_str(), connection.info.incarnation);
+                for (pod, interruption) in state.record_ack(agent, self.lease.duration(), pods, &absent) {
+                    let error = self.interruption_error(&host, &pod, interruption);
+                    // The receiver is gone once the run is over.
+                    drop(self.records.send(error.into()));
                 }
-                Err(error) => failed = Some(error),
-            }
+                state.connections.insert(host, connection);
+            }));
         }
-        match failed {
-            Some(error) => Err(error),
-            None => {
-                *lock(&self.renewed) = (!state.rules.is_empty()).then_some(begun);
-                Ok(())
-            }
-        }
+        result.inspect(|()| *lock(&self.renewed) = (!state.rules.is_empty()).then_some(begun))
     }
 
     /// Builds the error for a fault that was temporarily inactive. Observations from that gap must not be blamed on the
     /// chain.
     fn interruption_error(&self, host: &str, pod: &str, interruption: Interruption) -> InfraError {
         let named = |view: &NamespaceView| view.pods.values().find(|known| known.uid == pod)?.node.clone();
-        let error = match interruption {
-            Interruption::AgentExited => infra_error(
-                "infra/agent-timeout",
-                format!("the node agent on {host} keeps running while it pauses, delays or stresses a pod"),
-                "it exited, which interrupted the fault until a new agent reapplied it",
+        let (code, cause) = match interruption {
+            Interruption::AgentExited => (
+                InfraCode::AgentTimeout,
+                "exited, which interrupted the fault until a new agent reapplied it",
             ),
-            Interruption::LeaseExpired => infra_error(
-                "infra/lease-lost",
-                format!("the lease of the node agent on {host} is renewed within {}", self.lease),
-                "the lease expired, which interrupted the pod's packet fault until it was reapplied",
+            Interruption::LeaseExpired => (
+                InfraCode::LeaseLost,
+                "let its lease expire, which interrupted the fault until it was reapplied",
             ),
         };
-        InfraError {
-            node: self.pods.with_view(named),
-            ..error
-        }
+        let error = InfraError::new(code, format!("the node agent on {host} {cause}"));
+        on_node(error, self.pods.with_view(named))
     }
 
     /// Waits for an error that keeps an agent's pod from running.
@@ -580,15 +456,16 @@ impl Inner {
         let mut agents = self.agents.clone();
         loop {
             let found = agents.with_view(|view| {
-                let now = Instant::now();
-                let pods = view.pods.values();
-                let pod = pods.filter_map(|pod| view.diagnose_pod(pod, now)).next();
-                pod.map(|found| found.error).or_else(|| pod_creation_error(view))
+                let stuck = view
+                    .pods
+                    .values()
+                    .find_map(|pod| view.diagnose_pod(pod, Instant::now()));
+                stuck.map(InfraError::from).or_else(|| pod_creation_error(view))
             });
             if let Some(error) = found {
                 return error;
             }
-            drop(tokio::time::timeout(Duration::from_millis(500), agents.changed()).await);
+            agents.tick().await;
         }
     }
 }
@@ -598,23 +475,9 @@ fn node_pods(view: &NamespaceView) -> impl Iterator<Item = &watch::Pod> {
     view.pods.values().filter(|pod| pod.node.is_some())
 }
 
-fn no_mount(node: &str) -> InfraError {
-    let expected = "a volume mounted in the pod's containers";
-    node_infra_error(
-        "infra/agent-failed",
-        node,
-        expected,
-        "the node agent found no such mount",
-    )
-}
-
 /// Returns the running agent pod on a cluster node.
 fn agent<'a>(view: &'a NamespaceView, host: &str) -> Option<&'a watch::Pod> {
-    let runs = |pod: &&watch::Pod| {
-        let running = |container: &watch::Container| matches!(container.state, State::Running { .. });
-        pod.host.as_deref() == Some(host) && !pod.deleting && pod.containers.iter().any(running)
-    };
-    view.pods.values().find(runs)
+    (view.pods.values()).find(|pod| pod.host.as_deref() == Some(host) && pod.is_running())
 }
 
 /// Describes the state of the agent pod on a cluster node.
@@ -640,8 +503,11 @@ fn pod_creation_error(view: &NamespaceView) -> Option<InfraError> {
     if event.message.contains("error looking up service account") {
         return None;
     }
-    let expected = format!("privileged pods for {NAME} in {SYSTEM}");
-    Some(infra_error("infra/agent-timeout", expected, event.message.clone()))
+    let message = format!(
+        "the cluster rejects the privileged pods of {NAME} in {SYSTEM}: {}",
+        event.message
+    );
+    Some(InfraError::new(InfraCode::AgentTimeout, message))
 }
 
 #[cfg(test)]
@@ -665,12 +531,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_interruption_is_reported_once() {
-        let mut state = AppliedState {
-            connections: BTreeMap::new(),
-            agents: BTreeMap::new(),
-            rules: BTreeMap::new(),
-        };
-        let halted = Rules {
+        let mut state = AppliedState::default();
+        let paused = Rules {
             paused: vec!["c".to_owned()],
             ..Rules::default()
         };
@@ -681,8 +543,8 @@ mod tests {
             }],
             ..Rules::default()
         };
-        let pods = |halted: &Rules| {
-            [("a", halted), ("b", &bound)].map(|(pod, rules)| PodRules {
+        let pods = |paused: &Rules| {
+            [("a", paused), ("b", &bound)].map(|(pod, rules)| PodRules {
                 pod: pod.to_owned(),
                 rules: rules.clone(),
             })
@@ -691,18 +553,18 @@ mod tests {
         let mut note =
             |incarnation, rules: &Rules| state.record_ack(("host", incarnation), lease, pods(rules).to_vec(), &[]);
         let none = Rules::default();
-        assert!(note(1, &halted).is_empty(), "the first time");
-        assert!(note(1, &halted).is_empty(), "the same agent");
+        assert!(note(1, &paused).is_empty(), "the first time");
+        assert!(note(1, &paused).is_empty(), "the same agent");
         let with_agent = [("a".to_owned(), Interruption::AgentExited)];
-        assert_eq!(note(2, &halted), with_agent);
-        assert!(note(2, &halted).is_empty());
+        assert_eq!(note(2, &paused), with_agent);
+        assert!(note(2, &paused).is_empty());
         assert_eq!(note(3, &none), with_agent, "the fault ended before it was reverted");
         assert!(note(4, &none).is_empty());
         tokio::time::advance(lease).await;
         assert!(note(4, &none).is_empty());
         tokio::time::advance(lease + Duration::from_millis(1)).await;
         assert_eq!(
-            note(4, &halted),
+            note(4, &paused),
             [("b".to_owned(), Interruption::LeaseExpired)],
             "only pods that had rules before"
         );

@@ -5,30 +5,31 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
-use trialnet_model::error::{InfraError, infra_error};
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::{Kubernetes, Persistence, Provider, env};
 
-use crate::api::access;
+use super::kube_nodes::check_running;
+use crate::api::access::{self, Need};
 use crate::api::storage::Pin;
-use crate::api::{Api, Failure};
-use crate::lifecycle::gc;
-use crate::lifecycle::kube_nodes::{self, CONTROL_PLANE};
+use crate::api::{Api, is_schedulable};
+use crate::lifecycle::{gc, kube_nodes};
+use crate::objects::CONTROL_PLANE;
 use crate::provider::{self, Cluster, Flags};
 
 /// The optional fault capabilities of a cluster. Each is `Ok` with details, or `Err` with the reason why it is
 /// unavailable.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct ClusterCapabilities {
     /// The cluster's kubeconfig context.
     pub context: String,
     /// Faults that the node agents inject.
-    pub agents: Result<String, String>,
+    pub agents: Result<String, InfraError>,
     /// Draining cluster nodes.
-    pub drains: Result<String, String>,
+    pub drains: Result<String, InfraError>,
     /// Stopping or pausing cluster nodes.
-    pub outages: Result<String, String>,
+    pub outages: Result<String, InfraError>,
     /// Pausing the API server.
-    pub api_outages: Result<String, String>,
+    pub api_outages: Result<String, InfraError>,
 }
 
 /// Detects the capabilities of the named cluster, or else of the current context's cluster if it is local. Returns
@@ -45,45 +46,38 @@ pub async fn detect(flags: &Flags, timeout: Duration) -> Result<Option<ClusterCa
 }
 
 async fn capabilities(api: &Api, cluster: &Cluster) -> ClusterCapabilities {
-    let agents = access::require_node_agents(api.client()).await;
-    let nodes = match access::require_kube_nodes(api.client()).await {
-        Ok(()) => api.list::<Node>(None, "").await.map_err(Failure::into_infra_error),
-        Err(error) => Err(error),
+    let list_nodes = async {
+        access::require(api.client(), Need::KubeNodes).await?;
+        Ok::<_, InfraError>(api.list::<Node>(None, "").await?)
     };
+    let nodes = list_nodes.await;
     let names = |predicate: fn(&Node) -> bool| {
         let nodes = nodes.clone()?.into_iter();
         Ok::<_, InfraError>(nodes.filter(predicate).map(|node| node.name_any()).collect::<Vec<_>>())
     };
-    let is_plane = |node: &Node| node.labels().contains_key(CONTROL_PLANE);
-    // One cluster node for the target, and one for the other nodes.
-    let drainable = match names(kube_nodes::is_schedulable) {
-        Ok(open) => kube_nodes::reserve_kube_nodes(api, 1, true).await.map(|_| open),
-        Err(error) => Err(error),
+    let spare = async {
+        let open = names(is_schedulable)?;
+        // One cluster node for the target, and one for the other nodes.
+        kube_nodes::reserve_kube_nodes(api, 1, true).await?;
+        Ok(format!("{} schedulable cluster nodes: {}", open.len(), open.join(", ")))
     };
-    let workers = names(|node| kube_nodes::is_schedulable(node) && !node.labels().contains_key(CONTROL_PLANE));
-    let (outages, api_outages) = (
-        check_outage_targets(cluster, drainable.clone().and(workers)).await,
-        check_outage_targets(cluster, names(is_plane)).await,
-    );
+    let spare = spare.await;
     let pin = match cluster.provider {
         Provider::Minikube => Pin::find(api, Persistence::Volume, None).await,
         Provider::Kind | Provider::Existing => Ok(None),
     };
-    let drainable = pin.and_then(|pin| pin.map_or(drainable, |pin| Err(pin.conflict())));
-    let to_message = |error: InfraError| error.to_string();
+    let workers = names(|node| is_schedulable(node) && !node.labels().contains_key(CONTROL_PLANE));
+    let planes = names(|node| node.labels().contains_key(CONTROL_PLANE));
+    let allowed = "the credentials have the RBAC permissions for the node agents; kernel features are checked when a \
+                   run starts";
     ClusterCapabilities {
         context: cluster.context.clone(),
-        agents: (agents.map(|()| {
-            "the credentials have the RBAC permissions for the node agents; kernel features are checked when a run \
-             starts"
-                .to_owned()
-        }))
-        .map_err(to_message),
-        drains: drainable
-            .map(|open| format!("{} schedulable cluster nodes: {}", open.len(), open.join(", ")))
-            .map_err(to_message),
-        outages: outages.map_err(to_message),
-        api_outages: api_outages.map_err(to_message),
+        agents: access::require(api.client(), Need::NodeAgents)
+            .await
+            .map(|()| allowed.to_owned()),
+        outages: check_outage_targets(cluster, spare.clone().and(workers)).await,
+        api_outages: check_outage_targets(cluster, planes).await,
+        drains: pin.and_then(|pin| pin.map_or(spare, |pin| Err(pin.conflict()))),
     }
 }
 
@@ -92,15 +86,11 @@ async fn check_outage_targets(cluster: &Cluster, names: Result<Vec<String>, Infr
     kube_nodes::check_outage_supported(cluster)?;
     let names = names?;
     if names.is_empty() {
-        let expected = "a cluster node that can be stopped or paused";
-        return Err(infra_error(
-            "infra/kube-nodes-insufficient",
-            expected,
-            "the cluster has none",
-        ));
+        let message = "the cluster has no node that can be stopped or paused";
+        return Err(InfraError::new(InfraCode::KubeNodesInsufficient, message));
     }
     for name in &names {
-        kube_nodes::check_running(name, &cluster.name).await?;
+        check_running(name, &cluster.name).await?;
     }
     Ok(format!("{} runs {}", env::kind_provider(), names.join(", ")))
 }
@@ -146,12 +136,23 @@ mod tests {
         assert!(large.agents.is_ok(), "{large:?}");
         assert_eq!(large.drains.unwrap(), "3 schedulable cluster nodes: plane, one, two");
         for fails in [large.outages, large.api_outages] {
-            assert!(fails.unwrap_err().contains("context far is not a kind cluster"));
+            assert!(
+                fails
+                    .unwrap_err()
+                    .to_string()
+                    .contains("context far is not a kind cluster")
+            );
         }
         let small = mock_capabilities(&[("plane", true)], "daemonsets").await;
-        assert!(small.agents.unwrap_err().contains("missing permissions"));
-        assert!(small.drains.unwrap_err().contains("1 of 1 are schedulable: plane"));
+        assert!(small.agents.unwrap_err().to_string().contains("missing permissions"));
+        assert!(
+            small
+                .drains
+                .unwrap_err()
+                .to_string()
+                .contains("1 of 1 are schedulable: plane")
+        );
         let blind = mock_capabilities(&[("one", false), ("two", false)], "nodes").await;
-        assert!(blind.drains.unwrap_err().contains("rbac --nodes"));
+        assert!(blind.drains.unwrap_err().to_string().contains("rbac --nodes"));
     }
 }

@@ -5,92 +5,68 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::Mutex;
 
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
 use trialnet_agent::node_agent::protocol::{AgentRequest, ConnectionReport, OpenConnection};
 use trialnet_agent::udp_probe::UdpProbe;
+use trialnet_engine::backend::unsupported;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketShape};
-use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName};
 
-use crate::REQUEST_TIMEOUT;
-use crate::api::watch::PodWatcher;
 use crate::faults::agents::NodeAgents;
 use crate::faults::udp_probe::{self, UdpProber};
 
-/// The active link shapes and packet filters. The engine sets them separately, but the agents take them together.
-#[derive(Default)]
-pub(crate) struct PacketRules(Mutex<(Vec<LinkShape>, Vec<PacketShape>)>);
-
-impl PacketRules {
-    /// Replaces the cuts and delays.
-    pub(crate) fn set_shapes(&self, shapes: &[LinkShape]) {
-        lock(&self.0).0 = shapes.to_vec();
-    }
-
-    /// Replaces the packet losses and rate limits.
-    pub(crate) fn set_filters(&self, filters: &[PacketShape]) {
-        lock(&self.0).1 = filters.to_vec();
-    }
-
-    /// Returns the arguments of [`NodeAgents::set_packet_rules`]: the filters, cuts included, and the delayed links.
-    pub(crate) fn merged(&self) -> (Vec<PacketShape>, Vec<LinkShape>) {
-        let (mut shapes, filters) = lock(&self.0).clone();
-        let drop_all = |from: &NodeName, to: &NodeName| PacketShape {
-            from: from.clone(),
-            to: to.clone(),
-            loss: 1.0,
-            rate: None,
-        };
-        let cuts = (shapes.iter().filter(|shape| shape.cut))
-            .flat_map(|LinkShape { link, .. }| [drop_all(&link.from, &link.to), drop_all(&link.to, &link.from)]);
-        let filters = cuts.chain(filters).collect();
-        shapes.retain(|shape| shape.latency + shape.jitter > Ms(0));
-        (filters, shapes)
+/// Replaces the cuts and delays (`shapes`) and the losses and rate limits (`packets`). Without agents, succeeds only if
+/// there are none.
+pub(crate) async fn set_packet_rules(
+    agents: Option<&NodeAgents>,
+    shapes: &[LinkShape],
+    packets: &[PacketShape],
+) -> Result<(), InfraError> {
+    let drop_all = |from: &NodeName, to: &NodeName| PacketShape {
+        from: from.clone(),
+        to: to.clone(),
+        loss: 1.0,
+        rate: None,
+    };
+    let cuts = (shapes.iter().filter(|shape| shape.cut))
+        .flat_map(|LinkShape { link, .. }| [drop_all(&link.from, &link.to), drop_all(&link.to, &link.from)]);
+    let packets: Vec<_> = cuts.chain(packets.iter().cloned()).collect();
+    let mut delayed = shapes.to_vec();
+    delayed.retain(|shape| shape.latency + shape.jitter > Ms(0));
+    match agents {
+        Some(agents) => agents.set_packet_rules(packets, delayed).await,
+        None if packets.is_empty() && delayed.is_empty() => Ok(()),
+        None => Err(unsupported("drop or delay packets without the node agents")),
     }
 }
 
-/// Probes links from inside the network namespaces of pods, through the node agents.
-pub(crate) struct AgentProbe<'a> {
-    pub(crate) agents: &'a NodeAgents,
-    pub(crate) pods: &'a PodWatcher,
-}
-
-impl AgentProbe<'_> {
+impl NodeAgents {
     /// Sends a request about a node's pod, given by its UID, to the agent of that pod's cluster node.
     async fn request_about<T: DeserializeOwned>(
         &self,
         node: &str,
         request: impl FnOnce(String) -> AgentRequest,
     ) -> Result<T, InfraError> {
-        let location = self.pods.with_view(|view| {
-            let pod = view.pod_of(node)?;
-            Some((pod.host.clone()?, pod.uid.clone()))
-        });
+        let location = self.pod_of(node).and_then(|pod| Some((pod.host?, pod.uid)));
         let none = || InfraError::new(InfraCode::Io, "the node has no scheduled pod to probe from").on_node(node);
         let (host, pod) = location.ok_or_else(none)?;
-        self.agents.request(&host, &request(pod), REQUEST_TIMEOUT).await
+        self.request(&host, &request(pod)).await
     }
 
-    /// Probes links. All connections between two pods count for their link, whichever side dialled.
-    pub(crate) async fn links(
+    /// Probes links from inside the pods' network namespaces. All connections between two pods count for their link,
+    /// whichever side dialed.
+    pub(crate) async fn probe_links(
         &self,
         links: &[LinkId],
         options: &LinkProbeOptions,
     ) -> Result<Vec<LinkEvidence>, InfraError> {
-        let dialled: BTreeSet<&NodeName> = links.iter().map(|link| &link.to).collect();
-        let listening = try_join_all(dialled.iter().map(|node| udp_probe::listen(self, node))).await?;
-        let listening: BTreeMap<&NodeName, SocketAddr> = dialled
-            .into_iter()
-            .zip(
-                listening
-                    .into_iter()
-                    .map(|(ip, ports)| SocketAddr::new(ip, ports.connections)),
-            )
-            .collect();
+        let dialed: BTreeSet<&NodeName> = links.iter().map(|link| &link.to).collect();
+        let listening = try_join_all(dialed.iter().map(|node| udp_probe::listen(self, node))).await?;
+        let listening = (listening.into_iter()).map(|(ip, ports)| SocketAddr::new(ip, ports.connections));
+        let listening: BTreeMap<&NodeName, SocketAddr> = dialed.into_iter().zip(listening).collect();
         let ends: BTreeSet<&NodeName> = links.iter().flat_map(|link| [&link.from, &link.to]).collect();
         let (listening, timeout) = (&listening, options.timeout);
         let reached = try_join_all(ends.iter().map(|node| async move {
@@ -111,21 +87,21 @@ impl AgentProbe<'_> {
                 link: link.clone(),
                 first_byte: connect_times.get(&link.to).copied().flatten(),
                 baseline: loopback.filter(|_| options.baseline),
-                open: bytes_received(open.as_deref(), &self.agents.addresses(&link.to)?),
-                accepted: bytes_received(accepted.as_deref(), &self.agents.addresses(&link.from)?),
+                open: bytes_received(open.as_deref(), &self.addresses(&link.to)?),
+                accepted: bytes_received(accepted.as_deref(), &self.addresses(&link.from)?),
             })
         };
         links.iter().map(evidence).collect()
     }
 }
 
-impl UdpProber for AgentProbe<'_> {
+impl UdpProber for NodeAgents {
     async fn request<T: DeserializeOwned + Send>(&self, node: &str, probe: UdpProbe) -> Result<T, InfraError> {
         self.request_about(node, |pod| AgentRequest::Udp { pod, probe }).await
     }
 
     fn pod_ip(&self, node: &str) -> Option<String> {
-        self.pods.with_view(|view| view.pod_of(node)?.ip.clone())
+        self.pod_of(node)?.ip
     }
 }
 
@@ -133,14 +109,10 @@ impl UdpProber for AgentProbe<'_> {
 /// one may be a listening port, which many connections share.
 fn bytes_received(open: Option<&[OpenConnection]>, from: &[Ipv4Addr]) -> Option<BTreeMap<u16, u64>> {
     let mut received = BTreeMap::new();
-    for OpenConnection {
-        port,
-        peer,
-        received: bytes,
-    } in open?
-    {
+    for connection in open? {
+        let OpenConnection { port, peer, .. } = connection;
         if from.iter().any(|address| peer.ip() == IpAddr::V4(*address)) {
-            *received.entry(peer.port().max(*port)).or_default() += bytes;
+            *received.entry(peer.port().max(*port)).or_default() += connection.received;
         }
     }
     Some(received)

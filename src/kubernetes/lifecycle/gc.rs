@@ -16,12 +16,9 @@ use trialnet_agent::registry::{ClusterLocation, GcReport, RunEntry, RunLiveness}
 use trialnet_model::error::InfraError;
 use trialnet_model::{Kubernetes, Ms};
 
-use crate::api::{Api, Failure};
-use crate::lifecycle::kube_nodes;
-use crate::lifecycle::node_agents;
-use crate::lifecycle::reaper;
-use crate::lifecycle::teardown;
-use crate::objects::{EXPIRES, MANAGED_BY, MANAGER, OWNER, RUN, SCENARIO};
+use super::{cleanup, kube_nodes, node_agents, report, teardown};
+use crate::api::{Api, Failure, is_terminating};
+use crate::objects::{ANY_RUN, EXPIRES, OWNER, RUN, SCENARIO};
 use crate::provider::{self, Flags};
 
 /// How many namespaces are deleted concurrently.
@@ -51,7 +48,12 @@ pub struct ClusterRun {
 }
 
 impl ClusterRun {
-    fn of(namespace: &Namespace) -> Self {
+    /// Describes a namespace, counting those of `pods` that are in it.
+    fn of(namespace: &Namespace, pods: &[Pod]) -> Self {
+        let pods = pods
+            .iter()
+            .filter(|pod| pod.metadata.namespace == namespace.metadata.name);
+        let is_running = |pod: &&Pod| pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
         let label = |name| namespace.labels().get(name).cloned().unwrap_or_default();
         Self {
             namespace: namespace.name_any(),
@@ -60,9 +62,9 @@ impl ClusterRun {
             owner: namespace.annotations().get(OWNER).cloned().unwrap_or_default(),
             created: namespace.creation_timestamp().map(|time| SystemTime::from(time.0)),
             expires: expiry(namespace),
-            terminating: namespace.metadata.deletion_timestamp.is_some(),
-            pods: 0,
-            running: 0,
+            terminating: is_terminating(namespace),
+            pods: pods.clone().count(),
+            running: pods.filter(is_running).count(),
         }
     }
 
@@ -75,17 +77,17 @@ impl ClusterRun {
 }
 
 /// Returns when a namespace expires.
-pub(crate) fn expiry(namespace: &Namespace) -> Option<SystemTime> {
+fn expiry(namespace: &Namespace) -> Option<SystemTime> {
     humantime::parse_rfc3339(namespace.annotations().get(EXPIRES)?).ok()
 }
 
-pub(crate) fn has_expired(expires: SystemTime, now: SystemTime, older_than: Duration) -> bool {
+fn has_expired(expires: SystemTime, now: SystemTime, older_than: Duration) -> bool {
     now.duration_since(expires).is_ok_and(|since| since >= older_than)
 }
 
-/// Returns the label selector for objects that trialnet created.
-fn selector() -> String {
-    format!("{MANAGED_BY}={MANAGER},{RUN}")
+/// Returns whether a namespace expired at least `older_than` ago.
+pub(crate) fn is_expired(namespace: &Namespace, older_than: Duration) -> bool {
+    expiry(namespace).is_some_and(|expires| has_expired(expires, SystemTime::now(), older_than))
 }
 
 /// Lists the runs in a cluster, sorted by namespace.
@@ -93,43 +95,47 @@ fn selector() -> String {
 /// # Errors
 /// If the namespaces cannot be listed.
 pub async fn list(api: &Api) -> Result<Vec<ClusterRun>, Failure> {
-    let selector = selector();
-    let (namespaces, pods) = tokio::join!(api.list::<Namespace>(None, &selector), api.list::<Pod>(None, &selector));
-    let mut found: Vec<ClusterRun> = namespaces?.iter().map(ClusterRun::of).collect();
+    let (namespaces, pods) = tokio::join!(api.list(None, ANY_RUN), api.list(None, ANY_RUN));
     // Without permission to list pods cluster-wide, the namespaces are still shown.
-    for pod in pods.unwrap_or_default() {
-        let namespace = pod.namespace();
-        let Some(run) = found.iter_mut().find(|run| Some(&run.namespace) == namespace.as_ref()) else {
-            continue;
-        };
-        run.pods += 1;
-        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-        run.running += usize::from(phase == Some("Running"));
-    }
+    let pods = pods.unwrap_or_default();
+    let mut found: Vec<_> = namespaces?.iter().map(|run| ClusterRun::of(run, &pods)).collect();
     // Idle node agents are omitted if the credentials cannot read them.
-    found.extend(node_agents::find_unused(api).await.unwrap_or_default());
+    found.extend(find_unused_agents(api).await.unwrap_or_default());
     found.sort_by(|a, b| a.namespace.cmp(&b.namespace));
     Ok(found)
+}
+
+/// Describes the node agents' namespace if no registered run has a namespace any more.
+pub(super) async fn find_unused_agents(api: &Api) -> Result<Option<ClusterRun>, Failure> {
+    let is_unused = |(system, stale): &(Namespace, Vec<String>)| {
+        !is_terminating(system) && stale.len() == node_agents::registered(system).len()
+    };
+    let Some((system, stale)) = node_agents::stale_runs(api).await?.filter(is_unused) else {
+        return Ok(None);
+    };
+    let pods = api.list(Some(node_agents::SYSTEM), "").await.unwrap_or_default();
+    let found = ClusterRun::of(&system, &pods);
+    Ok(Some(ClusterRun {
+        run: stale.into_iter().next().unwrap_or_default(),
+        scenario: "(unused node agents)".to_owned(),
+        // Already expired, since no run needs it.
+        expires: found.created,
+        ..found
+    }))
 }
 
 /// Deletes the namespaces that expired at least `older_than` ago, each within `timeout`. Also deregisters runs without
 /// a namespace from the node agents, and uncordons the cluster nodes that such runs cordoned.
 pub async fn sweep(api: &Api, older_than: Duration, dry_run: bool, timeout: Duration) -> GcReport {
-    let namespaces = match api.list::<Namespace>(None, &selector()).await {
+    let mut expired = match api.list::<Namespace>(None, ANY_RUN).await {
         Ok(namespaces) => namespaces,
-        Err(failure) => {
-            return GcReport {
-                left: vec![format!("could not list namespaces: {failure}")],
-                ..GcReport::default()
-            };
-        }
+        Err(failure) => return report(String::new(), vec![failure.to_string()]),
     };
-    let is_expired = |namespace: &Namespace| ClusterRun::of(namespace).expired(SystemTime::now(), older_than);
-    let expired: Vec<Namespace> = namespaces.into_iter().filter(is_expired).collect();
+    expired.retain(|namespace| is_expired(namespace, older_than));
     let mut swept = GcReport::default();
     let mut removed = Vec::new();
     let mut work = stream::iter(expired)
-        .map(|run| Box::pin(sweep_one(api, run, &is_expired, dry_run, timeout)))
+        .map(|run| Box::pin(sweep_one(api, run, older_than, dry_run, timeout)))
         .buffer_unordered(CONCURRENCY);
     while let Some(one) = work.next().await {
         if let Some((namespace, one)) = one {
@@ -145,44 +151,34 @@ pub async fn sweep(api: &Api, older_than: Duration, dry_run: bool, timeout: Dura
 /// Re-reads an expired namespace and deletes it if it is still expired. Returns its name and the outcome.
 async fn sweep_one(
     api: &Api,
-    mut found: Namespace,
-    is_expired: &impl Fn(&Namespace) -> bool,
+    found: Namespace,
+    older_than: Duration,
     dry_run: bool,
     timeout: Duration,
 ) -> Option<(String, GcReport)> {
-    let ClusterRun { namespace, run, .. } = ClusterRun::of(&found);
+    let ClusterRun { namespace, run, .. } = ClusterRun::of(&found, &[]);
     if dry_run {
         let would = format!("would remove the namespace {namespace}");
-        return Some((namespace, run_report(&run, &would, Vec::new())));
+        return Some((namespace, run_report(&run, &would, &[])));
     }
     let leftovers = loop {
-        found = match api.get::<Namespace>(None, &namespace).await {
+        let current = match api.get::<Namespace>(None, &namespace).await {
             // A namespace with the same name but another UID belongs to a different run.
-            Ok(Some(now)) if now.uid() == found.uid() && is_expired(&now) => now,
-            Ok(_) => return None,
-            Err(failure) => break vec![format!("could not re-read the namespace {namespace}: {failure}")],
+            Ok(now) => now.filter(|now| now.uid() == found.uid() && is_expired(now, older_than))?,
+            Err(failure) => break vec![failure.to_string()],
         };
-        if let Some(leftovers) = teardown::remove_if_unchanged(api, &found, timeout).await {
+        if let Some(leftovers) = teardown::remove_if_unchanged(api, &current, timeout).await {
             break leftovers;
         }
     };
     let done = format!("removed the namespace {namespace}");
-    Some((namespace, run_report(&run, &done, leftovers)))
+    Some((namespace, run_report(&run, &done, &leftovers)))
 }
 
 /// Returns the report for one run: its leftovers, or `done` if there are none.
-fn run_report(run: &str, done: &str, leftovers: Vec<String>) -> GcReport {
-    let mut swept = GcReport::default();
-    if leftovers.is_empty() {
-        swept.done.push(format!("run {run}: {done}"));
-    }
-    for what in leftovers {
-        let message = format!("run {run}: {what}");
-        if !swept.left.contains(&message) {
-            swept.left.push(message);
-        }
-    }
-    swept
+fn run_report(run: &str, done: &str, leftovers: &[String]) -> GcReport {
+    let left = leftovers.iter().map(|what| format!("run {run}: {what}"));
+    report(format!("run {run}: {done}"), left.collect())
 }
 
 /// Deletes the cluster resources of this host's runs whose trialnet and reaper processes are both gone. The expiry
@@ -214,30 +210,21 @@ pub async fn sweep_registered(
             continue;
         }
         if dry_run {
-            swept.extend(run_report(run, &format!("would remove {what}"), Vec::new()));
+            swept.extend(run_report(run, &format!("would remove {what}"), &[]));
             continue;
         }
-        if let Some(reason) = remote {
-            let context = &cluster.context;
-            let leftovers = format!(
-                "{what} is not in a verified local cluster: {reason}; `trialnet gc --context {context} --allow-remote` \
-                 removes it, or if the cluster no longer exists, `trialnet gc --forget {run}`"
-            );
-            swept.extend(run_report(run, "", vec![leftovers]));
-            continue;
-        }
-        let leftovers = match Box::pin(unreachable_reason(cluster)).await {
-            Some(reason) => vec![format!(
-                "the cluster of {what} does not respond: {reason}; if it no longer exists, run `trialnet gc --forget \
-                 {run}`"
-            )],
-            None => Box::pin(reaper::clean_up_run(run, cluster, timeout)).await,
+        let forget = format!("if the cluster no longer exists, run `trialnet gc --forget {run}`");
+        let leftovers = if let Some(reason) = remote {
+            let command = format!("trialnet gc --context {} --allow-remote", cluster.context);
+            vec![format!(
+                "{what} is not in a verified local cluster: {reason}; `{command}` removes it; {forget}"
+            )]
+        } else if let Err(reason) = Box::pin(check_reachable(cluster)).await {
+            vec![format!("the cluster of {what} does not respond: {reason}; {forget}")]
+        } else {
+            cleanup::clean_up(state_dir, run, cluster, timeout).await
         };
-        // Keep an entry that has leftovers, so that the next call retries.
-        if leftovers.is_empty() {
-            registry::remove_entry(state_dir, run);
-        }
-        swept.extend(run_report(run, &format!("removed {what}"), leftovers));
+        swept.extend(run_report(run, &format!("removed {what}"), &leftovers));
     }
     swept
 }
@@ -247,46 +234,50 @@ pub async fn sweep_registered(
 async fn is_old(entry: &RunEntry, cluster: Option<&ClusterLocation>, older_than: Duration) -> bool {
     let read_expiry = async {
         let cluster = cluster?;
-        let client = provider::connect_registered(cluster).await.ok()?;
-        let api = Api::new(client).with_timeout(provider::API_SERVER_TIMEOUT);
+        let api = cleanup::connect(cluster)
+            .await
+            .ok()?
+            .with_timeout(provider::API_SERVER_TIMEOUT);
         expiry(&api.get::<Namespace>(None, &cluster.namespace).await.ok()??)
     };
     let began = SystemTime::UNIX_EPOCH + Duration::from_millis(entry.started_at);
-    has_expired(
-        Box::pin(read_expiry).await.unwrap_or(began),
-        SystemTime::now(),
-        older_than,
-    )
+    has_expired(read_expiry.await.unwrap_or(began), SystemTime::now(), older_than)
 }
 
-/// Returns why a cluster is unreachable, if it is. Clusters that the run created are not checked; kind manages them.
-async fn unreachable_reason(cluster: &ClusterLocation) -> Option<String> {
-    if cluster.created.is_some() {
-        return None;
+/// Checks that a cluster responds. Clusters that the run created are not checked; kind manages them.
+async fn check_reachable(cluster: &ClusterLocation) -> Result<(), InfraError> {
+    if cluster.created.is_none() {
+        let api = cleanup::connect(cluster).await?;
+        provider::server_version(api.client(), provider::API_SERVER_TIMEOUT).await?;
     }
-    let response = async {
-        let client = provider::connect_registered(cluster).await?;
-        provider::server_version(&client, provider::API_SERVER_TIMEOUT).await
-    };
-    Box::pin(response).await.err().map(|error| error.observed)
+    Ok(())
+}
+
+/// The reason why a run cannot be forgotten.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant is described by its message")]
+pub enum ForgetError {
+    #[error("unknown run {0}; `trialnet ps` lists the runs")]
+    Unknown(String),
+    #[error("run {0} is still running; stop its process {1} first")]
+    Running(String, u32),
+    #[error("run {0} is a local run; `trialnet gc` removes its leftovers")]
+    Local(String),
 }
 
 /// Removes an abandoned run from this host's registry, without touching its cluster resources.
 ///
 /// # Errors
 /// If the run is unknown, is still running, or is a local run.
-pub fn forget(state_dir: &Path, run: &str) -> Result<(), String> {
+pub fn forget(state_dir: &Path, run: &str) -> Result<(), ForgetError> {
     let entry = (registry::list_runs_in(state_dir).into_iter())
         .find(|entry| entry.run == run)
-        .ok_or_else(|| format!("unknown run {run}; `trialnet ps` lists the runs"))?;
+        .ok_or_else(|| ForgetError::Unknown(run.to_owned()))?;
     if entry.liveness() != RunLiveness::LeftOver {
-        return Err(format!(
-            "run {run} is still running; stop its process {} first",
-            entry.owner.pid
-        ));
+        return Err(ForgetError::Running(entry.run, entry.owner.pid));
     }
     if entry.cluster.is_none() {
-        return Err(format!("run {run} is a local run; `trialnet gc` removes its leftovers"));
+        return Err(ForgetError::Local(entry.run));
     }
     registry::remove_entry(state_dir, run);
     Ok(())
@@ -294,16 +285,14 @@ pub fn forget(state_dir: &Path, run: &str) -> Result<(), String> {
 
 /// Deletes the kind clusters that trialnet created and whose run expired at least `older_than` ago.
 pub async fn sweep_clusters(state_dir: &Path, older_than: Duration, dry_run: bool) -> GcReport {
-    let expired = |namespace: &Namespace| {
-        expiry(namespace).is_none_or(|expires| has_expired(expires, SystemTime::now(), older_than))
-    };
+    let expired = |namespace: &Namespace| expiry(namespace).is_none() || is_expired(namespace, older_than);
     let mut swept = GcReport::default();
     for (name, created) in provider::list_created().await {
         // Check right before deleting, because earlier deletions may have taken minutes. Clusters of registered runs
         // are left to `sweep_registered`.
         let owned = |entry: RunEntry| entry.cluster.is_some_and(|of| of.created.as_ref() == Some(&name));
         if registry::list_runs_in(state_dir).into_iter().any(owned)
-            || !Box::pin(provider::is_abandoned(&name, created, &selector(), expired)).await
+            || !Box::pin(provider::is_abandoned(&name, created, ANY_RUN, expired)).await
         {
             continue;
         }
@@ -313,7 +302,7 @@ pub async fn sweep_clusters(state_dir: &Path, older_than: Duration, dry_run: boo
         }
         match Box::pin(provider::delete_created(&name)).await {
             Ok(()) => swept.done.push(format!("removed the kind cluster {name}")),
-            Err(error) => (swept.left).push(format!("could not remove the kind cluster {name}: {}", error.observed)),
+            Err(error) => (swept.left).push(format!("could not remove the kind cluster {name}: {error}")),
         }
     }
     swept
@@ -326,8 +315,8 @@ pub async fn sweep_clusters(state_dir: &Path, older_than: Duration, dry_run: boo
 /// If a named context, cluster or kubeconfig does not exist or does not respond.
 pub async fn connect(flags: &Flags, timeout: Duration) -> Result<Option<Api>, InfraError> {
     let named = flags.context.is_some() || flags.kubeconfig.is_some() || flags.cluster.is_some();
-    let found = Box::pin(try_connect(flags, timeout)).await;
-    match found {
+    let connect = async { Api::connect(&provider::choose_async(&Kubernetes::default(), flags).await?, timeout).await };
+    match Box::pin(connect).await {
         Ok(api) => Ok(Some(api)),
         Err(error) if named => Err(error),
         Err(error) => {
@@ -335,13 +324,6 @@ pub async fn connect(flags: &Flags, timeout: Duration) -> Result<Option<Api>, In
             Ok(None)
         }
     }
-}
-
-async fn try_connect(flags: &Flags, timeout: Duration) -> Result<Api, InfraError> {
-    let cluster = provider::choose_async(&Kubernetes::default(), flags).await?;
-    let client = cluster.client().await?;
-    provider::server_version(&client, timeout).await?;
-    Ok(Api::new(client).in_context(cluster.context))
 }
 
 /// Returns the time between `now` and `moment` in whole seconds, and whether `moment` is in the past.
@@ -360,6 +342,7 @@ mod tests {
 
     use super::*;
     use crate::mock::{MockResponse, server, status};
+    use crate::objects::{MANAGED_BY, MANAGER};
 
     fn namespace(name: &str, expires: Option<SystemTime>) -> Value {
         let annotations = match expires {

@@ -12,15 +12,14 @@ use std::time::Duration;
 use futures::future::join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim, Pod};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
-use kube::api::{DeleteParams, Preconditions};
+use kube::api::DeleteParams;
 use serde_json::json;
 use tokio::time::Instant;
 use trialnet_model::Ms;
 
-use crate::api::{Api, Cause, Failure, Kind};
-use crate::lifecycle::node_agents::AGENTS;
+use crate::api::{Api, Cause, Failure, Kind, is_terminating, only_if};
+use crate::objects::node_agents::AGENTS;
 use crate::objects::{MANAGED_BY, MANAGER, RUN};
 
 /// The default timeout for deleting a namespace.
@@ -46,52 +45,26 @@ const FINAL_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// unchanged. Waits `timeout` for the namespace and [`VOLUME_TIMEOUT_FACTOR`] times as long again for the volumes.
 /// Returns a message for each leftover, with the cluster's reason.
 pub async fn remove(api: &Api, namespace: &str, timeout: Duration) -> Vec<String> {
-    let left = Box::pin(Removal::new(api, namespace).finish(timeout)).await;
-    if !left.is_empty() {
-        return left;
-    }
-    let timeout = timeout * VOLUME_TIMEOUT_FACTOR;
-    let deadline = Instant::now() + timeout;
-    match tokio::time::timeout_at(deadline, Box::pin(wait_for_volume_deletion(api, namespace, deadline))).await {
-        Ok(volumes) => volumes,
-        Err(_) => vec![format!(
-            "could not confirm that the volumes of {namespace} were deleted within {}",
-            Ms::from(timeout)
-        )],
-    }
+    Box::pin(Removal::new(api, namespace, None).finish(timeout)).await
 }
 
-/// Like [`remove`], but returns `None` without deleting if the namespace has changed since it was read.
-pub async fn remove_if_unchanged(api: &Api, read: &Namespace, timeout: Duration) -> Option<Vec<String>> {
+/// Like [`remove`], but returns `None` without deleting if the namespace has changed since it was read. Ignores a later
+/// namespace with the same name.
+pub(super) async fn remove_if_unchanged(api: &Api, read: &Namespace, timeout: Duration) -> Option<Vec<String>> {
     let namespace = read.name_any();
-    if read.metadata.deletion_timestamp.is_none() {
-        let params = DeleteParams {
-            preconditions: Some(Preconditions {
-                uid: read.uid(),
-                resource_version: read.resource_version(),
-            }),
-            ..DeleteParams::background()
-        };
+    if !is_terminating(read) {
+        let params = only_if(read.uid(), read.resource_version());
         match api.delete::<Namespace>(None, &namespace, &params).await {
             Err(failure) if failure.cause == Cause::Conflict => return None,
-            Err(failure) => return Some(vec![format!("namespace {namespace}: {failure}")]),
+            Err(failure) => return Some(vec![failure.to_string()]),
             Ok(_) => {}
         }
     }
-    Some(remove(api, &namespace, timeout).await)
-}
-
-/// Force-deletes the contents of a terminating trialnet namespace and waits until it is gone. Ignores a namespace with
-/// the same name but another UID. Returns a message for each leftover after `timeout`.
-pub async fn wait_until_deleted(api: &Api, namespace: &str, uid: String, timeout: Duration) -> Vec<String> {
-    let mut removal = Removal::new(api, namespace);
-    removal.uid = Some(uid);
-    Box::pin(removal.finish(timeout)).await
+    Some(Box::pin(Removal::new(api, &namespace, read.uid()).finish(timeout)).await)
 }
 
 /// Returns whether trialnet created this namespace.
-#[must_use]
-pub fn is_ours(namespace: &Namespace) -> bool {
+fn is_ours(namespace: &Namespace) -> bool {
     let labels = namespace.labels();
     let ours = labels.get(MANAGED_BY).is_some_and(|value| value == MANAGER);
     ours && (labels.contains_key(RUN) || labels.contains_key(AGENTS))
@@ -102,7 +75,7 @@ enum PollResult {
     /// The namespace does not exist.
     Gone,
     /// The namespace was not created by trialnet.
-    NotOurs(String),
+    NotOurs,
     /// The deletion is still in progress.
     Pending,
 }
@@ -122,42 +95,46 @@ struct Removal<'a> {
 }
 
 impl<'a> Removal<'a> {
-    fn new(api: &'a Api, namespace: &'a str) -> Self {
+    fn new(api: &'a Api, namespace: &'a str, uid: Option<String>) -> Self {
         Self {
             api,
             namespace,
             begun: Instant::now(),
-            uid: None,
+            uid,
             polls: 0,
             reasons: BTreeSet::new(),
             last_failure: None,
         }
     }
 
-    /// Polls until the namespace is gone. Returns a message for each leftover after `timeout`.
+    /// Polls until the namespace and its volumes are gone. Returns a message for each leftover.
     async fn finish(mut self, timeout: Duration) -> Vec<String> {
+        let Self { api, namespace, .. } = self;
         let deadline = Instant::now() + timeout;
-        let mut pause = POLL_DELAYS.0;
-        loop {
-            match tokio::time::timeout_at(deadline, Box::pin(self.poll())).await {
-                Ok(Ok(PollResult::Gone)) => return Vec::new(),
-                Ok(Ok(PollResult::NotOurs(message))) => return vec![message],
+        for pause in poll_delays() {
+            match tokio::time::timeout_at(deadline, self.poll()).await {
+                Ok(Ok(PollResult::Gone)) => {
+                    return remove_volumes(api, namespace, timeout * VOLUME_TIMEOUT_FACTOR).await;
+                }
+                Ok(Ok(PollResult::NotOurs)) => {
+                    return vec![format!(
+                        "namespace {namespace} was not deleted: it does not have trialnet's labels"
+                    )];
+                }
                 Ok(Ok(PollResult::Pending)) => {}
                 Ok(Err(failure)) => {
-                    let permanent = !failure.cause.is_transient();
-                    self.last_failure = Some(failure);
-                    if permanent {
-                        return self.leftovers(timeout).await;
+                    if !self.last_failure.insert(failure).cause.is_transient() {
+                        break;
                     }
                 }
-                Err(_) => return self.leftovers(timeout).await,
+                Err(_) => break,
             }
             if Instant::now() + pause >= deadline {
-                return self.leftovers(timeout).await;
+                break;
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 3 / 2).min(POLL_DELAYS.1);
         }
+        self.leftovers(timeout).await
     }
 
     /// Checks whether the namespace still exists, and advances its deletion.
@@ -167,10 +144,7 @@ impl<'a> Removal<'a> {
             return Ok(if gone { PollResult::Gone } else { PollResult::Pending });
         };
         if !is_ours(&found) {
-            return Ok(PollResult::NotOurs(format!(
-                "namespace {} was not deleted: it does not have trialnet's labels",
-                self.namespace
-            )));
+            return Ok(PollResult::NotOurs);
         }
         let uid = found.uid().unwrap_or_default();
         if self.uid.as_ref().is_some_and(|known| *known != uid) {
@@ -178,7 +152,7 @@ impl<'a> Removal<'a> {
             return Ok(PollResult::Gone);
         }
         self.uid = Some(uid);
-        if found.metadata.deletion_timestamp.is_none() {
+        if !is_terminating(&found) {
             self.delete_namespace().await?;
             self.delete_contents().await;
             self.polls = 1;
@@ -200,8 +174,8 @@ impl<'a> Removal<'a> {
         let at_once = DeleteParams::default().grace_period(0);
         let background = DeleteParams::background();
         let (pods, claims, ()) = tokio::join!(
-            api.delete_all::<Pod>(namespace, "", &at_once),
-            api.delete_all::<PersistentVolumeClaim>(namespace, "", &background),
+            api.delete_all::<Pod>(namespace, &at_once),
+            api.delete_all::<PersistentVolumeClaim>(namespace, &background),
             // Done while the namespace exists, so that an interrupted teardown never leaves retained volumes without
             // their namespace.
             reclaim_volumes(api, namespace),
@@ -214,13 +188,7 @@ impl<'a> Removal<'a> {
     }
 
     async fn delete_namespace(&mut self) -> Result<(), Failure> {
-        let params = DeleteParams {
-            preconditions: Some(Preconditions {
-                uid: self.uid.clone(),
-                resource_version: None,
-            }),
-            ..DeleteParams::background()
-        };
+        let params = only_if(self.uid.clone(), None);
         match self.api.delete::<Namespace>(None, self.namespace, &params).await {
             // It is already terminating, or has another UID. The next poll shows which.
             Err(failure) if failure.cause == Cause::Conflict => Ok(()),
@@ -241,43 +209,26 @@ impl<'a> Removal<'a> {
             )];
         }
         let show = api.kubectl(None, &format!("get namespace {namespace} -o yaml"));
-        let mut reason: Vec<String> = self.reasons.into_iter().collect();
-        if reason.is_empty() {
-            reason.extend(self.last_failure.map(|failure| failure.to_string()));
-        }
-        if reason.is_empty() {
-            reason.push("the cluster reports no reason".to_owned());
-        }
-        let mut left = vec![format!(
-            "namespace {namespace} still exists after {}: {}; run `{show}` for details",
-            Ms::from(timeout),
-            reason.join(" ")
-        )];
-        left.extend(Box::pin(contents(api, namespace)).await);
-        left
+        let reason = match self.last_failure {
+            _ if !self.reasons.is_empty() => Vec::from_iter(self.reasons).join(" "),
+            Some(failure) => failure.to_string(),
+            None => "the cluster reports no reason".to_owned(),
+        };
+        let timeout = Ms::from(timeout);
+        let own = format!("namespace {namespace} still exists after {timeout}: {reason}; run `{show}` for details");
+        let api = api.with_timeout(FINAL_LIST_TIMEOUT);
+        let (sets, pods, claims) = tokio::join!(
+            remaining::<StatefulSet>(&api, namespace),
+            remaining::<Pod>(&api, namespace),
+            remaining::<PersistentVolumeClaim>(&api, namespace),
+        );
+        [vec![own], sets, pods, claims].concat()
     }
 }
 
-/// Lists the objects that remain in a namespace. Returns nothing if that times out.
-async fn contents(api: &Api, namespace: &str) -> Vec<String> {
-    let api = api.with_timeout(FINAL_LIST_TIMEOUT);
-    let listed = async {
-        tokio::join!(
-            metadata::<StatefulSet>(&api, namespace),
-            metadata::<Pod>(&api, namespace),
-            metadata::<PersistentVolumeClaim>(&api, namespace),
-        )
-    };
-    let Ok((sets, pods, claims)) = tokio::time::timeout(FINAL_LIST_TIMEOUT, listed).await else {
-        return Vec::new();
-    };
-    let kinds = [("StatefulSet", sets), ("Pod", pods), ("PersistentVolumeClaim", claims)];
-    let each = |(kind, found): (&'static str, Vec<ObjectMeta>)| {
-        found
-            .into_iter()
-            .map(move |metadata| format!("{} in {namespace}", describe(kind, &metadata)))
-    };
-    kinds.into_iter().flat_map(each).collect()
+/// Returns the endless sequence of delays between polls.
+fn poll_delays() -> impl Iterator<Item = Duration> {
+    std::iter::successors(Some(POLL_DELAYS.0), |pause| Some((*pause * 3 / 2).min(POLL_DELAYS.1)))
 }
 
 /// Returns the conditions and finalizers that block a namespace's deletion.
@@ -296,53 +247,54 @@ fn blocking_reasons(namespace: &Namespace) -> BTreeSet<String> {
     messages.chain(held).collect()
 }
 
-/// Lists the metadata of all objects of a kind; empty if they cannot be listed.
-async fn metadata<K: Kind>(api: &Api, namespace: &str) -> Vec<ObjectMeta> {
+/// Describes the objects of a kind that remain in a namespace; none if they cannot be listed.
+async fn remaining<K: Kind>(api: &Api, namespace: &str) -> Vec<String> {
+    let describe = |object: K| {
+        let (kind, name) = (K::kind(&()), object.name_any());
+        match object.finalizers().join(", ").as_str() {
+            "" => format!("{kind} {name} in {namespace}"),
+            finalizers => format!("{kind} {name}, blocked by the finalizer {finalizers}, in {namespace}"),
+        }
+    };
     let objects = api.list::<K>(Some(namespace), "").await.unwrap_or_default();
-    objects
-        .into_iter()
-        .map(|mut object| std::mem::take(object.meta_mut()))
-        .collect()
-}
-
-fn describe(kind: &str, metadata: &ObjectMeta) -> String {
-    let name = metadata.name.as_deref().unwrap_or_default();
-    let finalizers = metadata.finalizers.as_deref().unwrap_or_default();
-    if finalizers.is_empty() {
-        format!("{kind} {name}")
-    } else {
-        format!("{kind} {name}, blocked by the finalizer {},", finalizers.join(", "))
-    }
+    objects.into_iter().map(describe).collect()
 }
 
 /// Waits until the volumes of the namespace's claims are gone, and returns a message for each leftover. Dynamically
 /// provisioned volumes get the reclaim policy `Delete`, since deleting only the PersistentVolume would orphan its
 /// storage.
-async fn wait_for_volume_deletion(api: &Api, namespace: &str, deadline: Instant) -> Vec<String> {
-    let mut pause = POLL_DELAYS.0;
-    loop {
-        let left = match volumes(api, namespace).await {
-            Ok(volumes) => volumes,
-            // Volumes are cluster-scoped. Without permission to list them, rely on the storage class.
-            Err(failure) if !failure.cause.is_transient() => return Vec::new(),
-            Err(failure) => {
-                return vec![format!(
-                    "could not list the volumes of {namespace}: {}",
-                    failure.message
-                )];
+async fn remove_volumes(api: &Api, namespace: &str, timeout: Duration) -> Vec<String> {
+    let deadline = Instant::now() + timeout;
+    let wait = async {
+        for pause in poll_delays() {
+            let left = match volumes(api, namespace).await {
+                Ok(volumes) => volumes,
+                // Volumes are cluster-scoped. Without permission to list them, rely on the storage class.
+                Err(failure) if !failure.cause.is_transient() => break,
+                Err(failure) => {
+                    return vec![format!(
+                        "could not list the volumes of {namespace}: {}",
+                        failure.message
+                    )];
+                }
+            };
+            let kept = join_all(left.iter().map(|volume| reclaim_volume(api, volume))).await;
+            if Instant::now() + pause >= deadline || kept.iter().all(Option::is_some) {
+                let describe = |(volume, kept)| describe_volume(volume, namespace, kept);
+                return left.iter().zip(kept).map(describe).collect();
             }
-        };
-        let kept = join_all(left.iter().map(|volume| reclaim_volume(api, volume))).await;
-        let late = Instant::now() + pause >= deadline;
-        if late || kept.iter().all(Option::is_some) {
-            let each = left.iter().zip(kept);
-            return each
-                .map(|(volume, kept)| describe_volume(volume, namespace, kept))
-                .collect();
+            tokio::time::sleep(pause).await;
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 3 / 2).min(POLL_DELAYS.1);
-    }
+        Vec::new()
+    };
+    tokio::time::timeout_at(deadline, Box::pin(wait))
+        .await
+        .unwrap_or_else(|_| {
+            let timeout = Ms::from(timeout);
+            vec![format!(
+                "could not confirm that the volumes of {namespace} were deleted within {timeout}"
+            )]
+        })
 }
 
 /// Lists the volumes of a namespace's claims, including deleted claims.
@@ -373,19 +325,19 @@ async fn reclaim_volume(api: &Api, volume: &PersistentVolume) -> Option<String> 
         return Some("it was not provisioned for this claim, so it is retained".to_owned());
     }
     let patch = json!({ "metadata": { "uid": volume.uid() }, "spec": { "persistentVolumeReclaimPolicy": "Delete" } });
-    match api.merge::<PersistentVolume>(None, &name, &patch).await {
-        Err(failure) if !failure.cause.is_transient() && failure.cause != Cause::Conflict => Some(format!(
-            "its reclaim policy is Retain and could not be changed: {}; delete it with `{}`",
-            failure.message,
-            api.kubectl(
-                None,
-                &format!(
-                    r#"patch persistentvolume {name} -p '{{"spec":{{"persistentVolumeReclaimPolicy":"Delete"}}}}'"#
-                )
-            )
-        )),
-        _ => None,
-    }
+    let failure = api.merge::<PersistentVolume>(None, &name, &patch).await.err()?;
+    let command = api.kubectl(
+        None,
+        &format!(
+            "patch persistentvolume {name} -p '{}'",
+            json!({ "spec": patch["spec"] })
+        ),
+    );
+    let reason = format!(
+        "its reclaim policy is Retain and could not be changed: {}",
+        failure.message
+    );
+    (!failure.cause.is_transient()).then(|| format!("{reason}; delete it with `{command}`"))
 }
 
 fn is_claimed_in(volume: &PersistentVolume, namespace: &str) -> bool {
@@ -404,319 +356,4 @@ fn describe_volume(volume: &PersistentVolume, namespace: &str, kept: Option<Stri
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::{Arc, Mutex};
-
-    use serde_json::Value;
-
-    use super::*;
-    use crate::mock::{MockRequest, MockResponse, server, status};
-
-    /// A mock namespace whose contents disappear when they are deleted.
-    #[derive(Default)]
-    struct MockNamespace {
-        namespace: bool,
-        labels: Value,
-        terminating: bool,
-        pods: Vec<Value>,
-        sets: Vec<Value>,
-        conditions: Value,
-        /// One-time responses that take precedence, by method and path.
-        overrides: Vec<(&'static str, MockResponse)>,
-    }
-
-    fn ours() -> Value {
-        json!({ MANAGED_BY: MANAGER, RUN: "r" })
-    }
-
-    fn full() -> MockNamespace {
-        MockNamespace {
-            namespace: true,
-            labels: ours(),
-            pods: vec![json!({ "metadata": { "name": "a-0" } })],
-            sets: vec![json!({ "metadata": { "name": "a" } })],
-            ..MockNamespace::default()
-        }
-    }
-
-    impl MockNamespace {
-        fn respond(&mut self, request: &MockRequest) -> MockResponse {
-            let line = request.route();
-            if let Some(at) = self.overrides.iter().position(|(which, _)| *which == line) {
-                return self.overrides.remove(at).1;
-            }
-            let list = |items: &[Value]| MockResponse::Json(200, json!({ "items": items }));
-            let gone = || status(404, "NotFound", "namespaces \"n\" not found");
-            match line.as_str() {
-                "GET /api/v1/namespaces/n" if !self.namespace => gone(),
-                "GET /api/v1/namespaces/n" => {
-                    if self.terminating && self.pods.is_empty() {
-                        self.namespace = false;
-                    }
-                    let deleted = self.terminating.then_some("2026-11-21T00:00:00Z");
-                    MockResponse::Json(
-                        200,
-                        json!({
-                            "metadata": { "name": "n", "uid": "u", "labels": self.labels, "deletionTimestamp": deleted },
-                            "status": { "conditions": self.conditions },
-                        }),
-                    )
-                }
-                "DELETE /api/v1/namespaces/n" => {
-                    self.terminating = true;
-                    MockResponse::Json(200, json!({}))
-                }
-                "GET /api/v1/namespaces/n/pods" => list(&self.pods),
-                "GET /apis/apps/v1/namespaces/n/statefulsets" => list(&self.sets),
-                "DELETE /api/v1/namespaces/n/pods" => {
-                    self.pods.retain(|pod| pod["metadata"]["finalizers"].is_array());
-                    MockResponse::Json(200, json!({}))
-                }
-                _ => list(&[]),
-            }
-        }
-    }
-
-    /// Removes the mock namespace `n`. Returns the leftovers, the requests and the elapsed time.
-    async fn removed_from(world: MockNamespace) -> (Vec<String>, Vec<MockRequest>, Duration) {
-        let world = Arc::new(Mutex::new(world));
-        let (client, requests) = server(move |request| world.lock().unwrap().respond(request));
-        let begun = Instant::now();
-        let left = remove(&Api::new(client), "n", DEFAULT_TIMEOUT).await;
-        let requests = requests.lock().unwrap().clone();
-        (left, requests, begun.elapsed())
-    }
-
-    fn deletions(requests: &[MockRequest]) -> Vec<String> {
-        requests
-            .iter()
-            .filter(|request| request.method == "DELETE")
-            .map(MockRequest::route)
-            .collect()
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_namespace_is_deleted_before_its_contents() {
-        let (left, requests, took) = removed_from(full()).await;
-        assert_eq!(left, [""; 0]);
-        let mut deleted = deletions(&requests);
-        deleted[1..].sort_unstable();
-        assert_eq!(
-            deleted,
-            [
-                "DELETE /api/v1/namespaces/n",
-                "DELETE /api/v1/namespaces/n/persistentvolumeclaims",
-                "DELETE /api/v1/namespaces/n/pods",
-            ]
-        );
-        assert!(took < Duration::from_millis(500), "{took:?}");
-        let body = |line: &str| {
-            requests
-                .iter()
-                .find(|request| request.route() == line)
-                .unwrap()
-                .body
-                .clone()
-        };
-        assert_eq!(body("DELETE /api/v1/namespaces/n/pods")["gracePeriodSeconds"], 0);
-        assert_eq!(body(&deleted[0])["preconditions"]["uid"], "u");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_missing_namespace_is_polled_briefly() {
-        let (left, requests, took) = removed_from(MockNamespace::default()).await;
-        assert_eq!((left, deletions(&requests)), (Vec::new(), Vec::new()));
-        assert!(took >= LINGER && took < LINGER * 2, "{took:?}");
-        // The last request of a killed trialnet arrives late.
-        let late = MockNamespace {
-            overrides: vec![("GET /api/v1/namespaces/n", status(404, "NotFound", ""))],
-            ..full()
-        };
-        let (left, requests, _) = removed_from(late).await;
-        assert_eq!((left.len(), deletions(&requests).len()), (0, 3));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_foreign_namespace_is_not_deleted() {
-        for labels in [
-            json!({}),
-            json!({ MANAGED_BY: MANAGER }),
-            json!({ MANAGED_BY: "x", RUN: "r" }),
-        ] {
-            let (left, requests, _) = removed_from(MockNamespace { labels, ..full() }).await;
-            assert!(left[0].contains("was not deleted"), "{left:?}");
-            assert_eq!(deletions(&requests), [""; 0]);
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn transient_failures_do_not_abort_the_deletion() {
-        let instead = vec![
-            (
-                "GET /api/v1/namespaces/n",
-                MockResponse::ConnectionError("connection reset"),
-            ),
-            (
-                "DELETE /api/v1/namespaces/n/pods",
-                status(403, "Forbidden", "User \"x\" cannot deletecollection resource \"pods\""),
-            ),
-            (
-                "DELETE /api/v1/namespaces/n",
-                status(409, "Conflict", "the system is ensuring all content is removed"),
-            ),
-            (
-                "DELETE /api/v1/namespaces/n",
-                MockResponse::RetryAfter(429, "Too many requests.", 1),
-            ),
-            (
-                "GET /api/v1/persistentvolumes",
-                status(
-                    403,
-                    "Forbidden",
-                    "User \"x\" cannot list resource \"persistentvolumes\"",
-                ),
-            ),
-        ];
-        let (left, requests, took) = removed_from(MockNamespace {
-            overrides: instead,
-            ..full()
-        })
-        .await;
-        assert_eq!(left, [""; 0]);
-        assert!(deletions(&requests).len() > 4, "{requests:?}");
-        assert!(took < Duration::from_secs(20), "{took:?}");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_missing_delete_permission_is_reported_immediately() {
-        let message =
-            "namespaces \"n\" is forbidden: User \"x\" cannot delete resource \"namespaces\" in API group \"\"";
-        let instead = vec![("DELETE /api/v1/namespaces/n", status(403, "Forbidden", message))];
-        let (left, _, took) = removed_from(MockNamespace {
-            overrides: instead,
-            ..full()
-        })
-        .await;
-        assert!(left[0].contains("cannot delete resource"), "{left:?}");
-        assert!(took < Duration::from_secs(1), "{took:?}");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_stuck_finalizer_is_named() {
-        let world = MockNamespace {
-            pods: vec![json!({ "metadata": { "name": "a-0", "finalizers": ["example.com/stuck"] } })],
-            conditions: json!([
-                { "type": "NamespaceFinalizersRemaining", "status": "True", "message": "Some content in the namespace has finalizers remaining: example.com/stuck in 1 resource instances" },
-                { "type": "NamespaceDeletionDiscoveryFailure", "status": "False", "message": "All resources successfully discovered" },
-            ]),
-            ..full()
-        };
-        let (left, _, took) = removed_from(world).await;
-        assert!(
-            took >= DEFAULT_TIMEOUT - POLL_DELAYS.1 && took < DEFAULT_TIMEOUT + Duration::from_secs(3),
-            "{took:?}"
-        );
-        assert!(left[0].contains("finalizers remaining: example.com/stuck"), "{left:?}");
-        assert!(!left[0].contains("successfully"), "{left:?}");
-        assert_eq!(
-            left[1..],
-            [
-                "StatefulSet a in n",
-                "Pod a-0, blocked by the finalizer example.com/stuck, in n"
-            ]
-        );
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_unreachable_server_is_retried_until_the_timeout() {
-        let (client, _) = server(|_| MockResponse::ConnectionError("connection refused"));
-        let begun = Instant::now();
-        let left = remove(&Api::new(client), "n", DEFAULT_TIMEOUT).await;
-        assert!(
-            left[0].contains("could not read namespace") && left[0].contains("connection refused"),
-            "{left:?}"
-        );
-        assert!(
-            begun.elapsed() >= DEFAULT_TIMEOUT - Duration::from_secs(3) && begun.elapsed() <= DEFAULT_TIMEOUT,
-            "{:?}",
-            begun.elapsed()
-        );
-    }
-
-    /// Returns a list of `Retain` volumes, each given as (name, namespace, has the provisioner annotation, claim UID).
-    fn retained_volumes(volumes: &[(&str, &str, bool, &str)]) -> MockResponse {
-        let volume = |&(name, namespace, provisioned, claim): &(&str, &str, bool, &str)| {
-            let annotations = if provisioned {
-                json!({ PROVISIONED: "example.com/disks" })
-            } else {
-                json!({})
-            };
-            json!({ "metadata": { "name": name, "uid": name, "annotations": annotations },
-                "spec": { "persistentVolumeReclaimPolicy": "Retain", "claimRef": { "namespace": namespace, "uid": claim } } })
-        };
-        MockResponse::Json(200, json!({ "items": volumes.iter().map(volume).collect::<Vec<_>>() }))
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn provisioned_volumes_are_deleted_despite_a_retain_policy() {
-        let volumes = [
-            ("pvc-1", "n", true, "1"),
-            ("by-hand", "n", false, "2"),
-            ("used-again", "n", true, "3"),
-            ("pvc-4", "other", true, "4"),
-        ];
-        let instead = vec![
-            ("GET /api/v1/persistentvolumes", retained_volumes(&volumes)),
-            ("GET /api/v1/persistentvolumes", retained_volumes(&volumes[1..])),
-        ];
-        let (left, requests, _) = removed_from(MockNamespace {
-            overrides: instead,
-            ..full()
-        })
-        .await;
-        let patched: Vec<_> = requests.iter().filter(|request| request.method == "PATCH").collect();
-        assert_eq!(patched.len(), 1, "{patched:?}");
-        assert_eq!(patched[0].route(), "PATCH /api/v1/persistentvolumes/pvc-1");
-        assert_eq!(
-            patched[0].body,
-            json!({ "metadata": { "uid": "pvc-1" }, "spec": { "persistentVolumeReclaimPolicy": "Delete" } })
-        );
-        assert_eq!(
-            left,
-            ["by-hand", "used-again"].map(|name| format!(
-                "PersistentVolume {name} of a claim in n: it was not provisioned for this claim, so it is retained"
-            ))
-        );
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn retained_volumes_are_reported_if_patching_is_forbidden() {
-        let message = "User \"x\" cannot patch resource \"persistentvolumes\"";
-        let refused = || {
-            [
-                (
-                    "GET /api/v1/persistentvolumes",
-                    retained_volumes(&[("pvc-1", "n", true, "1")]),
-                ),
-                (
-                    "PATCH /api/v1/persistentvolumes/pvc-1",
-                    status(403, "Forbidden", message),
-                ),
-            ]
-        };
-        let instead = refused().into_iter().chain(refused()).collect();
-        let (left, _, took) = removed_from(MockNamespace {
-            overrides: instead,
-            ..full()
-        })
-        .await;
-        assert_eq!(left.len(), 1);
-        assert!(
-            left[0].starts_with("PersistentVolume pvc-1 of a claim in n: its reclaim policy is Retain")
-                && left[0].contains("cannot patch")
-                && left[0].contains("patch persistentvolume pvc-1 -p"),
-            "{left:?}"
-        );
-        assert!(took < Duration::from_secs(5), "{took:?}");
-    }
-}
+mod tests;

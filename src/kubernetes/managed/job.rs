@@ -3,225 +3,134 @@
 //! The pod mounts the same PersistentVolumeClaims as the node's pod, so that the job's output (such as a key) is there
 //! when the node starts. The pod is deleted afterwards, and its log is saved in the run directory.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
-use kube::api::{ApiResource, DeleteParams, LogParams};
-use serde::Serialize;
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::{DeleteParams, LogParams};
 use tokio::time::Instant;
-use trialnet_model::Ms;
 use trialnet_model::crash::ExitLog;
-use trialnet_model::error::{InfraError, infra_error};
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::spec::{Job, JobOutput, Program};
 
-use crate::api::Manifest;
-use crate::api::watch::{Container, PodWatcher, State, Terminated};
+use crate::api::watch::{PodWatcher, State, Terminated};
 use crate::objects::job::{self as object, CONTAINER, JOB};
-use crate::objects::{self, Image};
+use crate::objects::{self, Options};
 use crate::provider::with_retries;
-use crate::{ClusterHandle, Kubernetes, Shared};
+use crate::run::Environment;
 
-/// How long a new namespace may take to get its service account.
-const SERVICE_ACCOUNT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The delay between attempts to create a pod in a new namespace, and the longest interval between pod checks.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for reading the log of a terminated pod.
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// State that the jobs of a run share.
+/// Runs the jobs of a run.
 #[derive(Default)]
-pub(crate) struct Jobs {
-    /// Object options by binary, so that each image is built and loaded once.
-    prepared: tokio::sync::Mutex<BTreeMap<String, Arc<objects::Options>>>,
+pub(super) struct Jobs {
+    /// The object options for each binary, so that its image is built and loaded once.
+    prepared: tokio::sync::Mutex<Vec<(Program, Options)>>,
 }
 
-impl Kubernetes {
-    pub(crate) async fn do_run_job(&self, job: &Job) -> Result<JobOutput, InfraError> {
-        let handle = self.cluster_handle().await?;
-        if self.shared.options.persistence.is_lost(true) && !job.volumes.is_empty() {
-            return Err(infra_error(
-                "infra/render",
-                format!("a volume that keeps the output of the job {}", job.name),
-                "this kind of volume is deleted with the job's pod; use `persistence = \"volume\"`",
-            ));
+impl Jobs {
+    pub(super) async fn run(&self, env: &Environment, job: &Job) -> Result<JobOutput, InfraError> {
+        if env.options.persistence.is_lost(true) && !job.volumes.is_empty() {
+            let message = format!("the output of the job {} would be deleted with its pod", job.name);
+            return Err(InfraError::new(InfraCode::Render, message).with_help("use `persistence = \"volume\"`"));
         }
-        let options = self.shared.prepare(handle, job).await?;
-        let image = match &job.program {
-            Program::Trialnet => options.own_image.clone(),
-            Program::Chain { .. } | Program::Attached => self.shared.image(&options, job)?,
-        };
+        let options = self.prepare(env, job).await?;
+        // The options have no other image than the job's, and none if it runs trialnet itself.
+        let image = options.images.values().next().unwrap_or(&options.own_image);
         let name = object::pod_name(&job.name);
-        let namespace = Some(options.namespace.as_str());
-        let done = async {
+        let output = async {
             // Start the watch before creating the pod, so that no state change is missed.
-            let pods = PodWatcher::spawn(&handle.api, &options.namespace, Some(&format!("{JOB}={name}")));
-            let claims: Vec<_> = object::claims(job, &options)
-                .iter()
-                .map(manifest::<PersistentVolumeClaim>)
-                .collect();
-            handle.api.apply_manifests(&claims).await?;
-            create_pod(handle, manifest::<Pod>(&object::pod(job, &image, &options))).await?;
-            let terminated = match wait_for_exit(&pods, job, &name, self.shared.options.start).await {
-                Ok(terminated) => terminated,
-                Err(error) => return Err(handle.add_entry_point(pods.get(&name), error).await),
-            };
-            self.shared.output(handle, job, &name, &terminated).await
+            let watcher = PodWatcher::spawn(&env.api, &env.namespace, Some(&format!("{JOB}={name}")));
+            let mut objects = object::claims(job, &options);
+            objects.push(object::pod(job, image, &options));
+            env.api.apply(&objects).await?;
+            let terminated = wait_for_exit(env, watcher, job, &name).await?;
+            read_output(env, job, &name, &terminated).await
         };
-        let done = done.await;
+        let output = Box::pin(output).await;
         // Delete the pod even if it is still running. If that fails, it is deleted with the namespace.
         let params = DeleteParams::default().grace_period(0);
-        if let Err(failure) = handle.api.delete::<Pod>(namespace, &name, &params).await {
+        if let Err(failure) = env.api.delete::<Pod>(Some(&env.namespace), &name, &params).await {
             tracing::debug!("{failure}");
         }
-        done
+        output
     }
-}
 
-impl Shared {
     /// Builds and loads the binary's image and creates the namespace, once per binary.
-    async fn prepare(&self, handle: &ClusterHandle, job: &Job) -> Result<Arc<objects::Options>, InfraError> {
-        let mut prepared = self.jobs.prepared.lock().await;
-        let program = format!("{:?}", job.program);
-        if let Some(options) = prepared.get(&program) {
-            return Ok(Arc::clone(options));
+    async fn prepare(&self, env: &Environment, job: &Job) -> Result<Options, InfraError> {
+        let mut prepared = self.prepared.lock().await;
+        if let Some((_, options)) = prepared.iter().find(|(program, _)| *program == job.program) {
+            return Ok(options.clone());
         }
-        let (mut options, _) = self.object_options(handle, &[object::spec(job)], Vec::new()).await?;
-        // Other nodes use the same binary, so drop the node name from the key.
-        let images = std::mem::take(&mut options.images).into_iter();
-        options.images = images
-            .map(|((_, component), image)| ((String::new(), component), image))
-            .collect();
-        handle.api.apply(&objects::namespace(&options)).await?;
-        let options = Arc::new(options);
-        prepared.insert(program, Arc::clone(&options));
+        let (options, _) = env.object_options(&[object::spec(job)], &[]).await?;
+        env.api.apply(&objects::shared(&options)).await?;
+        prepared.push((job.program.clone(), options.clone()));
         Ok(options)
-    }
-
-    fn image(&self, options: &objects::Options, job: &Job) -> Result<Image, InfraError> {
-        let key = (String::new(), CONTAINER.to_owned());
-        options.images.get(&key).cloned().ok_or_else(|| {
-            infra_error(
-                "infra/render",
-                format!("an image for the job {}", job.name),
-                format!("none was selected in {}", self.namespace),
-            )
-        })
-    }
-
-    /// Returns the job's output and saves it in the run directory. Fails if the job exited with an error.
-    async fn output(
-        &self,
-        handle: &ClusterHandle,
-        job: &Job,
-        pod: &str,
-        terminated: &Terminated,
-    ) -> Result<JobOutput, InfraError> {
-        let params = LogParams {
-            container: Some(CONTAINER.to_owned()),
-            ..LogParams::default()
-        };
-        let pods = kube::Api::<Pod>::namespaced(handle.client.clone(), &self.namespace);
-        let read = Box::pin(with_retries(LOG_TIMEOUT, || pods.logs(pod, &params))).await;
-        let read = read.map_err(|cause| cause.to_string());
-        if let Ok(text) = &read {
-            let path = self.logs().join(format!("{pod}.out"));
-            if let Err(error) = fs_err::tokio::write(&path, text).await {
-                return Err(infra_error(
-                    "infra/run-directory",
-                    "the output of a job",
-                    error.to_string(),
-                ));
-            }
-        }
-        if terminated.code != 0 {
-            let explanation = match read {
-                Ok(text) => ExitLog::from_bytes(text.as_bytes()).explanation(),
-                Err(cause) => format!("; could not read its log: {cause}"),
-            };
-            return Err(infra_error(
-                "infra/job-failed",
-                format!("the job {} succeeds", job.name),
-                format!("{}{explanation}", terminated.describe()),
-            ));
-        }
-        match read {
-            Ok(text) => Ok(JobOutput {
-                stdout: text.into_bytes(),
-            }),
-            Err(cause) => Err(infra_error(
-                "infra/io",
-                format!("the output of the job {}", job.name),
-                cause,
-            )),
-        }
-    }
-}
-
-/// Creates a pod. Retries while a new namespace lacks its service account, without which pods are rejected.
-async fn create_pod(handle: &ClusterHandle, pod: Manifest) -> Result<(), InfraError> {
-    let deadline = Instant::now() + SERVICE_ACCOUNT_TIMEOUT;
-    loop {
-        let refused = match handle.api.apply_manifests(std::slice::from_ref(&pod)).await {
-            Ok(()) => return Ok(()),
-            Err(refused) => refused,
-        };
-        let is_transient = refused.observed.contains("serviceaccount") && refused.observed.contains("not found");
-        if !is_transient || Instant::now() > deadline {
-            return Err(refused);
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Waits for the job's container to terminate. Fails as soon as it is known that it cannot run, or on timeout. The
-/// job's timeout counts from the start of its container; `start` limits the time until then, including the image pull.
-async fn wait_for_exit(pods: &PodWatcher, job: &Job, name: &str, start: Ms) -> Result<Terminated, InfraError> {
-    let mut pods = pods.clone();
+/// job's timeout counts from the start of its container; the start timeout limits the time until then, including the
+/// image pull.
+async fn wait_for_exit(
+    env: &Environment,
+    mut watcher: PodWatcher,
+    job: &Job,
+    name: &str,
+) -> Result<Terminated, InfraError> {
+    let start = env.options.start;
     let mut deadline = Instant::now() + start.duration();
-    let mut running = false;
+    let mut has_started = false;
     loop {
-        let observed = pods.with_view(|view| {
-            let Some(pod) = view.pods.get(name) else {
-                return Err(format!("pod {name} does not exist"));
-            };
-            let container = pod.container(CONTAINER);
-            let state = container.map(|container| &container.state);
-            if !running && matches!(state, Some(State::Running { .. })) {
-                (running, deadline) = (true, Instant::now() + job.timeout.duration());
+        let pod = watcher.get(name);
+        let container = pod.as_ref().and_then(|pod| pod.container(CONTAINER));
+        match container.map(|container| (&container.state, container.missing_binary())) {
+            Some((State::Terminated(ended), None)) if !ended.never_ran() => return Ok(ended.clone()),
+            Some((State::Running, _)) if !has_started => {
+                (has_started, deadline) = (true, Instant::now() + job.timeout.duration());
             }
-            if let Some(State::Terminated(terminated)) = state
-                && container.and_then(Container::missing_binary).is_none()
-                && !matches!(terminated.reason.as_str(), "StartError" | "ContainerCannotRun")
-            {
-                return Ok(Ok(terminated.clone()));
-            }
-            if let Some(found) = view.diagnose_pod(pod, Instant::now()) {
-                return Ok(Err(found.error));
-            }
-            Err(format!("the pod {name} is {}: {state:?}", pod.phase))
-        });
-        let observed = match observed {
-            Ok(known) => return known,
-            Err(observed) => observed,
-        };
-        let left = deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() {
-            let expected = match running {
-                true => format!("the job {} finishes within {}", job.name, job.timeout),
-                false => format!("the job {} starts within {start} (`timeouts.start`)", job.name),
-            };
-            return Err(infra_error("infra/job-timeout", expected, observed));
+            _ => {}
         }
-        // Some conditions are errors only after they have lasted for a while.
-        drop(tokio::time::timeout(left.min(POLL_INTERVAL), pods.changed()).await);
+        if let Some(error) = watcher.with_view(|view| view.diagnose_pod(pod.as_ref()?, Instant::now())) {
+            return Err(env.explain(pod, error).await);
+        }
+        if Instant::now() >= deadline {
+            let late = match has_started {
+                true => format!("finish within {}", job.timeout),
+                false => format!("start within {start} (`timeouts.start`)"),
+            };
+            let state = match pod.as_ref().zip(container) {
+                Some((pod, container)) => format!("is {}: {:?}", pod.phase, container.state),
+                None => "does not exist".to_owned(),
+            };
+            let message = format!("the job {} did not {late}: the pod {name} {state}", job.name);
+            return Err(InfraError::new(InfraCode::JobTimeout, message));
+        }
+        watcher.tick().await;
     }
 }
 
-fn manifest<K: kube::Resource<DynamicType = ()> + Serialize>(object: &K) -> Manifest {
-    Manifest {
-        resource: ApiResource::erase::<K>(&()),
-        value: serde_json::to_value(object).expect("all object keys are strings"),
+/// Returns the job's output and saves it in the run directory. Fails if the job exited with an error.
+async fn read_output(env: &Environment, job: &Job, pod: &str, ended: &Terminated) -> Result<JobOutput, InfraError> {
+    let params = LogParams {
+        container: Some(CONTAINER.to_owned()),
+        ..LogParams::default()
+    };
+    let pods = kube::Api::<Pod>::namespaced(env.api.client().clone(), &env.namespace);
+    let read = Box::pin(with_retries(LOG_TIMEOUT, || pods.logs(pod, &params))).await;
+    if let Ok(text) = &read {
+        let path = env.options.run_dir.join(format!("logs/{pod}.out"));
+        (fs_err::tokio::write(&path, text).await)
+            .context(InfraCode::RunDirectory, "cannot save the output of a job")?;
     }
+    if ended.code != 0 {
+        let explanation = match read {
+            Ok(text) => ExitLog::from_bytes(text.as_bytes()).explanation(),
+            Err(cause) => format!("; could not read its log: {cause}"),
+        };
+        let message = format!("the job {} failed: {ended}{explanation}", job.name);
+        return Err(InfraError::new(InfraCode::JobFailed, message));
+    }
+    let stdout = read.context(InfraCode::Io, format!("cannot read the output of the job {}", job.name))?;
+    Ok(JobOutput { stdout: stdout.into() })
 }

@@ -4,19 +4,22 @@
 //! A pod has the new revision if its `controller-revision-hash` label equals the StatefulSet's `updateRevision`;
 //! `currentRevision` is updated only later. An old pod is replaced even if it is not running.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::future::join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use tokio::time::Instant;
-use trialnet_model::error::{InfraError, node_infra_error};
-use trialnet_model::spec::{Addresses, NodeSpec, Program};
-use trialnet_model::sync::lock;
-use trialnet_model::{NodeName, Removal};
+use trialnet_model::Removal;
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::link::LinkId;
+use trialnet_model::spec::NodeSpec;
 
-use crate::api::watch::{Pod, State};
-use crate::objects::{self, NODE, Object};
-use crate::{ClusterHandle, Images, Kubernetes, Network, api};
+use super::network::{Network, Node};
+use crate::api::watch::{NamespaceView, Pod};
+use crate::objects::images::ComponentImages;
+use crate::objects::{self, Manifest, NODE};
+use crate::run::Environment;
 
 /// How long to wait for the controller to start deleting the old pod before deleting it directly.
 const ROLLOUT_GRACE: Duration = Duration::from_secs(5);
@@ -24,249 +27,162 @@ const ROLLOUT_GRACE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The pod annotation that counts a node's replacements. It forces a new pod even if the spec is the same as before.
 const REPLACED: &str = "trialnet.dev/replaced";
-/// The error code for a failed replacement.
-const CODE: &str = "infra/not-replaced";
 
-/// The specs that may replace nodes during the run, and the options for building their objects.
-pub(crate) struct Replacements {
-    pub(crate) options: objects::Options,
-    /// Each replacement spec, with the images of its components.
-    pub(crate) nodes: Vec<(NodeSpec, Images)>,
+/// The inputs from which a network's objects were built, and from which those of a replacement are built.
+pub(super) struct Deployment {
+    pub(super) env: Arc<Environment>,
+    pub(super) options: objects::Options,
+    pub(super) links: Vec<LinkId>,
+    /// The specs that may replace nodes, each with the images of its components.
+    pub(super) replacements: Vec<(NodeSpec, ComponentImages)>,
 }
 
-impl Kubernetes {
+impl Network {
     /// Replaces a node with `spec`, and waits up to the start timeout until its pod has the new revision and its
     /// processes have started. Fails early if the pod cannot run.
-    pub(crate) async fn do_replace(&self, spec: &NodeSpec) -> Result<(), InfraError> {
-        let cluster = self.cluster_handle().await?;
-        let shared = &self.shared;
-        let (network, node) = (shared.network()?, shared.node(&spec.name)?);
-        let refused = |expected: &str, observed: &str| node_infra_error(CODE, &spec.name, expected, observed);
-        let names = |spec: &NodeSpec| -> Vec<String> { spec.components.iter().map(|one| one.name.clone()).collect() };
-        if names(&node.spec) != names(spec) {
-            return Err(refused("the same components as before", "different components"));
+    pub(super) async fn replace(&self, node: &Node, spec: &NodeSpec) -> Result<(), InfraError> {
+        let name = &spec.name;
+        if !spec.components.iter().map(|one| &one.name).eq(&node.component_names()) {
+            return Err(not_replaced(name, "the new version has different components"));
         }
-        let found = shared.replacements.get().and_then(|later| {
-            let known = later.nodes.iter().find(|(known, _)| has_same_binaries(known, spec))?;
-            Some((later.options.clone(), known.1.clone()))
+        let declared = self.deployment.as_ref().and_then(|deployment| {
+            let (_, images) = (deployment.replacements.iter()).find(|(known, _)| has_same_binaries(known, spec))?;
+            Some((deployment, images.clone()))
         });
-        let (mut options, images) =
-            found.ok_or_else(|| refused("a binary that was declared before the run", "an undeclared binary"))?;
+        let (
+            Deployment {
+                env, options, links, ..
+            },
+            images,
+        ) = declared.ok_or_else(|| not_replaced(name, "the binary was not declared before the run"))?;
+        let mut options = options.clone();
         options.images.extend(images);
         // The new pod's binary may dial before its supervisor receives the link faults, so they go into its spec.
-        options.shapes = node.controls.iter().flat_map(|control| control.shapes()).collect();
-        let none = (Addresses::default(), Vec::new());
-        let (addresses, links) = shared.reserved.get().unwrap_or(&none);
-        let mut objects = objects::nodes(std::slice::from_ref(spec), addresses, links, &options)?;
-        let count = {
-            let mut replaced = lock(&shared.replaced);
-            let count = replaced.entry(spec.name.clone()).or_insert(0);
-            *count += 1;
-            *count
-        };
-        objects
-            .iter_mut()
-            .for_each(|object| set_replacement_count(object, count));
-        shared.expect_restart(&spec.name);
-        let set_replacing = |is_replacing| {
-            if let Some(deletions) = shared.deletions() {
-                deletions.set_replacing(&spec.name, is_replacing);
-            }
-        };
-        set_replacing(true);
-        let before: Vec<u32> = node
-            .controls
+        options.shapes = node.supervisors.iter().flat_map(|one| one.control.shapes()).collect();
+        let mut objects = objects::nodes(std::slice::from_ref(spec), &self.pods.addresses, links, &options)?;
+        set_replacement_count(&mut objects, node.replacements.fetch_add(1, Ordering::Relaxed) + 1);
+        let generations: Vec<u32> = node
+            .supervisors
             .iter()
-            .map(|control| control.status().generation)
+            .map(|one| one.control.status().generation)
             .collect();
-        for control in &node.controls {
-            control.expect_deletion();
-        }
-        let limit = shared.options.start;
-        let deadline = Instant::now() + limit.duration();
-        let renewed = async {
-            cluster.api.apply(&objects).await?;
-            let revision = self.wait_for_revision(cluster, &spec.name, deadline).await?;
-            self.wait_for_new_pod(cluster, network, &spec.name, (&revision, deadline))
-                .await
-        };
-        if let Err(error) = renewed.await {
-            // From now on, an exit is unexpected again.
-            node.controls
-                .iter()
-                .for_each(|control| control.clear_expected_deletion());
-            return Err(error);
-        }
-        set_replacing(false);
-        let started = node.controls.iter().zip(before).map(|(control, before)| {
-            // A supervisor starts its binary without a command.
-            control.wait_until(move |view| view.ever_connected && view.generation > before)
-        });
-        let started = tokio::time::timeout_at(deadline, join_all(started)).await;
-        started.map(drop).map_err(|_| {
-            let observed = format!("no confirmation within {limit}");
-            refused("the new pod's supervisors have started their binaries", &observed)
+        let deadline = Instant::now() + env.options.start.duration();
+        self.pods.deletions.set_replacing(name, true);
+        node.expect_deletion(async {
+            env.api.apply(&objects).await?;
+            let revision = wait_for_revision(env, name, deadline).await?;
+            self.wait_for_new_pod(env, name, &revision, deadline).await
         })
-    }
-
-    /// Waits until the controller has observed the node's updated StatefulSet, and returns its new revision.
-    async fn wait_for_revision(
-        &self,
-        cluster: &ClusterHandle,
-        node: &str,
-        deadline: Instant,
-    ) -> Result<String, InfraError> {
-        let labels = format!("{NODE}={node}");
-        loop {
-            let sets: Vec<StatefulSet> = (cluster.api.list(Some(&self.shared.namespace), &labels).await)
-                .map_err(api::Failure::into_infra_error)?;
-            let revision = sets.into_iter().find_map(|set| {
-                let status = set.status?;
-                let is_current = status.observed_generation >= set.metadata.generation;
-                status.update_revision.filter(|_| is_current)
-            });
-            match revision {
-                Some(revision) => return Ok(revision),
-                None if Instant::now() > deadline => {
-                    let expected = "the controller observes the updated StatefulSet";
-                    let observed = format!("timed out after {}", self.shared.options.start);
-                    return Err(node_infra_error(CODE, node, expected, observed));
-                }
-                None => tokio::time::sleep(POLL_INTERVAL).await,
-            }
+        .await?;
+        self.pods.deletions.set_replacing(name, false);
+        for (supervisor, before) in node.supervisors.iter().zip(generations) {
+            // A supervisor starts its binary without a command.
+            let started = supervisor
+                .control
+                .wait_until(move |status| status.ever_connected && status.generation > before);
+            let late = |_| timed_out(env, name, "the new pod's supervisors have not started their binaries");
+            tokio::time::timeout_at(deadline, started).await.map_err(late)?;
         }
+        Ok(())
     }
 
     /// Waits until a node's pod has this revision and all its containers are running.
     async fn wait_for_new_pod(
         &self,
-        cluster: &ClusterHandle,
-        network: &Network,
-        node: &NodeName,
-        (revision, deadline): (&str, Instant),
+        env: &Environment,
+        node: &str,
+        revision: &str,
+        deadline: Instant,
     ) -> Result<(), InfraError> {
-        let old = |pod: &Pod| pod.revision.as_deref() != Some(revision);
-        let begun = network.pods.wait_until(ROLLOUT_GRACE, |view| match view.pod_of(node) {
-            Some(pod) if old(pod) && !pod.deleting => Err(pod.uid.clone()),
+        let mut watcher = self.pods.watcher.clone();
+        let is_old = |pod: &Pod| pod.revision.as_deref() != Some(revision);
+        let has_begun = |view: &NamespaceView| match view.pod_of(node) {
+            Some(pod) if is_old(pod) && !pod.deleting => Err("the old pod is not terminating"),
             _ => Ok(()),
-        });
-        if begun.await.is_err()
-            && let Some(pod) = network.pods.get(&objects::pod_name(node)).filter(|pod| old(pod))
+        };
+        if watcher.wait_until(ROLLOUT_GRACE, has_begun).await.is_err()
+            && let Some(pod) = watcher.pod_of(node).filter(is_old)
         {
-            let how = Removal::Delete { grace: None };
-            let identity = (pod.name.as_str(), pod.uid.as_str());
-            let removed = cluster.api.remove_pod(&self.shared.namespace, identity, how).await;
-            removed.map_err(api::Failure::into_infra_error)?;
+            env.api.remove_pod(&pod, Removal::Delete { grace: None }).await?;
         }
-        let mut pods = network.pods.clone();
         loop {
-            let (up, observed) = pods.with_view(|view| match view.pod_of(node) {
-                Some(pod) if old(pod) => (false, format!("a pod of revision {:?}", pod.revision)),
-                Some(pod) => (
-                    is_running(pod),
-                    format!("{} of revision {revision} is {}", pod.name, pod.phase),
-                ),
-                None => (false, "no pod".to_owned()),
-            });
-            if up {
-                return Ok(());
-            }
-            let newer = pods.with_view(|view| view.pod_of(node).is_none_or(|pod| !old(pod)));
-            if newer && let Some(error) = cluster.pod_error(&pods, node).await {
-                return Err(error);
-            }
+            let state = match watcher.pod_of(node) {
+                Some(pod) if is_old(&pod) => format!("{} still has the revision {:?}", pod.name, pod.revision),
+                Some(pod) if pod.is_running() => return Ok(()),
+                new => match (self.pod_error(env, node).await, new) {
+                    (Some(error), _) => return Err(error),
+                    (None, Some(pod)) => format!("{} of revision {revision} is {}", pod.name, pod.phase),
+                    (None, None) => "it has no pod".to_owned(),
+                },
+            };
             if Instant::now() > deadline {
-                let expected = format!("a pod of revision {revision} with all containers running");
-                let observed = format!("{observed}, after {}", self.shared.options.start);
-                return Err(node_infra_error(CODE, node, expected, observed));
+                return Err(timed_out(env, node, &state));
             }
-            // Some pod errors depend on elapsed time, so also poll.
-            drop(tokio::time::timeout(Duration::from_millis(500), pods.changed()).await);
+            watcher.tick().await;
         }
     }
 }
 
-/// Returns whether all non-init containers of a pod are running.
-fn is_running(pod: &Pod) -> bool {
-    let mut own = pod.containers.iter().filter(|container| !container.init).peekable();
-    !pod.deleting && own.peek().is_some() && own.all(|container| matches!(container.state, State::Running { .. }))
+/// Waits until the controller has observed the node's updated StatefulSet, and returns its new revision.
+async fn wait_for_revision(env: &Environment, node: &str, deadline: Instant) -> Result<String, InfraError> {
+    loop {
+        let sets: Vec<StatefulSet> = env.api.list(Some(&env.namespace), &format!("{NODE}={node}")).await?;
+        let revision = sets.into_iter().find_map(|set| {
+            let status = set.status?;
+            let is_current = status.observed_generation >= set.metadata.generation;
+            status.update_revision.filter(|_| is_current)
+        });
+        match revision {
+            Some(revision) => return Ok(revision),
+            None if Instant::now() > deadline => {
+                return Err(timed_out(
+                    env,
+                    node,
+                    "the controller has not observed the updated StatefulSet",
+                ));
+            }
+            None => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
 }
 
-/// Annotates a StatefulSet's pod template with the replacement count.
-fn set_replacement_count(object: &mut Object, count: u32) {
-    if let Object::StatefulSet(set) = object
-        && let Some(spec) = &mut set.spec
-    {
-        let metadata = spec.template.metadata.get_or_insert_default();
-        let annotations = metadata.annotations.get_or_insert_default();
-        annotations.insert(REPLACED.to_owned(), count.to_string());
+fn not_replaced(node: &str, reason: &str) -> InfraError {
+    InfraError::new(InfraCode::NotReplaced, format!("cannot replace {node}: {reason}")).on_node(node)
+}
+
+fn timed_out(env: &Environment, node: &str, state: &str) -> InfraError {
+    not_replaced(node, &format!("after {}, {state}", env.options.start))
+}
+
+/// Annotates the pod template of each StatefulSet with the replacement count.
+fn set_replacement_count(objects: &mut [Manifest], count: u32) {
+    for set in objects.iter_mut().filter(|object| object.kind() == "StatefulSet") {
+        set.value["spec"]["template"]["metadata"]["annotations"][REPLACED] = count.to_string().into();
     }
 }
 
 /// Returns whether two specs are for the same node and binaries, and therefore the same images. Their files may differ.
 fn has_same_binaries(one: &NodeSpec, other: &NodeSpec) -> bool {
-    let programs =
-        |spec: &NodeSpec| -> Vec<Program> { spec.components.iter().map(|one| one.program.clone()).collect() };
-    one.name == other.name && programs(one) == programs(other)
+    let programs = one.components.iter().map(|component| &component.program);
+    one.name == other.name && programs.eq(other.components.iter().map(|component| &component.program))
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
-    use crate::api::watch::Container;
 
     #[test]
     fn each_replacement_changes_only_the_pod_annotation() {
-        let set = || {
-            let template = k8s_openapi::api::core::v1::PodTemplateSpec::default();
-            let spec = k8s_openapi::api::apps::v1::StatefulSetSpec {
-                template,
-                ..Default::default()
-            };
-            Object::StatefulSet(StatefulSet {
-                spec: Some(spec),
-                ..StatefulSet::default()
-            })
-        };
         let marked = |count| {
-            let mut object = set();
-            set_replacement_count(&mut object, count);
-            object.value()["spec"]["template"].clone()
+            let spec = json!({ "selector": {}, "template": { "spec": { "containers": [{ "name": "core" }] } } });
+            let mut objects = [Manifest::new::<StatefulSet>(json!({ "metadata": {}, "spec": spec }))];
+            set_replacement_count(&mut objects, count);
+            objects[0].value["spec"]["template"].take()
         };
         assert_ne!(marked(1), marked(2), "a rollback gets a new pod too");
         assert_eq!(marked(2)["metadata"]["annotations"][REPLACED], "2");
-        assert_eq!(marked(2)["spec"], set().value()["spec"]["template"]["spec"]);
-    }
-
-    #[test]
-    fn a_pod_is_running_when_all_non_init_containers_are() {
-        let container = |init, state| Container {
-            name: "core".into(),
-            init,
-            image: String::new(),
-            id: String::new(),
-            restarts: 0,
-            ready: false,
-            state,
-            last: None,
-            initial_restarts: 0,
-        };
-        let up = || State::Running { since: None };
-        let ended = || State::Terminated(crate::api::watch::Terminated::default());
-        let pod = |containers: Vec<Container>| Pod {
-            containers,
-            ..Pod::default()
-        };
-        assert!(is_running(&pod(vec![container(true, ended()), container(false, up())])));
-        assert!(!is_running(&pod(vec![
-            container(false, up()),
-            container(false, ended())
-        ])));
-        assert!(!is_running(&pod(Vec::new())), "the pod has no container statuses yet");
-        let terminating = Pod {
-            deleting: true,
-            ..pod(vec![container(false, up())])
-        };
-        assert!(!is_running(&terminating));
+        assert_eq!(marked(2)["spec"], marked(1)["spec"]);
     }
 }

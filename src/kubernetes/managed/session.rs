@@ -4,6 +4,7 @@
 //! from any terminal or host. The namespace has the session label and the expiry.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures::AsyncBufRead;
@@ -12,29 +13,26 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
 use kube::ResourceExt;
 use kube::api::LogParams;
-use kube::core::ApiResource;
 use serde_json::json;
 use tokio::sync::mpsc;
-use trialnet_model::Ms;
-use trialnet_model::error::{InfraError, infra_error};
-use trialnet_model::link::LinkId;
+use trialnet_engine::backend::NodeOps;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, NodeSpec};
+use trialnet_model::{LinkFaults, Ms};
 
+use super::Kubernetes;
+use super::network::Network;
+use crate::api::deletions::namespace_deleted;
 use crate::api::watch::PodWatcher;
-use crate::api::{Api, Cause, Failure, Manifest};
-use crate::credentials::Credentials;
-use crate::lifecycle::gc;
-use crate::lifecycle::reaper;
-use crate::lifecycle::teardown;
-use crate::objects::{self, EXPIRES, MANAGED_BY, MANAGER, RUN, SCENARIO};
+use crate::api::{Api, Cause, Manifest, is_terminating};
+use crate::lifecycle::{gc, teardown};
+use crate::objects::{self, EXPIRES, MANAGED_BY, MANAGER, RUN, SCENARIO, SESSION_SECRET, expires_in};
 use crate::provider::{self, Flags};
-use crate::{ClusterHandle, Kubernetes, KubernetesOptions, Network, Node, Shared};
+use crate::run::{RunPods, owner};
 
 /// The label on session namespaces and on their state Secret.
 pub const SESSION_LABEL: &str = "trialnet.dev/session";
-/// The name of the state Secret.
-pub const STATE_SECRET: &str = "trialnet-session";
 /// The Secret's key for the session state.
 const STATE_KEY: &str = "session.json";
 /// The Secret's key for the supervisors' token. No pod mounts this Secret.
@@ -81,12 +79,8 @@ pub async fn list_sessions(flags: &Flags, timeout: Duration) -> Result<Vec<Sessi
         return Ok(Vec::new());
     };
     let selector = format!("{MANAGED_BY}={MANAGER},{SESSION_LABEL}=true");
-    let namespaces = Box::pin(api.list::<Namespace>(None, &selector))
-        .await
-        .map_err(Failure::into_infra_error)?;
-    let living = namespaces
-        .iter()
-        .filter(|namespace| namespace.metadata.deletion_timestamp.is_none());
+    let mut namespaces = api.list::<Namespace>(None, &selector).await?;
+    namespaces.retain(|namespace| !is_terminating(namespace));
     let session = |namespace: &Namespace| {
         let label = |name| namespace.labels().get(name).cloned().unwrap_or_default();
         SessionNamespace {
@@ -98,12 +92,12 @@ pub async fn list_sessions(flags: &Flags, timeout: Duration) -> Result<Vec<Sessi
             scenario: label(SCENARIO),
         }
     };
-    Ok(living.map(session).collect())
+    Ok(namespaces.iter().map(session).collect())
 }
 
-/// Returns the Secret's `data` for a session state.
-fn secret_data(state: &str) -> serde_json::Value {
-    json!({ STATE_KEY: ByteString(state.as_bytes().to_vec()) })
+/// Encodes a value of the Secret's `data`.
+fn encode(text: &str) -> ByteString {
+    ByteString(text.into())
 }
 
 impl SessionNamespace {
@@ -115,15 +109,16 @@ impl SessionNamespace {
     }
 
     async fn secret(&self) -> Result<Secret, InfraError> {
-        let secret = Box::pin(self.api.get::<Secret>(Some(&self.namespace), STATE_SECRET)).await;
-        secret
-            .map_err(Failure::into_infra_error)?
-            .ok_or_else(|| self.state_error("it does not exist"))
+        let secret = self.api.get(Some(&self.namespace), SESSION_SECRET).await?;
+        secret.ok_or_else(|| self.state_error("does not exist"))
     }
 
-    fn state_error(&self, observed: &str) -> InfraError {
-        let expected = format!("the Secret {STATE_SECRET} in the namespace {}", self.namespace);
-        infra_error("infra/session-state", expected, observed)
+    fn state_error(&self, predicate: &str) -> InfraError {
+        let message = format!(
+            "the Secret {SESSION_SECRET} in the namespace {} {predicate}",
+            self.namespace
+        );
+        InfraError::new(InfraCode::SessionState, message)
     }
 
     /// Returns the last saved session state.
@@ -138,8 +133,8 @@ impl SessionNamespace {
         let mut data = self.secret().await?.data.unwrap_or_default();
         let ByteString(state) = data
             .remove(key)
-            .ok_or_else(|| self.state_error(&format!("it has no key {key}")))?;
-        String::from_utf8(state).map_err(|error| self.state_error(&format!("its key {key} is not UTF-8: {error}")))
+            .ok_or_else(|| self.state_error(&format!("has no key {key}")))?;
+        String::from_utf8(state).map_err(|error| self.state_error(&format!("has an invalid key {key}: {error}")))
     }
 
     /// Saves the session state.
@@ -147,54 +142,53 @@ impl SessionNamespace {
     /// # Errors
     /// If the API call fails.
     pub async fn save(&self, state: &str) -> Result<(), InfraError> {
-        self.patch_secret(&json!({ "data": secret_data(state) })).await
+        self.patch_secret(&json!({ "data": { STATE_KEY: encode(state) } }))
+            .await
     }
 
     async fn patch_secret(&self, patch: &serde_json::Value) -> Result<(), InfraError> {
-        let changed = Box::pin(self.api.merge::<Secret>(Some(&self.namespace), STATE_SECRET, patch)).await;
-        match changed.map_err(Failure::into_infra_error)? {
+        match self
+            .api
+            .merge::<Secret>(Some(&self.namespace), SESSION_SECRET, patch)
+            .await?
+        {
             true => Ok(()),
-            false => Err(self.state_error("it does not exist")),
+            false => Err(self.state_error("does not exist")),
         }
     }
 
     /// Acquires the session lock, without waiting.
     ///
     /// # Errors
-    /// A message that names the current holder, or the API error.
-    pub async fn try_lock(&self) -> Result<SessionLock, String> {
-        let secret = self.secret().await.map_err(|error| error.to_string())?;
+    /// `infra/session-busy`, which names the current holder; any API failure.
+    pub async fn try_lock(&self) -> Result<SessionLock, InfraError> {
+        let busy = |message: &str| Err(InfraError::new(InfraCode::SessionBusy, message));
+        let secret = self.secret().await?;
         if let Some(annotation) = secret.annotations().get(LOCK_ANNOTATION)
             && let Some((holder, until)) = annotation.rsplit_once(' ')
             && humantime::parse_rfc3339(until).is_ok_and(|until| until > SystemTime::now())
         {
-            return Err(format!("locked by {holder}"));
+            return busy(&format!("locked by {holder}"));
         }
-        let annotation = format!("{} {}", crate::owner(), reaper::expires_in(LOCK_TTL));
+        let annotation = format!("{} {}", owner(), expires_in(LOCK_TTL));
         let version = secret.resource_version();
         let patch =
             json!({ "metadata": { "resourceVersion": version, "annotations": { LOCK_ANNOTATION: annotation } } });
         let api = self.api.with_timeout(Duration::from_secs(2));
-        match Box::pin(api.merge::<Secret>(Some(&self.namespace), STATE_SECRET, &patch)).await {
+        match api.merge::<Secret>(Some(&self.namespace), SESSION_SECRET, &patch).await {
             Ok(true) => Ok(SessionLock(annotation)),
-            Ok(false) => Err(self.state_error("it does not exist").to_string()),
-            Err(failure) if failure.cause == Cause::Conflict => {
-                Err("another client acquired the lock first".to_owned())
-            }
-            Err(failure) => Err(failure.into_infra_error().to_string()),
+            Ok(false) => Err(self.state_error("does not exist")),
+            Err(failure) if failure.cause == Cause::Conflict => busy("another client acquired the lock first"),
+            Err(failure) => Err(failure.into()),
         }
     }
 
     /// Releases the session lock.
     pub async fn release(&self, lock: SessionLock) {
-        let ours = self
-            .secret()
-            .await
-            .is_ok_and(|secret| secret.annotations().get(LOCK_ANNOTATION) == Some(&lock.0));
-        if ours
-            && let Err(error) = self
-                .patch_secret(&json!({ "metadata": { "annotations": { LOCK_ANNOTATION: null } } }))
-                .await
+        let is_ours = |secret: Secret| secret.annotations().get(LOCK_ANNOTATION) == Some(&lock.0);
+        let patch = json!({ "metadata": { "annotations": { LOCK_ANNOTATION: null } } });
+        if self.secret().await.is_ok_and(is_ours)
+            && let Err(error) = self.patch_secret(&patch).await
         {
             tracing::warn!("{error}; the lock expires in {LOCK_TTL}");
         }
@@ -202,7 +196,7 @@ impl SessionNamespace {
 
     /// Deletes the namespace and its contents. Returns descriptions of any leftovers.
     pub async fn remove(&self, timeout: Duration) -> Vec<String> {
-        Box::pin(teardown::remove(&self.api, &self.namespace, timeout)).await
+        teardown::remove(&self.api, &self.namespace, timeout).await
     }
 
     /// Streams a container's log, starting with its last `tail` lines. With `follow`, the stream stays open.
@@ -225,18 +219,32 @@ impl SessionNamespace {
         };
         let pod = objects::pod_name(node);
         let stream = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(pods.log_stream(&pod, &params))).await;
-        let failed = |observed: String| {
-            infra_error(
-                "infra/session-log",
-                format!("the log of {container} in {pod}"),
-                observed,
-            )
-        };
-        match stream {
-            Ok(Ok(stream)) => Ok(Box::pin(stream)),
-            Ok(Err(error)) => Err(failed(error.to_string())),
-            Err(_) => Err(failed(format!("no response within {}", Ms::from(CONNECT_TIMEOUT)))),
-        }
+        let failed = format!("cannot read the log of {container} in {pod}");
+        let stream = stream.context(InfraCode::SessionLog, &failed)?;
+        Ok(Box::pin(stream.context(InfraCode::SessionLog, failed)?))
+    }
+
+    /// Reconnects to the session's network. Past and future node events are sent to `records`. Dropping the result
+    /// leaves the network running.
+    ///
+    /// # Errors
+    /// If the session's Secret cannot be read.
+    pub async fn reattach(
+        &self,
+        specs: &[NodeSpec],
+        addresses: Addresses,
+        link_faults: LinkFaults,
+        records: mpsc::UnboundedSender<Record>,
+    ) -> Result<NodeOps, InfraError> {
+        let watcher = PodWatcher::spawn(&self.api, &self.namespace, None);
+        let pods = RunPods::new(&self.api, watcher, addresses, records);
+        // No run is being judged, so an external deletion is not an error.
+        pods.deletions.stop();
+        let network = Network::connect(pods.into(), specs, &self.read_key(TOKEN_KEY).await?, link_faults);
+        let connected = join_all((network.supervisors().into_iter()).map(|one| one.control.wait_until_up(false)));
+        // A supervisor that is unreachable (its pod is being recreated) fails on its first request instead.
+        drop(tokio::time::timeout(CONNECT_TIMEOUT, connected).await);
+        Ok(Arc::new(network).ops())
     }
 }
 
@@ -247,106 +255,31 @@ impl Kubernetes {
     /// If nothing has been applied yet, or an API call fails. The reaper then keeps running, unless it was already
     /// dismissed; in that case the namespace expires two minutes later.
     pub async fn detach(&self, state: &str, time: Ms) -> Result<SessionNamespace, InfraError> {
-        let handle = self.cluster_handle().await?;
-        let Shared { options, namespace, .. } = &*self.shared;
-        let mut secret = json!({
-            "apiVersion": "v1",
-            "kind": "Secret",
-            "metadata": {
-                "name": STATE_SECRET,
-                "namespace": namespace,
-                "labels": { MANAGED_BY: MANAGER, RUN: options.run_id, SCENARIO: options.scenario, SESSION_LABEL: "true" },
-            },
-            "data": secret_data(state),
-        });
-        secret["data"][TOKEN_KEY] = json!(ByteString(self.shared.control_token.clone().into_bytes()));
-        let secret = Manifest {
-            resource: ApiResource::erase::<Secret>(&()),
-            value: secret,
-        };
-        Box::pin(handle.api.apply_manifests(&[secret])).await?;
-        if let Some(reaper) = self.shared.reaper.get() {
-            reaper.dismiss().await?;
-        }
+        let env = self.environment().await?;
+        let (options, namespace) = (&env.options, &env.namespace);
+        let labels =
+            json!({ MANAGED_BY: MANAGER, RUN: options.run_id, SCENARIO: options.scenario, SESSION_LABEL: "true" });
+        let secret = Manifest::new::<Secret>(json!({
+            "metadata": { "name": SESSION_SECRET, "namespace": namespace, "labels": labels },
+            "data": { STATE_KEY: encode(state), TOKEN_KEY: encode(&env.control_token) },
+        }));
+        env.api.apply_one(&secret).await?;
+        env.reaper.dismiss().await?;
         // Set the expiry only now, because a running reaper would overwrite it.
         let patch = json!({ "metadata": {
             "labels": { SESSION_LABEL: "true" },
-            "annotations": { EXPIRES: reaper::expires_in(time) },
+            "annotations": { EXPIRES: expires_in(time) },
         } });
-        let marked = Box::pin(handle.api.merge::<Namespace>(None, namespace, &patch)).await;
-        if !marked.map_err(Failure::into_infra_error)? {
-            return Err(crate::api::deletions::namespace_deleted(namespace));
+        if !env.api.merge::<Namespace>(None, namespace, &patch).await? {
+            return Err(namespace_deleted(namespace));
         }
         Ok(SessionNamespace {
-            api: handle.api.clone(),
-            kubeconfig: handle.cluster.kubeconfig.clone(),
-            context: handle.cluster.context.clone(),
+            api: env.api.clone(),
+            kubeconfig: env.cluster.kubeconfig.clone(),
+            context: env.cluster.context.clone(),
             namespace: namespace.clone(),
             run: options.run_id.clone(),
             scenario: options.scenario.clone(),
         })
-    }
-
-    /// Reconnects to a session's network. Past and future node events are sent to `records`. Dropping the result leaves
-    /// the network running.
-    ///
-    /// # Errors
-    /// If the cluster does not respond.
-    pub async fn reattach(
-        session: &SessionNamespace,
-        options: KubernetesOptions,
-        specs: Vec<NodeSpec>,
-        (addresses, links): (Addresses, Vec<LinkId>),
-        records: mpsc::UnboundedSender<Record>,
-    ) -> Result<Self, InfraError> {
-        let flags = Flags {
-            context: Some(session.context.clone()),
-            kubeconfig: session.kubeconfig.clone(),
-            allow_remote: true,
-            ..Flags::default()
-        };
-        let cluster = provider::choose_async(&options.settings, &flags).await?;
-        let client = session.api.client().clone();
-        let pods = PodWatcher::spawn(&session.api, &session.namespace, None);
-        let handle = ClusterHandle {
-            cluster,
-            client,
-            api: session.api.clone(),
-            // A reattached session applies no objects.
-            credentials: Credentials::new(),
-            pin: None,
-        };
-        let token = session.read_key(TOKEN_KEY).await?;
-        let mut me = Self::new(options, records);
-        if let Some(shared) = std::sync::Arc::get_mut(&mut me.shared) {
-            shared.control_token = token;
-        }
-        let shared = &me.shared;
-        let nodes = specs.into_iter().map(|spec| {
-            let controls = (spec.components.iter().enumerate())
-                .map(|(index, component)| shared.open_control(&handle, &pods, &spec, index, &component.name))
-                .collect();
-            (spec.name.clone(), Node { spec, controls })
-        });
-        let network = Network {
-            nodes: nodes.collect(),
-            logs: tokio::sync::Mutex::new(None),
-            pods,
-        };
-        // These cannot be set yet, because `me` was just created.
-        drop(shared.cluster_handle.set(handle));
-        drop(shared.reserved.set((addresses, links)));
-        drop(shared.network.set(network));
-        let network = shared.network()?;
-        let connections = network.nodes.values().flat_map(|node| &node.controls);
-        // A supervisor that is unreachable (its pod is being recreated) fails on its first request instead.
-        drop(
-            tokio::time::timeout(
-                CONNECT_TIMEOUT,
-                join_all(connections.map(|control| control.wait_until_up(false))),
-            )
-            .await,
-        );
-        Ok(me)
     }
 }

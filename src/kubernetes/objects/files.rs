@@ -5,18 +5,19 @@ use std::path::{Component as Part, Path, PathBuf};
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::{Value, json};
 use trialnet_agent::supervise::protocol::{Spec, SpecFile, SpecLink};
-use trialnet_model::error::{InfraError, node_infra_error};
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkId, LinkShape};
 use trialnet_model::spec::{Addresses, Component, NodeSpec};
 
-use super::{Options, container_path, control_port, image_of, pod};
+use super::{Manifest, Options, control_port, image_of, pod, render_error};
 
 /// The maximum size of a ConfigMap or Secret, in bytes (the API's `MaxSecretSize`).
 const MAX_OBJECT_BYTES: usize = 1024 * 1024;
 
 /// The files mounted into a node's containers.
+#[derive(Default)]
 pub(super) struct MountedFiles {
     /// Non-secret files, by ConfigMap key.
     pub(super) files: BTreeMap<String, Vec<u8>>,
@@ -33,11 +34,7 @@ impl MountedFiles {
         links: &[LinkId],
         options: &Options,
     ) -> Result<Self, InfraError> {
-        let mut mounted = Self {
-            files: BTreeMap::new(),
-            secrets: BTreeMap::new(),
-            specs: BTreeMap::new(),
-        };
+        let mut mounted = Self::default();
         for (index, component) in spec.components.iter().enumerate() {
             let (table, unset_env) = component.program.launch_settings();
             let supervised = Spec {
@@ -58,7 +55,7 @@ impl MountedFiles {
                 links: outbound_links(spec, index, addresses, links)?,
                 control: control_port(index),
                 token_digest: options.token_digest.clone(),
-                state: container_path(&[pod::STATE, &component.name]),
+                state: Path::new(pod::STATE).join(&component.name),
                 started: spec.started,
                 lease: options.lease,
                 shapes: initial_link_shapes(spec, component, options),
@@ -71,15 +68,12 @@ impl MountedFiles {
         let secret: usize = mounted.secrets.values().map(Vec::len).sum();
         for (kind, size) in [("ConfigMap", plain + spec_bytes), ("Secret", secret)] {
             if size > MAX_OBJECT_BYTES {
-                return Err(node_infra_error(
-                    "infra/object-too-large",
-                    &spec.name,
-                    format!("files that fit in one {kind} (at most {MAX_OBJECT_BYTES} bytes)"),
-                    format!(
-                        "{size} bytes; shrink the node's files, for example with fewer genesis accounts, or include \
-                         them in the image"
-                    ),
-                ));
+                let message =
+                    format!("the node's files have {size} bytes, but a {kind} holds at most {MAX_OBJECT_BYTES}");
+                let help = "shrink them, for example with fewer genesis accounts, or include them in the image";
+                return Err(InfraError::new(InfraCode::ObjectTooLarge, message)
+                    .on_node(&spec.name)
+                    .with_help(help));
             }
         }
         Ok(mounted)
@@ -90,16 +84,12 @@ impl MountedFiles {
         let take = |file: &trialnet_model::spec::File| {
             let inside = |part: Part<'_>| matches!(part, Part::Normal(_) | Part::CurDir);
             if !spec.volumes.contains(&file.volume) || !file.path.components().all(inside) {
-                return Err(node_infra_error(
-                    "infra/home",
-                    &spec.name,
-                    format!("a file in one of the volumes {}", spec.volumes.join(", ")),
-                    format!(
-                        "{} in volume {}: the path is outside the node's volumes",
-                        file.path.display(),
-                        file.volume
-                    ),
-                ));
+                let (path, volumes) = (file.path.display(), spec.volumes.join(", "));
+                let message = format!(
+                    "{path} in volume {} is outside the node's volumes ({volumes})",
+                    file.volume
+                );
+                return Err(InfraError::new(InfraCode::Home, message).on_node(&spec.name));
             }
             let key = format!("f{}", self.files.len() + self.secrets.len());
             let (kept, dir) = if file.secret {
@@ -107,7 +97,7 @@ impl MountedFiles {
             } else {
                 (&mut self.files, pod::FILES)
             };
-            let from = container_path(&[dir, &key]);
+            let from = Path::new(dir).join(&key);
             kept.insert(key, file.content.clone());
             Ok(SpecFile {
                 from,
@@ -119,34 +109,22 @@ impl MountedFiles {
         component.files.iter().map(take).collect()
     }
 
-    pub(super) fn config_map(&self, metadata: ObjectMeta) -> ConfigMap {
-        let mut data = self.specs.clone();
-        let mut binary = BTreeMap::new();
+    /// Builds the node's ConfigMap and, if it has secret files, its Secret.
+    pub(super) fn objects(&self, metadata: &Value) -> Vec<Manifest> {
+        let mut config_map = json!({ "metadata": metadata, "data": self.specs });
         for (key, content) in &self.files {
             match str::from_utf8(content) {
-                Ok(text) => drop(data.insert(key.clone(), text.to_owned())),
-                Err(_) => drop(binary.insert(key.clone(), ByteString(content.clone()))),
+                Ok(text) => config_map["data"][key] = text.into(),
+                Err(_) => config_map["binaryData"][key] = json!(ByteString(content.clone())),
             }
         }
-        ConfigMap {
-            metadata,
-            data: Some(data),
-            binary_data: Some(binary).filter(|binary| !binary.is_empty()),
-            immutable: None,
+        let mut objects = vec![Manifest::new::<ConfigMap>(config_map)];
+        if !self.secrets.is_empty() {
+            let encoded = (self.secrets.iter()).map(|(key, content)| (key, ByteString(content.clone())));
+            let secret = json!({ "metadata": metadata, "type": "Opaque", "data": BTreeMap::from_iter(encoded) });
+            objects.push(Manifest::new::<Secret>(secret));
         }
-    }
-
-    pub(super) fn secret(&self, metadata: ObjectMeta) -> Option<Secret> {
-        let data = self
-            .secrets
-            .iter()
-            .map(|(key, content)| (key.clone(), ByteString(content.clone())));
-        (!self.secrets.is_empty()).then(|| Secret {
-            metadata,
-            data: Some(data.collect()),
-            type_: Some("Opaque".into()),
-            ..Secret::default()
-        })
+        objects
     }
 }
 
@@ -159,7 +137,7 @@ pub(super) fn spec_file(component: &str) -> String {
 fn home(spec: &NodeSpec) -> PathBuf {
     match spec.volumes.first() {
         Some(volume) => pod::volume_path(volume),
-        None => Path::new("/").join(pod::STATE),
+        None => pod::STATE.into(),
     }
 }
 
@@ -191,11 +169,9 @@ fn outbound_links(
                 host: link.to.clone(),
                 port: *port,
             }),
-            _ => Err(node_infra_error(
-                "infra/render",
+            _ => Err(render_error(
                 &spec.name,
-                format!("an address for its link to {} ({})", link.to, link.port),
-                "none was reserved",
+                format!("its link to {} ({}) has no address", link.to, link.port),
             )),
         }
     });

@@ -1,12 +1,10 @@
 //! The pod of a job, and the claims that it populates before the node's pod mounts them.
 
-use k8s_openapi::api::core::v1::{
-    Container, PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodSpec, Volume,
-};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::json;
 use trialnet_model::spec::{Job, NodeSpec};
 
-use super::{Image, NODE, Options, container_path, label_value, labels, meta, pod};
+use super::{Image, Manifest, NODE, Options, label_value, meta, pod};
 
 /// The label with a job's name. Job pods have no node label.
 pub const JOB: &str = "trialnet.dev/job";
@@ -45,15 +43,12 @@ pub fn spec(job: &Job) -> NodeSpec {
 
 /// Builds the claims of the job's node under the names that its StatefulSet uses. A StatefulSet reuses existing claims.
 #[must_use]
-pub fn claims(job: &Job, options: &Options) -> Vec<PersistentVolumeClaim> {
+pub fn claims(job: &Job, options: &Options) -> Vec<Manifest> {
     let Some(node) = &job.node else { return Vec::new() };
     let claim = |volume: &String| {
-        let mut claim = pod::claim(volume, options);
-        claim.metadata.name = Some(claim_name(volume, node));
-        claim.metadata.namespace = Some(options.namespace.clone());
-        let labels = claim.metadata.labels.get_or_insert_default();
-        labels.insert(NODE.to_owned(), node.clone());
-        claim
+        let mut metadata = meta(&claim_name(volume, node), options);
+        metadata["labels"][NODE] = json!(node);
+        pod::claim(&metadata, options)
     };
     job.volumes.iter().map(claim).collect()
 }
@@ -61,54 +56,34 @@ pub fn claims(job: &Job, options: &Options) -> Vec<PersistentVolumeClaim> {
 /// Builds a pod that runs the job's binary once. In an image other than trialnet's own, it starts through
 /// [`trialnet_agent::launch`], in the same environment as a node.
 #[must_use]
-pub fn pod(job: &Job, image: &Image, options: &Options) -> Pod {
+pub fn pod(job: &Job, image: &Image, options: &Options) -> Manifest {
     let name = pod_name(&job.name);
-    let mut labels = labels(options);
-    labels.insert(JOB.to_owned(), name.clone());
-    let foreign = image.name != options.own_image.name;
-    let mount = |volume: &String| pod::mount(volume, &pod::volume_path(volume).display().to_string());
-    let node = job.node.clone().unwrap_or_default();
-    let volume = |volume: &String| Volume {
-        name: volume.clone(),
-        persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
-            claim_name: claim_name(volume, &node),
-            read_only: None,
-        }),
-        ..Volume::default()
-    };
-    let mut mounts: Vec<_> = job.volumes.iter().map(mount).collect();
+    let node = job.node.as_deref().unwrap_or_default();
+    let volume =
+        |name: &String| json!({ "name": name, "persistentVolumeClaim": { "claimName": claim_name(name, node) } });
     let mut volumes: Vec<_> = job.volumes.iter().map(volume).collect();
+    let mut mounts: Vec<_> = job.volumes.iter().map(|volume| pod::data_mount(volume)).collect();
+    let foreign = image.name != options.own_image.name;
     if foreign {
         mounts.extend(pod::foreign_mounts());
         volumes.extend(pod::foreign_volumes());
     }
-    Pod {
-        metadata: ObjectMeta {
-            labels: Some(labels),
-            ..meta(&name, options)
-        },
-        spec: Some(PodSpec {
-            containers: vec![Container {
-                name: CONTAINER.into(),
-                command: Some(launcher(job, image, options)),
-                args: Some(job.args.clone()),
-                resources: Some(pod::default_resources()),
-                volume_mounts: Some(mounts),
-                ..pod::base_container(image, job.user)
-            }],
-            init_containers: foreign.then(|| vec![pod::install_container(options)]),
-            restart_policy: Some("Never".into()),
-            volumes: Some(volumes),
-            ..pod::restricted_spec(options)
-        }),
-        ..Pod::default()
-    }
+    let command = launcher(job, image, options);
+    let fields = json!({ "name": CONTAINER, "command": command, "args": job.args, "volumeMounts": mounts });
+    let container = pod::restricted_container(image, job.user, fields);
+    let mut object = json!({
+        "metadata": meta(&name, options),
+        "spec": pod::restricted_pod(options, &[container], &volumes, foreign),
+    });
+    object["metadata"]["labels"][JOB] = name.into();
+    object["spec"]["restartPolicy"] = "Never".into();
+    Manifest::new::<Pod>(object)
 }
 
 /// Returns the command of a job's container, without the job's own arguments.
 fn launcher(job: &Job, image: &Image, options: &Options) -> Vec<String> {
     let home = job.volumes.first().map(|volume| pod::volume_path(volume));
-    let home = home.unwrap_or_else(|| container_path(&[pod::TMP]));
+    let home = home.unwrap_or_else(|| pod::TMP.into());
     let (table, unset_env) = job.program.launch_settings();
     let mut command = options.agent_command.clone();
     command.extend(["launch-job".into(), "--home".into(), home.display().to_string()]);
@@ -164,7 +139,7 @@ mod tests {
             pull: PullPolicy::Never,
         };
         let options = options(&[]);
-        let pod = serde_json::to_value(pod(&job, &image, &options)).unwrap();
+        let pod = pod(&job, &image, &options).value;
         assert_eq!(pod["metadata"]["name"], "job-init-validator-0");
         assert!(
             pod["metadata"]["labels"][NODE].is_null(),
@@ -181,7 +156,7 @@ mod tests {
         assert_eq!(container["volumeMounts"][0]["mountPath"], "/trialnet/data/home");
         assert_eq!(container["securityContext"]["allowPrivilegeEscalation"], false);
         let claims = claims(&job, &options);
-        assert_eq!(claims[0].metadata.name.as_deref(), Some("home-validator-0-0"));
+        assert_eq!(claims[0].name(), "home-validator-0-0");
         assert_eq!(
             spec["volumes"][0]["persistentVolumeClaim"]["claimName"],
             "home-validator-0-0"

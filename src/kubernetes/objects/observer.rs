@@ -3,20 +3,18 @@
 //! The observer has no node label, Service or claim, and the disruption budget does not count it. It spools its records
 //! to an emptyDir, which survives container restarts but not pod deletion.
 
-use std::collections::BTreeMap;
+use std::path::Path;
 
-use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
-use k8s_openapi::api::core::v1::{
-    ConfigMap, ConfigMapVolumeSource, Container, EmptyDirVolumeSource, PodSpec, PodTemplateSpec, Volume,
-};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::ConfigMap;
+use serde_json::json;
 use trialnet_agent::OBSERVE;
 use trialnet_engine::backend::Observer;
-use trialnet_model::error::{InfraError, node_infra_error};
+use trialnet_model::error::InfraError;
 use trialnet_model::spec::{Addresses, ObserverFile};
 
-use super::{Object, Options, container_path, labels, meta, pod};
+use super::manifest::with;
+use super::{Manifest, Options, labels, meta, pod, render_error};
 
 /// The name of the observer's StatefulSet and ConfigMap.
 pub const NAME: &str = "trialnet-observer";
@@ -38,15 +36,18 @@ const SPOOL_SIZE_LIMIT: &str = "320Mi";
 pub fn file(observer: &Observer, addresses: &Addresses) -> Result<ObserverFile, InfraError> {
     let target_address = |(node, port): &(String, String)| {
         let ports = addresses.nodes.get(node).map(|reserved| &reserved.ports);
-        let number = ports.and_then(|ports| ports.get(port)).ok_or_else(|| {
-            let observed = format!("`{port}` was not reserved");
-            node_infra_error("infra/render", node, "a node port for the observer to poll", observed)
-        })?;
+        let unreserved = || {
+            render_error(
+                node,
+                format!("the observer cannot poll `{port}`, which was not reserved"),
+            )
+        };
+        let number = ports.and_then(|ports| ports.get(port)).ok_or_else(unreserved)?;
         Ok((node.clone(), format!("{node}:{number}")))
     };
     Ok(ObserverFile {
         listen: PORT,
-        spool: container_path(&[pod::STATE, CONTAINER]),
+        spool: Path::new(pod::STATE).join(CONTAINER),
         targets: observer
             .targets
             .iter()
@@ -60,81 +61,25 @@ pub fn file(observer: &Observer, addresses: &Addresses) -> Result<ObserverFile, 
 ///
 /// # Errors
 /// As [`file()`].
-pub fn objects(observer: &Observer, addresses: &Addresses, options: &Options) -> Result<Vec<Object>, InfraError> {
+pub fn objects(observer: &Observer, addresses: &Addresses, options: &Options) -> Result<Vec<Manifest>, InfraError> {
     let config =
         serde_json::to_string_pretty(&file(observer, addresses)?).expect("the configuration has only string keys");
-    let map = ConfigMap {
-        metadata: meta(NAME, options),
-        data: Some(BTreeMap::from([(FILE.to_owned(), config)])),
-        ..ConfigMap::default()
-    };
-    Ok(vec![Object::ConfigMap(map), Object::StatefulSet(stateful_set(options))])
-}
-
-fn stateful_set(options: &Options) -> StatefulSet {
-    let label = BTreeMap::from([(OBSERVER.to_owned(), "true".to_owned())]);
-    let mut metadata = labels(options);
-    metadata.extend(label.clone());
-    StatefulSet {
-        metadata: meta(NAME, options),
-        spec: Some(StatefulSetSpec {
-            replicas: Some(1),
-            pod_management_policy: Some("Parallel".into()),
-            service_name: Some(NAME.into()),
-            selector: LabelSelector {
-                match_labels: Some(label),
-                ..LabelSelector::default()
-            },
-            template: PodTemplateSpec {
-                metadata: Some(ObjectMeta {
-                    labels: Some(metadata),
-                    ..ObjectMeta::default()
-                }),
-                spec: Some(PodSpec {
-                    containers: vec![container(options)],
-                    volumes: Some(volumes()),
-                    ..pod::restricted_spec(options)
-                }),
-            },
-            ..StatefulSetSpec::default()
-        }),
-        ..StatefulSet::default()
-    }
-}
-
-fn container(options: &Options) -> Container {
-    let config = container_path(&[pod::SPEC, FILE]).display().to_string();
-    let command = options.agent_command.iter().cloned();
-    Container {
-        name: CONTAINER.into(),
-        command: Some(command.chain(OBSERVE.map(str::to_owned)).chain([config]).collect()),
-        resources: Some(pod::default_resources()),
-        volume_mounts: Some(vec![
-            pod::read_only_mount("trialnet-spec", pod::SPEC),
-            pod::mount("trialnet-state", pod::STATE),
-        ]),
-        ..pod::base_container(&options.own_image, None)
-    }
-}
-
-fn volumes() -> Vec<Volume> {
-    vec![
-        Volume {
-            name: "trialnet-spec".into(),
-            config_map: Some(ConfigMapVolumeSource {
-                name: NAME.into(),
-                ..ConfigMapVolumeSource::default()
-            }),
-            ..Volume::default()
-        },
-        Volume {
-            empty_dir: Some(EmptyDirVolumeSource {
-                size_limit: Some(Quantity(SPOOL_SIZE_LIMIT.into())),
-                ..EmptyDirVolumeSource::default()
-            }),
-            ..pod::empty_dir("trialnet-state")
-        },
-    ]
+    let metadata = meta(NAME, options);
+    let config_path = format!("{}/{FILE}", pod::SPEC);
+    let command = pod::agent_command(options, &[OBSERVE[0], OBSERVE[1], &config_path]);
+    let fields = json!({ "name": CONTAINER, "command": command, "volumeMounts": pod::agent_mounts() });
+    let container = pod::restricted_container(&options.own_image, None, fields);
+    let volumes = [
+        json!({ "name": "trialnet-spec", "configMap": { "name": NAME } }),
+        json!({ "name": "trialnet-state", "emptyDir": { "sizeLimit": SPOOL_SIZE_LIMIT } }),
+    ];
+    let pod = pod::restricted_pod(options, &[container], &volumes, false);
+    let selector = json!({ OBSERVER: "true" });
+    let set = pod::stateful_set(&metadata, &selector, &with(labels(options), selector.clone()), &pod);
+    Ok(vec![
+        Manifest::new::<ConfigMap>(json!({ "metadata": metadata, "data": { FILE: config } })),
+        Manifest::new::<StatefulSet>(set),
+    ])
 }
 
 #[cfg(test)]
@@ -169,7 +114,7 @@ mod tests {
         let [map, set] = objects.as_slice() else {
             panic!("{objects:?}");
         };
-        let (map, set) = (map.value(), set.value());
+        let (map, set) = (&map.value, &set.value);
         let config: ObserverFile = serde_json::from_str(map["data"][FILE].as_str().unwrap()).unwrap();
         assert_eq!(config.targets["validator-0"], "validator-0:26657");
         assert_eq!(
@@ -211,7 +156,7 @@ mod tests {
     fn an_unreserved_port_is_rejected() {
         let error = file(&observer("grpc"), &reserved()).unwrap_err();
         assert_eq!(
-            (error.code.as_str(), error.node.as_deref()),
+            (error.code().as_str(), error.node()),
             ("infra/render", Some("validator-0"))
         );
     }

@@ -1,6 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
-use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::ConfigMap;
 use trialnet_agent::supervise::protocol::Spec;
 use trialnet_model::Resources;
 use trialnet_model::spec::{File, Port, WritePolicy};
@@ -106,7 +107,7 @@ fn link(from: &str, to: &str) -> LinkId {
     }
 }
 
-pub(super) fn options(specs: &[NodeSpec]) -> Options {
+pub(crate) fn options(specs: &[NodeSpec]) -> Options {
     let image = |name: &str, program: Option<&str>| Image {
         name: name.into(),
         program: program.map(str::to_owned),
@@ -156,7 +157,7 @@ pub(super) fn options(specs: &[NodeSpec]) -> Options {
 }
 
 /// Builds a network of two nodes that dial each other.
-fn network_of(specs: &[NodeSpec], options: &Options) -> Result<Vec<Object>, InfraError> {
+fn network_of(specs: &[NodeSpec], options: &Options) -> Result<Vec<Manifest>, InfraError> {
     let links = [link("validator-0", "full-0"), link("full-0", "validator-0")];
     let addresses = addresses(&node_requests(specs), &links)?;
     network(specs, &addresses, &links, options)
@@ -181,15 +182,15 @@ fn error_after(change: impl FnOnce(&mut NodeSpec)) -> InfraError {
     network(&specs, &addresses, &[], &options).unwrap_err()
 }
 
-fn find<'a>(objects: &'a [Object], kind: &str, name: &str) -> &'a Object {
+fn find<'a>(objects: &'a [Manifest], kind: &str, name: &str) -> &'a Manifest {
     let found = objects
         .iter()
         .find(|object| object.kind() == kind && object.name() == name);
     found.unwrap_or_else(|| panic!("no {kind} {name}"))
 }
 
-fn pod_of(objects: &[Object], name: &str) -> Value {
-    find(objects, "StatefulSet", name).value()["spec"]["template"]["spec"].clone()
+fn pod_of(objects: &[Manifest], name: &str) -> Value {
+    find(objects, "StatefulSet", name).value["spec"]["template"]["spec"].clone()
 }
 
 #[test]
@@ -237,7 +238,7 @@ fn a_node_of_six_services_is_one_pod() {
     let reserved =
         json!([{ "name": "net.ipv4.ip_local_reserved_ports", "value": "50000,50001,50002,50003,50004,50005" }]);
     assert_eq!(pod["securityContext"]["sysctls"], reserved);
-    let service = find(&objects, "Service", "node-1").value();
+    let service = find(&objects, "Service", "node-1").value.clone();
     let exposed = service["spec"]["ports"]
         .as_array()
         .unwrap()
@@ -251,9 +252,9 @@ fn yaml_matches_the_json_sent_to_the_api() {
     let specs = specs();
     for object in network_of(&specs, &options(&specs)).unwrap() {
         let read: Vec<Value> = serde_saphyr::from_multiple(&object.yaml().unwrap()).unwrap();
-        assert_eq!(read, [object.value()]);
-        assert_eq!(object.value()["kind"], object.kind());
-        assert_eq!(object.value()["apiVersion"], object.resource().api_version);
+        assert_eq!(read, [object.value.clone()]);
+        assert_eq!(object.value["kind"], object.kind());
+        assert_eq!(object.value["apiVersion"], object.resource.api_version);
     }
 }
 
@@ -287,10 +288,7 @@ fn arbitrary_strings_round_trip_through_yaml() {
         .map(|text| (*text).to_owned())
         .chain([format!("{} b", "long ".repeat(60))])
     {
-        let object = Object::ConfigMap(ConfigMap {
-            data: Some(BTreeMap::from([("f0".to_owned(), text.clone())])),
-            ..ConfigMap::default()
-        });
+        let object = Manifest::new::<ConfigMap>(json!({ "metadata": {}, "data": { "f0": text } }));
         let yaml = object.yaml().unwrap();
         let read: Vec<Value> = serde_saphyr::from_multiple(&yaml).unwrap();
         assert_eq!(read[0]["data"]["f0"], text.as_str(), "{yaml}");
@@ -331,7 +329,7 @@ fn conflicting_ports_are_rejected() {
             let ports = ports.iter();
             node.ports = ports.map(|&(name, number)| Port::new(name, number)).collect();
         }
-        addresses(&requests, &[link("a-0", "b-0")]).map_err(|error| error.observed)
+        addresses(&requests, &[link("a-0", "b-0")]).map_err(|error| error.to_string())
     };
     assert!(with(&[("p2p", 26656)]).is_ok());
     assert!(with(&[("p2p", 60_000)]).unwrap_err().contains("60000"));
@@ -343,8 +341,8 @@ fn conflicting_ports_are_rejected() {
 fn credentials_are_copied_and_never_shown() {
     let specs = specs();
     let objects = network_of(&specs, &options(&specs)).unwrap();
-    let docker_config = |object: &Object| {
-        let value = object.value();
+    let docker_config = |object: &Manifest| {
+        let value = object.value.clone();
         assert_eq!(value["type"], "kubernetes.io/dockerconfigjson");
         value["data"][".dockerconfigjson"].clone()
     };
@@ -366,7 +364,7 @@ fn credentials_are_copied_and_never_shown() {
 fn each_supervisor_gets_its_own_spec() {
     let specs = specs();
     let objects = network_of(&specs, &options(&specs)).unwrap();
-    let data = find(&objects, "ConfigMap", "full-0").value()["data"].clone();
+    let data = find(&objects, "ConfigMap", "full-0").value["data"].clone();
     let parse_spec = |name: &str| serde_json::from_str::<Spec>(data[name].as_str().unwrap()).unwrap();
     let (core, app) = (parse_spec("core.json"), parse_spec("app.json"));
     assert_eq!((core.control, app.control), (20_000, 20_001));
@@ -417,7 +415,7 @@ fn trialnet_is_installed_into_images_without_it() {
         "{volumes:?}"
     );
     assert!(!volumes.iter().any(|volume| volume["name"] == "trialnet-bin"));
-    let set = find(&objects, "StatefulSet", "validator-0").value();
+    let set = find(&objects, "StatefulSet", "validator-0").value.clone();
     assert_eq!(set["spec"]["volumeClaimTemplates"], Value::Null);
     assert!(
         !(objects.iter()).any(|object| object.kind() == "Secret" && !object.name().starts_with("pull.")),
@@ -438,7 +436,7 @@ fn pods_are_pinned_to_the_cluster_node_that_has_their_volumes() {
 fn the_quota_fits_the_plan_exactly() {
     let specs = specs();
     let mut options = options(&specs);
-    let hard = |options: &Options| quota(&specs, options).unwrap().value()["spec"]["hard"].clone();
+    let hard = |options: &Options| quota(&specs, options).unwrap().value["spec"]["hard"].clone();
     assert_eq!(
         hard(&options),
         json!({
@@ -458,7 +456,7 @@ fn the_quota_fits_the_plan_exactly() {
     assert_eq!(hard(&options)["requests.cpu"], "1060m");
     assert_eq!(hard(&options)["requests.storage"], "20480Mi");
     options.settings.storage = Some("much".into());
-    assert!(quota(&specs, &options).unwrap_err().observed.contains("much"));
+    assert!(quota(&specs, &options).unwrap_err().to_string().contains("much"));
 }
 
 #[test]
@@ -472,7 +470,7 @@ fn requests_stay_below_limits() {
         json!({ "requests": { "cpu": "0.5", "memory": "32Mi" }, "limits": { "memory": "32Mi" } })
     );
     let error = error_after(|spec| spec.components[0].resources.cpu = Some("lots".into()));
-    assert_eq!(error.node.as_deref(), Some("validator-0"));
+    assert_eq!(error.node(), Some("validator-0"));
     assert!(error.to_string().contains("lots"), "{error}");
 }
 
@@ -481,8 +479,8 @@ fn oversized_files_are_rejected() {
     let large = |secret| file("big", &vec![b'x'; 1024 * 1024 + 1], secret, WritePolicy::Always);
     for (secret, kind) in [(false, "ConfigMap"), (true, "Secret")] {
         let error = error_after(|spec| spec.components[0].files.push(large(secret)));
-        assert_eq!(error.code, "infra/object-too-large");
-        assert!(error.expected.contains(kind), "{error}");
+        assert_eq!(error.code(), InfraCode::ObjectTooLarge);
+        assert!(error.to_string().contains(kind), "{error}");
     }
 }
 
@@ -546,12 +544,9 @@ fn keys_appear_only_in_unredacted_secrets() {
     let specs = specs();
     let objects = network_of(&specs, &options(&specs)).unwrap();
     let secret = find(&objects, "Secret", "validator-0");
-    let ByteString(kept) = match secret {
-        Object::Secret(secret) => secret.data.as_ref().unwrap()["f1"].clone(),
-        _ => unreachable!(),
-    };
+    let ByteString(kept) = serde_json::from_value(secret.value["data"]["f1"].clone()).unwrap();
     assert_eq!(kept, b"{\"private_key\":\"the key\"}");
-    let shown = secret.clone().redacted().value();
+    let shown = secret.clone().redacted().value.clone();
     // The word REDACTED in base64.
     assert_eq!(shown["data"], json!({ "f1": "UkVEQUNURUQ=" }));
     for object in objects.into_iter().filter(|object| object.kind() != "Secret") {

@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 use trialnet_chain::endpoint::{ByteStream, Dialer};
 use trialnet_chain::observe::pod::{PodObserver, Settings};
 use trialnet_chain::observe::{Config, Target};
-use trialnet_engine::backend::{Deployer, LinkState, NodeOps, Observer, ObserverHost, Teardown, async_trait};
+use trialnet_engine::backend::{Deployer, LinkState, NodeOps, Observer, Teardown, async_trait};
 use trialnet_model::error::InfraError;
 use trialnet_model::link::{LinkId, LinkShape};
 use trialnet_model::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
@@ -84,18 +84,13 @@ impl Deployer for ObserverBackend {
     }
 
     fn ops(&self) -> NodeOps {
-        NodeOps {
-            observer: Some(Arc::new(self.clone())),
-            ..self.memory.ops()
-        }
+        self.memory.ops()
     }
 
     async fn destroy(&self, teardown: Teardown) -> Vec<String> {
         self.memory.destroy(teardown).await
     }
-}
 
-impl ObserverHost for ObserverBackend {
     fn add_observer(&self, observer: &Observer) -> Result<Dialer, InfraError> {
         let (backend, observer) = (self.clone(), observer.clone());
         Ok(Arc::new(move || {

@@ -8,7 +8,7 @@ use kube::api::DeleteParams;
 use nix::sys::signal::Signal;
 use rand::RngExt;
 use trialnet_kubernetes::api::Api;
-use trialnet_kubernetes::node_agents::{AGENTS, SYSTEM};
+use trialnet_kubernetes::node_agents::SYSTEM;
 
 use super::attached::{self, ExternalNetwork};
 use super::cluster::wait_until;
@@ -112,9 +112,7 @@ async fn a_fault_stays_active_when_agent_pods_are_replaced() {
     let before: Vec<_> = agent_pods(&api).await.iter().filter_map(ResourceExt::uid).collect();
     assert!(!before.is_empty());
     let at_once = DeleteParams::default().grace_period(0);
-    api.delete_all::<Pod>(SYSTEM, &format!("{AGENTS}=true"), &at_once)
-        .await
-        .unwrap();
+    api.delete_all::<Pod>(SYSTEM, &at_once).await.unwrap();
     let code = run.wait_for_exit(RUN_TIMEOUT).await;
     assert_eq!(code, Some(0), "{}", run.output());
     assert!(fault_detail(&run, "deaf", "revert-verified").contains("0.0 % lost"));
@@ -139,9 +137,7 @@ async fn a_pause_interrupted_by_agent_exit_is_an_infrastructure_error() {
     let records = || std::fs::read_to_string(dir.path().join("run/records.jsonl")).unwrap_or_default();
     wait_until("the pause is verified", async || records().contains("\"verified\"")).await;
     let at_once = DeleteParams::default().grace_period(0);
-    api.delete_all::<Pod>(SYSTEM, &format!("{AGENTS}=true"), &at_once)
-        .await
-        .unwrap();
+    api.delete_all::<Pod>(SYSTEM, &at_once).await.unwrap();
     wait_until("the run exits", async || run.0.try_wait().unwrap().is_some()).await;
     assert_eq!(run.0.wait().unwrap().code(), Some(96));
     assert!(

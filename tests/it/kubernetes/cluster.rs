@@ -14,9 +14,9 @@ use tokio::sync::mpsc;
 use trialnet_agent::registry;
 use trialnet_agent::registry::ClusterLocation;
 use trialnet_kubernetes::api::{Api, Manifest};
-use trialnet_kubernetes::objects::{EXPIRES, MANAGED_BY, MANAGER, OWNER, RUN, SCENARIO};
+use trialnet_kubernetes::objects::{EXPIRES, MANAGED_BY, MANAGER, OWNER, RUN, SCENARIO, expires_in};
 use trialnet_kubernetes::provider::Flags;
-use trialnet_kubernetes::reaper::{Reaper, Setup, expires_in};
+use trialnet_kubernetes::reaper::{Reaper, Setup};
 use trialnet_kubernetes::{gc, provider, teardown};
 use trialnet_model::record::Record;
 use trialnet_model::{Ms, env};
@@ -64,7 +64,7 @@ impl RunNamespace {
     }
 
     async fn create(&self, expires: &str) {
-        self.api.apply_manifests(&[self.namespace(expires)]).await.unwrap();
+        self.api.apply(&[self.namespace(expires)]).await.unwrap();
     }
 
     async fn exists(&self) -> bool {
@@ -173,9 +173,9 @@ async fn a_network_is_created_and_deleted_with_its_volumes() {
     for claims in [false, true] {
         let ns = RunNamespace::new(&api, "network");
         let started = Instant::now();
-        api.apply_manifests(&network(&ns, claims)).await.unwrap();
+        api.apply(&network(&ns, claims)).await.unwrap();
         // Apply again, as a retry after a lost response would.
-        api.apply_manifests(&network(&ns, claims)).await.unwrap();
+        api.apply(&network(&ns, claims)).await.unwrap();
         let applied = started.elapsed();
         wait_until("four pods are running", async || count_running_pods(&ns).await == 4).await;
         let up = started.elapsed();
@@ -207,7 +207,7 @@ impl RetainingClass {
         let provisioner = &classes.first().expect("the cluster has a storage class").provisioner;
         let object = json!({ "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": { "name": class.0.name },
             "provisioner": provisioner, "reclaimPolicy": "Retain", "volumeBindingMode": "WaitForFirstConsumer" });
-        api.apply_manifests(&[manifest::<StorageClass>(object)]).await.unwrap();
+        api.apply(&[manifest::<StorageClass>(object)]).await.unwrap();
         class
     }
 }
@@ -228,7 +228,7 @@ async fn teardown_deletes_volumes_despite_a_retain_policy() {
     let ns = RunNamespace::new(&api, "kept");
     let mut objects = network(&ns, true);
     objects[0].value["spec"]["volumeClaimTemplates"][0]["spec"]["storageClassName"] = class.0.name.as_str().into();
-    api.apply_manifests(&objects).await.unwrap();
+    api.apply(&objects).await.unwrap();
     wait_until("four pods are running", async || count_running_pods(&ns).await == 4).await;
     assert_eq!(count_volumes(&ns).await, 4);
     assert_eq!(
@@ -250,9 +250,9 @@ async fn api_server_rejections_map_to_distinct_error_codes() {
         manifest::<ConfigMap>(value)
     };
     let code = async |object: Manifest| {
-        let error = api.apply_manifests(&[object]).await.unwrap_err();
-        println!("{} {error}", error.code);
-        error.code
+        let error = api.apply(&[object]).await.unwrap_err();
+        println!("{} {error}", error.code());
+        error.code().as_str()
     };
     assert_eq!(
         code(config("early", ("data", json!({ "a": "b" })))).await,
@@ -272,7 +272,7 @@ async fn api_server_rejections_map_to_distinct_error_codes() {
     assert_eq!(code(manifest::<Pod>(pod)).await, "infra/object-refused");
     let quota = manifest::<ResourceQuota>(json!({ "apiVersion": "v1", "kind": "ResourceQuota",
         "metadata": { "name": "small", "namespace": ns.name }, "spec": { "hard": { "count/secrets": "0" } } }));
-    api.apply_manifests(&[quota]).await.unwrap();
+    api.apply(&[quota]).await.unwrap();
     let secret = manifest::<Secret>(json!({ "apiVersion": "v1", "kind": "Secret",
         "metadata": { "name": "key", "namespace": ns.name } }));
     // The quota is enforced once its controller has computed the usage.
@@ -292,7 +292,7 @@ async fn api_server_rejections_map_to_distinct_error_codes() {
     );
     let late = code(config("late", ("data", json!({})))).await;
     assert!(
-        ["infra/namespace-gone", "infra/object-missing"].contains(&late.as_str()),
+        ["infra/namespace-gone", "infra/object-missing"].contains(&late),
         "{late}"
     );
 }
@@ -307,9 +307,7 @@ async fn a_stuck_finalizer_is_reported() {
         manifest::<ConfigMap>(json!({ "apiVersion": "v1", "kind": "ConfigMap",
             "metadata": { "name": "held", "namespace": ns.name, "finalizers": finalizers } }))
     };
-    api.apply_manifests(&[held(json!(["example.com/stuck"]))])
-        .await
-        .unwrap();
+    api.apply(&[held(json!(["example.com/stuck"]))]).await.unwrap();
     let mut left = Vec::new();
     // The namespace controller reports the reason after 5 s, or later under load.
     wait_until("the finalizer is reported", async || {
@@ -335,7 +333,7 @@ async fn foreign_namespaces_are_never_deleted() {
     // The namespace has a matching name and an expiry, but no `managed-by` label.
     let mut namespace = ns.namespace("2020-01-01T00:00:00Z");
     namespace.value["metadata"]["labels"] = json!({ RUN: ns.run });
-    api.apply_manifests(&[namespace]).await.unwrap();
+    api.apply(&[namespace]).await.unwrap();
     let left = teardown::remove(&api, &ns.name, teardown::DEFAULT_TIMEOUT).await;
     assert!(left[0].contains("was not deleted"), "{left:?}");
     let state = tempfile::tempdir().unwrap();
@@ -478,7 +476,7 @@ fn setup(ns: &RunNamespace, state: &tempfile::TempDir, owner: u32) -> Setup {
 async fn spawn_reaper(ns: &RunNamespace, state: &tempfile::TempDir) -> (Reaper, mpsc::UnboundedReceiver<Record>) {
     let (records, reported) = mpsc::unbounded_channel();
     let setup = setup(ns, state, std::process::id());
-    let log = state.path().join("guard.log");
+    let log = state.path().join("reaper.log");
     (Reaper::spawn(&exe(), &log, setup, records).await.unwrap(), reported)
 }
 
@@ -560,10 +558,11 @@ impl ReaperWithParent {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let request = json!({ "id": 1, "request": { "Setup": setup(ns, state, parent.id()) } });
+        let request = json!({ "Setup": setup(ns, state, parent.id()) });
+        let request = json!({ "version": trialnet_agent::wire::VERSION, "id": 1, "request": request });
         std::fs::write(&request_file, format!("{request}\n")).unwrap();
         let reaper = opt_in::trialnet(state.path())
-            .args(["guard-kubernetes", "--protocol", "2"])
+            .args(["reaper", "--run", &ns.run])
             .stdin(parent.stdout.take().unwrap())
             .stdout(Stdio::piped())
             .spawn()
@@ -613,7 +612,7 @@ async fn gc_removes_a_dead_run_of_this_host_before_it_expires() {
         registry::list_runs_in(state.path()).len() == 1
     })
     .await;
-    api.apply_manifests(&network(&ns, false)).await.unwrap();
+    api.apply(&network(&ns, false)).await.unwrap();
     processes.reaper.kill().unwrap();
     processes.parent.kill().unwrap();
     processes.reaper.wait().unwrap();

@@ -267,7 +267,7 @@ impl CrashLoop {
         let namespace = format!("loop-it-{:08x}", rand::random::<u32>());
         let apply = |resource, value| {
             let manifest = Manifest { resource, value };
-            async move { api.apply_manifests(&[manifest]).await.unwrap() }
+            async move { api.apply(&[manifest]).await.unwrap() }
         };
         let space = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": namespace } });
         apply(kube::api::ApiResource::erase::<Namespace>(&()), space).await;
@@ -529,7 +529,7 @@ impl Account {
                 "ServiceAccount" => kube::api::ApiResource::erase::<ServiceAccount>(&()),
                 other => panic!("{other}"),
             };
-            api.apply_manifests(&[Manifest { resource, value }]).await.unwrap();
+            api.apply(&[Manifest { resource, value }]).await.unwrap();
         }
         // RBAC changes take a moment to propagate.
         let who = format!("--as=system:serviceaccount:default:{}", account.name);

@@ -382,7 +382,7 @@ impl ForeignObjects {
             tag,
             before: String::new(),
         };
-        api.apply_manifests(&manifests).await.unwrap();
+        api.apply(&manifests).await.unwrap();
         foreign.before = foreign.snapshot().await;
         assert_eq!(foreign.before.lines().count(), 16, "{}", foreign.before);
         foreign

@@ -11,7 +11,7 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding};
 use kube::Client;
 use kube::api::{Api, DeleteParams, LogParams, Patch, PatchParams, PostParams};
 use serde_json::json;
-use trialnet_kubernetes::access::{RUN_PERMISSIONS, RoleSubject, Scope};
+use trialnet_kubernetes::access::{Need, RUN_PERMISSIONS, RoleSubject, Scope};
 use trialnet_kubernetes::image::BuiltImage;
 use trialnet_kubernetes::provider::{Cluster, Flags};
 use trialnet_kubernetes::{access, image, provider};
@@ -287,7 +287,7 @@ async fn trialnet_creates_and_deletes_its_own_cluster() {
         cluster.create("it-created").await?;
         let client = cluster.client().await?;
         provider::server_version(&client, provider::API_SERVER_TIMEOUT).await?;
-        access::require(&client, "trialnet-any").await?;
+        access::require(&client, Need::Run("trialnet-any")).await?;
         let created = provider::list_created().await;
         let (name, created) = created
             .iter()
@@ -422,7 +422,7 @@ async fn restricted_client(client: &Client, ns: &TestNamespace, without: Option<
 async fn the_permission_check_names_a_missing_verb() {
     let client = cluster().await.client().clone();
     assert_eq!(
-        access::check(&client, None).await.unwrap(),
+        access::check_for(&client, None, RUN_PERMISSIONS).await.unwrap(),
         [],
         "the administrator has all permissions"
     );
@@ -436,24 +436,24 @@ async fn the_permission_check_names_a_missing_verb() {
     let extra_missing = restricted_client(&client, &extra, Some(("nodes", "list"))).await;
     // RBAC changes take a moment to propagate.
     let forbidden = retry("the roles take effect", || async {
-        access::require(&enough, "trialnet-not-there-yet")
+        access::require(&enough, Need::Run("trialnet-not-there-yet"))
             .await
             .map_err(|error| error.to_string())?;
-        let short = access::require(&short, "trialnet-not-there-yet")
+        let short = access::require(&short, Need::Run("trialnet-not-there-yet"))
             .await
             .err()
             .ok_or("everything is allowed")?;
-        if short.observed.contains("pods") {
-            Err(short.observed)
+        if short.to_string().contains("pods") {
+            Err(short.to_string())
         } else {
             Ok(short)
         }
     })
     .await;
-    assert_eq!(forbidden.code, "infra/cluster-forbidden");
-    assert!(forbidden.observed.contains("patch statefulsets.apps"), "{forbidden}");
+    assert_eq!(forbidden.code().as_str(), "infra/cluster-forbidden");
+    assert!(forbidden.to_string().contains("patch statefulsets.apps"), "{forbidden}");
     let missing = retry("the last role takes effect", || async {
-        let missing = access::check(&extra_missing, None)
+        let missing = access::check_for(&extra_missing, None, RUN_PERMISSIONS)
             .await
             .map_err(|error| error.to_string())?;
         if missing.len() == 1 {
@@ -467,7 +467,9 @@ async fn the_permission_check_names_a_missing_verb() {
         (missing[0].permission.scope, missing[0].verb),
         (Scope::Optional, "list")
     );
-    access::require(&extra_missing, "trialnet-not-there-yet").await.unwrap();
+    access::require(&extra_missing, Need::Run("trialnet-not-there-yet"))
+        .await
+        .unwrap();
 }
 
 #[test]

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use trialnet_agent::{HOLD_KUBE_NODES, process_table};
+use trialnet_agent::process_table;
 use trialnet_kubernetes::api::Api;
 use trialnet_kubernetes::kube_nodes::{CORDONED, STOPPED_BY, reserve_kube_nodes};
 use trialnet_kubernetes::objects::{NODE, pod_name};
@@ -34,12 +34,11 @@ async fn multi_node_cluster() -> Api {
     api
 }
 
-/// Returns the PID of the run's lease holder, the `hold-kube-nodes` process.
+/// Returns the PID of the run's lease holder, its second reaper.
 fn lease_holder_pid(run: &Run) -> u64 {
     let is_holder = |pid: &u32| {
         let args = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        args.split(|byte| *byte == 0)
-            .any(|arg| arg == HOLD_KUBE_NODES[0].as_bytes())
+        args.split(|byte| *byte == 0).any(|arg| arg == b"--lease")
     };
     let found = process_table::descendants(run.child.id()).into_iter().find(is_holder);
     u64::from(found.unwrap_or_else(|| panic!("the run has no lease holder:\n{}", run.output())))

@@ -235,7 +235,7 @@ impl<'a> ForeignPod<'a> {
             manifest(namespace, kube::api::ApiResource::erase::<Namespace>(&())),
             manifest(pod, kube::api::ApiResource::erase::<Pod>(&())),
         ];
-        api.apply_manifests(&objects).await.unwrap();
+        api.apply(&objects).await.unwrap();
         foreign_pod
     }
 

@@ -114,7 +114,14 @@ async fn external_deletions_and_evictions_are_reported() {
             "infra/pod-deleted" => drop(api.delete::<Pod>(Some(&namespace), &pod, &params).await.unwrap()),
             "infra/pod-evicted" => {
                 // The disruption budget allows it once it has counted the pods.
-                let evict = async || api.evict(&namespace, &pod, None, None).await.is_ok();
+                let uid = api
+                    .get::<Pod>(Some(&namespace), &pod)
+                    .await
+                    .unwrap()
+                    .unwrap()
+                    .uid()
+                    .unwrap();
+                let evict = async || api.evict(&namespace, &pod, &uid).await.is_ok();
                 super::cluster::wait_until("the eviction is accepted", evict).await;
             }
             _ => {

@@ -612,17 +612,17 @@ async fn pod_startup_failures_are_diagnosed_quickly() {
         for (name, _, _, code, fragment) in &cases {
             let node = (*name).to_owned();
             let error = eventually(name, || async {
-                pods.diagnose_nodes(&namespace.client, [&node]).await.ok_or_else(|| format!("{:?}", pods.get(&format!("{node}-0"))))
+                diagnose(&pods, &namespace.client, &node).await.ok_or_else(|| format!("{:?}", pods.get(&format!("{node}-0"))))
             })
             .await;
-            println!("{name}: {} after {:?}: {error}", error.code, start.elapsed());
-            assert_eq!(error.code, *code, "{error}");
-            assert_eq!(error.node.as_deref(), Some(*name));
-            assert!(error.observed.contains(fragment), "{name}: {error}");
-            assert!(error.observed.contains(&format!("kubectl -n {} describe", namespace.name)), "{error}");
+            println!("{name}: {} after {:?}: {error}", error.code().as_str(), start.elapsed());
+            assert_eq!(error.code().as_str(), *code, "{error}");
+            assert_eq!(error.node(), Some(*name));
+            assert!(error.to_string().contains(fragment), "{name}: {error}");
+            assert!(error.to_string().contains(&format!("kubectl -n {} describe", namespace.name)), "{error}");
         }
         assert!(start.elapsed() < DETECTION_TIMEOUT, "{:?}", start.elapsed());
-        assert_eq!(pods.diagnose_nodes(&namespace.client, [&"well".to_owned()]).await, None);
+        assert!(diagnose(&pods, &namespace.client, "well").await.is_none());
     })
     .await;
 }
@@ -645,16 +645,16 @@ async fn a_pod_rejected_at_admission_is_reported_with_the_reason() {
                 let start = Instant::now();
                 let node = node.to_owned();
                 let infra_failure = eventually("an infrastructure error", || async {
-                    pods.diagnose_nodes(&client, [&node]).await.ok_or_else(|| "none".to_owned())
+                    diagnose(&pods, &client, &node).await.ok_or_else(|| "none".to_owned())
                 })
                 .await;
-                println!("{node}: {} after {:?}: {infra_failure}", infra_failure.code, start.elapsed());
+                println!("{node}: {} after {:?}: {infra_failure}", infra_failure.code().as_str(), start.elapsed());
                 assert!(start.elapsed() < DETECTION_TIMEOUT, "{:?}", start.elapsed());
                 infra_failure
             }
         };
         namespace.create_stateful_set("insecure", "true", json!({})).await;
-        assert_eq!(wait_for_error("insecure").await.code, "infra/pod-refused");
+        assert_eq!(wait_for_error("insecure").await.code().as_str(), "infra/pod-refused");
         namespace
             .create::<ResourceQuota>(json!({ "metadata": { "name": "small" }, "spec": { "hard": { "pods": "0" } } }))
             .await;
@@ -669,10 +669,17 @@ async fn a_pod_rejected_at_admission_is_reported_with_the_reason() {
         });
         namespace.create_stateful_set("big", "true", secure).await;
         let infra_failure = wait_for_error("big").await;
-        assert_eq!(infra_failure.code, "infra/quota");
-        assert!(infra_failure.observed.contains("small"), "{infra_failure}");
+        assert_eq!(infra_failure.code().as_str(), "infra/quota");
+        assert!(infra_failure.to_string().contains("small"), "{infra_failure}");
     })
     .await;
+}
+
+/// Returns the error that keeps a node from running, as a run would report it.
+async fn diagnose(pods: &PodWatcher, client: &Client, node: &str) -> Option<trialnet_model::error::InfraError> {
+    let now = tokio::time::Instant::now();
+    let (namespace, error) = pods.with_view(|view| (view.namespace.clone(), view.diagnose_node(node, now)));
+    Some(logs::explain(client, &namespace, error?).await)
 }
 
 /// Script that prints `<generation> <count>` lines. The first two containers of a pod exit after 150 lines; later ones
@@ -770,7 +777,7 @@ async fn logs_are_complete_across_restarts_new_pods_and_broken_streams() {
         let cluster_events = Api::<Event>::namespaced(namespace.client.clone(), &namespace.name);
         let cluster_events = cluster_events.list(&ListParams::default()).await.unwrap();
         let missing = logs.finish(WAIT_TIMEOUT).await;
-        assert_eq!(missing, Vec::<String>::new());
+        assert_eq!(missing, []);
         assert_consecutive_lines(&text());
         let prepared = std::fs::read_to_string(dir.path().join("logs/a.prepare.log")).unwrap();
         assert!(prepared.starts_with("preparing\nnot yet\n"), "{prepared}");
@@ -785,10 +792,8 @@ async fn logs_are_complete_across_restarts_new_pods_and_broken_streams() {
             let reason = format!("\"reason\":\"{}\"", event.reason.unwrap_or_default());
             assert!(events.contains(&reason), "no {reason} in\n{events}");
         }
-        assert_eq!(
-            logs::dump(&namespace.client, &namespace.name, dir.path()).await,
-            Vec::<String>::new()
-        );
+        let failed = logs::dump(&api::Api::new(namespace.client.clone()), &namespace.name, dir.path()).await;
+        assert!(failed.is_empty(), "{failed:?}");
         let objects = dir.path().join("objects");
         assert_objects_dumped(&objects);
         let former = objects.join(format!("pod.a-0.{}.yaml", pod.uid.split('-').next().unwrap()));
@@ -911,7 +916,7 @@ async fn the_pod_view_recovers_from_a_broken_watch() {
         });
         broken.await.unwrap();
         let short = pods.wait_until(Duration::from_millis(10), |_| Err::<(), _>("nothing".to_owned()));
-        let message = short.await.unwrap_err();
+        let message = short.await.unwrap_err().to_string();
         assert!(message.contains("the watch is failing"), "{message}");
         // Changes made during the outage are visible afterwards.
         namespace.delete_pod("one", 0).await;

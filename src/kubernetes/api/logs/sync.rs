@@ -1,15 +1,17 @@
 //! Waits until a log file has caught up with its container, and detects lines that the kubelet has rotated away.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::io;
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use kube::api::LogParams;
 use tokio::time::{Instant, sleep, timeout};
+use trialnet_model::error::BoxError;
 use trialnet_model::sync::lock;
 
-use super::{ContainerPhase, Follower, OPEN_TIMEOUT, split_timestamp};
+use super::OPEN_TIMEOUT;
+use super::file::split_timestamp;
+use super::follow::{Follower, RETRY_DELAY};
 
 /// The interval at which a stream's progress is checked.
 const POLL: Duration = Duration::from_millis(50);
@@ -23,6 +25,32 @@ const ROTATION_BYTES: usize = 10 << 20;
 const ROTATION_SECS: i64 = 10;
 /// The number of bytes by which the end of a line is recognised.
 const SUFFIX: usize = 32;
+
+/// The reason why a log file may be missing lines.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant is described by its message")]
+pub enum LogGap {
+    #[error("the kubelet rotated the log while its stream was interrupted")]
+    Rotated,
+    #[error("the stream fell so far behind that the kubelet may have rotated lines away")]
+    Lagged,
+    #[error("the pod was removed before its log had been read")]
+    PodRemoved,
+    #[error("the log stream of {0} stopped before the last line")]
+    Stalled(String),
+    #[error("the logs are not being streamed")]
+    Stopped,
+    #[error("cannot read the log: {0}")]
+    Unreadable(String),
+    #[error("{0}")]
+    Unwritable(String),
+}
+
+impl From<io::Error> for LogGap {
+    fn from(error: io::Error) -> Self {
+        Self::Unwritable(error.to_string())
+    }
+}
 
 /// How far one log file has been written.
 #[derive(Debug, Default)]
@@ -40,7 +68,7 @@ pub(super) struct Progress {
     /// By how many seconds the last delay exceeded the lowest.
     lag: i64,
     /// Why lines may be missing.
-    pub(super) gap: Option<String>,
+    pub(super) gap: Option<LogGap>,
 }
 
 impl Progress {
@@ -65,20 +93,20 @@ impl Progress {
         (self.least_delay, self.lag) = (Some(least), delay - least);
         // After a rotation the kubelet continues with the current file, and skips any file in between.
         if self.lag > ROTATION_SECS && self.bytes > ROTATION_BYTES {
-            self.record_gap("the stream fell so far behind that the kubelet may have rotated lines away");
+            self.record_gap(LogGap::Lagged);
         }
     }
 
     /// Records a gap if the stream was lagging when its container was removed.
     pub(super) fn cut_off(&mut self) {
         if self.lag > IDLE.as_secs().cast_signed() {
-            self.record_gap("the pod was removed before its log had been read");
+            self.record_gap(LogGap::PodRemoved);
         }
     }
 
     /// Records the first reason why lines may be missing.
-    pub(super) fn record_gap(&mut self, reason: &str) {
-        self.gap.get_or_insert_with(|| reason.to_owned());
+    pub(super) fn record_gap(&mut self, gap: LogGap) {
+        self.gap.get_or_insert(gap);
     }
 
     /// Whether the file holds the container's last line, as the kubelet returns it with its timestamp.
@@ -93,33 +121,15 @@ impl Progress {
     }
 }
 
-/// The followers of a namespace, by node. Clones share the same map.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Followers(Arc<Mutex<BTreeMap<String, Vec<Follower>>>>);
-
-impl Followers {
-    pub(super) fn add(&self, follower: Follower) {
-        lock(&self.0).entry(follower.node.clone()).or_default().push(follower);
-    }
-
-    /// See [`super::Logs::sync`].
-    pub(super) async fn sync(self, node: String) -> Result<(), String> {
-        let followers = lock(&self.0).get(&node).cloned().unwrap_or_default();
-        for follower in followers {
-            Box::pin(follower.sync()).await?;
-        }
-        Ok(())
-    }
-}
-
 impl Follower {
-    async fn sync(&self) -> Result<(), String> {
+    /// See [`super::Logs::sync`].
+    pub(super) async fn sync(&self) -> Result<(), LogGap> {
         let began = Instant::now();
         let last = loop {
             match self.last_line().await {
                 Ok(last) => break last,
                 Err(error) if began.elapsed() > STALLED => return Err(error),
-                Err(_) => sleep(super::RETRY_DELAY).await,
+                Err(_) => sleep(RETRY_DELAY).await,
             }
         };
         loop {
@@ -129,7 +139,7 @@ impl Follower {
                     return progress.gap.clone().map_or(Ok(()), Err);
                 }
                 if progress.received.unwrap_or(began).max(began).elapsed() > STALLED {
-                    let stalled = || format!("the log stream of {} stopped before the last line", self.pod);
+                    let stalled = || LogGap::Stalled(self.pod.clone());
                     return Err(progress.gap.clone().unwrap_or_else(stalled));
                 }
             }
@@ -138,11 +148,8 @@ impl Follower {
     }
 
     /// The last line of the running container with its timestamp; empty if there is none.
-    async fn last_line(&self) -> Result<Vec<u8>, String> {
-        if self
-            .current()
-            .is_none_or(|current| self.phase(&current.id) != ContainerPhase::Running)
-        {
+    async fn last_line(&self) -> Result<Vec<u8>, LogGap> {
+        if !self.current().is_some_and(|current| current.is_running()) {
             return Ok(Vec::new());
         }
         let params = LogParams {
@@ -153,14 +160,14 @@ impl Follower {
             ..LogParams::default()
         };
         let read = async {
-            let stream = self.api.log_stream(&self.pod, &params).await;
-            let mut stream = std::pin::pin!(stream.map_err(|error| error.to_string())?);
+            let mut stream = std::pin::pin!(self.api.log_stream(&self.pod, &params).await?);
             let mut line = Vec::new();
-            let read = futures::AsyncReadExt::read_to_end(&mut stream, &mut line).await;
-            read.map(|_| line).map_err(|error| error.to_string())
+            futures::AsyncReadExt::read_to_end(&mut stream, &mut line).await?;
+            Ok::<_, BoxError>(line)
         };
         let line = timeout(OPEN_TIMEOUT, Box::pin(read)).await;
-        line.map_err(|_| format!("the request for the log of {} timed out", self.pod))?
+        let line = line.unwrap_or_else(|_| Err(format!("the request for {} timed out", self.pod).into()));
+        line.map_err(|error| LogGap::Unreadable(error.to_string()))
     }
 }
 

@@ -13,12 +13,12 @@ use trialnet_model::link::ProbeBurst;
 use trialnet_model::record::RpcFailure;
 use trialnet_model::sync::lock;
 
-use super::{Inner, agent, describe, node_pods};
+use super::{Inner, REQUEST_TIMEOUT, agent, describe, node_pods};
 use crate::api::port_forward;
 use crate::lifecycle::node_agents::SYSTEM;
 
-/// Timeout for one request to an agent.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for one attempt at a request.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a busy cluster to open a port-forward to an agent, when a caller waits for the result. Other agents'
 /// leases are not renewed meanwhile.
 const PORT_FORWARD_TIMEOUT: Duration = Duration::from_secs(20);
@@ -28,26 +28,25 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The deadlines of a request to an agent.
 #[derive(Clone, Copy)]
 pub(super) struct Deadlines {
-    pub(super) deadline: Instant,
+    deadline: Instant,
     /// The deadline that applies while a busy cluster is still opening the port-forward.
-    pub(super) opening: Instant,
+    opening: Instant,
 }
 
 impl Deadlines {
-    pub(super) fn after(timeout: Duration) -> Self {
-        let deadline = Instant::now() + timeout;
-        Self {
-            deadline,
-            opening: deadline,
-        }
+    pub(super) const fn at(deadline: Instant) -> Self {
+        let opening = deadline;
+        Self { deadline, opening }
     }
 
-    pub(super) fn allowing_slow_connect(timeout: Duration) -> Self {
-        let opening = Instant::now() + timeout.max(PORT_FORWARD_TIMEOUT);
-        Self {
-            opening,
-            ..Self::after(timeout)
-        }
+    pub(super) fn after(timeout: Duration) -> Self {
+        Self::at(Instant::now() + timeout)
+    }
+
+    /// Returns the deadlines of a request whose caller waits for the result.
+    pub(super) fn allowing_slow_connect() -> Self {
+        let (deadline, opening) = (Instant::now() + REQUEST_TIMEOUT, Instant::now() + PORT_FORWARD_TIMEOUT);
+        Self { deadline, opening }
     }
 }
 
@@ -127,14 +126,14 @@ impl Inner {
         if agent.allowed.replace(pods.clone()).as_ref() != Some(&pods) {
             let (run, token) = (self.run.clone(), token(&self.key, &self.run, &pods));
             let hello = AgentRequest::Hello { run, pods, token };
-            agent.info = wire::decode(agent.connection.call(&hello, REQUEST_TIMEOUT).await??)?;
+            agent.info = wire::decode(agent.connection.call(&hello, CALL_TIMEOUT).await??)?;
         }
         // Some requests take time by design.
         let duration = match request {
             AgentRequest::ProbeConnections { timeout, .. } => Some(*timeout),
             _ => burst_of(request).and_then(|burst| burst.spread),
         };
-        let timeout = REQUEST_TIMEOUT + duration.unwrap_or_default().duration();
+        let timeout = CALL_TIMEOUT + duration.unwrap_or_default().duration();
         let reply = agent.connection.call(request, timeout).await??;
         Ok((agent, wire::decode(reply)?))
     }

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use itertools::Itertools as _;
 use trialnet_agent::node_agent::protocol::{CpuStressor, DelayRule, EgressLimit, LossRule, Rules};
-use trialnet_model::Stress;
-use trialnet_model::error::{InfraError, infra_error};
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkShape, PacketShape};
+use trialnet_model::{NodeName, Stress};
 
-use crate::api::watch::{self, NamespaceView, State};
+use crate::api::watch::{self, NamespaceView};
 
 /// A Service's pod selector and cluster IP. Replies to its clients have that IP as their source.
 pub(super) type ServiceAddress = (BTreeMap<String, String>, Ipv4Addr);
@@ -35,8 +36,50 @@ impl Target {
     }
 }
 
+/// The faults that the agents should apply.
+#[derive(Default)]
+pub(super) struct DesiredState {
+    pub(super) packets: Vec<PacketShape>,
+    /// Links whose packets are delayed in both directions.
+    pub(super) delayed: Vec<LinkShape>,
+    /// Paused nodes. A pause applies only to these containers, not to their replacements.
+    pub(super) paused: BTreeMap<NodeName, Target>,
+    /// For each node, the IDs of the containers in which its stressors started, and the stressors by fault ID.
+    pub(super) stressors: BTreeMap<NodeName, (Vec<String>, BTreeMap<String, Stress>)>,
+}
+
+impl DesiredState {
+    pub(super) fn is_empty(&self) -> bool {
+        self.packets.is_empty() && self.delayed.is_empty() && self.paused.is_empty() && self.stressors.is_empty()
+    }
+
+    /// Computes the rules of each pod, by UID.
+    pub(super) fn rules(
+        &self,
+        view: &NamespaceView,
+        services: &[ServiceAddress],
+    ) -> Result<BTreeMap<String, PlacedRules>, InfraError> {
+        let mut rules = packet_rules(view, services, &self.packets)?;
+        add_delays(view, services, &self.delayed, &mut rules)?;
+        for (node, target) in &self.paused {
+            let same = view.pod_of(node).is_some_and(|pod| pod.uid == target.pod);
+            if let Some(rules) = rules_of(&mut rules, view, node).filter(|_| same) {
+                rules.paused = target.ids();
+            }
+        }
+        for (node, (began, all)) in &self.stressors {
+            // A node without running containers gets its stressors when it returns.
+            let now = target(view, node, None).map(|target| target.ids()).unwrap_or_default();
+            if let Some(rules) = rules_of(&mut rules, view, node) {
+                rules.stressors = now.iter().flat_map(|id| container_stressors(id, began, all)).collect();
+            }
+        }
+        Ok(rules)
+    }
+}
+
 /// Computes the packet loss and rate limit rules of each pod, by UID, with its cluster node.
-pub(super) fn packet_rules(
+fn packet_rules(
     view: &NamespaceView,
     services: &[ServiceAddress],
     shapes: &[PacketShape],
@@ -71,24 +114,18 @@ pub(super) fn packet_rules(
 }
 
 /// Adds the rules for delayed links to `rules`.
-pub(super) fn add_delays(
+fn add_delays(
     view: &NamespaceView,
     services: &[ServiceAddress],
-    slow: &[LinkShape],
+    delayed: &[LinkShape],
     rules: &mut BTreeMap<String, PlacedRules>,
 ) -> Result<(), InfraError> {
-    for LinkShape {
-        link, latency, jitter, ..
-    } in slow
-    {
+    for shape in delayed {
+        let (link, latency, jitter) = (&shape.link, shape.latency, shape.jitter);
         for (from, to) in [(&link.from, &link.to), (&link.to, &link.from)] {
             let from = addresses(view, services, from)?;
             if let Some(rules) = rules_of(rules, view, to).filter(|_| !from.is_empty()) {
-                rules.delays.push(DelayRule {
-                    from,
-                    latency: *latency,
-                    jitter: *jitter,
-                });
+                rules.delays.push(DelayRule { from, latency, jitter });
             }
         }
     }
@@ -96,22 +133,18 @@ pub(super) fn add_delays(
 }
 
 /// Returns the stressors that apply to a container. `began` lists the containers in which they started.
-pub(super) fn container_stressors(
-    container: &str,
-    began: &[String],
-    all: &BTreeMap<String, Stress>,
-) -> Vec<CpuStressor> {
+fn container_stressors(container: &str, began: &[String], all: &BTreeMap<String, Stress>) -> Vec<CpuStressor> {
     let is_kept = |(_, stress): &(&String, &Stress)| !stress.drops || began.iter().any(|id| id == container);
-    let busy = |(fault, stress): (&String, &Stress)| CpuStressor {
+    let stressor = |(fault, stress): (&String, &Stress)| CpuStressor {
         container: container.to_owned(),
         fault: fault.clone(),
         cpu: stress.cpu,
     };
-    all.iter().filter(is_kept).map(busy).collect()
+    all.iter().filter(is_kept).map(stressor).collect()
 }
 
 /// Returns the rules of a node's pod, creating the entry if needed; `None` if the pod is not scheduled.
-pub(super) fn rules_of<'a>(
+fn rules_of<'a>(
     rules: &'a mut BTreeMap<String, PlacedRules>,
     view: &NamespaceView,
     node: &str,
@@ -123,34 +156,22 @@ pub(super) fn rules_of<'a>(
 }
 
 /// Locates the running containers of a node, or the container of one component.
-pub(super) fn target(view: &NamespaceView, node: &str, component: Option<&str>) -> Result<Target, String> {
-    let pod = view.pod_of(node).ok_or("the node has no pod")?;
-    let host = pod.host.clone().ok_or("its pod is not scheduled yet")?;
-    let runs = |container: &&watch::Container| {
-        let selected = component.is_none_or(|component| container.name == component);
-        selected && !container.init && matches!(container.state, State::Running { .. })
-    };
-    let running = pod.containers.iter().filter(runs);
-    let containers: Vec<_> = running
-        .map(|container| {
-            (
-                container.name.clone(),
-                watch::strip_runtime_prefix(&container.id).to_owned(),
-            )
-        })
+pub(super) fn target(view: &NamespaceView, node: &str, component: Option<&str>) -> Result<Target, InfraError> {
+    let failed = |message: String| InfraError::new(InfraCode::Io, message).on_node(node);
+    let scheduled = view.pod_of(node).and_then(|pod| Some((pod, pod.host.clone()?)));
+    let (pod, host) = scheduled.ok_or_else(|| failed(format!("{node} has no scheduled pod")))?;
+    let containers: Vec<_> = (pod.main_containers())
+        .filter(|one| one.is_running() && component.is_none_or(|component| one.name == component))
+        .map(|one| (one.name.clone(), watch::strip_runtime_prefix(&one.id).to_owned()))
         .collect();
     if containers.is_empty() {
-        let all: Vec<_> = pod.containers.iter().map(|container| container.name.as_str()).collect();
-        return Err(format!(
-            "no matching container is running (the pod has {})",
-            all.join(", ")
-        ));
+        let all = pod.containers.iter().map(|container| &container.name).join(", ");
+        return Err(failed(format!(
+            "no matching container of {node} is running (the pod has {all})"
+        )));
     }
-    Ok(Target {
-        host,
-        pod: pod.uid.clone(),
-        containers,
-    })
+    let pod = pod.uid.clone();
+    Ok(Target { host, pod, containers })
 }
 
 /// Returns the source addresses of a node's packets: its pod IP, and the IPs of Services that select no other node.
@@ -162,19 +183,16 @@ pub(super) fn addresses(
     let Some(pod) = view.pod_of(node) else {
         return Ok(Vec::new());
     };
-    let cannot = |observed: String| {
-        let expected = "pods with their own IPv4 addresses, which packet faults require";
-        infra_error("infra/agent-unsupported", expected, observed)
+    let cannot = |reason: String| {
+        let message = format!("packet faults need pods with their own IPv4 addresses, but {node} {reason}");
+        InfraError::new(InfraCode::AgentUnsupported, message)
     };
     if pod.host_network {
-        return Err(cannot(format!(
-            "{node} uses the host network, so its traffic cannot be distinguished from other traffic on its cluster \
-             node"
-        )));
+        return Err(cannot("uses the host network".to_owned()));
     }
     let mut addresses = Vec::new();
     if let Some(ip) = &pod.ip {
-        addresses.push(ip.parse().map_err(|_| cannot(format!("{node} has the address {ip}")))?);
+        addresses.push(ip.parse().map_err(|_| cannot(format!("has the address {ip}")))?);
     }
     let selects = |selector: &BTreeMap<String, String>, pod: &watch::Pod| {
         selector.iter().all(|(key, value)| pod.labels.get(key) == Some(value))
@@ -191,6 +209,7 @@ pub(super) fn addresses(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::watch::State;
 
     #[test]
     fn stressors_apply_to_replacement_containers_unless_dropped() {
@@ -298,11 +317,11 @@ mod tests {
     #[test]
     fn ipv6_and_host_network_pods_are_rejected() {
         let failed = packet_rules(&view(), &[], &[shape("d", "a", 0.5)]).unwrap_err();
-        assert_eq!(failed.code, "infra/agent-unsupported", "{failed}");
+        assert_eq!(failed.code(), InfraCode::AgentUnsupported, "{failed}");
         let mut shared = view();
         shared.pods.get_mut("a-0").unwrap().host_network = true;
         let failed = packet_rules(&shared, &[], &[shape("b", "a", 0.5)]).unwrap_err();
-        assert_eq!(failed.code, "infra/agent-unsupported", "{failed}");
+        assert_eq!(failed.code(), InfraCode::AgentUnsupported, "{failed}");
     }
 
     #[test]
@@ -314,12 +333,11 @@ mod tests {
             image: String::new(),
             id: format!("containerd://{name}"),
             restarts: 0,
-            ready: true,
             state,
             last: None,
             initial_restarts: 0,
         };
-        let running = || State::Running { since: None };
+        let running = || State::Running;
         let waiting = State::Waiting {
             reason: String::new(),
             message: String::new(),
@@ -334,8 +352,8 @@ mod tests {
             pod: "uid-a".to_owned(),
             containers: vec![("core".to_owned(), "core".to_owned())],
         };
-        assert_eq!(target(&view, "a", None), Ok(expected.clone()));
-        assert_eq!(target(&view, "a", Some("core")), Ok(expected));
+        assert_eq!(target(&view, "a", None).unwrap(), expected);
+        assert_eq!(target(&view, "a", Some("core")).unwrap(), expected);
         assert!(target(&view, "a", Some("side")).is_err());
         assert!(target(&view, "c", None).is_err());
         assert!(target(&view, "unknown", None).is_err());

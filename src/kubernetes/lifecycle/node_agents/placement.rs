@@ -16,22 +16,12 @@ use trialnet_model::sync::lock;
 use super::{NAME, SYSTEM};
 use crate::api::watch::{NamespaceView, PodWatcher};
 use crate::api::{Api, Cause, Failure};
+use crate::objects::node_agents::affinity;
 
 /// The prefix of a run's annotation. The run ID follows; the value is a comma-separated list of cluster nodes.
 const HOSTS: &str = "hosts.trialnet.dev/";
 /// Delay before retrying after an error.
 const RETRY: Duration = Duration::from_millis(500);
-
-/// Returns the affinity that selects exactly these cluster nodes.
-pub(super) fn affinity(hosts: &BTreeSet<&str>) -> Value {
-    let term = |host| json!({ "matchFields": [{ "key": "metadata.name", "operator": "In", "values": [host] }] });
-    let mut terms: Vec<Value> = hosts.iter().map(term).collect();
-    if terms.is_empty() {
-        // The list must not be empty. An empty term matches no cluster node.
-        terms.push(json!({}));
-    }
-    json!({ "nodeAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": terms } } })
-}
 
 /// Keeps the list of `run` equal to the cluster nodes of `pods`. Never returns; `error` holds the last failure.
 pub(crate) async fn follow(api: &Api, run: &str, mut pods: PodWatcher, error: &Mutex<Option<String>>) {
@@ -43,7 +33,7 @@ pub(crate) async fn follow(api: &Api, run: &str, mut pods: PodWatcher, error: &M
             pods.changed().await;
             continue;
         }
-        let updated = Box::pin(update(api, Some((run, &desired)))).await;
+        let updated = update(api, Some((run, &desired))).await;
         *lock(error) = updated.as_ref().err().map(Failure::to_string);
         match updated {
             Ok(()) => placed = desired,

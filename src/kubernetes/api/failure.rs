@@ -1,0 +1,245 @@
+//! Failed API calls, classified by their cause.
+
+use std::fmt;
+use std::time::Duration;
+
+use http::StatusCode;
+use kube::core::{ApiResource, Status};
+use trialnet_model::NodeName;
+use trialnet_model::error::{InfraCode, InfraError, with_causes};
+
+use super::kubectl;
+
+/// Why a call failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// RBAC denied the call, or the credentials were rejected.
+    Forbidden,
+    /// A ResourceQuota rejected the object.
+    Quota,
+    /// Another admission rule rejected the object.
+    Refused,
+    /// The namespace still lacks the service account that pods need.
+    NoServiceAccount,
+    /// The namespace is being deleted.
+    NamespaceGone,
+    /// The object is invalid.
+    Invalid,
+    /// The object or its kind does not exist.
+    Missing,
+    /// The object was modified concurrently, or a precondition does not hold.
+    Conflict,
+    /// A disruption budget forbids the eviction.
+    EvictionRefused,
+    /// The server is reachable but cannot serve the request.
+    Busy,
+    /// The server does not respond.
+    Unreachable,
+}
+
+impl Cause {
+    /// Returns the stable finding code.
+    #[must_use]
+    pub const fn code(self) -> InfraCode {
+        match self {
+            Self::Forbidden => InfraCode::ClusterForbidden,
+            Self::Quota => InfraCode::Quota,
+            Self::Refused | Self::NoServiceAccount => InfraCode::ObjectRefused,
+            Self::NamespaceGone => InfraCode::NamespaceGone,
+            Self::Invalid => InfraCode::ObjectInvalid,
+            Self::Missing => InfraCode::ObjectMissing,
+            Self::Conflict => InfraCode::ObjectConflict,
+            Self::EvictionRefused => InfraCode::EvictionRefused,
+            Self::Busy => InfraCode::ClusterBusy,
+            Self::Unreachable => InfraCode::ClusterUnreachable,
+        }
+    }
+
+    /// Returns whether the same call may succeed later.
+    #[must_use]
+    pub const fn is_transient(self) -> bool {
+        matches!(self, Self::Busy | Self::Unreachable | Self::Conflict)
+    }
+}
+
+/// A failed API call.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("cannot {operation}: {message}")]
+pub struct Failure {
+    /// The cause of the failure.
+    pub cause: Cause,
+    /// The error message from the server or the connection.
+    pub message: String,
+    /// The verb and its object.
+    operation: String,
+    /// The node that the object belongs to.
+    node: Option<NodeName>,
+    /// A kubectl command that shows more.
+    diagnostic_command: String,
+}
+
+impl From<Failure> for InfraError {
+    fn from(failure: Failure) -> Self {
+        let error = Self::new(failure.cause.code(), failure.to_string());
+        super::on_node(error, failure.node).with_help(format!("for details, run `{}`", failure.diagnostic_command))
+    }
+}
+
+/// The operation that a call performs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verb {
+    Apply,
+    Create,
+    Get,
+    List,
+    Delete,
+    DeleteAll,
+    Merge,
+    /// A merge patch with a `resourceVersion` or `uid` precondition.
+    ConditionalMerge,
+    Evict,
+}
+
+impl Verb {
+    /// Returns the verb for messages, and the RBAC verb.
+    const fn names(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Apply => ("apply", "patch"),
+            Self::Create => ("create", "create"),
+            Self::Get => ("read", "get"),
+            Self::List => ("list", "list"),
+            Self::Delete => ("delete", "delete"),
+            Self::DeleteAll => ("delete", "deletecollection"),
+            Self::Merge | Self::ConditionalMerge => ("patch", "patch"),
+            Self::Evict => ("evict", "create --subresource=eviction"),
+        }
+    }
+}
+
+/// The verb and target of a call.
+pub(super) struct Operation<'a> {
+    pub(super) verb: Verb,
+    pub(super) resource: ApiResource,
+    pub(super) namespace: Option<&'a str>,
+    /// The object's name; empty for a whole collection.
+    pub(super) name: &'a str,
+    pub(super) node: Option<&'a str>,
+}
+
+impl Operation<'_> {
+    /// Returns the failure of this call in the cluster of the kubeconfig context.
+    pub(super) fn failure(&self, context: Option<&str>, cause: Cause, message: impl Into<String>) -> Failure {
+        let (plural, namespace) = (&self.resource.plural, self.namespace);
+        let (namespace, arguments) = match cause {
+            Cause::Forbidden => (namespace, format!("auth can-i {} {plural}", self.verb.names().1)),
+            Cause::Quota => (namespace, "describe resourcequota".to_owned()),
+            Cause::NoServiceAccount => (namespace, "get serviceaccounts".to_owned()),
+            Cause::Unreachable => (None, "cluster-info".to_owned()),
+            Cause::Busy => (None, "get --raw '/readyz?verbose'".to_owned()),
+            Cause::NamespaceGone => (
+                None,
+                format!("get namespace {} -o yaml", namespace.unwrap_or(self.name)),
+            ),
+            Cause::EvictionRefused => (namespace, "get poddisruptionbudget".to_owned()),
+            Cause::Invalid | Cause::Refused | Cause::Conflict | Cause::Missing => (
+                namespace,
+                format!("get {} -o yaml", format!("{plural} {}", self.name).trim_end()),
+            ),
+        };
+        Failure {
+            cause,
+            message: message.into(),
+            operation: self.to_string(),
+            node: self.node.map(str::to_owned),
+            diagnostic_command: kubectl(context, namespace, &arguments),
+        }
+    }
+}
+
+impl fmt::Display for Operation<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (verb, _) = self.verb.names();
+        match self.name {
+            "" => write!(f, "{verb} {}", self.resource.plural)?,
+            name => write!(f, "{verb} {} {name}", self.resource.kind)?,
+        }
+        self.namespace.map_or(Ok(()), |namespace| write!(f, " in {namespace}"))
+    }
+}
+
+/// One failed attempt.
+pub(super) struct AttemptError {
+    pub(super) cause: Cause,
+    pub(super) message: String,
+    /// The minimum delay before a retry; `None`: do not retry.
+    pub(super) retry_after: Option<Duration>,
+}
+
+impl AttemptError {
+    /// A failure that is retried after the usual backoff.
+    pub(super) const fn transient(cause: Cause, message: String) -> Self {
+        let retry_after = Some(Duration::ZERO);
+        Self {
+            cause,
+            message,
+            retry_after,
+        }
+    }
+
+    pub(super) fn from_connection(error: &kube::Error) -> Self {
+        let mut failed = Self::transient(Cause::Unreachable, with_causes(error));
+        // A credential plugin failed or returned no credentials.
+        if let kube::Error::Auth(_) = error {
+            (failed.cause, failed.retry_after) = (Cause::Forbidden, None);
+        }
+        failed
+    }
+
+    /// Classifies a response by status and message, as returned by Kubernetes 1.33 to 1.37.
+    pub(super) fn from_response(verb: Verb, status: StatusCode, wait: Option<Duration>, body: &[u8]) -> Self {
+        let parsed: Status = serde_json::from_slice(body).unwrap_or_default();
+        let message = match parsed.message.as_str() {
+            "" => String::from_utf8_lossy(body).trim().to_owned(),
+            message => message.to_owned(),
+        };
+        let has = |needle: &str| message.contains(needle);
+        let details = parsed.details.as_ref();
+        let has_cause = |reason: &str| details.is_some_and(|details| details.causes.iter().any(|c| c.reason == reason));
+        let requested_delay = wait.or_else(|| {
+            let seconds = details.map_or(0, |details| details.retry_after_seconds);
+            (seconds > 0).then(|| Duration::from_secs(seconds.into()))
+        });
+        let transient = Some(requested_delay.unwrap_or_default());
+        let writes = matches!(verb, Verb::Apply | Verb::Merge);
+        let (cause, retry_after) = match status.as_u16() {
+            401 => (Cause::Forbidden, None),
+            // Right after a namespace is created, its quota status and service account may not exist yet.
+            403 if has("status unknown for quota") => (Cause::Quota, transient),
+            403 if has("error looking up service account") => (Cause::NoServiceAccount, transient),
+            403 if has("exceeded quota") || has("failed quota") => (Cause::Quota, None),
+            403 if has_cause("NamespaceTerminating") || has("because it is being terminated") => {
+                (Cause::NamespaceGone, None)
+            }
+            403 if message.is_empty() || (has(" cannot ") && has(" resource ")) => (Cause::Forbidden, None),
+            403 => (Cause::Refused, None),
+            404 => (Cause::Missing, None),
+            409 => (Cause::Conflict, writes.then_some(Duration::ZERO)),
+            429 if verb == Verb::Evict && has_cause("DisruptionBudget") => (Cause::EvictionRefused, None),
+            429 => (Cause::Busy, transient),
+            500 if has("not declared in schema") => (Cause::Invalid, None),
+            500..=599 => (Cause::Busy, transient),
+            _ => (Cause::Invalid, None),
+        };
+        Self {
+            cause,
+            message: format!("{} {message}", status.as_u16()).trim_end().to_owned(),
+            retry_after,
+        }
+    }
+}
+
+/// Parses `Retry-After` in seconds (RFC 9110, 10.2.3). API servers do not use the date form.
+pub(super) fn retry_after(headers: &http::HeaderMap) -> Option<Duration> {
+    let seconds = headers.get(http::header::RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
+    Some(Duration::from_secs(seconds))
+}

@@ -1,0 +1,93 @@
+//! Saves a namespace's objects in the run directory, as `objects/<kind>.<name>.yaml`.
+
+use std::io;
+use std::path::Path;
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, PersistentVolumeClaim, Pod, ResourceQuota, Secret, Service};
+use kube::ResourceExt as _;
+use serde_json::{Value, json};
+use trialnet_model::error::BoxError;
+
+use crate::api::{Api, Kind};
+
+/// Saves the run's objects in a namespace, with Secret values redacted. Returns an error for each kind of object that
+/// could not be saved.
+pub async fn dump(api: &Api, namespace: &str, dir: &Path) -> Vec<BoxError> {
+    let own = async {
+        let found = api.get::<Namespace>(None, namespace).await?;
+        Ok(found.iter().try_for_each(|found| write(found, namespace, dir))?)
+    };
+    let results: [_; 8] = tokio::join!(
+        own,
+        dump_kind::<Pod>(api, namespace, dir),
+        dump_kind::<StatefulSet>(api, namespace, dir),
+        dump_kind::<PersistentVolumeClaim>(api, namespace, dir),
+        dump_kind::<Service>(api, namespace, dir),
+        dump_kind::<ConfigMap>(api, namespace, dir),
+        dump_kind::<Secret>(api, namespace, dir),
+        dump_kind::<ResourceQuota>(api, namespace, dir),
+    )
+    .into();
+    results.into_iter().filter_map(Result::err).collect()
+}
+
+async fn dump_kind<K: Kind>(api: &Api, namespace: &str, dir: &Path) -> Result<(), BoxError> {
+    let objects = api.list::<K>(Some(namespace), "").await?;
+    Ok((objects.iter()).try_for_each(|object| write(object, &object.name_any(), dir))?)
+}
+
+/// Saves the last known state of a deleted pod, which the API server no longer has.
+pub(super) fn dump_deleted_pod(pod: &Pod, dir: &Path) -> io::Result<()> {
+    let uid = pod.uid().unwrap_or_default();
+    let short_uid = uid.split('-').next().unwrap_or_default();
+    write(pod, &format!("{}.{short_uid}", pod.name_any()), dir)
+}
+
+fn write<K: Kind>(object: &K, name: &str, dir: &Path) -> io::Result<()> {
+    let kind = K::kind(&()).to_lowercase();
+    let mut value = json!(object);
+    for (parent, key) in [
+        ("/metadata", "managedFields"),
+        // kubectl copies the whole object into this annotation, including secret data.
+        (
+            "/metadata/annotations",
+            "kubectl.kubernetes.io/last-applied-configuration",
+        ),
+    ] {
+        if let Some(Value::Object(fields)) = value.pointer_mut(parent) {
+            fields.remove(key);
+        }
+    }
+    // The API server returns `stringData` as part of `data`.
+    if let Some(Value::Object(data)) = value.get_mut("data").filter(|_| kind == "secret") {
+        data.values_mut().for_each(|value| *value = json!("not shown"));
+    }
+    let dir = dir.join("objects");
+    fs_err::create_dir_all(&dir)?;
+    let text = serde_saphyr::to_string(&value).map_err(io::Error::other)?;
+    fs_err::write(dir.join(format!("{kind}.{name}.yaml")), text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secret_values_are_redacted() {
+        let secret: Secret = serde_json::from_value(json!({
+            "metadata": { "name": "keys", "managedFields": [{}], "annotations": {
+                "kubectl.kubernetes.io/last-applied-configuration": "c2VjcmV0", "other": "kept" } },
+            "data": { "f0": "c2VjcmV0" },
+        }))
+        .unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        write(&secret, "keys", dir.path()).unwrap();
+        let text = std::fs::read_to_string(dir.path().join("objects/secret.keys.yaml")).unwrap();
+        assert!(!text.contains("c2VjcmV0") && !text.contains("managedFields"), "{text}");
+        assert!(
+            text.contains("kind: Secret") && text.contains("f0: not shown") && text.contains("other: kept"),
+            "{text}"
+        );
+    }
+}

@@ -1,0 +1,215 @@
+//! Follows one component's log across stream interruptions, container restarts and pod replacements.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::Timestamp;
+use kube::api::{Api, LogParams};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use trialnet_model::sync::lock;
+
+use super::OPEN_TIMEOUT;
+use super::file::{Log, StreamEnd, copy};
+use super::sync::{LogGap, Progress};
+use crate::api::watch::{Container, PodWatcher};
+
+/// Delay between attempts to open a stream. Also the time allowed for the watch to report that a container exited.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// How long a stream continues after its container was replaced. A force-deleted container keeps running for a while.
+const REPLACED_GRACE: Duration = Duration::from_secs(2);
+/// How long streams continue after a stop is requested.
+const STOP_GRACE: Duration = Duration::from_millis(200);
+/// Attempts to read the remaining log of an exited container.
+const ATTEMPTS: usize = 4;
+
+/// Reads the successive containers of one component into one file.
+#[derive(Clone, Debug)]
+pub(super) struct Follower {
+    pub(super) api: Api<Pod>,
+    pub(super) pods: PodWatcher,
+    pub(super) node: String,
+    pub(super) pod: String,
+    pub(super) container: String,
+    pub(super) path: PathBuf,
+    pub(super) stop: CancellationToken,
+    pub(super) from: Option<Timestamp>,
+    pub(super) progress: Arc<Mutex<Progress>>,
+}
+
+/// The state of a container relative to its pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ContainerPhase {
+    /// The pod's current container, running.
+    Running,
+    /// The pod's current container, exited.
+    Exited,
+    /// Replaced by a newer container; its log is still available.
+    Previous,
+    /// Its log is no longer available.
+    Lost,
+}
+
+impl Follower {
+    /// Reads all containers until a stop is requested. Fails with the first reason why lines may be missing.
+    pub(super) async fn run(self) -> Result<(), LogGap> {
+        let followed = self.read_all().await;
+        followed.inspect_err(|gap| lock(&self.progress).record_gap(gap.clone()))
+    }
+
+    async fn read_all(&self) -> Result<(), LogGap> {
+        let mut log = Log::open(&self.path, Arc::clone(&self.progress))?;
+        let mut done = String::new();
+        let mut missing = None;
+        while let Some(container) = self.next_container(&done).await {
+            let former = container.last.as_ref().map(|last| last.id.clone());
+            // The previous container was missed, or was not read to its end.
+            if let Some(former) = former.filter(|former| !former.is_empty() && *former != done) {
+                missing = missing.or(self.read(&former, &mut log).await?);
+            }
+            done = container.id;
+            missing = missing.or(self.read(&done, &mut log).await?);
+            if let Some(reason) = &missing {
+                lock(&self.progress).record_gap(reason.clone());
+            }
+        }
+        missing.map_or(Ok(()), Err)
+    }
+
+    /// Reads the current log of a failed init container.
+    pub(super) async fn read_failed_init(self) -> Result<(), LogGap> {
+        let mut log = Log::open(&self.path, Arc::default())?;
+        for _ in 0..ATTEMPTS {
+            if let StreamEnd::Eof = self.stream(&mut log, ContainerPhase::Exited, false).await? {
+                break;
+            }
+            sleep(RETRY_DELAY).await;
+        }
+        Ok(())
+    }
+
+    /// Waits for the next container to start. Returns `None` if a stop was requested and there is no new container.
+    async fn next_container(&self, done: &str) -> Option<Container> {
+        let mut pods = self.pods.clone();
+        loop {
+            let stopped = self.stop.is_cancelled();
+            let current = self
+                .current()
+                .filter(|container| !container.id.is_empty() && container.id != done);
+            if current.is_some() || stopped {
+                return current;
+            }
+            self.stop.run_until_cancelled(pods.changed()).await;
+        }
+    }
+
+    pub(super) fn current(&self) -> Option<Container> {
+        self.pods.with_view(|view| {
+            let pod = view.pods.get(&self.pod).or_else(|| view.pod_of(&self.node))?;
+            pod.container(&self.container).cloned()
+        })
+    }
+
+    fn phase(&self, id: &str) -> ContainerPhase {
+        match self.current() {
+            Some(current) if current.id == id && current.is_running() => ContainerPhase::Running,
+            Some(current) if current.id == id => ContainerPhase::Exited,
+            Some(current) if current.last.as_ref().is_some_and(|last| last.id == id) => ContainerPhase::Previous,
+            _ => ContainerPhase::Lost,
+        }
+    }
+
+    /// Reads a container's log to its end. Returns `Some(reason)` if the last lines may be missing. Fails only on file
+    /// errors.
+    async fn read(&self, id: &str, log: &mut Log) -> io::Result<Option<LogGap>> {
+        let mut attempts = 0;
+        let mut ended = false;
+        log.has_current_lines = false;
+        loop {
+            let phase = self.phase(id);
+            if phase == ContainerPhase::Lost {
+                if !ended {
+                    lock(&self.progress).cut_off();
+                }
+                return Ok(None);
+            }
+            let stopped = self.stop.is_cancelled();
+            let follow = phase == ContainerPhase::Running && !stopped;
+            let stream = self.stream(log, phase, follow);
+            let end = if follow {
+                tokio::select! {
+                    end = stream => end?,
+                    () = self.wait_until_replaced(id) => StreamEnd::Cancelled,
+                    () = self.wait_for_stop() => StreamEnd::Cancelled,
+                }
+            } else {
+                stream.await?
+            };
+            match end {
+                // Only a read after the container exited is known to be complete.
+                StreamEnd::Eof if !follow => return Ok(None),
+                StreamEnd::Eof => ended = true,
+                StreamEnd::Cancelled => ended = false,
+                StreamEnd::Broken(reason) if !follow => {
+                    attempts += 1;
+                    if attempts >= ATTEMPTS {
+                        // The kubelet removes old containers, but a log that was followed to its end is complete
+                        // anyway.
+                        return Ok((!ended).then_some(LogGap::Unreadable(reason)));
+                    }
+                }
+                StreamEnd::Broken(_) => ended = false,
+            }
+            if !stopped {
+                self.wait_for_phase_change(id, phase).await;
+            }
+        }
+    }
+
+    /// Waits briefly for the watch to report a new phase of this container.
+    async fn wait_for_phase_change(&self, id: &str, from: ContainerPhase) {
+        let mut pods = self.pods.clone();
+        let moved = async {
+            while self.phase(id) == from {
+                pods.changed().await;
+            }
+        };
+        drop(timeout(RETRY_DELAY, moved).await);
+    }
+
+    /// Resolves a grace period after the container is replaced.
+    async fn wait_until_replaced(&self, id: &str) {
+        let mut pods = self.pods.clone();
+        while matches!(self.phase(id), ContainerPhase::Running | ContainerPhase::Exited) {
+            pods.changed().await;
+        }
+        sleep(REPLACED_GRACE).await;
+    }
+
+    async fn wait_for_stop(&self) {
+        self.stop.cancelled().await;
+        sleep(STOP_GRACE).await;
+    }
+
+    /// Opens a stream and writes its new lines. Fails only on file errors.
+    async fn stream(&self, log: &mut Log, phase: ContainerPhase, follow: bool) -> io::Result<StreamEnd> {
+        let params = LogParams {
+            container: Some(self.container.clone()),
+            follow,
+            previous: phase == ContainerPhase::Previous,
+            since_time: log.since().or(self.from),
+            timestamps: true,
+            ..LogParams::default()
+        };
+        let opened = timeout(OPEN_TIMEOUT, Box::pin(self.api.log_stream(&self.pod, &params))).await;
+        let stream = match opened {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(error)) => return Ok(StreamEnd::Broken(error.to_string())),
+            Err(_) => return Ok(StreamEnd::Broken("timed out opening the log stream".to_owned())),
+        };
+        copy(std::pin::pin!(stream), log, follow).await
+    }
+}

@@ -1,0 +1,342 @@
+//! Detects errors that keep a pod from running and that waiting will not resolve: a missing image, a crash loop,
+//! insufficient capacity and so on. A crash that a step causes is not an error, so callers must skip nodes with an
+//! active fault.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use trialnet_model::NodeName;
+use trialnet_model::error::{InfraCode, InfraError};
+
+use super::{Container, Event, NamespaceView, Pod, State};
+use crate::api::{kubectl, on_node};
+
+/// How long a pod may be unschedulable before that is an error. Terminating pods may free capacity meanwhile.
+const UNSCHEDULABLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a pod may wait for a claim with immediate binding, as in minikube's storage class, where provisioning takes
+/// several seconds.
+const UNBOUND_CLAIM_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an operation that the kubelet retries (a volume, a sandbox) may keep failing.
+const STUCK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// An error that keeps a pod from running.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PodError {
+    pub(crate) code: InfraCode,
+    pub(crate) node: Option<NodeName>,
+    /// What is wrong with the pod.
+    pub(crate) message: String,
+    /// Where to find details.
+    help: String,
+    /// The container whose log has details.
+    pub(crate) crashed: Option<CrashedContainer>,
+}
+
+/// A container that exited.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CrashedContainer {
+    /// Its pod.
+    pub pod: String,
+    /// Its name.
+    pub container: String,
+    /// Whether it has been restarted since.
+    pub restarted: bool,
+}
+
+impl PodError {
+    const fn new(code: InfraCode, node: Option<NodeName>, message: String) -> Self {
+        Self {
+            code,
+            node,
+            message,
+            help: String::new(),
+            crashed: None,
+        }
+    }
+}
+
+impl From<PodError> for InfraError {
+    fn from(error: PodError) -> Self {
+        on_node(Self::new(error.code, error.message), error.node).with_help(error.help)
+    }
+}
+
+impl Pod {
+    /// Returns an error whose message is this pod's name followed by `predicate`.
+    fn error(&self, code: InfraCode, predicate: &str) -> PodError {
+        PodError::new(code, self.node.clone(), format!("pod {} {predicate}", self.name))
+    }
+}
+
+impl NamespaceView {
+    /// Returns the error that keeps a node from running. The node must have no active fault.
+    #[must_use]
+    pub fn diagnose_node(&self, node: &str, now: Instant) -> Option<PodError> {
+        let (found, kind, name) = match self.pod_of(node) {
+            Some(pod) => (diagnose_pod(pod, &self.events, now)?, "pod", pod.name.as_str()),
+            None => (creation_error(node, &self.events, now)?, "statefulset", node),
+        };
+        let mut help = self.describe_hint(kind, name);
+        // This error ends the run and its namespace is deleted, so point to the saved copies.
+        if self.bindings.is_none() {
+            help = format!("{help}; see objects/{kind}.{name}.yaml and events.jsonl in the run directory");
+        }
+        Some(PodError { help, ..found })
+    }
+
+    /// Returns the error that keeps a pod from running.
+    #[must_use]
+    pub fn diagnose_pod(&self, pod: &Pod, now: Instant) -> Option<PodError> {
+        let found = diagnose_pod(pod, &self.events, now)?;
+        let help = self.describe_hint("pod", &pod.name);
+        Some(PodError { help, ..found })
+    }
+
+    fn describe_hint(&self, kind: &str, name: &str) -> String {
+        let command = kubectl(self.context.as_deref(), Some(&self.namespace), "describe");
+        format!("for details, run: {command} {kind} {name}")
+    }
+
+    /// Returns the first eviction of a pod of the run by its kubelet, which evicts under disk or memory pressure. The
+    /// event outlives the pod, and evictions through the API (`kill`, `drain`) do not cause it.
+    #[must_use]
+    pub fn eviction(&self) -> Option<InfraError> {
+        let is_eviction = |event: &&Event| event.reason == "Evicted" && event.kind == "Pod" && !event.predates_run;
+        self.events.iter().filter(is_eviction).find_map(|event| {
+            let pod = self.run_pods().find(|pod| pod.uid == event.uid);
+            let message = format!("the kubelet evicted pod {}: {}", event.name, event.message.trim());
+            let error = on_node(
+                InfraError::new(InfraCode::Evicted, message),
+                pod.and_then(|pod| pod.node.clone()),
+            );
+            (pod.is_some() || self.bindings.is_none()).then_some(error)
+        })
+    }
+
+    /// Describes what the nodes' pods are still waiting for.
+    pub(crate) fn describe_pending(&self) -> String {
+        let of_container = |Container { name, init, state, .. }: &Container| match state {
+            State::Waiting { reason, .. } if reason.is_empty() => Some(format!("{name} has not started")),
+            State::Waiting { reason, .. } => Some(format!("{name} is in {reason}")),
+            State::Running if *init => Some(format!("{name} is running")),
+            State::Running | State::Terminated(_) => None,
+        };
+        let of_pod = |pod: &Pod| {
+            let reason = match (&pod.unschedulable, &pod.host) {
+                (Some((_, message)), _) => message.clone(),
+                (None, None) => "not scheduled yet".to_owned(),
+                (None, Some(_)) => pod.containers.iter().find_map(of_container)?,
+            };
+            Some(format!("{}: {reason}", pod.node.as_ref()?))
+        };
+        let waiting: Vec<String> = self.pods.values().filter_map(of_pod).collect();
+        match waiting.as_slice() {
+            [] if self.pods.is_empty() => "no pod exists yet".to_owned(),
+            [] => "all containers are running, but not all supervisors have responded".to_owned(),
+            waiting => waiting.join(", "),
+        }
+    }
+}
+
+/// Returns how long a pod with this scheduler message may stay unschedulable.
+fn scheduling_timeout(message: &str) -> Duration {
+    match message.contains("unbound immediate PersistentVolumeClaims") {
+        true => UNBOUND_CLAIM_TIMEOUT,
+        false => UNSCHEDULABLE_TIMEOUT,
+    }
+}
+
+/// Returns the error that keeps a pod from running, if waiting will not resolve it.
+fn diagnose_pod<'a>(pod: &Pod, events: impl IntoIterator<Item = &'a Event>, now: Instant) -> Option<PodError> {
+    if pod.deleting {
+        return None;
+    }
+    if let Some((reason, message)) = &pod.reason {
+        return Some(pod.error(InfraCode::Evicted, &format!("was evicted: {reason}: {message}")));
+    }
+    if let Some(found) = pod
+        .containers
+        .iter()
+        .find_map(|container| diagnose_container(pod, container))
+    {
+        return Some(found);
+    }
+    if let Some((since, message)) = &pod.unschedulable
+        && (now.saturating_duration_since(*since) >= scheduling_timeout(message) || never_fits(message))
+    {
+        return Some(pod.error(InfraCode::Unschedulable, &format!("cannot be scheduled: {message}")));
+    }
+    if pod.has_started() {
+        return None;
+    }
+    let claim = format!("-{}", pod.name);
+    let stuck = |event: &&Event| {
+        let own = event.uid == pod.uid || event.kind == "PersistentVolumeClaim" && event.name.ends_with(&claim);
+        // The API server does not know yet that the pod is on this cluster node. The kubelet retries.
+        let early = event.message.contains("no relationship found between node") || is_transient(&event.message);
+        let stuck = match failure_threshold(&event.reason) {
+            Some(tries) => event.count >= tries,
+            None => now.saturating_duration_since(event.received) >= STUCK_TIMEOUT,
+        };
+        own && event.warning && !event.predates_run && !early && stuck
+    };
+    events.into_iter().filter(stuck).find_map(|event| {
+        let (code, missing) = match event.reason.as_str() {
+            "FailedMount" | "FailedAttachVolume" | "ProvisioningFailed" | "VolumeFailedDelete" | "FailedBinding" => {
+                (InfraCode::Volume, "its volumes")
+            }
+            "FailedCreatePodSandBox" | "NetworkNotReady" => (InfraCode::Container, "a sandbox"),
+            // Once the init container has finished, the pod's status shows this only at the kubelet's next sync, up to
+            // 15 s later.
+            "Failed" if event.message.starts_with("Failed to pull image") => (InfraCode::Image, "its images"),
+            "ErrImageNeverPull" => (InfraCode::Image, "its images"),
+            _ => return None,
+        };
+        Some(pod.error(
+            code,
+            &format!("cannot get {missing}: {}: {}", event.reason, event.message),
+        ))
+    })
+}
+
+/// Returns how many failures with this reason mean that the pod is stuck. A busy kubelet fails once or twice and then
+/// succeeds, for example while its cache lacks the pod's Secret ("failed to sync secret cache"). It retries mounts
+/// after 0.5, 1, 2, 4 … s, so the fifth failure is at least 7.5 s after the first. It retries a sandbox about every 10
+/// s.
+fn failure_threshold(reason: &str) -> Option<i32> {
+    match reason {
+        "FailedMount" | "FailedAttachVolume" => Some(5),
+        "FailedCreatePodSandBox" => Some(2),
+        _ => None,
+    }
+}
+
+/// Returns an error if the cluster refuses to create a node's pod.
+fn creation_error<'a>(node: &str, events: impl IntoIterator<Item = &'a Event>, now: Instant) -> Option<PodError> {
+    let mut refused = events.into_iter().filter(|event| {
+        let is_own = event.kind == "StatefulSet" && event.name == node;
+        is_own && event.warning && !event.predates_run && event.reason == "FailedCreate"
+    });
+    refused.find_map(|event| {
+        let message = event.message.as_str();
+        let code = if message.contains("exceeded quota") || message.contains("must specify") {
+            InfraCode::Quota
+        // A quota or service account that is not ready yet is transient: the StatefulSet retries.
+        } else if message.contains("violates PodSecurity")
+            || now.saturating_duration_since(event.received) >= STUCK_TIMEOUT
+        {
+            InfraCode::PodRefused
+        } else {
+            return None;
+        };
+        let message = format!("the pod of {node} cannot be created: {message}");
+        Some(PodError::new(code, Some(node.to_owned()), message))
+    })
+}
+
+/// Returns the error of a container, based on the kubelet's status.
+fn diagnose_container(pod: &Pod, container: &Container) -> Option<PodError> {
+    let Container { name, image, .. } = container;
+    let (reason, message) = match &container.state {
+        State::Waiting { reason, message } => (reason.as_str(), message.as_str()),
+        State::Terminated(_) | State::Running => ("", ""),
+    };
+    let (code, missing) = match reason {
+        "ErrImagePull"
+        | "ImagePullBackOff"
+        | "ErrImageNeverPull"
+        | "InvalidImageName"
+        | "ImageInspectError"
+        | "RegistryUnavailable"
+        | "SignatureValidationFailed" => (InfraCode::Image, format!("the image {image}")),
+        "CreateContainerConfigError"
+        | "CreateContainerError"
+        | "RunContainerError"
+        | "PreCreateHookError"
+        | "PreStartHookError"
+        | "PostStartHookError" => (InfraCode::Container, "a container".to_owned()),
+        _ => return diagnose_exit(pod, container, reason),
+    };
+    if is_transient(message) {
+        return None;
+    }
+    let message = if message.is_empty() { "no reason given" } else { message };
+    Some(pod.error(code, &format!("cannot get {missing} for {name}: {reason}: {message}")))
+}
+
+/// Returns the error of a container that exits repeatedly, cannot start or was OOM-killed.
+fn diagnose_exit(pod: &Pod, container: &Container, reason: &str) -> Option<PodError> {
+    let Container { name, image, .. } = container;
+    if let Some(reason) = container.missing_binary() {
+        return Some(pod.error(
+            InfraCode::BinaryNotFound,
+            &format!("has no binary to run in the image {image}: {reason}"),
+        ));
+    }
+    let (ended, is_down) = (container.last_termination()?, !container.is_running());
+    if container.init && ended.code == 0 {
+        return None;
+    }
+    if is_down && ended.never_ran() {
+        let error = pod.error(InfraCode::Container, &format!("cannot start {name}: {ended}"));
+        return (!is_transient(&ended.message)).then_some(error);
+    }
+    let exits = container.restarts.saturating_sub(container.initial_restarts)
+        + u32::from(matches!(container.state, State::Terminated(_)));
+    let blocks_start = container.init && exits >= 1 && !pod.has_started();
+    let mut found = if ended.reason == "OOMKilled" {
+        pod.error(
+            InfraCode::OutOfMemory,
+            &format!("ran out of memory: {name} was killed by the kernel: {ended}"),
+        )
+    } else if is_down && (reason == "CrashLoopBackOff" || exits >= 2 || blocks_start) {
+        let times = if exits > 1 {
+            format!(" {exits} times")
+        } else {
+            String::new()
+        };
+        pod.error(
+            InfraCode::CrashLoop,
+            &format!("keeps failing: {name} exited unexpectedly{times}: {ended}"),
+        )
+    } else {
+        return None;
+    };
+    found.crashed = Some(CrashedContainer {
+        pod: pod.name.clone(),
+        container: name.clone(),
+        restarted: !is_down,
+    });
+    Some(found)
+}
+
+/// Returns whether the kubelet only timed out on a busy container runtime or API server, and will retry. The timed-out
+/// request may still complete, so the retry can find the name reserved.
+fn is_transient(message: &str) -> bool {
+    [
+        "context deadline exceeded",
+        "DeadlineExceeded",
+        "context canceled",
+        "timed out waiting for the condition",
+        "is reserved for",
+    ]
+    .iter()
+    .any(|pattern| message.contains(pattern))
+}
+
+/// Returns whether the scheduler reports that no cluster node matches the pod, regardless of free capacity.
+fn never_fits(message: &str) -> bool {
+    let Some((_, rest)) = message.split_once("0/") else {
+        return false;
+    };
+    let Some((all, reasons)) = rest.split_once(" nodes are available: ") else {
+        return false;
+    };
+    let unfit = reasons.split(['.', ',']).next().unwrap_or_default();
+    unfit
+        .strip_prefix(all)
+        .is_some_and(|unfit| unfit.trim_start().starts_with("node(s) didn't match"))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,346 @@
+use std::collections::{BTreeMap, VecDeque};
+
+use k8s_openapi::jiff::Timestamp;
+use serde_json::json;
+
+use super::*;
+use crate::api::watch::pod::{convert_event, convert_pod};
+use crate::objects::NODE;
+
+/// Returns a pod with one container in this state and with this many restarts.
+fn pod(state: serde_json::Value, last: serde_json::Value, restarts: u32) -> Pod {
+    let started = restarts > 0 || state.get("running").is_some() || state.get("terminated").is_some();
+    let id = if started { "containerd://1" } else { "" };
+    pod_with_status(json!({ "phase": "Pending", "containerStatuses": [{
+        "name": "core", "image": "i", "imageID": "", "ready": false, "restartCount": restarts,
+        "containerID": id, "state": state, "lastState": last,
+    }] }))
+}
+
+fn pod_with_status(status: serde_json::Value) -> Pod {
+    let value = json!({
+        "metadata": { "name": "validator-0-0", "namespace": "space", "uid": "u1",
+            "labels": { NODE: "validator-0", "controller-revision-hash": "r2" } },
+        "spec": { "containers": [{ "name": "core", "image": "chain:1" }],
+            "initContainers": [{ "name": "install", "image": "own:1" }], "nodeName": "worker" },
+        "status": status,
+    });
+    convert_pod(serde_json::from_value(value).unwrap(), None)
+}
+
+fn warning(reason: &str, message: &str, kind: &str, name: &str, known: Instant) -> Event {
+    Event {
+        received: known,
+        predates_run: false,
+        time: None,
+        warning: true,
+        kind: kind.to_owned(),
+        name: name.to_owned(),
+        uid: if kind == "Pod" { "u1".to_owned() } else { String::new() },
+        reason: reason.to_owned(),
+        message: message.to_owned(),
+        count: 1,
+    }
+}
+
+fn waiting(reason: &str) -> serde_json::Value {
+    json!({ "waiting": { "reason": reason, "message": "the kubelet's words" } })
+}
+
+fn ended(code: i32, reason: &str) -> serde_json::Value {
+    json!({ "terminated": { "exitCode": code, "reason": reason, "containerID": "containerd://0" } })
+}
+
+#[test]
+fn container_states_map_to_error_codes() {
+    let none = json!({});
+    let running = json!({ "running": { "startedAt": "2026-01-01T00:00:00Z" } });
+    for (state, last, restarts, code) in [
+        (waiting("ErrImagePull"), none.clone(), 0, "infra/image"),
+        (waiting("ImagePullBackOff"), none.clone(), 0, "infra/image"),
+        (waiting("ErrImageNeverPull"), none.clone(), 0, "infra/image"),
+        (waiting("InvalidImageName"), none.clone(), 0, "infra/image"),
+        (
+            waiting("CreateContainerConfigError"),
+            none.clone(),
+            0,
+            "infra/container",
+        ),
+        (waiting("CreateContainerError"), none.clone(), 0, "infra/container"),
+        (
+            waiting("RunContainerError"),
+            ended(128, "StartError"),
+            1,
+            "infra/container",
+        ),
+        (
+            waiting("CrashLoopBackOff"),
+            ended(128, "StartError"),
+            1,
+            "infra/container",
+        ),
+        (ended(128, "StartError"), none.clone(), 0, "infra/container"),
+        (waiting("CrashLoopBackOff"), ended(7, "Error"), 1, "infra/crash-loop"),
+        (
+            waiting("CrashLoopBackOff"),
+            ended(0, "Completed"),
+            1,
+            "infra/crash-loop",
+        ),
+        (ended(7, "Error"), ended(7, "Error"), 1, "infra/crash-loop"),
+        (ended(137, "OOMKilled"), none.clone(), 0, "infra/out-of-memory"),
+        (running.clone(), ended(137, "OOMKilled"), 1, "infra/out-of-memory"),
+        (waiting("ContainerCreating"), none.clone(), 0, ""),
+        (waiting("PodInitializing"), none.clone(), 0, ""),
+        (running.clone(), none.clone(), 0, ""),
+        // A step may cause a single exit, which the judge handles. A container that runs again is healthy.
+        (ended(1, "Error"), none.clone(), 0, ""),
+        (running, ended(1, "Error"), 2, ""),
+    ] {
+        let pod = pod(state.clone(), last, restarts);
+        let found = diagnose_pod(&pod, &[], Instant::now());
+        let observed = found.as_ref().map_or("", |found| found.code.as_str());
+        assert_eq!(observed, code, "{state}");
+        let Some(error) = found else {
+            continue;
+        };
+        assert_eq!(error.node.as_deref(), Some("validator-0"));
+        assert!(error.message.contains("core"), "{error:?}");
+        let has_log = matches!(code, "infra/crash-loop" | "infra/out-of-memory");
+        assert_eq!(error.crashed.is_some(), has_log, "{state}");
+        assert!(!has_log || error.message.contains("exit code"), "{error:?}");
+    }
+}
+
+#[test]
+fn pod_errors_include_a_kubectl_hint() {
+    let known = Instant::now();
+    let quota = warning("FailedCreate", "exceeded quota", "StatefulSet", "validator-1", known);
+    let pod = pod(waiting("ErrImagePull"), json!({}), 0);
+    let view = NamespaceView {
+        context: Some("kind-x".to_owned()),
+        namespace: "space".to_owned(),
+        pods: BTreeMap::from([(pod.name.clone(), pod)]),
+        events: VecDeque::from([quota]),
+        ..NamespaceView::default()
+    };
+    for (node, object, kept) in [
+        ("validator-0", "pod validator-0-0", "pod.validator-0-0"),
+        ("validator-1", "statefulset validator-1", "statefulset.validator-1"),
+    ] {
+        let observed = view.diagnose_node(node, known).unwrap().help;
+        let command = format!("kubectl --context kind-x -n space describe {object}; ");
+        assert!(
+            observed.contains(&command) && observed.contains(&format!("objects/{kept}.yaml")),
+            "{observed}"
+        );
+    }
+}
+
+#[test]
+fn a_slow_container_runtime_is_not_an_error() {
+    for message in [
+        "context deadline exceeded",
+        "failed to reserve container name \"core_a-0\": name \"core_a-0\" is reserved for \"cafe\"",
+        "failed to sync secret cache: timed out waiting for the condition",
+    ] {
+        let waits = json!({ "waiting": { "reason": "CreateContainerError", "message": message } });
+        assert_eq!(
+            diagnose_pod(&pod(waits, json!({}), 0), &[], Instant::now()),
+            None,
+            "{message}"
+        );
+        let known = Instant::now();
+        let mut events = [warning(
+            "FailedCreatePodSandBox",
+            message,
+            "Pod",
+            "validator-0-0",
+            known,
+        )];
+        events[0].count = 9;
+        let waits = pod(waiting("ContainerCreating"), json!({}), 0);
+        assert_eq!(diagnose_pod(&waits, &events, known + STUCK_TIMEOUT), None, "{message}");
+    }
+}
+
+#[test]
+fn a_terminating_pod_has_no_error() {
+    let mut pod = pod(waiting("CrashLoopBackOff"), ended(7, "Error"), 3);
+    assert!(diagnose_pod(&pod, &[], Instant::now()).is_some());
+    pod.deleting = true;
+    assert_eq!(diagnose_pod(&pod, &[], Instant::now()), None);
+}
+
+#[test]
+fn only_failed_init_containers_are_reported() {
+    let init = |state: serde_json::Value, restarts: u32| {
+        pod_with_status(json!({ "phase": "Pending", "initContainerStatuses": [{
+            "name": "install", "image": "i", "imageID": "", "ready": false, "restartCount": restarts,
+            "containerID": "containerd://9", "state": state, "lastState": {},
+        }] }))
+    };
+    let found = diagnose_pod(&init(ended(1, "Error"), 0), &[], Instant::now()).unwrap();
+    assert_eq!(found.code.as_str(), "infra/crash-loop");
+    assert_eq!(found.crashed.unwrap().container, "install");
+    assert_eq!(diagnose_pod(&init(ended(0, "Completed"), 0), &[], Instant::now()), None);
+}
+
+#[test]
+fn an_eviction_by_the_kubelet_is_found_after_its_pod_is_gone() {
+    let mut view = NamespaceView::default();
+    for (reason, found) in [("Killing", false), ("Evicted", true)] {
+        let object = json!({ "metadata": {}, "involvedObject": { "kind": "Pod", "name": "v-0", "uid": "u" },
+            "reason": reason, "message": "The node was low on resource: memory. " });
+        (view.events).push_back(convert_event(
+            serde_json::from_value(object).unwrap(),
+            Timestamp::UNIX_EPOCH,
+        ));
+        let expected = "the kubelet evicted pod v-0: The node was low on resource: memory.";
+        assert_eq!(
+            view.eviction().map(|error| error.to_string()).as_deref(),
+            found.then_some(expected)
+        );
+    }
+}
+
+#[test]
+fn evicted_pods_are_found() {
+    let status = json!({ "phase": "Failed", "reason": "Evicted", "message": "low on disk" });
+    let found = diagnose_pod(&pod_with_status(status), &[], Instant::now()).unwrap();
+    assert_eq!(found.code.as_str(), "infra/evicted");
+    assert!(found.message.contains("low on disk"), "{found:?}");
+}
+
+#[test]
+fn an_unschedulable_pod_gets_time_unless_it_can_never_fit() {
+    let status = |message: &str| {
+        json!({ "phase": "Pending", "conditions": [{
+            "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message,
+        }] })
+    };
+    let full = pod_with_status(status(
+        "0/3 nodes are available: 3 Insufficient cpu. no new claims to deallocate",
+    ));
+    let now = Instant::now();
+    assert_eq!(diagnose_pod(&full, &[], now), None);
+    let found = diagnose_pod(&full, &[], now + UNSCHEDULABLE_TIMEOUT * 2).unwrap();
+    assert_eq!(found.code.as_str(), "infra/unschedulable");
+    assert!(found.message.contains("Insufficient cpu"), "{found:?}");
+    let unbound = pod_with_status(status(
+        "0/1 nodes are available: pod has unbound immediate PersistentVolumeClaims.",
+    ));
+    assert_eq!(diagnose_pod(&unbound, &[], now + UNSCHEDULABLE_TIMEOUT * 2), None);
+    assert!(diagnose_pod(&unbound, &[], now + UNBOUND_CLAIM_TIMEOUT * 2).is_some());
+    for (message, at_once) in [
+        (
+            "0/3 nodes are available: 3 node(s) didn't match Pod's node affinity/selector. preemption: none",
+            true,
+        ),
+        (
+            "0/3 nodes are available: 2 node(s) didn't match Pod's node affinity/selector, 1 Insufficient cpu.",
+            false,
+        ),
+        (
+            "0/13 nodes are available: 3 node(s) didn't match Pod's node affinity/selector",
+            false,
+        ),
+        ("something else", false),
+    ] {
+        assert_eq!(
+            diagnose_pod(&pod_with_status(status(message)), &[], now).is_some(),
+            at_once,
+            "{message}"
+        );
+    }
+}
+
+#[test]
+fn unschedulable_time_is_counted_per_pod_uid() {
+    let with = |uid: &str, before: Option<&Pod>| {
+        let value = json!({
+            "metadata": { "name": "a-0", "uid": uid },
+            "status": { "conditions": [{ "type": "PodScheduled", "status": "False", "reason": "Unschedulable" }] },
+        });
+        convert_pod(serde_json::from_value(value).unwrap(), before)
+    };
+    let mut first = with("1", None);
+    let long_ago = Instant::now() - Duration::from_secs(60);
+    first.unschedulable = Some((long_ago, String::new()));
+    assert_eq!(with("1", Some(&first)).unschedulable.unwrap().0, long_ago);
+    assert!(with("2", Some(&first)).unschedulable.unwrap().0 > long_ago);
+}
+
+#[test]
+fn volume_failures_are_detected_from_events() {
+    let pod = pod(waiting("ContainerCreating"), json!({}), 0);
+    let known = Instant::now();
+    let later = known + STUCK_TIMEOUT;
+    for (reason, kind, name, code) in [
+        ("FailedMount", "Pod", "validator-0-0", Some("infra/volume")),
+        ("FailedAttachVolume", "Pod", "validator-0-0", Some("infra/volume")),
+        (
+            "ProvisioningFailed",
+            "PersistentVolumeClaim",
+            "data-validator-0-0",
+            Some("infra/volume"),
+        ),
+        (
+            "FailedCreatePodSandBox",
+            "Pod",
+            "validator-0-0",
+            Some("infra/container"),
+        ),
+        (
+            "ProvisioningFailed",
+            "PersistentVolumeClaim",
+            "data-validator-1-0",
+            None,
+        ),
+        ("Unhealthy", "Pod", "validator-0-0", None),
+    ] {
+        let mut events = [warning(reason, "words", kind, name, known)];
+        assert_eq!(diagnose_pod(&pod, &events, known), None, "the kubelet retries");
+        if let Some(tries) = failure_threshold(reason) {
+            assert_eq!(
+                diagnose_pod(&pod, &events, later),
+                None,
+                "{reason} happened once, long ago"
+            );
+            events[0].count = tries;
+        }
+        let observed = diagnose_pod(&pod, &events, later).map(|found| found.code.as_str());
+        assert_eq!(observed, code, "{reason} of {name}");
+        let mut past = events;
+        past[0].predates_run = true;
+        assert_eq!(diagnose_pod(&pod, &past, later), None);
+    }
+    let mut events = [warning("FailedMount", "words", "Pod", "validator-0-0", known)];
+    events[0].count = 9;
+    let runs = self::pod(json!({ "running": {} }), json!({}), 0);
+    assert_eq!(
+        diagnose_pod(&runs, &events, later),
+        None,
+        "the volume was mounted eventually"
+    );
+}
+
+#[test]
+fn pod_creation_failures_are_classified() {
+    let known = Instant::now();
+    let refused = |message: &str, node: &str, now: Instant| {
+        let events = [warning("FailedCreate", message, "StatefulSet", "validator-0", known)];
+        creation_error(node, &events, now).map(|found| found.code.as_str())
+    };
+    let quota = "create Pod validator-0-0 failed error: pods is forbidden: exceeded quota: q, requested: pods=1";
+    assert_eq!(refused(quota, "validator-0", known), Some("infra/quota"));
+    assert_eq!(refused(quota, "validator-1", known), None);
+    let security = "pods is forbidden: violates PodSecurity \"restricted:latest\"";
+    assert_eq!(refused(security, "validator-0", known), Some("infra/pod-refused"));
+    let soon = "pods is forbidden: status unknown for quota: q";
+    assert_eq!(refused(soon, "validator-0", known), None);
+    assert_eq!(
+        refused(soon, "validator-0", known + STUCK_TIMEOUT),
+        Some("infra/pod-refused")
+    );
+}

@@ -1,0 +1,397 @@
+//! The parts of pods and events that trialnet uses.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use k8s_openapi::api::core::v1;
+use k8s_openapi::jiff::Timestamp;
+use tokio::time::Instant;
+use trialnet_agent::launch;
+use trialnet_model::NodeName;
+use trialnet_model::process::ContainerIdentity;
+
+use crate::objects::NODE;
+
+/// Events more than this many seconds older than the watch predate the run.
+const PAST_SECS: i64 = 60;
+
+/// The state of a pod.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Pod {
+    /// Its name.
+    pub name: String,
+    /// Its namespace.
+    pub namespace: String,
+    /// Its UID, which distinguishes it from other pods of the same name.
+    pub uid: String,
+    /// Its labels.
+    pub labels: BTreeMap<String, String>,
+    /// The network node that it runs, by its label or as an attached pod.
+    pub node: Option<NodeName>,
+    /// The UID of its controlling owner.
+    pub owner: Option<String>,
+    /// Its workload across revisions, as `Kind/name`: the Deployment rather than a ReplicaSet, otherwise the owner.
+    pub workload: Option<String>,
+    /// The cluster node that it is scheduled on.
+    pub host: Option<String>,
+    /// `Pending`, `Running`, `Succeeded`, `Failed` or `Unknown`.
+    pub phase: String,
+    /// Its IP address.
+    pub ip: Option<String>,
+    /// Whether it uses the cluster node's network namespace.
+    pub host_network: bool,
+    /// Whether it is being deleted.
+    pub deleting: bool,
+    /// The reason and message if the kubelet failed the pod, for example `Evicted`.
+    pub reason: Option<(String, String)>,
+    /// The reason and message of its `DisruptionTarget` condition, which an eviction or a preemption sets.
+    pub disruption: Option<(String, String)>,
+    /// When the watch first saw it as unschedulable, and the scheduler's message.
+    pub unschedulable: Option<(Instant, String)>,
+    /// The StatefulSet revision that it was created from.
+    pub revision: Option<String>,
+    /// Whether it has a volume that outlives it.
+    pub has_persistent_volume: bool,
+    /// Whether an exited container is restarted and finds its data in a volume.
+    pub restarts_with_data: bool,
+    /// Its containers, init containers first.
+    pub containers: Vec<Container>,
+}
+
+impl Pod {
+    /// Returns whether the pod is neither terminating nor terminated. Controllers leave terminated pods in place.
+    pub(crate) fn is_live(&self) -> bool {
+        !self.deleting && !matches!(self.phase.as_str(), "Succeeded" | "Failed")
+    }
+
+    /// Returns the containers other than init containers.
+    pub(crate) fn main_containers(&self) -> impl Iterator<Item = &Container> {
+        self.containers.iter().filter(|container| !container.init)
+    }
+
+    /// Returns whether every main container is running or has run.
+    #[must_use]
+    pub fn has_started(&self) -> bool {
+        self.main_containers().next().is_some() && self.main_containers().all(|container| !container.id.is_empty())
+    }
+
+    /// Returns whether the pod is not being deleted and every main container is running.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        !self.deleting && self.main_containers().next().is_some() && self.main_containers().all(Container::is_running)
+    }
+
+    /// Returns the container with this name.
+    #[must_use]
+    pub fn container(&self, name: &str) -> Option<&Container> {
+        self.containers.iter().find(|container| container.name == name)
+    }
+
+    /// Returns the identity of the container with this name, and whether it is running.
+    pub(crate) fn identity(&self, name: &str) -> Option<(ContainerIdentity, bool)> {
+        let container = self.container(name)?;
+        let identity = ContainerIdentity {
+            pod_uid: self.uid.clone(),
+            container_id: container.id.clone(),
+            restarts: container.restarts,
+        };
+        Some((identity, container.is_running()))
+    }
+}
+
+/// A container of a pod.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Container {
+    /// Its name, which is also the component's name.
+    pub name: String,
+    /// Whether it is an init container.
+    pub init: bool,
+    /// Its image.
+    pub image: String,
+    /// The runtime's id; empty before the first start.
+    pub id: String,
+    /// Its restart count in this pod.
+    pub restarts: u32,
+    /// Its current state.
+    pub state: State,
+    /// Its previous termination.
+    pub last: Option<Terminated>,
+    /// Its restart count when trialnet first observed it.
+    pub initial_restarts: u32,
+}
+
+impl Container {
+    /// Returns whether the container is running.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        self.state == State::Running
+    }
+
+    /// Returns the most recent termination: the current state, or else that of the previous container.
+    pub(crate) fn last_termination(&self) -> Option<&Terminated> {
+        match &self.state {
+            State::Terminated(ended) => Some(ended),
+            State::Waiting { .. } | State::Running => self.last.as_ref(),
+        }
+    }
+
+    /// Returns why the container could not start its binary, if that is why it exited.
+    #[must_use]
+    pub fn missing_binary(&self) -> Option<&str> {
+        let ended = self.last_termination()?;
+        let (_, reason) = ended.message.split_once(launch::NOT_FOUND_PREFIX)?;
+        (ended.code == i32::from(launch::NOT_FOUND_CODE)).then(|| reason.trim())
+    }
+}
+
+/// Strips the runtime prefix from a container ID.
+pub(crate) fn strip_runtime_prefix(id: &str) -> &str {
+    id.rsplit('/').next().unwrap_or(id)
+}
+
+/// The state of a container.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum State {
+    /// Waiting to start or restart.
+    Waiting {
+        /// For example `ContainerCreating`; empty where none is given.
+        reason: String,
+        /// The kubelet's message.
+        message: String,
+    },
+    /// Running.
+    Running,
+    /// Exited.
+    Terminated(Terminated),
+}
+
+/// The details of a container's termination.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Terminated {
+    /// The runtime's id of the container.
+    pub id: String,
+    /// The exit code.
+    pub code: i32,
+    /// The signal, if the runtime reports it.
+    pub signal: Option<i32>,
+    /// For example `Error`, `OOMKilled`.
+    pub reason: String,
+    /// The termination message.
+    pub message: String,
+}
+
+impl Terminated {
+    /// Returns whether the runtime could not start the container's command.
+    pub(crate) fn never_ran(&self) -> bool {
+        matches!(self.reason.as_str(), "StartError" | "ContainerCannotRun")
+    }
+}
+
+impl fmt::Display for Terminated {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(signal) = self.signal {
+            write!(f, "signal {signal}, ")?;
+        }
+        write!(f, "exit code {}", self.code)?;
+        let mut details = [&self.reason, &self.message]
+            .into_iter()
+            .filter(|text| !text.is_empty());
+        details.try_for_each(|text| write!(f, ", {}", text.trim()))
+    }
+}
+
+/// An event of the namespace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// When the watch received it.
+    pub received: Instant,
+    /// Whether it predates the run.
+    pub predates_run: bool,
+    /// The time of its last occurrence, as the cluster reports it.
+    pub time: Option<Timestamp>,
+    /// Whether it is a warning.
+    pub warning: bool,
+    /// The kind of the involved object.
+    pub kind: String,
+    /// The name of the involved object.
+    pub name: String,
+    /// The UID of the involved object.
+    pub uid: String,
+    /// For example `FailedCreate`.
+    pub reason: String,
+    /// The event's message.
+    pub message: String,
+    /// The number of occurrences.
+    pub count: i32,
+}
+
+/// Converts an API pod. `before` is the previous state of the pod with that name.
+pub(crate) fn convert_pod(pod: v1::Pod, before: Option<&Pod>) -> Pod {
+    let v1::Pod { metadata, spec, status } = pod;
+    let (spec, status) = (spec.unwrap_or_default(), status.unwrap_or_default());
+    let labels = metadata.labels.unwrap_or_default();
+    let mut owners = metadata.owner_references.unwrap_or_default().into_iter();
+    let owner = owners.find(|owner| owner.controller == Some(true));
+    let uid = metadata.uid.unwrap_or_default();
+    // Returns the reason and message of a condition.
+    let condition = |kind: &str, value: &str| {
+        let found = (status.conditions.iter().flatten()).find(|one| one.type_ == kind && one.status == value)?;
+        Some((
+            found.reason.clone().unwrap_or_default(),
+            found.message.clone().unwrap_or_default(),
+        ))
+    };
+    let disruption = condition("DisruptionTarget", "True");
+    let since = before.and_then(|before| before.unschedulable.as_ref().filter(|_| before.uid == uid));
+    let unschedulable = condition("PodScheduled", "False")
+        .filter(|(reason, _)| reason == "Unschedulable")
+        .map(|(_, message)| (since.map_or_else(Instant::now, |(since, _)| *since), message));
+    let reason = status.reason.filter(|_| status.phase.as_deref() == Some("Failed"));
+    let data_volumes = || {
+        spec.volumes.iter().flatten().filter(|volume| {
+            let is_config = volume.config_map.is_some() || volume.secret.is_some();
+            !is_config && volume.projected.is_none() && volume.downward_api.is_none()
+        })
+    };
+    let has_persistent_volume = data_volumes().any(|volume| volume.empty_dir.is_none() && volume.ephemeral.is_none());
+    let restarts_with_data = data_volumes().next().is_some() && spec.restart_policy.as_deref() != Some("Never");
+    let init = spec.init_containers.into_iter().flatten();
+    let init = init.map(|spec| container(spec, status.init_container_statuses.as_deref(), true));
+    let main = (spec.containers.into_iter()).map(|spec| container(spec, status.container_statuses.as_deref(), false));
+    let containers = init.chain(main).collect();
+    Pod {
+        name: metadata.name.unwrap_or_default(),
+        namespace: metadata.namespace.unwrap_or_default(),
+        uid,
+        node: labels.get(NODE).cloned(),
+        workload: (owner.as_ref()).map(|owner| workload_name(&owner.kind, &owner.name, &labels)),
+        owner: owner.map(|owner| owner.uid),
+        host: spec.node_name,
+        phase: status.phase.unwrap_or_default(),
+        ip: status.pod_ip,
+        host_network: spec.host_network.unwrap_or_default(),
+        deleting: metadata.deletion_timestamp.is_some(),
+        disruption,
+        reason: reason.map(|reason| (reason, status.message.unwrap_or_default())),
+        unschedulable,
+        revision: labels.get("controller-revision-hash").cloned(),
+        labels,
+        has_persistent_volume,
+        restarts_with_data,
+        containers,
+    }
+}
+
+/// Returns the workload of a pod with this owner, as `Kind/name`. A ReplicaSet is named after its Deployment plus the
+/// `pod-template-hash` label, so no permission to read ReplicaSets is needed.
+fn workload_name(kind: &str, name: &str, labels: &BTreeMap<String, String>) -> String {
+    let hash = labels.get("pod-template-hash").filter(|_| kind == "ReplicaSet");
+    let deployment = hash.and_then(|hash| name.strip_suffix(hash)?.strip_suffix('-'));
+    match deployment {
+        Some(deployment) => format!("Deployment/{deployment}"),
+        None => format!("{kind}/{name}"),
+    }
+}
+
+fn container(spec: v1::Container, statuses: Option<&[v1::ContainerStatus]>, init: bool) -> Container {
+    let status = statuses.into_iter().flatten().find(|status| status.name == spec.name);
+    let status = status.cloned().unwrap_or_default();
+    Container {
+        name: spec.name,
+        init,
+        image: spec.image.unwrap_or_default(),
+        id: status.container_id.unwrap_or_default(),
+        restarts: u32::try_from(status.restart_count).unwrap_or(0),
+        state: state(status.state.unwrap_or_default()),
+        last: status.last_state.and_then(|state| state.terminated).map(terminated),
+        initial_restarts: 0,
+    }
+}
+
+fn state(state: v1::ContainerState) -> State {
+    let waiting = state.waiting.unwrap_or_default();
+    match (state.running, state.terminated) {
+        (Some(_), _) => State::Running,
+        (None, Some(ended)) => State::Terminated(terminated(ended)),
+        (None, None) => State::Waiting {
+            reason: waiting.reason.unwrap_or_default(),
+            message: waiting.message.unwrap_or_default(),
+        },
+    }
+}
+
+fn terminated(ended: v1::ContainerStateTerminated) -> Terminated {
+    Terminated {
+        id: ended.container_id.unwrap_or_default(),
+        code: ended.exit_code,
+        signal: ended.signal,
+        reason: ended.reason.unwrap_or_default(),
+        message: ended.message.unwrap_or_default(),
+    }
+}
+
+/// Converts an API event. `begun` is when the watch started.
+pub(super) fn convert_event(event: v1::Event, begun: Timestamp) -> Event {
+    let series = event
+        .series
+        .as_ref()
+        .and_then(|series| series.last_observed_time.as_ref());
+    let time = series.or(event.event_time.as_ref()).map(|time| time.0);
+    let time = event.last_timestamp.map(|time| time.0).or(time);
+    let time = time.or(event.metadata.creation_timestamp.map(|time| time.0));
+    let count = event.series.and_then(|series| series.count).or(event.count);
+    Event {
+        received: Instant::now(),
+        predates_run: time.is_some_and(|time| time.as_second() + PAST_SECS < begun.as_second()),
+        time,
+        warning: event.type_.as_deref() == Some("Warning"),
+        kind: event.involved_object.kind.unwrap_or_default(),
+        name: event.involved_object.name.unwrap_or_default(),
+        uid: event.involved_object.uid.unwrap_or_default(),
+        reason: event.reason.unwrap_or_default(),
+        message: event.message.unwrap_or_default(),
+        count: count.unwrap_or(1),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_is_running_when_all_non_init_containers_are() {
+        let container = |init, state| Container {
+            name: "core".into(),
+            init,
+            image: String::new(),
+            id: String::new(),
+            restarts: 0,
+            state,
+            last: None,
+            initial_restarts: 0,
+        };
+        let up = || State::Running;
+        let ended = || State::Terminated(Terminated::default());
+        let pod = |containers: Vec<Container>| Pod {
+            containers,
+            ..Pod::default()
+        };
+        assert!(Pod::is_running(&pod(vec![
+            container(true, ended()),
+            container(false, up())
+        ])));
+        assert!(!Pod::is_running(&pod(vec![
+            container(false, up()),
+            container(false, ended())
+        ])));
+        assert!(
+            !Pod::is_running(&pod(Vec::new())),
+            "the pod has no container statuses yet"
+        );
+        let terminating = Pod {
+            deleting: true,
+            ..pod(vec![container(false, up())])
+        };
+        assert!(!Pod::is_running(&terminating));
+    }
+}

@@ -1,0 +1,353 @@
+//! A network of attached pods: records what happens to them, and injects faults through the node agents.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use tokio::time::Instant;
+use trialnet_agent::node_agent::protocol::AgentRequest;
+use trialnet_chain::endpoint::Endpoint;
+use trialnet_engine::backend::{LinkState, Links, NodeOps, Nodes, Pods, ProcessOp, Stressors, async_trait};
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};
+use trialnet_model::process::{NodeState, Replacement, RunState, StressEvidence};
+use trialnet_model::record::{NodeEvent, Record};
+use trialnet_model::spec::NodeSpec;
+use trialnet_model::sync::lock;
+use trialnet_model::{NodeName, Persistence, Removal, Stress};
+
+use super::containers::{Containers, container_names};
+use crate::api::logs;
+use crate::api::watch::{NamespaceView, Pod};
+use crate::faults::agents::NodeAgents;
+use crate::faults::packet_links::set_packet_rules;
+use crate::faults::udp_probe;
+use crate::run::{RunPods, wait_until_unreachable};
+
+/// The attached pods of a run.
+pub(super) struct AttachedNetwork {
+    pods: Arc<RunPods>,
+    /// The node agents, if the plan needs them.
+    agents: Option<NodeAgents>,
+    versions: BTreeMap<NodeName, String>,
+    persistence: Persistence,
+    containers: Mutex<Containers>,
+    /// Nodes that a step has paused at any time.
+    ever_paused: Mutex<BTreeSet<NodeName>>,
+}
+
+impl AttachedNetwork {
+    pub(super) fn new(
+        pods: Arc<RunPods>,
+        agents: Option<NodeAgents>,
+        specs: &[NodeSpec],
+        persistence: Persistence,
+    ) -> Self {
+        let version = |spec: &NodeSpec| Some((spec.name.clone(), spec.components.first()?.version.clone()));
+        Self {
+            pods,
+            agents,
+            versions: specs.iter().filter_map(version).collect(),
+            persistence,
+            containers: Mutex::default(),
+            ever_paused: Mutex::default(),
+        }
+    }
+
+    /// Starts recording what happens to the pods, and returns the operations on them.
+    pub(super) fn start(self: Arc<Self>) -> NodeOps {
+        let this = Arc::clone(&self);
+        self.pods.spawn(async move {
+            let report_lost_api = async { this.pods.record(wait_until_unreachable(&this.pods.api).await) };
+            tokio::join!(this.watch(), report_lost_api);
+        });
+        NodeOps {
+            stressors: Some(self.clone()),
+            pods: Some(self.clone()),
+            ..NodeOps::new(self)
+        }
+    }
+
+    /// Records container starts and exits, and reports each pod error once.
+    async fn watch(&self) {
+        let (client, namespace) = (self.pods.api.client(), &self.pods.namespace);
+        let mut watcher = self.pods.watcher.clone();
+        let mut reported = HashSet::new();
+        loop {
+            let (changes, error) = watcher.with_view(|view| {
+                let mut containers = lock(&self.containers);
+                let mut changes = Vec::new();
+                for (node, version) in &self.versions {
+                    changes.extend(
+                        containers
+                            .update(view, node, version)
+                            .into_iter()
+                            .map(|change| (node, change)),
+                    );
+                }
+                let mut undisturbed = self
+                    .versions
+                    .keys()
+                    .filter(|node| !containers.is_restarting(view, node));
+                (
+                    changes,
+                    undisturbed.find_map(|node| view.diagnose_node(node, Instant::now())),
+                )
+            });
+            self.pods.deletions.check().await;
+            for (node, (mut event, crashed)) in changes {
+                // For an unexpected exit, add the last log lines if they are still available.
+                if let (
+                    NodeEvent::Exited {
+                        tail, cause, signal, ..
+                    },
+                    Some(crashed),
+                ) = (&mut event, crashed)
+                {
+                    let log = logs::exit_log(client, namespace, &crashed).await;
+                    (*tail, *cause) = (log.tail(), log.cause_of_exit(*signal));
+                }
+                let node = node.clone();
+                self.pods.record(Record::Node { node, event });
+            }
+            lock(&self.containers).mark_reported();
+            if let Some(error) = error.filter(|error| reported.insert((error.code, error.node.clone()))) {
+                self.pods.record(logs::explain(client, namespace, error).await);
+            }
+            watcher.tick().await;
+        }
+    }
+
+    /// Returns the node agents, or an error that `action` needs them.
+    fn agents(&self, action: &str) -> Result<&NodeAgents, InfraError> {
+        self.agents.as_ref().ok_or_else(|| self.unsupported(action))
+    }
+
+    fn unsupported(&self, action: &str) -> InfraError {
+        let message = format!(
+            "cannot {action} the attached pods in {}, which have no supervisor",
+            self.pods.namespace
+        );
+        InfraError::new(InfraCode::Unsupported, message)
+            .with_help("use another fault, or let trialnet deploy the nodes")
+    }
+
+    /// Runs `terminate`. Unless it fails, the exits of these containers or pods count as requested.
+    async fn expect_exits(
+        &self,
+        ids: &[String],
+        terminate: impl Future<Output = Result<(), InfraError>>,
+    ) -> Result<(), InfraError> {
+        // The pod watch may see an exit before the response arrives.
+        lock(&self.containers).expected_exits.extend(ids.iter().cloned());
+        (terminate.await).inspect_err(|_| lock(&self.containers).expected_exits.retain(|id| !ids.contains(id)))
+    }
+
+    /// Kills a node's processes; the kubelet restarts them.
+    async fn crash(&self, node: &str, component: Option<&str>) -> Result<(), InfraError> {
+        let agents = self.agents("kill a process in")?;
+        if self
+            .pods
+            .watcher
+            .pod_of(node)
+            .is_some_and(|pod| !pod.restarts_with_data)
+        {
+            let message = format!(
+                "cannot kill the processes of {node}: its containers are not restarted (`restartPolicy: Never`), or \
+                 have no volume and would lose their data"
+            );
+            return Err(InfraError::new(InfraCode::AttachPods, message));
+        }
+        let target = agents.target(node, component)?;
+        let (pod, containers) = (target.pod.clone(), target.ids());
+        let kill = AgentRequest::Kill { pod, containers };
+        self.expect_exits(&target.ids(), agents.request(&target.host, &kill))
+            .await
+    }
+}
+
+#[async_trait]
+impl Nodes for AttachedNetwork {
+    async fn control(&self, node: &str, op: ProcessOp<'_>) -> Result<(), InfraError> {
+        let result = async {
+            match op {
+                ProcessOp::Start | ProcessOp::Replace(_) => Err(self.unsupported("start a process in")),
+                ProcessOp::Stop(_) => Err(self.unsupported("stop a process in")),
+                ProcessOp::Kill(_) => Err(self.unsupported("keep a process down in")),
+                ProcessOp::Crash(component) => self.crash(node, component).await,
+                ProcessOp::Pause => {
+                    lock(&self.ever_paused).insert(node.to_owned());
+                    self.agents("pause a process in")?.pause(node).await
+                }
+                ProcessOp::Resume => self.agents("resume a process in")?.resume(node).await,
+            }
+        };
+        result.await.map_err(|error| error.on_node(node))
+    }
+
+    async fn state(&self, node: &str) -> Result<NodeState, InfraError> {
+        let mut components = (self.pods.watcher).with_view(|view| lock(&self.containers).states(view, node));
+        if components.is_empty() {
+            return Err(InfraError::new(InfraCode::Io, format!("{node} is not an attached node")).on_node(node));
+        }
+        // The pod status is sufficient for processes that were never paused.
+        let was_paused = lock(&self.ever_paused).contains(node);
+        if let Some(agents) = self.agents.as_ref().filter(|_| was_paused)
+            && let Ok(target) = agents.target(node, None)
+        {
+            let (pod, containers) = (target.pod.clone(), target.ids());
+            let request = AgentRequest::Processes { pod, containers };
+            let processes: Vec<Option<(u32, RunState)>> = agents.request(&target.host, &request).await?;
+            for ((name, _), process) in target.containers.iter().zip(processes) {
+                if let Some(state) = components
+                    .iter_mut()
+                    .find(|one| one.name == *name && one.run != RunState::Gone)
+                {
+                    state.pid = process.map(|(pid, _)| pid);
+                    state.run = process.map_or(RunState::Gone, |(_, run)| run);
+                }
+            }
+        }
+        Ok(NodeState { components })
+    }
+
+    fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError> {
+        self.pods.endpoint(node, port)
+    }
+
+    fn log(&self, node: &str, component: &str) -> PathBuf {
+        let first = |view: &NamespaceView| container_names(view, node).first().cloned();
+        let container = self.pods.watcher.with_view(first);
+        self.pods.log(node, container.as_deref().unwrap_or(component))
+    }
+
+    async fn sync_logs(&self, node: &str) -> Result<(), InfraError> {
+        self.pods.sync_logs(node).await
+    }
+
+    async fn renew_leases(&self) -> Result<(), InfraError> {
+        match &self.agents {
+            Some(agents) => agents.renew().await,
+            None => Ok(()),
+        }
+    }
+}
+
+#[async_trait]
+impl Links for AttachedNetwork {
+    async fn set_links(&self, state: &LinkState) -> Result<(), InfraError> {
+        set_packet_rules(self.agents.as_ref(), &state.shapes, &state.packets).await
+    }
+
+    async fn probe_links(&self, links: &[LinkId], options: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
+        if links.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.agents("probe links between")?.probe_links(links, &options).await
+    }
+
+    async fn probe_packets(
+        &self,
+        pairs: &[(NodeName, NodeName)],
+        burst: ProbeBurst,
+    ) -> Result<Vec<PacketEvidence>, InfraError> {
+        udp_probe::probe(self.agents("probe links between")?, pairs, burst).await
+    }
+}
+
+#[async_trait]
+impl Stressors for AttachedNetwork {
+    async fn set_stressors(&self, node: &str, stressors: &BTreeMap<String, Stress>) -> Result<(), InfraError> {
+        if self.agents.is_none() && stressors.is_empty() {
+            return Ok(());
+        }
+        self.agents("run stressors in")?.set_stressors(node, stressors).await
+    }
+
+    async fn probe_stress(&self, node: &str, fault: &str) -> Result<Vec<StressEvidence>, InfraError> {
+        let agents = self.agents("run stressors in")?;
+        let target = agents.target(node, None)?;
+        let (containers, fault) = (target.ids(), fault.to_owned());
+        let request = AgentRequest::MeasureStress { containers, fault };
+        let usages: Vec<_> = agents.request(&target.host, &request).await?;
+        let evidence = |((component, _), observed)| StressEvidence { component, observed };
+        Ok(target.containers.into_iter().zip(usages).map(evidence).collect())
+    }
+}
+
+#[async_trait]
+impl Pods for AttachedNetwork {
+    async fn remove_pod(&self, node: &str, removal: Removal) -> Result<(), InfraError> {
+        let pod = self.pods.require_pod(node)?;
+        check_removable(node, &pod, self.persistence)?;
+        self.expect_exits(std::slice::from_ref(&pod.uid), self.pods.remove(&pod, removal))
+            .await
+    }
+
+    async fn wait_for_replacement(&self, node: &str) -> Result<Replacement, InfraError> {
+        let containers = self.pods.watcher.with_view(|view| container_names(view, node).to_vec());
+        Ok(self.pods.wait_for_replacement(node, &containers).await)
+    }
+}
+
+/// Checks that a node's pod is recreated after deletion, and keeps its data unless the scenario declares that it is
+/// lost.
+fn check_removable(node: &str, pod: &Pod, persistence: Persistence) -> Result<(), InfraError> {
+    let (reason, help) = if pod.owner.is_none() {
+        (
+            "it would not be recreated: no controller owns it",
+            "kill its process instead, with `restart = \"kubelet\"`",
+        )
+    } else if !pod.has_persistent_volume && !persistence.is_lost(true) {
+        (
+            "its data would be lost: it has no persistent volume",
+            "if that is intended, set `persistence = \"memory\"` on the network and `wipe = true` on the step",
+        )
+    } else {
+        return Ok(());
+    };
+    let error = InfraError::new(
+        InfraCode::AttachPods,
+        format!("cannot remove the pod {}: {reason}", pod.name),
+    );
+    Err(error.on_node(node).with_help(help))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::watch::bindings::tests::pod;
+
+    #[test]
+    fn pod_without_controller_or_volume_is_not_removed() {
+        let owned_pod = Pod {
+            has_persistent_volume: true,
+            ..pod("tm-0", "a", "s")
+        };
+        let refused = |pod: &Pod, persistence| {
+            check_removable("v-0", pod, persistence)
+                .err()
+                .map(|error| error.to_string())
+        };
+        assert_eq!(refused(&owned_pod, Persistence::Volume), None);
+        let unowned = Pod {
+            owner: None,
+            ..owned_pod.clone()
+        };
+        assert!(
+            refused(&unowned, Persistence::Volume)
+                .unwrap()
+                .contains("no controller owns it")
+        );
+        let ephemeral = Pod {
+            has_persistent_volume: false,
+            ..owned_pod
+        };
+        assert!(
+            refused(&ephemeral, Persistence::Volume)
+                .unwrap()
+                .contains("would be lost")
+        );
+        assert_eq!(refused(&ephemeral, Persistence::Memory), None);
+    }
+}

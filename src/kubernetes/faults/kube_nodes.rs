@@ -1,0 +1,196 @@
+//! Cordons, stops or pauses cluster nodes for the duration of a fault.
+//!
+//! Cordoning works like `kubectl cordon`. A node of a kind cluster fails when its container is killed or paused.
+//! [`crate::lifecycle::kube_nodes`] reverts both.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::ResourceExt;
+use serde_json::json;
+use tokio::time::Instant;
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::process::KubeNodeState;
+use trialnet_model::{NodeName, Outage, env};
+
+use crate::api::watch::NamespaceView;
+use crate::api::{Api, Cause, is_schedulable};
+use crate::lifecycle::kube_nodes::{
+    CORDONED, DOCKER_TIMEOUT, KindNode, REQUEST_TIMEOUT, STOPPED_BY, docker, fault_label, inspect_container,
+};
+use crate::objects::{ANY_RUN, CONTROL_PLANE};
+
+/// Delay before retrying a failed `docker pause`.
+const PAUSE_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Attempts to label a cluster node on update conflicts.
+const MARK_ATTEMPTS: u32 = 5;
+
+/// Returns the cluster nodes that host the target nodes. Fails if a target is not scheduled, or shares its cluster node
+/// with another node of the network, which the fault would also affect.
+pub(crate) fn target_kube_nodes(view: &NamespaceView, targets: &[NodeName]) -> Result<BTreeSet<String>, InfraError> {
+    let host_of = |node: &NodeName| {
+        let failed = |code, message| InfraError::new(code, message).on_node(node);
+        let host = view.pod_of(node).and_then(|pod| pod.host.clone());
+        let host = host.ok_or_else(|| {
+            failed(
+                InfraCode::KubeNodeMissing,
+                format!("the pod of {node} is not scheduled"),
+            )
+        })?;
+        if let Some(other) = nodes_on(view, &host).find(|other| !targets.contains(other)) {
+            let message = format!(
+                "{other} is also on {host}, but the fault targets only {}",
+                targets.join(", ")
+            );
+            return Err(failed(InfraCode::KubeNodeShared, message));
+        }
+        Ok(host)
+    };
+    targets.iter().map(host_of).collect()
+}
+
+/// Returns the network's nodes on a cluster node.
+pub(crate) fn nodes_on<'a>(view: &'a NamespaceView, host: &str) -> impl Iterator<Item = &'a NodeName> {
+    let hosted = view.pods.values().filter(move |pod| pod.host.as_deref() == Some(host));
+    hosted.filter_map(|pod| pod.node.as_ref())
+}
+
+/// Stops or pauses a node of the kind cluster `cluster` for the run with this namespace.
+pub(crate) async fn inject_outage(
+    api: &Api,
+    kube_node: &str,
+    (namespace, cluster): (&str, &str),
+    outage: Outage,
+) -> Result<(), InfraError> {
+    check_running(kube_node, cluster).await?;
+    check_no_other_runs(api, kube_node, namespace).await?;
+    mark(api, kube_node, namespace, STOPPED_BY).await?;
+    if outage == Outage::Stop {
+        return docker(&["kill", kube_node]).await.map(drop);
+    }
+    // The kernel gives up freezing a container whose processes keep starting and exiting, and leaves it running.
+    let begun = Instant::now();
+    loop {
+        match docker(&["pause", kube_node]).await {
+            Err(_) if begun.elapsed() < DOCKER_TIMEOUT => check_running(kube_node, cluster).await?,
+            done => return done.map(drop),
+        }
+        tokio::time::sleep(PAUSE_RETRY_DELAY).await;
+    }
+}
+
+/// Checks that a cluster node is a running container of this kind cluster.
+pub(super) async fn check_running(kube_node: &str, cluster: &str) -> Result<(), InfraError> {
+    check_container(kube_node, cluster, "running", InfraCode::KubeNodeDocker).await
+}
+
+/// Verifies that a node of a kind cluster is stopped or paused.
+pub(crate) async fn verify_outage(kube_node: &str, cluster: &str, outage: Outage) -> Result<KubeNodeState, InfraError> {
+    let (status, state) = match outage {
+        Outage::Stop => ("exited", KubeNodeState::Stopped),
+        Outage::Pause => ("paused", KubeNodeState::Paused),
+    };
+    check_container(kube_node, cluster, status, InfraCode::KubeNodeState).await?;
+    Ok(state)
+}
+
+/// Fails with `code` unless the cluster node is a container of this kind cluster with docker's status `expected`.
+async fn check_container(kube_node: &str, cluster: &str, expected: &str, code: InfraCode) -> Result<(), InfraError> {
+    let found = match inspect_container(kube_node).await? {
+        Some(KindNode { cluster: other, .. }) if other != cluster => format!("is not in the kind cluster {cluster}"),
+        Some(KindNode { status, .. }) if status == expected => return Ok(()),
+        Some(KindNode { status, .. }) => format!("is {status} instead of {expected}"),
+        None => "does not exist".to_owned(),
+    };
+    let message = format!(
+        "{} reports that the container {kube_node} {found}",
+        env::kind_provider()
+    );
+    Err(InfraError::new(code, message))
+}
+
+/// Checks that no other run has pods on a cluster node, since they would fail with it.
+async fn check_no_other_runs(api: &Api, kube_node: &str, namespace: &str) -> Result<(), InfraError> {
+    let pods = api.list::<Pod>(None, ANY_RUN).await?;
+    let is_hosted = |pod: &&Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) == Some(kube_node);
+    let mut runs = pods.iter().filter(is_hosted).filter_map(ResourceExt::namespace);
+    let Some(other) = runs.find(|run| run != namespace) else {
+        return Ok(());
+    };
+    let message = format!("the target cluster node {kube_node} also hosts pods of {other}");
+    let help = "run the scenarios sequentially, or use a cluster with more nodes";
+    Err(InfraError::new(InfraCode::KubeNodeShared, message).with_help(help))
+}
+
+/// Labels a cluster node as a fault target of the run with this namespace. The [`CORDONED`] label also cordons it.
+/// Idempotent. Fails without a change if the cluster node is already unschedulable for another reason.
+pub(crate) async fn mark(api: &Api, kube_node: &str, namespace: &str, label: &str) -> Result<(), InfraError> {
+    let refuse = |reason: &str| Err(state_error(kube_node, &format!("cannot be a fault target: {reason}")));
+    let mut tries = 0;
+    loop {
+        tries += 1;
+        let node = get(api, kube_node).await?;
+        match fault_label(&node) {
+            Some((key, by)) if by == namespace && key == label => return Ok(()),
+            Some((_, by)) => return refuse(&format!("the run in namespace {by} has an active fault on it")),
+            None if !is_schedulable(&node) => {
+                return refuse("it was already cordoned or tainted outside trialnet, and is left unchanged");
+            }
+            None if label == STOPPED_BY && node.labels().contains_key(CONTROL_PLANE) => {
+                return refuse("it is a control-plane node");
+            }
+            None => {}
+        }
+        // The resource version guards against another run doing the same concurrently.
+        let metadata = json!({ "resourceVersion": node.resource_version(), "labels": { label: namespace } });
+        let mut patch = json!({ "metadata": metadata });
+        if label == CORDONED {
+            patch["spec"] = json!({ "unschedulable": true });
+        }
+        match api
+            .with_timeout(REQUEST_TIMEOUT)
+            .merge::<Node>(None, kube_node, &patch)
+            .await
+        {
+            Ok(true) => return Ok(()),
+            Ok(false) => return refuse("it does not exist"),
+            Err(failure) if failure.cause == Cause::Conflict && tries < MARK_ATTEMPTS => {}
+            Err(failure) => return Err(failure.into()),
+        }
+    }
+}
+
+/// Verifies that a cluster node is still cordoned by the run with this namespace.
+pub(crate) async fn verify_cordoned(api: &Api, kube_node: &str, namespace: &str) -> Result<KubeNodeState, InfraError> {
+    let node = get(api, kube_node).await?;
+    let cordoned = node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
+    if !cordoned || node.labels().get(CORDONED).is_none_or(|by| by != namespace) {
+        return Err(state_error(kube_node, "was uncordoned outside this run"));
+    }
+    Ok(KubeNodeState::Cordoned)
+}
+
+/// Verifies that a restored cluster node is schedulable.
+pub(crate) async fn verify_schedulable(api: &Api, kube_node: &str) -> Result<KubeNodeState, InfraError> {
+    match is_schedulable(&get(api, kube_node).await?) {
+        true => Ok(KubeNodeState::Schedulable),
+        false => Err(state_error(kube_node, "is still cordoned or tainted")),
+    }
+}
+
+async fn get(api: &Api, kube_node: &str) -> Result<Node, InfraError> {
+    let node = api.with_timeout(REQUEST_TIMEOUT).get(None, kube_node).await?;
+    node.ok_or_else(|| state_error(kube_node, "does not exist"))
+}
+
+/// Returns the error for a cluster node that is not in the state that a fault requires.
+pub(crate) fn state_error(kube_node: &str, predicate: &str) -> InfraError {
+    InfraError::new(
+        InfraCode::KubeNodeState,
+        format!("cluster node {kube_node} {predicate}"),
+    )
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,79 @@
+//! The actions that remove a run from a cluster. The reaper performs them; if it is dead, trialnet or `trialnet gc`
+//! does.
+
+use std::path::Path;
+use std::time::Duration;
+
+use futures::future::join_all;
+use trialnet_agent::registry::ClusterLocation;
+use trialnet_agent::{process_table, registry};
+use trialnet_model::error::InfraError;
+
+use super::{kube_nodes, node_agents, teardown};
+use crate::api::Api;
+use crate::provider;
+
+/// How long a helper process of the run (kind) may take to exit after SIGKILL.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// An idempotent step of the cleanup.
+#[derive(Clone, Copy)]
+enum Action {
+    DeleteNamespace,
+    LeaveNodeAgents,
+    RestoreKubeNodes,
+}
+
+/// The actions that are performed a second time, because the last request of a killed trialnet may arrive after the
+/// first. Deleting the namespace allows for that itself.
+const REPEATED: [Action; 2] = [Action::LeaveNodeAgents, Action::RestoreKubeNodes];
+
+/// Connects to a registered run's cluster.
+pub(super) async fn connect(cluster: &ClusterLocation) -> Result<Api, InfraError> {
+    let client = Box::pin(provider::connect_registered(cluster)).await?;
+    Ok(Api::new(client).in_context(&cluster.context))
+}
+
+/// Removes a run from its cluster, or deletes the whole cluster if it was created for the run. Returns a description of
+/// each leftover. The run stays in the registry in `state_dir` if there are any, so that `trialnet gc` tries again.
+pub(super) async fn clean_up(state_dir: &Path, run: &str, cluster: &ClusterLocation, timeout: Duration) -> Vec<String> {
+    let left = match &cluster.created {
+        Some(name) => Box::pin(delete_cluster(run, name)).await,
+        None => Box::pin(perform_actions(run, cluster, timeout)).await,
+    };
+    if left.is_empty() {
+        registry::remove_entry(state_dir, run);
+    }
+    left
+}
+
+async fn perform_actions(run: &str, cluster: &ClusterLocation, timeout: Duration) -> Vec<String> {
+    let namespace = &cluster.namespace;
+    let api = &match connect(cluster).await {
+        Ok(api) => api,
+        Err(error) => return vec![format!("namespace {namespace}: {error}")],
+    };
+    let perform = |action| {
+        Box::pin(async move {
+            match action {
+                Action::DeleteNamespace => teardown::remove(api, namespace, timeout).await,
+                Action::LeaveNodeAgents => node_agents::deregister(api, run, timeout).await,
+                Action::RestoreKubeNodes => kube_nodes::release(api, namespace, timeout).await,
+            }
+        })
+    };
+    let (left, _) = tokio::join!(perform(Action::DeleteNamespace), join_all(REPEATED.map(perform)));
+    [left, join_all(REPEATED.map(perform)).await.concat()].concat()
+}
+
+async fn delete_cluster(run: &str, name: &str) -> Vec<String> {
+    // kind may still be running for a trialnet that was killed.
+    let run = run.to_owned();
+    let survivors = tokio::task::spawn_blocking(move || process_table::kill_run(&run, KILL_TIMEOUT)).await;
+    let survivors = survivors.unwrap_or_default().into_iter();
+    let mut left: Vec<String> = survivors.map(|pid| format!("process {pid} did not exit")).collect();
+    if let Err(error) = provider::delete_created(name).await {
+        left.push(format!("the cluster {name}: {error}"));
+    }
+    left
+}

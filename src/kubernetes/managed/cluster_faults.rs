@@ -1,0 +1,156 @@
+//! Faults on the cluster that hosts a deployed network.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use futures::future::try_join_all;
+use trialnet_engine::backend::{ClusterFaults, KubeNodeDisruption, async_trait};
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::process::{KubeNodeEvidence, KubeNodeState};
+use trialnet_model::sync::lock;
+use trialnet_model::{Ms, NodeName, Outage};
+
+use super::network::Network;
+use crate::faults::{api_outage, kube_nodes};
+use crate::lifecycle::kube_nodes::{CORDONED, restore};
+use crate::run::Environment;
+
+/// Disrupts cluster nodes under the reaper's lease, and tracks them by fault ID.
+pub(super) struct ClusterDisruptor {
+    network: Arc<Network>,
+    env: Arc<Environment>,
+    faults: Mutex<BTreeMap<String, KubeNodeFault>>,
+}
+
+/// A fault that was injected into cluster nodes.
+#[derive(Clone)]
+struct KubeNodeFault {
+    /// `None` once a plain cordon has been reverted.
+    disruption: Option<KubeNodeDisruption>,
+    kube_nodes: BTreeSet<String>,
+    nodes: Vec<NodeName>,
+}
+
+impl ClusterDisruptor {
+    pub(super) fn new(network: Arc<Network>, env: Arc<Environment>) -> Self {
+        let faults = Mutex::default();
+        Self { network, env, faults }
+    }
+
+    async fn verify(
+        &self,
+        kube_node: &str,
+        disruption: Option<KubeNodeDisruption>,
+    ) -> Result<KubeNodeState, InfraError> {
+        let Environment {
+            api,
+            namespace,
+            cluster,
+            ..
+        } = &*self.env;
+        match disruption {
+            None => kube_nodes::verify_schedulable(api, kube_node).await,
+            Some(KubeNodeDisruption::Fail(outage)) => kube_nodes::verify_outage(kube_node, &cluster.name, outage).await,
+            Some(KubeNodeDisruption::Cordon) => kube_nodes::verify_cordoned(api, kube_node, namespace).await,
+            Some(KubeNodeDisruption::Drain(_)) => {
+                kube_nodes::verify_cordoned(api, kube_node, namespace).await?;
+                let watcher = &self.network.pods.watcher;
+                match watcher.with_view(|view| kube_nodes::nodes_on(view, kube_node).next().cloned()) {
+                    Some(node) => {
+                        Err(kube_nodes::state_error(kube_node, &format!("still runs the pod of {node}")).on_node(node))
+                    }
+                    None => Ok(KubeNodeState::Drained),
+                }
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl ClusterFaults for ClusterDisruptor {
+    async fn disrupt_kube_nodes(
+        &self,
+        fault: &str,
+        nodes: &[NodeName],
+        disruption: KubeNodeDisruption,
+    ) -> Result<(), InfraError> {
+        let Environment {
+            api,
+            namespace,
+            cluster,
+            reaper,
+            options,
+            ..
+        } = &*self.env;
+        let pods = &self.network.pods;
+        let targets = (pods.watcher).with_view(|view| kube_nodes::target_kube_nodes(view, nodes))?;
+        reaper.acquire_lease(options.lease).await?;
+        // Record the fault before injecting it, because a response may be lost.
+        let entry = KubeNodeFault {
+            disruption: Some(disruption),
+            kube_nodes: targets.clone(),
+            nodes: nodes.to_vec(),
+        };
+        lock(&self.faults).insert(fault.to_owned(), entry);
+        if let KubeNodeDisruption::Fail(outage) = disruption {
+            for node in nodes {
+                self.network.node(node)?.expect_restart();
+                // The cluster evicts the pods of a cluster node that stays unreachable.
+                pods.deletions.expect_current(node);
+            }
+            let run = (namespace.as_str(), cluster.name.as_str());
+            let outages = (targets.iter()).map(|kube_node| kube_nodes::inject_outage(api, kube_node, run, outage));
+            return try_join_all(outages).await.map(drop);
+        }
+        for kube_node in &targets {
+            kube_nodes::mark(api, kube_node, namespace, CORDONED).await?;
+        }
+        if let KubeNodeDisruption::Drain(timeout) = disruption {
+            for node in nodes {
+                self.network.evict(node, timeout).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn probe_kube_nodes(&self, fault: &str) -> Result<Vec<KubeNodeEvidence>, InfraError> {
+        let unknown = || {
+            InfraError::new(
+                InfraCode::KubeNodeMissing,
+                format!("fault {fault} targeted no cluster node"),
+            )
+        };
+        let entry = lock(&self.faults).get(fault).cloned().ok_or_else(unknown)?;
+        let mut evidence = Vec::new();
+        for name in entry.kube_nodes {
+            let state = self.verify(&name, entry.disruption).await?;
+            evidence.push(KubeNodeEvidence { name, state });
+        }
+        Ok(evidence)
+    }
+
+    async fn restore_kube_nodes(&self, fault: &str) -> Result<(), InfraError> {
+        let Some(mut entry) = lock(&self.faults).get(fault).cloned() else {
+            return Ok(());
+        };
+        let Environment { api, namespace, .. } = &*self.env;
+        try_join_all(entry.kube_nodes.iter().map(|name| restore(api, name, namespace))).await?;
+        let disruption = entry.disruption.take();
+        if disruption == Some(KubeNodeDisruption::Fail(Outage::Pause)) {
+            // A pause does not restart the containers.
+            for node in &entry.nodes {
+                self.network.node(node)?.cancel_restart();
+            }
+        }
+        match disruption {
+            // Keep the entry: a probe will check that the cluster nodes are schedulable again.
+            None | Some(KubeNodeDisruption::Cordon) => lock(&self.faults).insert(fault.to_owned(), entry),
+            Some(_) => lock(&self.faults).remove(fault),
+        };
+        Ok(())
+    }
+
+    async fn pause_api_server(&self, duration: Ms) -> Result<(), InfraError> {
+        api_outage::pause_api_server(&self.env.api, &self.env.namespace, &self.env.cluster.name, duration).await
+    }
+}

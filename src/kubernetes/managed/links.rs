@@ -1,0 +1,127 @@
+//! Link faults of a deployed network: in the supervisors' proxies, or as packet rules of the node agents.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::try_join_all;
+use itertools::Itertools as _;
+use serde::de::DeserializeOwned;
+use trialnet_agent::supervise::protocol::{SocketReport, SupervisorRequest};
+use trialnet_agent::udp_probe::UdpProbe;
+use trialnet_engine::backend::{LinkState, Links, async_trait, unsupported};
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketEvidence, ProbeBurst};
+use trialnet_model::traffic::{Socket, Traffic, direct_routes};
+use trialnet_model::{LinkFaults, NodeName};
+
+use super::network::Network;
+use super::supervisor::Supervisor;
+use crate::faults::REQUEST_TIMEOUT;
+use crate::faults::packet_links::set_packet_rules;
+use crate::faults::udp_probe::{self, UdpProber};
+
+impl Network {
+    /// Sends each supervisor the faults of its proxies.
+    async fn set_proxies(&self, shapes: &[LinkShape]) -> Result<(), InfraError> {
+        let mut requests = Vec::new();
+        for supervisor in self.supervisors() {
+            let own = shapes
+                .iter()
+                .filter(|shape| supervisor.dials(&shape.link))
+                .cloned()
+                .collect_vec();
+            // The state that another process has left is unknown.
+            if !own.is_empty() || supervisor.control.has_link_faults() || self.deployment.is_none() {
+                requests.push(supervisor.set(SupervisorRequest::Shape(own)));
+            }
+        }
+        try_join_all(requests).await.map(drop)
+    }
+}
+
+/// Probes those of `links` whose proxies this supervisor has.
+async fn probe_proxies(
+    supervisor: &Supervisor,
+    links: &[LinkId],
+    options: LinkProbeOptions,
+) -> Result<Vec<LinkEvidence>, InfraError> {
+    let links = links
+        .iter()
+        .filter(|link| supervisor.dials(link))
+        .cloned()
+        .collect_vec();
+    if links.is_empty() {
+        return Ok(Vec::new());
+    }
+    let timeout = options.timeout.duration() + REQUEST_TIMEOUT;
+    supervisor
+        .control
+        .request(SupervisorRequest::Probe { links, options }, timeout)
+        .await
+}
+
+#[async_trait]
+impl Links for Network {
+    async fn set_links(&self, state: &LinkState) -> Result<(), InfraError> {
+        if self.link_faults == LinkFaults::Packets {
+            return set_packet_rules(self.agents.as_ref(), &state.shapes, &state.packets).await;
+        }
+        // Apply both even if one fails: an unreachable supervisor must not keep packet rules in force.
+        let proxied = self.set_proxies(&state.shapes).await;
+        proxied.and(set_packet_rules(self.agents.as_ref(), &[], &state.packets).await)
+    }
+
+    async fn probe_links(&self, links: &[LinkId], options: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
+        if self.link_faults == LinkFaults::Packets {
+            let agents = self.agents.as_ref().ok_or_else(|| unsupported("drop packets"))?;
+            return agents.probe_links(links, &options).await;
+        }
+        let probes = (self.supervisors().into_iter()).map(|one| probe_proxies(one, links, options.clone()));
+        let evidence = try_join_all(probes).await?.into_iter().flatten();
+        // The same link may be requested more than once.
+        let mut by_link = evidence.into_group_map_by(|evidence| evidence.link.clone());
+        let take = |link @ LinkId { from, to, port }: &LinkId| {
+            let missing = || {
+                InfraError::new(
+                    InfraCode::Io,
+                    format!("the link {from} -> {to} ({port}) was not reserved"),
+                )
+            };
+            by_link.get_mut(link).and_then(Vec::pop).ok_or_else(missing)
+        };
+        links.iter().map(take).collect()
+    }
+
+    async fn probe_packets(
+        &self,
+        pairs: &[(NodeName, NodeName)],
+        burst: ProbeBurst,
+    ) -> Result<Vec<PacketEvidence>, InfraError> {
+        udp_probe::probe(self, pairs, burst).await
+    }
+
+    async fn probe_traffic(&self, nodes: &[NodeName]) -> Result<Option<Traffic>, InfraError> {
+        let mut running = self.supervisors();
+        running.retain(|one| nodes.contains(&one.node) && one.is_running());
+        let reports: Vec<Option<SocketReport>> =
+            try_join_all(running.iter().map(|one| one.request(SupervisorRequest::Sockets))).await?;
+        let mut proxied = BTreeSet::new();
+        let mut sockets: BTreeMap<NodeName, Vec<Socket>> = BTreeMap::new();
+        for (supervisor, report) in running.into_iter().zip(reports) {
+            let Some(report) = report else { return Ok(None) };
+            proxied.extend(report.proxied);
+            (sockets.entry(supervisor.node.clone()).or_default()).extend(report.external);
+        }
+        let bypasses = direct_routes(&sockets);
+        Ok(Some(Traffic { proxied, bypasses }))
+    }
+}
+
+impl UdpProber for Network {
+    async fn request<T: DeserializeOwned + Send>(&self, node: &str, probe: UdpProbe) -> Result<T, InfraError> {
+        self.node(node)?.first().request(SupervisorRequest::Udp(probe)).await
+    }
+
+    fn pod_ip(&self, node: &str) -> Option<String> {
+        self.pods.watcher.pod_of(node)?.ip
+    }
+}

@@ -1,0 +1,404 @@
+//! A deployed network: controls its processes and pods, and reports nodes that cannot run.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use backon::Retryable as _;
+use futures::future::{join_all, try_join_all};
+use itertools::Itertools as _;
+use tokio::time::Instant;
+use trialnet_agent::supervise::protocol::SupervisorRequest;
+use trialnet_chain::endpoint::Endpoint;
+use trialnet_engine::backend::{NodeOps, Nodes, Pods, ProcessOp, async_trait};
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::process::{ContainerIdentity, NodeState, Replacement};
+use trialnet_model::record::Record;
+use trialnet_model::spec::NodeSpec;
+use trialnet_model::sync::lock;
+use trialnet_model::{BLOCKED_DRAIN_TIME, LinkFaults, Ms, NodeName, Removal};
+
+use super::cluster_faults::ClusterDisruptor;
+use super::replace::Deployment;
+use super::supervisor::Supervisor;
+use super::volumes::ReadOnlyMounts;
+use crate::faults::agents::NodeAgents;
+use crate::faults::{RENEW_TIMEOUT, REQUEST_TIMEOUT};
+use crate::objects::observer;
+use crate::run::{Environment, RunPods, wait_until_unreachable};
+
+/// Renewals slower than this are recorded.
+const SLOW_RENEWAL: Duration = Duration::from_millis(200);
+/// Delay before retrying an eviction that the disruption budget refused.
+const EVICT_RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// The nodes of a network, and the connections to their supervisors.
+pub(super) struct Network {
+    pub(super) pods: Arc<RunPods>,
+    nodes: BTreeMap<NodeName, Node>,
+    pub(super) link_faults: LinkFaults,
+    /// The node agents, if the plan needs them.
+    pub(super) agents: Option<NodeAgents>,
+    /// Whether an observer runs in the cluster.
+    pub(super) has_observer: bool,
+    /// How the network was deployed; `None` if another process deployed it, as in a session.
+    pub(super) deployment: Option<Deployment>,
+    /// Since when a connected supervisor has left renewals unanswered.
+    renewal_pending_since: Mutex<Option<Instant>>,
+}
+
+/// A deployed node.
+pub(super) struct Node {
+    pub(super) spec: NodeSpec,
+    /// One for each component of the spec, of which there is at least one.
+    pub(super) supervisors: Vec<Supervisor>,
+    /// How often the node has been replaced.
+    pub(super) replacements: AtomicU32,
+    /// The containers that a step has terminated, until the kubelet has restarted them.
+    terminated: Mutex<Option<Vec<ContainerIdentity>>>,
+}
+
+impl Node {
+    /// Returns the supervisor of the first component, which stands for the node where any would do: all of them share
+    /// its volumes and its network namespace.
+    pub(super) fn first(&self) -> &Supervisor {
+        &self.supervisors[0]
+    }
+
+    /// Sends a request to all supervisors.
+    pub(super) async fn request_all(&self, request: SupervisorRequest, timeout: Duration) -> Result<(), InfraError> {
+        let requests = (self.supervisors.iter()).map(|one| one.control.request::<()>(request.clone(), timeout));
+        try_join_all(requests).await.map(drop)
+    }
+
+    /// Sets persistent state in all supervisors; see [`Supervisor::set`].
+    pub(super) async fn set_all(&self, request: SupervisorRequest) -> Result<(), InfraError> {
+        try_join_all(self.supervisors.iter().map(|one| one.set(request.clone())))
+            .await
+            .map(drop)
+    }
+
+    /// Starts the components that are down. Fails if all of them are already running.
+    pub(super) async fn start(&self) -> Result<(), InfraError> {
+        let results = join_all(
+            self.supervisors
+                .iter()
+                .map(|one| one.request::<()>(SupervisorRequest::Start)),
+        )
+        .await;
+        let started = results.iter().any(Result::is_ok);
+        let is_fatal = |error: &InfraError| !(started && error.code() == InfraCode::NodeRunning);
+        results
+            .into_iter()
+            .filter_map(Result::err)
+            .find(is_fatal)
+            .map_or(Ok(()), Err)
+    }
+
+    /// Terminates one or all components. The other components are notified first, because they may exit as a result.
+    async fn terminate(&self, component: Option<&str>, request: SupervisorRequest) -> Result<(), InfraError> {
+        let Some(component) = component else {
+            return self.request_all(request, REQUEST_TIMEOUT).await;
+        };
+        let (targets, others): (Vec<_>, Vec<_>) =
+            (self.supervisors.iter()).partition(|one| one.component.name == component);
+        let [target] = targets[..] else {
+            let message = format!(
+                "there is no component {component}, only {}",
+                self.component_names().join(", ")
+            );
+            return Err(InfraError::new(InfraCode::Io, message).on_node(&self.spec.name));
+        };
+        try_join_all(
+            others
+                .into_iter()
+                .map(|other| other.set(SupervisorRequest::SiblingDown)),
+        )
+        .await?;
+        target.request(request).await
+    }
+
+    pub(super) fn component_names(&self) -> Vec<String> {
+        self.spec.components.iter().map(|one| one.name.clone()).collect()
+    }
+
+    /// Notes that a step terminates the containers, so that their downtime is not reported as an error.
+    pub(super) fn expect_restart(&self) {
+        let containers = self.supervisors.iter().filter_map(Supervisor::container);
+        *lock(&self.terminated) = Some(containers.map(|(identity, _)| identity).collect());
+    }
+
+    /// Cancels [`Self::expect_restart`].
+    pub(super) fn cancel_restart(&self) {
+        *lock(&self.terminated) = None;
+    }
+
+    /// Returns whether a step has terminated containers that are not running again yet.
+    fn is_restarting(&self) -> bool {
+        let mut terminated = lock(&self.terminated);
+        terminated.take_if(|before| {
+            let now = self.supervisors.iter().map(Supervisor::container).collect_vec();
+            let is_running = now.iter().all(|container| matches!(container, Some((_, true))));
+            is_running && now.iter().flatten().any(|(identity, _)| !before.contains(identity))
+        });
+        terminated.is_some()
+    }
+
+    /// Runs `remove`, which makes the cluster delete the node's pod. Unless it fails, the exits of the processes count
+    /// as requested.
+    pub(super) async fn expect_deletion(
+        &self,
+        remove: impl Future<Output = Result<(), InfraError>>,
+    ) -> Result<(), InfraError> {
+        self.expect_restart();
+        self.supervisors.iter().for_each(|one| one.control.expect_deletion());
+        let result = remove.await;
+        if result.is_err() {
+            (self.supervisors.iter()).for_each(|one| one.control.clear_expected_deletion());
+        }
+        result
+    }
+
+    /// Renews one supervisor's lease and returns when the wait ended. Returns `None` if its container is gone or
+    /// expected to restart.
+    async fn renew(&self, supervisor: &Supervisor) -> Option<Instant> {
+        let is_up = || supervisor.control.status().connected && !self.is_restarting();
+        if !supervisor.control.status().connected {
+            return None;
+        }
+        let before = supervisor.container().filter(|(_, is_running)| *is_running && is_up());
+        drop(
+            supervisor
+                .control
+                .request_within::<()>(SupervisorRequest::Renew, RENEW_TIMEOUT)
+                .await,
+        );
+        (before.is_some() && before == supervisor.container() && is_up()).then(Instant::now)
+    }
+}
+
+impl Network {
+    /// Opens the connections to the nodes' supervisors. Their pods need not exist yet.
+    pub(super) fn connect(pods: Arc<RunPods>, specs: &[NodeSpec], token: &str, link_faults: LinkFaults) -> Self {
+        let node = |spec: &NodeSpec| Node {
+            spec: spec.clone(),
+            supervisors: ((0..spec.components.len()).map(|index| Supervisor::open(&pods, spec, index, token)))
+                .collect(),
+            replacements: AtomicU32::new(0),
+            terminated: Mutex::default(),
+        };
+        Self {
+            nodes: specs.iter().map(|spec| (spec.name.clone(), node(spec))).collect(),
+            pods,
+            link_faults,
+            agents: None,
+            has_observer: false,
+            deployment: None,
+            renewal_pending_since: Mutex::default(),
+        }
+    }
+
+    /// Waits until the supervisors and the node agents are ready, and from then on reports nodes that cannot run.
+    pub(super) async fn start(self, env: &Arc<Environment>) -> Result<NodeOps, InfraError> {
+        let network = Arc::new(self);
+        let ready = async {
+            for node in network.nodes.values() {
+                join_all(
+                    node.supervisors
+                        .iter()
+                        .map(|one| one.control.wait_until_up(node.spec.started)),
+                )
+                .await;
+            }
+            match &network.agents {
+                Some(agents) => {
+                    agents
+                        .wait_until_ready(env.options.agent_requirements, env.options.start)
+                        .await
+                }
+                None => Ok(()),
+            }
+        };
+        let none = BTreeSet::new();
+        tokio::select! {
+            ready = Box::pin(ready) => ready?,
+            (_, error) = network.wait_for_pod_error(env, &none) => return Err(error),
+            lost = wait_until_unreachable(&env.api) => return Err(lost),
+        }
+        let (watched, env) = (Arc::clone(&network), Arc::clone(env));
+        network.pods.spawn(async move {
+            // The objects are dumped now, in case the final dump is not possible.
+            tokio::join!(
+                watched.pods.dump(),
+                watched.report_pod_errors(&env),
+                watched.report_lost_api()
+            );
+        });
+        Ok(network.ops())
+    }
+
+    pub(super) fn ops(self: Arc<Self>) -> NodeOps {
+        let env = self.deployment.as_ref().map(|deployment| Arc::clone(&deployment.env));
+        NodeOps {
+            volumes: Some(self.clone()),
+            mounts: Some(Arc::new(ReadOnlyMounts::new(self.clone()))),
+            stressors: Some(self.clone()),
+            pods: Some(self.clone()),
+            cluster: env.map(|env| Arc::new(ClusterDisruptor::new(self.clone(), env)) as _),
+            ..NodeOps::new(self)
+        }
+    }
+
+    pub(super) fn node(&self, name: &str) -> Result<&Node, InfraError> {
+        let unknown = || InfraError::new(InfraCode::Io, format!("the network has no node {name}")).on_node(name);
+        self.nodes.get(name).ok_or_else(unknown)
+    }
+
+    /// Returns the supervisors of all nodes.
+    pub(super) fn supervisors(&self) -> Vec<&Supervisor> {
+        self.nodes.values().flat_map(|node| &node.supervisors).collect()
+    }
+
+    /// Returns the error that keeps a node's pod from running, if there is one.
+    pub(super) async fn pod_error(&self, env: &Environment, node: &str) -> Option<InfraError> {
+        let watcher = &self.pods.watcher;
+        let error = watcher.with_view(|view| view.diagnose_node(node, Instant::now()))?;
+        Some(env.explain(watcher.pod_of(node), error).await)
+    }
+
+    /// Waits until a node or the observer cannot run for a reason that no step caused. Skips those in `known`.
+    async fn wait_for_pod_error(&self, env: &Environment, known: &BTreeSet<String>) -> (String, InfraError) {
+        let mut watcher = self.pods.watcher.clone();
+        loop {
+            let undisturbed = self.nodes.iter().filter(|(_, node)| !node.is_restarting());
+            let mut names = undisturbed.map(|(name, _)| name.as_str()).collect_vec();
+            names.extend(self.has_observer.then_some(observer::NAME));
+            names.retain(|name| !known.contains(*name));
+            for name in names {
+                if let Some(error) = self.pod_error(env, name).await {
+                    return (name.to_owned(), error);
+                }
+            }
+            watcher.tick().await;
+        }
+    }
+
+    /// Reports each node that cannot run, once.
+    async fn report_pod_errors(&self, env: &Environment) {
+        let mut reported = BTreeSet::new();
+        loop {
+            let (node, error) = self.wait_for_pod_error(env, &reported).await;
+            reported.insert(node);
+            self.pods.record(error);
+        }
+    }
+
+    /// Reports a lost API server, unless an in-cluster observer bridges the gap.
+    async fn report_lost_api(&self) {
+        if !self.has_observer {
+            self.pods.record(wait_until_unreachable(&self.pods.api).await);
+        }
+    }
+
+    async fn remove(&self, name: &str, how: Removal) -> Result<(), InfraError> {
+        let (node, pod) = (self.node(name)?, self.pods.require_pod(name)?);
+        let removed = node.expect_deletion(self.pods.remove(&pod, how)).await;
+        removed.inspect_err(|_| node.cancel_restart())
+    }
+
+    /// Evicts a node's pod. While another pod is restarting, the disruption budget may refuse an eviction that it
+    /// allows a moment later, so this retries for `timeout`.
+    pub(super) async fn evict(&self, node: &str, timeout: Ms) -> Result<(), InfraError> {
+        let deadline = Instant::now() + timeout.duration();
+        (|| self.remove(node, Removal::Evict))
+            .retry(std::iter::repeat(EVICT_RETRY_DELAY))
+            .when(|error| error.code() == InfraCode::EvictionRefused && Instant::now() + EVICT_RETRY_DELAY <= deadline)
+            .await
+    }
+
+    /// Renews the supervisors' leases. A supervisor that is not reached reverts its faults and reports that.
+    ///
+    /// A renewal takes the same path as a poll, to a nearly idle process that shares its CPU with the node. A late
+    /// response therefore means a slow path or a starved container, and RPC failures during that time are not the
+    /// node's fault.
+    async fn renew_supervisors(&self) {
+        let sent_at = Instant::now();
+        let mut renewals = Vec::new();
+        for node in self.nodes.values() {
+            renewals.extend(node.supervisors.iter().map(|supervisor| node.renew(supervisor)));
+        }
+        let last = join_all(renewals).await.into_iter().flatten().max().unwrap_or(sent_at);
+        let mut pending_since = lock(&self.renewal_pending_since);
+        let since = pending_since
+            .filter(|_| last - sent_at > SLOW_RENEWAL)
+            .unwrap_or(sent_at);
+        *pending_since = (last - sent_at >= RENEW_TIMEOUT).then_some(since);
+        // An in-cluster observer does not poll over this path.
+        if last - since > SLOW_RENEWAL && !self.has_observer {
+            let (by, interval) = (Ms::from(last - since), Ms::from(RENEW_TIMEOUT));
+            self.pods.record(Record::PollDelay { by, interval });
+        }
+    }
+}
+
+#[async_trait]
+impl Nodes for Network {
+    async fn control(&self, node: &str, op: ProcessOp<'_>) -> Result<(), InfraError> {
+        let node = self.node(node)?;
+        match op {
+            ProcessOp::Start => node.start().await,
+            ProcessOp::Replace(spec) => self.replace(node, spec).await,
+            ProcessOp::Stop(grace) => {
+                let timeout = grace.duration() + REQUEST_TIMEOUT;
+                node.request_all(SupervisorRequest::Stop(grace), timeout).await
+            }
+            ProcessOp::Kill(component) => node.terminate(component, SupervisorRequest::Kill).await,
+            ProcessOp::Crash(component) => {
+                node.expect_restart();
+                node.terminate(component, SupervisorRequest::Crash).await
+            }
+            ProcessOp::Pause => node.request_all(SupervisorRequest::Pause, REQUEST_TIMEOUT).await,
+            ProcessOp::Resume => node.request_all(SupervisorRequest::Resume, REQUEST_TIMEOUT).await,
+        }
+    }
+
+    async fn state(&self, node: &str) -> Result<NodeState, InfraError> {
+        let components = try_join_all(self.node(node)?.supervisors.iter().map(Supervisor::state)).await?;
+        Ok(NodeState { components })
+    }
+
+    fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError> {
+        self.pods.endpoint(node, port)
+    }
+
+    fn log(&self, node: &str, component: &str) -> PathBuf {
+        self.pods.log(node, component)
+    }
+
+    async fn sync_logs(&self, node: &str) -> Result<(), InfraError> {
+        self.pods.sync_logs(node).await
+    }
+
+    async fn renew_leases(&self) -> Result<(), InfraError> {
+        let agents = try_join_all(self.agents.iter().map(NodeAgents::renew));
+        let reaper = join_all((self.deployment.iter()).map(|own| own.env.reaper.renew_lease(RENEW_TIMEOUT)));
+        tokio::join!(agents, reaper, self.renew_supervisors()).0.map(drop)
+    }
+}
+
+#[async_trait]
+impl Pods for Network {
+    async fn remove_pod(&self, node: &str, removal: Removal) -> Result<(), InfraError> {
+        match removal {
+            Removal::Evict => self.evict(node, BLOCKED_DRAIN_TIME).await,
+            removal => self.remove(node, removal).await,
+        }
+    }
+
+    async fn wait_for_replacement(&self, node: &str) -> Result<Replacement, InfraError> {
+        let containers = self.node(node)?.component_names();
+        Ok(self.pods.wait_for_replacement(node, &containers).await)
+    }
+}

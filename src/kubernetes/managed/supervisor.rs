@@ -1,0 +1,161 @@
+//! The supervisor of one component, in whichever pod and container it currently runs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use trialnet_agent::supervise::protocol::{ProcessState, SupervisorRequest};
+use trialnet_chain::endpoint::ByteStream;
+use trialnet_model::NodeName;
+use trialnet_model::error::InfraError;
+use trialnet_model::link::LinkId;
+use trialnet_model::process::{ComponentState, ContainerIdentity, RunState};
+use trialnet_model::record::RpcFailure;
+use trialnet_model::spec::{Component, NodeSpec};
+
+use crate::api::port_forward;
+use crate::api::watch::{NamespaceView, PodWatcher};
+use crate::faults::REQUEST_TIMEOUT;
+use crate::faults::control::{BeforeExit, Connect, Control, Peer};
+use crate::objects;
+use crate::run::RunPods;
+
+/// Timeout for a request that only reads state.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long to wait for a container that is not running.
+const CONTAINER_DOWN_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long one attempt to connect waits for the container to run.
+const CONTAINER_START_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A component's supervisor: the connection to it, and the cluster's view of its container.
+pub(super) struct Supervisor {
+    pub(super) node: NodeName,
+    pub(super) component: Component,
+    pub(super) control: Control,
+    watcher: PodWatcher,
+}
+
+impl Supervisor {
+    /// Opens the connection to the supervisor of the component with this index.
+    pub(super) fn open(pods: &RunPods, spec: &NodeSpec, index: usize, token: &str) -> Self {
+        let (node, component) = (spec.name.clone(), spec.components[index].clone());
+        let peer = Peer {
+            node: node.clone(),
+            component: component.name.clone(),
+            token: token.to_owned(),
+            before_exit: Some(record_deletions_first(pods, &node)),
+        };
+        let connect = connector(pods, &node, &component.name, objects::control_port(index));
+        Self {
+            control: Control::open(peer, connect, pods.records.clone()),
+            watcher: pods.watcher.clone(),
+            node,
+            component,
+        }
+    }
+
+    /// Returns the identity of the container, and whether it is running.
+    pub(super) fn container(&self) -> Option<(ContainerIdentity, bool)> {
+        (self.watcher).with_view(|view| view.pod_of(&self.node)?.identity(&self.component.name))
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.container().is_some_and(|(_, is_running)| is_running)
+    }
+
+    /// Returns whether this supervisor has the link's proxy.
+    pub(super) fn dials(&self, link: &LinkId) -> bool {
+        link.from == self.node && self.component.ports.contains(&link.port)
+    }
+
+    /// Sends a request that changes something, or that may take a few seconds.
+    pub(super) async fn request<T: DeserializeOwned>(&self, request: SupervisorRequest) -> Result<T, InfraError> {
+        self.control.request(request, REQUEST_TIMEOUT).await
+    }
+
+    /// Sends a request that only reads state.
+    pub(super) async fn query<T: DeserializeOwned>(&self, request: SupervisorRequest) -> Result<T, InfraError> {
+        self.control.request(request, QUERY_TIMEOUT).await
+    }
+
+    /// Sends a request that sets persistent state. A container that is down receives it when it reconnects.
+    pub(super) async fn set(&self, request: SupervisorRequest) -> Result<(), InfraError> {
+        if !self.is_running() {
+            drop(self.control.request_within::<()>(request, CONTAINER_DOWN_TIMEOUT).await);
+            return Ok(());
+        }
+        match self.request::<()>(request).await {
+            // The container may have exited in the meantime.
+            Err(error) if self.is_running() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads the state of the component's process.
+    pub(super) async fn state(&self) -> Result<ComponentState, InfraError> {
+        let status = self.control.status();
+        let mut state = ComponentState {
+            name: self.component.name.clone(),
+            pid: status.pid,
+            generation: status.generation,
+            run: RunState::Gone,
+            container: self.container().map(|(identity, _)| identity),
+        };
+        if !self.is_running() {
+            return Ok(state);
+        }
+        match self.query(SupervisorRequest::State).await {
+            // A force-deleted pod may still respond while its replacement exists but has not connected yet.
+            Ok(_) if (state.container.as_ref()).is_some_and(|own| own.pod_uid != self.control.status().pod) => {}
+            Ok(ProcessState { pid, run, .. }) => (state.pid, state.run) = (pid, run),
+            // The container exited in the meantime.
+            Err(_) if !self.is_running() => {}
+            Err(error) => return Err(error),
+        }
+        Ok(state)
+    }
+}
+
+/// Returns the function that connects to a control port once the container runs.
+fn connector(pods: &RunPods, node: &str, container: &str, port: u16) -> Connect {
+    let names = (pods.namespace.clone(), objects::pod_name(node), container.to_owned());
+    let target = Arc::new((pods.api.client().clone(), pods.watcher.clone(), names));
+    Arc::new(move || {
+        let target = Arc::clone(&target);
+        Box::pin(async move {
+            let (client, watcher, (namespace, pod, name)) = &*target;
+            let running_uid = |view: &NamespaceView| {
+                let found = view.pods.get(pod).ok_or_else(|| format!("pod {pod} does not exist"))?;
+                match found.container(name) {
+                    Some(container) if container.is_running() => Ok(found.uid.clone()),
+                    other => Err(format!(
+                        "container {name} of pod {pod} is not running: {:?}",
+                        other.map(|one| &one.state)
+                    )),
+                }
+            };
+            let uid = watcher.wait_until(CONTAINER_START_TIMEOUT, running_uid).await;
+            let uid = uid.map_err(|late| (RpcFailure::Refused, late.to_string()))?;
+            let bytes = port_forward::connect(client.clone(), namespace, pod, port).await?;
+            // A port-forward addresses the pod by name, not by UID.
+            if watcher.get(pod).is_none_or(|found| found.uid != uid) {
+                return Err((RpcFailure::Opening, format!("pod {pod} was replaced while connecting")));
+            }
+            Ok((uid, Box::new(bytes) as Box<dyn ByteStream>))
+        })
+    })
+}
+
+/// Returns the hook that records an external deletion of the node's pod before the exit that it causes.
+fn record_deletions_first(pods: &RunPods, node: &str) -> BeforeExit {
+    let (deletions, node) = (Arc::clone(&pods.deletions), node.to_owned());
+    Arc::new(move |terminated| {
+        let (deletions, node) = (Arc::clone(&deletions), node.clone());
+        Box::pin(async move {
+            match terminated {
+                Some(uid) => deletions.await_cause(&node, &uid).await,
+                None => deletions.check().await,
+            }
+        })
+    })
+}

@@ -1,0 +1,138 @@
+//! Faults on the files, mounts and resources of a deployed node.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use tokio_util::task::AbortOnDropHandle;
+use trialnet_agent::supervise::protocol::SupervisorRequest;
+use trialnet_engine::backend::{Mounts, Pods, Stressors, Volumes, async_trait};
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::process::StressEvidence;
+use trialnet_model::sync::lock;
+use trialnet_model::volume::{Damage, Digest, SnapshotOp, VolumeEvidence};
+use trialnet_model::{NodeName, Stress};
+
+use super::network::Network;
+use crate::faults::REQUEST_TIMEOUT;
+use crate::objects::pod::volume_path;
+
+/// Delay before making a volume read-only again, after its container was replaced or an attempt failed.
+const REMOUNT_DELAY: Duration = Duration::from_secs(1);
+
+#[async_trait]
+impl Volumes for Network {
+    async fn wipe(&self, node: &str) -> Result<(), InfraError> {
+        self.node(node)?
+            .request_all(SupervisorRequest::Wipe, REQUEST_TIMEOUT)
+            .await
+    }
+
+    async fn corrupt(&self, node: &str, damages: &[Damage]) -> Result<(), InfraError> {
+        let request = SupervisorRequest::Corrupt(damages.to_vec());
+        self.node(node)?.first().request(request).await
+    }
+
+    async fn copy(&self, node: &str, op: &SnapshotOp) -> Result<(), InfraError> {
+        let request = SupervisorRequest::Copy(op.clone());
+        self.node(node)?.first().request(request).await
+    }
+
+    async fn read(&self, node: &str, file: &str) -> Result<String, InfraError> {
+        let request = SupervisorRequest::Read(file.to_owned());
+        self.node(node)?.first().request(request).await
+    }
+
+    async fn digests(&self, node: &str, pattern: &str) -> Result<Vec<Digest>, InfraError> {
+        let request = SupervisorRequest::Digests(pattern.to_owned());
+        self.node(node)?.first().request(request).await
+    }
+}
+
+#[async_trait]
+impl Stressors for Network {
+    async fn set_stressors(&self, node: &str, stressors: &BTreeMap<String, Stress>) -> Result<(), InfraError> {
+        let request = SupervisorRequest::Stress(stressors.clone());
+        self.node(node)?.set_all(request).await
+    }
+
+    async fn probe_stress(&self, node: &str, fault: &str) -> Result<Vec<StressEvidence>, InfraError> {
+        try_join_all(self.node(node)?.supervisors.iter().map(|one| async move {
+            let observed = one.query(SupervisorRequest::MeasureStress(fault.to_owned())).await?;
+            let component = one.component.name.clone();
+            Ok(StressEvidence { component, observed })
+        }))
+        .await
+    }
+}
+
+/// Keeps volumes read-only, also across container restarts.
+pub(super) struct ReadOnlyMounts {
+    network: Arc<Network>,
+    /// For each node with a read-only volume, the task that remounts it in new containers.
+    remounting: Mutex<BTreeMap<NodeName, AbortOnDropHandle<Option<()>>>>,
+}
+
+impl ReadOnlyMounts {
+    pub(super) fn new(network: Arc<Network>) -> Self {
+        let remounting = Mutex::default();
+        Self { network, remounting }
+    }
+}
+
+#[async_trait]
+impl Mounts for ReadOnlyMounts {
+    async fn set_read_only(&self, node: &str, read_only: bool) -> Result<(), InfraError> {
+        lock(&self.remounting).remove(node);
+        self.network.remount(node, read_only).await?;
+        if read_only {
+            let task = (self.network.pods).spawn(Arc::clone(&self.network).keep_read_only(node.to_owned()));
+            lock(&self.remounting).insert(node.to_owned(), AbortOnDropHandle::new(task));
+        }
+        Ok(())
+    }
+
+    async fn probe_volume(&self, node: &str) -> Result<Vec<VolumeEvidence>, InfraError> {
+        try_join_all(self.network.node(node)?.supervisors.iter().map(|one| async move {
+            let observed = one.query(SupervisorRequest::Volume).await?;
+            let component = one.component.name.clone();
+            Ok(VolumeEvidence { component, observed })
+        }))
+        .await
+    }
+}
+
+impl Network {
+    /// Makes the volume read-only again whenever the node's containers are replaced.
+    async fn keep_read_only(self: Arc<Self>, node: NodeName) {
+        while let Ok(change) = self.wait_for_replacement(&node).await {
+            tracing::debug!("{node}: {change}; making its volume read-only again");
+            // If the fault ends with the container, give the engine time to revert it first.
+            tokio::time::sleep(REMOUNT_DELAY).await;
+            while let Err(error) = self.remount(&node, true).await {
+                tracing::debug!("the volume is not read-only yet: {error}");
+                tokio::time::sleep(REMOUNT_DELAY).await;
+            }
+        }
+    }
+
+    async fn remount(&self, name: &str, read_only: bool) -> Result<(), InfraError> {
+        let node = self.node(name)?;
+        let (Some(agents), Some(volume)) = (&self.agents, node.spec.volumes.first()) else {
+            let message = "cannot make the volume read-only: no node agents are running, or the node has no volume";
+            let error = InfraError::new(InfraCode::Unsupported, message).on_node(name);
+            return if read_only { Err(error) } else { Ok(()) };
+        };
+        if !read_only {
+            agents.remount(name, &volume_path(volume), false).await?;
+            return node.set_all(SupervisorRequest::MarkReadOnly(false)).await;
+        }
+        // Killing the processes closes all files that are open for writing.
+        for request in [SupervisorRequest::Kill, SupervisorRequest::MarkReadOnly(true)] {
+            node.request_all(request, REQUEST_TIMEOUT).await?;
+        }
+        agents.remount(name, &volume_path(volume), true).await?;
+        node.start().await
+    }
+}

@@ -1,0 +1,115 @@
+//! The objects of the node agents: a privileged DaemonSet in its own namespace, and the Secret with their key.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::core::v1::{Namespace, Secret};
+use serde_json::{Value, json};
+
+use super::manifest::with;
+use super::{MANAGED_BY, MANAGER, Manifest, Options, pod, pull_secrets};
+
+/// The namespace of the node agents.
+pub const SYSTEM: &str = "trialnet-system";
+/// The label, with the value `true`, on that namespace and its objects.
+pub const AGENTS: &str = "trialnet.dev/agents";
+/// The name of the DaemonSet and of the Secret.
+pub const NAME: &str = "trialnet-agent";
+/// The name of the Secret's entry, and of the mounted file.
+pub(crate) const KEY: &str = "key";
+
+const KEY_DIR: &str = "/trialnet/key";
+/// An agent's CPU request, which sets its share on a busy cluster node. The agent reverts faults, so the chain's pods
+/// must not starve it.
+const AGENT_CPU: &str = "100m";
+
+/// Returns the objects that the first run creates for the agents, with a placeholder for the random key.
+#[must_use]
+pub fn objects(options: &Options) -> Vec<Manifest> {
+    let own = vec![namespace(), secret("REDACTED")];
+    [own, pull_secrets(options, SYSTEM), vec![daemon_set(options)]].concat()
+}
+
+pub(crate) fn labels() -> Value {
+    json!({ MANAGED_BY: MANAGER, AGENTS: "true" })
+}
+
+/// Builds the agents' namespace. Each run adds its own annotation later.
+pub(crate) fn namespace() -> Manifest {
+    let mut labels = labels();
+    for mode in ["enforce", "warn", "audit"] {
+        labels[format!("pod-security.kubernetes.io/{mode}")] = "privileged".into();
+    }
+    Manifest::new::<Namespace>(json!({ "metadata": { "name": SYSTEM, "labels": labels } }))
+}
+
+/// Builds the Secret from which each run derives its token.
+pub(crate) fn secret(key: &str) -> Manifest {
+    Manifest::new::<Secret>(json!({
+        "metadata": { "name": NAME, "namespace": SYSTEM, "labels": labels() },
+        "stringData": { KEY: key },
+    }))
+}
+
+/// Builds the DaemonSet, initially on no cluster node. It tolerates every taint, since its affinity names its cluster
+/// nodes.
+pub(crate) fn daemon_set(options: &Options) -> Manifest {
+    let key_file = format!("{KEY_DIR}/{KEY}");
+    let container = json!({
+        "name": "agent",
+        "command": pod::agent_command(options, &["agent", "--key", &key_file, "--address", "$(POD_IP)"]),
+        "env": [{ "name": "POD_IP", "valueFrom": { "fieldRef": { "fieldPath": "status.podIP" } } }],
+        "resources": { "requests": { "cpu": AGENT_CPU, "memory": "16Mi" } },
+        // It enters the network namespaces of other pods' processes.
+        "securityContext": { "privileged": true, "runAsUser": 0, "readOnlyRootFilesystem": true },
+        "volumeMounts": [pod::read_only_mount("key", KEY_DIR)],
+    });
+    Manifest::new::<DaemonSet>(json!({
+        "metadata": { "name": NAME, "namespace": SYSTEM, "labels": labels() },
+        "spec": {
+            "selector": { "matchLabels": { AGENTS: "true" } },
+            "updateStrategy": { "type": "OnDelete" },
+            "template": {
+                "metadata": { "labels": labels() },
+                "spec": {
+                    "affinity": affinity(&BTreeSet::new()),
+                    "hostPID": true,
+                    "imagePullSecrets": pod::image_pull_secrets(options),
+                    "automountServiceAccountToken": false,
+                    "enableServiceLinks": false,
+                    "terminationGracePeriodSeconds": 1,
+                    "tolerations": [{ "operator": "Exists" }],
+                    "containers": [with(pod::image(&options.own_image), container)],
+                    "volumes": [{ "name": "key", "secret": { "secretName": NAME, "defaultMode": 0o400 } }],
+                },
+            },
+        },
+    }))
+}
+
+/// Returns the affinity that selects exactly these cluster nodes.
+pub(crate) fn affinity(hosts: &BTreeSet<&str>) -> Value {
+    let term = |host| json!({ "matchFields": [{ "key": "metadata.name", "operator": "In", "values": [host] }] });
+    let mut terms: Vec<Value> = hosts.iter().map(term).collect();
+    if terms.is_empty() {
+        // The list must not be empty. An empty term matches no cluster node.
+        terms.push(json!({}));
+    }
+    json!({ "nodeAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": terms } } })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_agents_use_trialnets_own_image() {
+        let options = crate::objects::tests::options(&[]);
+        let spec = &daemon_set(&options).value["spec"]["template"]["spec"];
+        assert_eq!((&spec["hostPID"], &spec["hostNetwork"]), (&json!(true), &Value::Null));
+        assert_eq!(spec["affinity"], affinity(&BTreeSet::new()));
+        let container = &spec["containers"][0];
+        assert_eq!(container["image"], options.own_image.name);
+        assert_eq!(container["command"][options.agent_command.len()], "agent");
+    }
+}

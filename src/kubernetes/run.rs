@@ -1,0 +1,337 @@
+//! What the managed and the attached backend share: a run's namespace with its reaper, and the pods of its nodes.
+
+mod pods;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::sync::{OnceCell, mpsc};
+use tokio_util::sync::CancellationToken;
+use trialnet_agent::binary::AGENT_PATH;
+use trialnet_agent::registry::ClusterLocation;
+use trialnet_agent::supervise::protocol::token_digest;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::record::Record;
+use trialnet_model::spec::{Addresses, NodeSpec};
+use trialnet_model::{AgentRequirements, Ms, NodeName, Persistence, Provider, env};
+
+pub(crate) use self::pods::RunPods;
+use crate::api::access::{self, Need};
+use crate::api::storage::Pin;
+use crate::api::watch::{Pod, PodError, PodWatcher};
+use crate::api::{Api, logs};
+use crate::credentials::{self, Credentials};
+use crate::faults::agents::NodeAgents;
+use crate::lifecycle::reaper::{self, Reaper};
+use crate::lifecycle::{kube_nodes, node_agents, teardown};
+use crate::objects::images::{ComponentImages, Images};
+use crate::provider::{self, Cluster, Flags};
+use crate::{image, kubeconfig, objects};
+
+/// The file in the log directory that receives the reaper's stderr.
+const REAPER_LOG: &str = "trialnet.reaper.log";
+/// The default time to live of a namespace.
+const EXPIRY: Ms = Ms::secs(120);
+/// The longest interval at which the reaper extends it.
+const RENEWAL: Ms = Ms::secs(30);
+/// How long the API server must be unresponsive to count as lost.
+const API_LOST_AFTER: Duration = Duration::from_secs(8);
+
+/// Per-run options of the backend.
+#[derive(Clone, Debug)]
+pub struct KubernetesOptions {
+    /// The trialnet binary. It runs the hidden subcommands and is copied into the pods.
+    pub exe: PathBuf,
+    /// The run directory, which holds logs, events and dumps.
+    pub run_dir: PathBuf,
+    /// The id of the run.
+    pub run_id: String,
+    /// The scenario's name.
+    pub scenario: String,
+    /// The backend's settings from the scenario file.
+    pub settings: trialnet_model::Kubernetes,
+    /// The backend's command-line flags.
+    pub flags: Flags,
+    /// Whether volumes outlive pods.
+    pub persistence: Persistence,
+    /// How long faults stay active without a renewal.
+    pub lease: Ms,
+    /// Timeout for starting the network, or a replaced node.
+    pub start: Ms,
+    /// The voting nodes, for the disruption budget.
+    pub voting: Vec<NodeName>,
+    /// How many voting nodes must stay available; `None`: no disruption budget.
+    pub min_available: Option<u32>,
+    /// The features that require node agents.
+    pub agent_requirements: AgentRequirements,
+    /// The nodes whose cluster nodes are fault targets. Each gets a dedicated cluster node.
+    pub dedicated: BTreeSet<NodeName>,
+    /// Whether the plan fails cluster nodes or the API server, which requires a kind cluster.
+    pub outages: bool,
+}
+
+/// What a run has set up so far. The teardown can come at any moment, so each part is stored as soon as it exists.
+pub(crate) struct Run {
+    pub(crate) options: KubernetesOptions,
+    /// The run's own namespace.
+    pub(crate) namespace: String,
+    pub(crate) records: mpsc::UnboundedSender<Record>,
+    /// Cancelled when the teardown begins or the run is dropped. Ends all background tasks.
+    stopping: CancellationToken,
+    reaper: OnceLock<Arc<Reaper>>,
+    environment: OnceCell<Arc<Environment>>,
+    pods: OnceLock<Arc<RunPods>>,
+}
+
+/// A cluster that is ready for a run: it responds, the credentials suffice, and the reaper is running.
+pub(crate) struct Environment {
+    pub(crate) options: KubernetesOptions,
+    /// The run's own namespace, which may not exist yet.
+    pub(crate) namespace: String,
+    pub(crate) cluster: Cluster,
+    pub(crate) api: Api,
+    pub(crate) reaper: Arc<Reaper>,
+    /// The secret that the supervisors require. The pods contain only its digest.
+    pub(crate) control_token: String,
+    /// Image pull credentials for the pods.
+    credentials: Credentials,
+    /// The cluster node to which the storage class restricts all pods.
+    pin: Option<Pin>,
+}
+
+impl Run {
+    pub(crate) fn new(options: KubernetesOptions, records: mpsc::UnboundedSender<Record>) -> Self {
+        Self {
+            namespace: objects::namespace_name(&options.scenario, &options.run_id),
+            options,
+            records,
+            stopping: CancellationToken::new(),
+            reaper: OnceLock::new(),
+            environment: OnceCell::new(),
+            pods: OnceLock::new(),
+        }
+    }
+
+    /// Returns the environment. The first call selects the cluster, starts the reaper, and checks connectivity and the
+    /// permissions, of which `need` is the main set.
+    pub(crate) async fn environment(&self, need: Need<'_>) -> Result<&Arc<Environment>, InfraError> {
+        self.environment.get_or_try_init(|| Box::pin(self.prepare(need))).await
+    }
+
+    async fn prepare(&self, need: Need<'_>) -> Result<Arc<Environment>, InfraError> {
+        let options = self.options.clone();
+        let KubernetesOptions { exe, settings, .. } = &options;
+        self.check_in_progress()?;
+        let cluster = provider::choose_async(settings, &options.flags).await?;
+        if options.outages {
+            kube_nodes::check_outage_supported(&cluster)?;
+        }
+        if cluster.provider == Provider::Existing || cluster.created {
+            // Every pod needs the agent, so check for it before creating anything.
+            image::Agent::choose(settings, &image::Platform::assume(cluster.provider), exe)?;
+        }
+        // Start the reaper before creating anything that it must delete, including the cluster.
+        let reaper = self.start_reaper(&cluster).await?;
+        if cluster.created {
+            cluster.create(&options.run_id).await?;
+        }
+        let api = Api::connect(&cluster, provider::API_SERVER_TIMEOUT).await?;
+        let agents = options.agent_requirements.any().then_some(Need::NodeAgents);
+        let kube_nodes = (!options.dedicated.is_empty() || options.outages).then_some(Need::KubeNodes);
+        for need in [Some(need), agents, kube_nodes].into_iter().flatten() {
+            access::require(api.client(), need).await?;
+        }
+        let credentials = credentials::read(&api, &settings.pull_secrets).await?;
+        let pin = match need {
+            Need::Run(_) => Pin::find(&api, options.persistence, settings.storage_class.as_deref()).await?,
+            _ => None,
+        };
+        if let Some(pin) = pin.as_ref().filter(|_| !options.dedicated.is_empty()) {
+            return Err(pin.conflict());
+        }
+        Ok(Arc::new(Environment {
+            options,
+            namespace: self.namespace.clone(),
+            cluster,
+            api,
+            reaper,
+            control_token: hex::encode(rand::random::<[u8; 32]>()),
+            credentials,
+            pin,
+        }))
+    }
+
+    /// Fails once the teardown has begun, after which nothing may be created.
+    pub(crate) fn check_in_progress(&self) -> Result<(), InfraError> {
+        match self.stopping.is_cancelled() {
+            true => Err(InfraError::new(InfraCode::TornDown, "the run was already torn down")),
+            false => Ok(()),
+        }
+    }
+
+    async fn start_reaper(&self, cluster: &Cluster) -> Result<Arc<Reaper>, InfraError> {
+        let KubernetesOptions { exe, run_dir, .. } = &self.options;
+        let logs = run_dir.join("logs");
+        fs_err::create_dir_all(&logs).context(InfraCode::RunDirectory, "cannot create the log directory")?;
+        let expiry = expiry()?;
+        let setup = reaper::Setup {
+            run: self.options.run_id.clone(),
+            scenario: self.options.scenario.clone(),
+            owner: std::process::id(),
+            run_dir: run_dir.clone(),
+            state_dir: crate::state_dir().context(InfraCode::SupervisorSetup, "cannot open the run registry")?,
+            cluster: ClusterLocation {
+                kubeconfig: cluster.kubeconfig.clone(),
+                kubeconfig_files: kubeconfig::files(cluster.kubeconfig.as_deref()),
+                context: cluster.context.clone(),
+                namespace: self.namespace.clone(),
+                created: cluster.created.then(|| cluster.name.clone()),
+            },
+            expiry,
+            renewal: Ms(expiry.0 / 4).min(RENEWAL),
+        };
+        let reaper = Reaper::spawn(exe, &logs.join(REAPER_LOG), setup, self.records.clone()).await?;
+        Ok(Arc::clone(self.reaper.get_or_init(|| reaper.into())))
+    }
+
+    /// Starts collecting the logs of the watched pods and reporting their external deletion, until the teardown.
+    pub(crate) fn track(
+        &self,
+        api: &Api,
+        watcher: PodWatcher,
+        addresses: Addresses,
+    ) -> Result<Arc<RunPods>, InfraError> {
+        let pods = RunPods::new(api, watcher, addresses, self.records.clone());
+        let pods = Arc::new(pods.tracked(&self.options.run_dir, self.stopping.clone())?);
+        let twice = |_| InfraError::new(InfraCode::Internal, "the network was already applied");
+        self.pods.set(Arc::clone(&pods)).map_err(twice)?;
+        Ok(pods)
+    }
+
+    /// Returns the pods, once they are tracked.
+    pub(crate) fn pods(&self) -> Option<&RunPods> {
+        self.pods.get().map(Arc::as_ref)
+    }
+
+    /// Returns a resource of the host or of a cluster node that is exhausted.
+    pub(crate) async fn exhausted_resource(&self) -> Option<InfraError> {
+        let evicted = self
+            .pods()
+            .and_then(|pods| pods.watcher.with_view(|view| view.eviction()));
+        let directories = vec![self.options.run_dir.clone()];
+        trialnet_agent::host::check(directories, None).await.or(evicted)
+    }
+
+    /// Ends the background tasks, so that nothing that happens from now on is reported.
+    pub(crate) fn stop(&self) {
+        self.stopping.cancel();
+        if let Some(pods) = self.pods() {
+            pods.deletions.stop();
+        }
+    }
+
+    /// Removes everything that the run has created in the cluster. Returns a description of each leftover.
+    pub(crate) async fn remove(&self) -> Vec<String> {
+        let Some(reaper) = self.reaper.get() else {
+            return Vec::new();
+        };
+        // Without an environment, only the cluster itself can have been created.
+        if self.environment.initialized() || reaper.creates_cluster() {
+            return reaper.teardown(teardown::DEFAULT_TIMEOUT).await;
+        }
+        if let Err(error) = reaper.dismiss().await {
+            tracing::debug!("{error}");
+        }
+        Vec::new()
+    }
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+impl Environment {
+    /// Builds and loads the images of `specs` and of the specs that may replace them `later`. Returns the options for
+    /// building objects, and the images of each later spec.
+    pub(crate) async fn object_options(
+        &self,
+        specs: &[NodeSpec],
+        later: &[NodeSpec],
+    ) -> Result<(objects::Options, Vec<ComponentImages>), InfraError> {
+        let own = self.options.clone();
+        let mut groups = vec![specs.to_vec()];
+        groups.extend(later.iter().map(|spec| vec![spec.clone()]));
+        let prepare = Images::prepare((&self.cluster, self.api.client()), &own.settings, &own.exe, groups);
+        let (built, mut images) = Box::pin(prepare).await?;
+        let options = objects::Options {
+            run: own.run_id,
+            scenario: own.scenario,
+            owner: Some(owner()),
+            namespace: self.namespace.clone(),
+            settings: own.settings,
+            persistence: own.persistence,
+            lease: own.lease,
+            agent_command: vec![AGENT_PATH.to_owned()],
+            arch: built.required_arch(),
+            own_image: built.agent,
+            images: images.remove(0),
+            credentials: self.credentials.clone(),
+            voting: own.voting,
+            min_available: own.min_available,
+            dedicated: own.dedicated,
+            reserved_kube_nodes: Vec::new(),
+            pinned_to: self.pin.as_ref().map(|pin| pin.hostname.clone()),
+            shapes: Vec::new(),
+            token_digest: token_digest(&self.control_token),
+            expires: Some(objects::expires_in(expiry()?)),
+        };
+        Ok((options, images))
+    }
+
+    /// Registers the run with the node agents for these pods, and deploys the agents if necessary. The run's namespace
+    /// must exist.
+    pub(crate) async fn join_agents(
+        &self,
+        pods: &RunPods,
+        options: &objects::Options,
+    ) -> Result<NodeAgents, InfraError> {
+        let key = node_agents::register(&self.api, options).await?;
+        NodeAgents::new(&self.api, options, &key, pods.watcher.clone(), pods.records.clone()).await
+    }
+
+    /// Converts the error of a pod in the run's namespace. Adds the log of a crashed container, or the image's entry
+    /// point if a container found no binary to run.
+    pub(crate) async fn explain(&self, pod: Option<Pod>, error: PodError) -> InfraError {
+        let error = Box::pin(logs::explain(self.api.client(), &self.namespace, error)).await;
+        if let Some(pod) = pod
+            && let Some(host) = &pod.host
+            && let Some(container) = pod.containers.iter().find(|one| one.missing_binary().is_some())
+        {
+            return image::add_entry_point(&self.cluster, host, &container.image, error).await;
+        }
+        error
+    }
+}
+
+/// Resolves with an error when the API server has stopped responding.
+pub(crate) async fn wait_until_unreachable(api: &Api) -> InfraError {
+    Box::pin(provider::wait_until_unreachable(api.client(), API_LOST_AFTER)).await
+}
+
+/// Returns the namespace's time to live.
+fn expiry() -> Result<Ms, InfraError> {
+    let configured = env::expiry().context(InfraCode::SupervisorSetup, "invalid namespace expiry")?;
+    Ok(configured.unwrap_or(EXPIRY))
+}
+
+/// Returns the run's owner as `user@host pid`, for people who inspect the cluster.
+pub(crate) fn owner() -> String {
+    let user = nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten();
+    let user = user.map_or_else(|| "unknown".to_owned(), |user| user.name);
+    let host = std::fs::read_to_string("/etc/hostname").unwrap_or_default();
+    format!("{user}@{} {}", host.trim(), std::process::id())
+}

@@ -1,0 +1,199 @@
+//! The pods of a run's nodes, whether trialnet has created them or not.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use trialnet_chain::endpoint::Endpoint;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::process::{ContainerIdentity, Replacement};
+use trialnet_model::record::Record;
+use trialnet_model::spec::Addresses;
+use trialnet_model::sync::lock;
+use trialnet_model::{NodeName, Removal};
+
+use crate::api::Api;
+use crate::api::deletions::Deletions;
+use crate::api::logs::{self, LogGap, Logs};
+use crate::api::port_forward::{self, PortForward};
+use crate::api::watch::{NamespaceView, Pod, PodWatcher};
+use crate::objects::pod_name;
+
+/// Timeout for collecting the final log lines, and for the final object dump.
+const FINAL_LOGS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Watches, reaches and removes the pods of a run's nodes.
+pub(crate) struct RunPods {
+    pub(crate) api: Api,
+    pub(crate) namespace: String,
+    pub(crate) watcher: PodWatcher,
+    pub(crate) addresses: Addresses,
+    pub(crate) records: mpsc::UnboundedSender<Record>,
+    pub(crate) deletions: Arc<Deletions>,
+    run_dir: PathBuf,
+    logs: Option<Logs>,
+    /// Port-forwards, by node and port name.
+    port_forwards: Mutex<BTreeMap<(NodeName, String), PortForward>>,
+    stopping: CancellationToken,
+}
+
+impl RunPods {
+    /// Wraps the watched pods, without collecting their logs.
+    pub(crate) fn new(
+        api: &Api,
+        watcher: PodWatcher,
+        addresses: Addresses,
+        records: mpsc::UnboundedSender<Record>,
+    ) -> Self {
+        Self {
+            api: api.clone(),
+            namespace: watcher.with_view(|view| view.namespace.clone()),
+            deletions: Deletions::new(api.clone(), watcher.clone(), records.clone()).into(),
+            watcher,
+            addresses,
+            records,
+            run_dir: PathBuf::new(),
+            logs: None,
+            port_forwards: Mutex::default(),
+            stopping: CancellationToken::new(),
+        }
+    }
+
+    /// Streams the logs into `run_dir`, and watches for external deletions until `stopping` is cancelled.
+    pub(super) fn tracked(mut self, run_dir: &Path, stopping: CancellationToken) -> Result<Self, InfraError> {
+        let logs = Logs::spawn(
+            self.api.client().clone(),
+            &self.namespace,
+            self.watcher.clone(),
+            run_dir,
+        );
+        self.logs = Some(logs.context(InfraCode::RunDirectory, "cannot create the log files")?);
+        (self.run_dir, self.stopping) = (run_dir.to_owned(), stopping);
+        let deletions = Arc::clone(&self.deletions);
+        self.spawn(async move { deletions.watch().await });
+        Ok(self)
+    }
+
+    /// Runs a background task until the teardown begins.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<Option<()>> {
+        tokio::spawn(self.stopping.clone().run_until_cancelled_owned(Box::pin(task)))
+    }
+
+    pub(crate) fn record(&self, record: impl Into<Record>) {
+        // The receiver is closed once the run is over.
+        drop(self.records.send(record.into()));
+    }
+
+    /// Returns a node's current pod, or an error if it has none.
+    pub(crate) fn require_pod(&self, node: &str) -> Result<Pod, InfraError> {
+        let missing = || InfraError::new(InfraCode::Io, format!("{node} currently has no pod")).on_node(node);
+        self.watcher.pod_of(node).ok_or_else(missing)
+    }
+
+    /// Deletes or evicts a pod for a step, so that its deletion is not reported.
+    pub(crate) async fn remove(&self, pod: &Pod, how: Removal) -> Result<(), InfraError> {
+        Ok(self
+            .deletions
+            .expect_while(&pod.uid, self.api.remove_pod(pod, how))
+            .await?)
+    }
+
+    /// Resolves when a node's pod is replaced or deleted, or one of these containers exits or restarts.
+    pub(crate) async fn wait_for_replacement(&self, node: &str, containers: &[String]) -> Replacement {
+        let identities = |view: &NamespaceView| -> Vec<_> {
+            let identity = |name: &String| view.pod_of(node)?.identity(name);
+            containers.iter().map(identity).collect()
+        };
+        let mut watcher = self.watcher.clone();
+        let before = watcher.with_view(identities);
+        loop {
+            let now = watcher.with_view(identities);
+            let changed =
+                (before.iter().zip(&now)).find_map(|(before, now)| replacement(before.as_ref(), now.as_ref()));
+            match changed {
+                Some(replacement) => return replacement,
+                None => watcher.changed().await,
+            }
+        }
+    }
+
+    /// Returns a local address that reaches a port of a node, whichever pod runs it.
+    pub(crate) fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError> {
+        let mut forwards = lock(&self.port_forwards);
+        let entry = match forwards.entry((node.to_owned(), port.to_owned())) {
+            Entry::Occupied(open) => return Ok(open.get().endpoint()),
+            Entry::Vacant(entry) => entry,
+        };
+        let number = self.addresses.nodes.get(node).and_then(|node| node.ports.get(port));
+        let unknown = || InfraError::new(InfraCode::Io, format!("{node} has no port {port}")).on_node(node);
+        let (watcher, name) = (self.watcher.clone(), node.to_owned());
+        let pod = move || {
+            let attached = watcher.with_view(|view| Some(view.bindings.as_ref()?.get(&name)?.pod.clone()));
+            attached.unwrap_or_else(|| pod_name(&name))
+        };
+        let (client, number) = (self.api.client().clone(), *number.ok_or_else(unknown)?);
+        let forward = port_forward::open_dynamic(client, &self.namespace, node, number, pod)?;
+        Ok(entry.insert(forward).endpoint())
+    }
+
+    pub(crate) fn log(&self, node: &str, container: &str) -> PathBuf {
+        logs::log_path(&self.run_dir, node, container)
+    }
+
+    /// Resolves when the node's log files hold everything that it has written so far.
+    pub(crate) async fn sync_logs(&self, node: &str) -> Result<(), InfraError> {
+        let synced = async { self.logs.as_ref().ok_or(LogGap::Stopped)?.sync(node).await };
+        (synced.await).map_err(|gap| InfraError::new(InfraCode::Io, gap.to_string()))
+    }
+
+    /// Saves the namespace's objects in the run directory, as far as possible.
+    pub(crate) async fn dump(&self) {
+        for error in Box::pin(logs::dump(&self.api, &self.namespace, &self.run_dir)).await {
+            tracing::debug!("{error}");
+        }
+    }
+
+    /// Prepares for the deletion of the namespace. With `dump`, saves its objects first.
+    pub(crate) async fn begin_teardown(&self, dump: bool) {
+        if dump {
+            drop(tokio::time::timeout(FINAL_LOGS_TIMEOUT, self.dump()).await);
+        }
+        self.logs.iter().for_each(Logs::begin_teardown);
+    }
+
+    /// Reads the remaining log lines, and closes the port-forwards.
+    pub(crate) async fn close(&self) {
+        if let Some(logs) = &self.logs {
+            for gap in logs.finish(FINAL_LOGS_TIMEOUT).await {
+                tracing::debug!("a log may be missing lines: {gap}");
+            }
+        }
+        lock(&self.port_forwards).clear();
+    }
+}
+
+/// Returns how a container changed, or `None` if it did not. The flags tell whether it is running.
+fn replacement(
+    before: Option<&(ContainerIdentity, bool)>,
+    now: Option<&(ContainerIdentity, bool)>,
+) -> Option<Replacement> {
+    let uid = |identity: &ContainerIdentity| identity.pod_uid.clone();
+    Some(match (before, now) {
+        (Some((before, _)), None) => Replacement::PodDeleted { old: uid(before) },
+        (Some((before, _)), Some((now, _))) if before.pod_uid != now.pod_uid => Replacement::PodReplaced {
+            old: uid(before),
+            new: uid(now),
+        },
+        (Some((before, _)), Some((now, _))) if before.container_id != now.container_id => {
+            Replacement::ContainerRestarted { restarts: now.restarts }
+        }
+        (Some((_, true)), Some((_, false))) => Replacement::ContainerExited,
+        (None, Some((now, true))) => Replacement::PodCreated { new: uid(now) },
+        _ => return None,
+    })
+}
