@@ -7,17 +7,14 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 
 use futures::future::join_all;
-use tokio_util::sync::CancellationToken;
-use trialnet_chain::Chain;
 use trialnet_chain::clock::Clock;
 use trialnet_chain::observe::logs::{Gaps, Reader, Source};
 use trialnet_model::record::Record;
-use trialnet_model::spec::NodeSpec;
 use trialnet_model::{Action, Condition, Expect, Ms, NodeName, Plan, Window, exhaustion};
 
-use super::EngineHandle;
-use super::upgrade::fatal_log_patterns;
 use crate::backend::NodeOps;
+use crate::dispatcher::EngineHandle;
+use crate::network::Network;
 
 /// The timeout for reading the logs to their end.
 pub(super) const READ_TIMEOUT: Ms = Ms::secs(120);
@@ -46,18 +43,26 @@ fn expected_texts<'a>(plan: &'a Plan, node: &'a NodeName) -> impl Iterator<Item 
 }
 
 impl Logs {
-    /// Starts the search, which runs until `over`.
-    pub(super) fn start(
-        (plan, adapter): (&Plan, &dyn Chain),
-        specs: &[NodeSpec],
-        ops: NodeOps,
-        (engine, clock): (EngineHandle, Clock),
-        over: &CancellationToken,
-    ) -> Self {
+    /// Starts the search, which runs until the network is removed.
+    pub(super) fn start(network: &Network, clock: Clock) -> Self {
+        let Network {
+            plan,
+            ops,
+            engine,
+            over,
+            ..
+        } = network;
+        // Only an upgrade needs the chain's fatal log patterns as evidence.
+        let fatal = network
+            .chain
+            .info()
+            .fatal_log_patterns
+            .iter()
+            .filter(|_| plan.upgrades().next().is_some());
         let (mut sources, mut nodes) = (Vec::new(), BTreeSet::new());
-        for spec in specs {
+        for spec in &network.prepared.rendered.nodes {
             let mut patterns: BTreeSet<&str> = expected_texts(plan, &spec.name).collect();
-            patterns.extend(fatal_log_patterns(plan, adapter));
+            patterns.extend(fatal.clone());
             if !patterns.is_empty() {
                 nodes.insert(spec.name.clone());
             }
@@ -75,8 +80,8 @@ impl Logs {
         }
         Self {
             reader: Reader::spawn(sources, clock, engine.records.clone(), over),
-            ops,
-            engine,
+            ops: ops.clone(),
+            engine: engine.clone(),
             nodes,
             expected,
         }

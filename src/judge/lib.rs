@@ -337,6 +337,7 @@ impl Judge {
                 state,
                 targets,
                 detail,
+                ..
             } => self.on_fault_state(id, *state, targets, detail),
             Record::Upgrade {
                 id,

@@ -486,6 +486,7 @@ impl Sim {
             state,
             targets,
             detail: "seen by a probe".to_owned(),
+            evidence: Vec::new(),
         });
     }
 

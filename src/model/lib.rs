@@ -10,6 +10,7 @@ pub mod duration;
 pub mod effects;
 pub mod env;
 pub mod error;
+pub mod evidence;
 pub mod exhaustion;
 pub mod labels;
 pub mod link;

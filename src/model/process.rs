@@ -50,6 +50,16 @@ pub enum RunState {
     Gone,
 }
 
+impl fmt::Display for RunState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Running => "running",
+            Self::Paused => "paused",
+            Self::Gone => "gone",
+        })
+    }
+}
+
 /// The result of probing the stressor of one component.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StressEvidence {

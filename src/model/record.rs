@@ -192,8 +192,11 @@ pub enum Record {
         state: FaultState,
         /// The resolved target nodes.
         targets: Vec<NodeName>,
-        /// A description of the evidence, such as the signal, the PID or the bytes that were blocked.
+        /// The reason for the state, or the description of `evidence`.
         detail: String,
+        /// What the probes observed, if they confirmed the state.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        evidence: Vec<crate::evidence::Evidence>,
     },
     /// A node moves to another version.
     Upgrade {

@@ -266,6 +266,7 @@ pub fn fault(id: &str, state: FaultState, targets: &[&str]) -> Record {
         state,
         targets: targets.iter().map(|&target| target.to_owned()).collect(),
         detail: detail.into(),
+        evidence: Vec::new(),
     }
 }
 

@@ -341,7 +341,7 @@ fn a_pause_without_effect_is_detected() {
         INFRASTRUCTURE,
         NO_EFFECT,
         Some("validator-1"),
-        "validator-1 is Running",
+        "validator-1 is still running",
     );
     result.assert_no_effect();
 }

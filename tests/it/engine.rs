@@ -1232,11 +1232,11 @@ const DELETE_POD: FaultKind = FaultKind::Remove(Removal::Delete { grace: Some(Ms
 #[tokio::test(start_paused = true)]
 async fn a_fault_ends_when_kubernetes_restarts_the_node() {
     for (kind, evidence) in [
-        (FaultKind::Kill, "container 1 restarted (restart 1)"),
-        (DELETE_POD, "pod validator-1-2 instead of validator-1-1"),
+        (FaultKind::Kill, "its container restarted (restart 1)"),
+        (DELETE_POD, "pod validator-1-2 replaced validator-1-1"),
         (
             FaultKind::Remove(Removal::Force),
-            "pod validator-1-2 instead of validator-1-1",
+            "pod validator-1-2 replaced validator-1-1",
         ),
     ] {
         let steps = vec![

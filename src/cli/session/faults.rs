@@ -91,7 +91,7 @@ impl Session {
             // still lists the fault, so `heal` can retry.
             client.heal(vec![fault.id.clone()]).await?;
         }
-        state.update(client.fault_set().await?, duration);
+        state.update(client.fault_set(), duration);
         self.save(&state).await?;
         result?;
         if matches!(step.action, Action::Tx(_)) && !wait_for_commit(printer.committed).await {
@@ -121,7 +121,7 @@ impl Session {
                 let client = Box::pin(self.attach(context.exe, &state, printer.records)).await?;
                 // On failure, the saved state still lists the faults, so `heal` can retry.
                 client.heal(active.clone()).await?;
-                state.update(client.fault_set().await?, None);
+                state.update(client.fault_set(), None);
                 self.save(&state).await?;
             }
             Ok(active)
@@ -200,6 +200,7 @@ fn format_record(record: &Record) -> Option<String> {
             state,
             targets,
             detail,
+            ..
         } => {
             let state = match state {
                 FaultState::Planned

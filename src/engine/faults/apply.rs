@@ -1,158 +1,218 @@
-//! Makes the backend match a snapshot of the active faults.
+//! Makes the backend match the desired state.
+//!
+//! Each function gets the desired state from when its change was queued. Changes to a resource are applied in that
+//! order, so the last one leaves it in the current state.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
-use trialnet_model::error::InfraError;
+use trialnet_chain::rpc::RpcError;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::process::{NodeState, RunState};
-use trialnet_model::{FaultKind, Ms, NodeName, Plan};
-
-use super::super::probe::{ActiveRules, Prober};
-use super::{
-    ActiveFault, DesiredRunState, desired_run_state, filters, is_read_only, set_misbehavior, shapes, stressors,
+use trialnet_model::sync::lock;
+use trialnet_model::{
+    DRAIN_TIMEOUT, Disruption, KubeNodeAction, Ms, NodeName, ProcessAction, STOP_GRACE, VolumeCondition, misbehave,
 };
-use crate::backend::{LinkState, ProcessOp};
 
-/// The faults that were active when a change was queued. Changes to a resource are applied in the order of their
-/// snapshots, so the last one leaves it in the current state.
-pub(super) struct DesiredState {
-    pub(super) plan: Arc<Plan>,
-    pub(super) prober: Prober,
-    pub(super) rules: ActiveRules,
-    pub(super) active: Vec<ActiveFault>,
-    pub(super) present: BTreeSet<NodeName>,
+use super::FaultController;
+use super::desired::{DesiredNode, DesiredRunState, DesiredState};
+use super::state::ActiveFault;
+use crate::backend::{KubeNodeDisruption, ProcessOp};
+use crate::probe::poll_until;
+
+/// The grace period when a node is restarted to clear its misbehavior.
+const MISBEHAVIOR_GRACE: Ms = Ms(500);
+
+/// Runs an operation on all nodes concurrently.
+pub(super) async fn for_each<'a, Op>(nodes: &'a [NodeName], op: impl Fn(&'a str) -> Op) -> Result<(), InfraError>
+where
+    Op: Future<Output = Result<(), InfraError>>,
+{
+    let ops: Vec<Op> = nodes.iter().map(|node| op(node)).collect();
+    try_join_all(ops).await.map(drop)
 }
 
-impl DesiredState {
-    /// Applies the state that a fault of this kind shares with other faults: all links, or the stressors of `nodes`.
-    pub(super) async fn apply_shared(&self, kind: &FaultKind, nodes: &[NodeName]) -> Result<(), InfraError> {
-        if kind.is_link_fault() {
-            self.shape().await
-        } else if kind.stressor().is_some() {
-            self.stress(nodes).await
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Ends a fault on one target of which a pod or container was replaced, including in the containers that remain.
-    pub(super) async fn drop_target(&self, kind: &FaultKind, node: &NodeName) -> Result<(), InfraError> {
-        let ops = &self.prober.ops;
-        match kind {
-            FaultKind::DiskReadOnly if !is_read_only(&self.active, node) => {
-                async { ops.mounts()?.set_read_only(node, false).await }.await
+impl FaultController {
+    /// Applies the disruptions of a new fault.
+    pub(super) async fn apply(&self, fault: &ActiveFault, desired: &DesiredState) -> Result<(), InfraError> {
+        let (ops, targets, component) = (&self.prober.ops, &fault.targets, fault.fault.component.as_deref());
+        self.apply_shared(fault, targets, desired).await?;
+        for disruption in fault.fault.disruptions().iter() {
+            match disruption {
+                Disruption::Process(ProcessAction::Kill) if fault.auto_restarts => {
+                    self.control(targets, ProcessOp::Crash(component)).await?
+                }
+                Disruption::Process(ProcessAction::Kill) => self.control(targets, ProcessOp::Kill(component)).await?,
+                Disruption::Process(ProcessAction::Stop) => self.control(targets, ProcessOp::Stop(STOP_GRACE)).await?,
+                // A target that another fault keeps down is paused when that fault restarts it.
+                Disruption::Process(ProcessAction::Pause) => {
+                    self.control(&desired.select(targets, DesiredNode::is_paused), ProcessOp::Pause)
+                        .await?
+                }
+                Disruption::Process(ProcessAction::RemovePod(removal)) => {
+                    let pods = ops.pods()?;
+                    for_each(targets, |node| pods.remove_pod(node, *removal)).await?;
+                }
+                Disruption::Volume(VolumeCondition::ReadOnly) => {
+                    let mounts = ops.mounts()?;
+                    for_each(targets, |node| mounts.set_read_only(node, true)).await?;
+                }
+                Disruption::KubeNode(action) => {
+                    let disruption = match action {
+                        KubeNodeAction::Cordon => KubeNodeDisruption::Cordon,
+                        KubeNodeAction::Drain => KubeNodeDisruption::Drain(DRAIN_TIMEOUT),
+                        KubeNodeAction::Fail(outage) => KubeNodeDisruption::Fail(*outage),
+                    };
+                    ops.cluster()?
+                        .disrupt_kube_nodes(fault.id(), targets, disruption)
+                        .await?;
+                }
+                Disruption::Misbehave { behavior, .. } => {
+                    for_each(targets, |node| self.set_misbehavior(node, Some(behavior))).await?
+                }
+                // Applied above.
+                Disruption::Link(..) | Disruption::Stress { .. } | Disruption::Volume(VolumeCondition::Fill(_)) => {}
+                // These are procedures of their own, and never join the active faults.
+                Disruption::Process(ProcessAction::Restart | ProcessAction::Upgrade) | Disruption::Halt(_) => {}
             }
-            FaultKind::Pause if desired_run_state(&self.active, &self.present, node) != DesiredRunState::Paused => {
-                ops.nodes.control(node, ProcessOp::Resume).await
-            }
-            _ => self.apply_shared(kind, std::slice::from_ref(node)).await,
         }
-    }
-
-    /// Applies the link shapes and packet rules of the active faults.
-    async fn shape(&self) -> Result<(), InfraError> {
-        let state = LinkState {
-            shapes: shapes(&self.plan, &self.active),
-            packets: filters(&self.plan, &self.active),
-        };
-        self.rules.begin_update(state.packets.clone());
-        self.prober.ops.links.set_links(&state).await?;
-        self.rules.commit_update();
         Ok(())
     }
 
-    /// Applies the stressors of the active faults to `nodes`.
-    async fn stress(&self, nodes: &[NodeName]) -> Result<(), InfraError> {
-        let set = nodes.iter().map(|node| async move {
-            let all = stressors(&self.active, node);
-            async { self.prober.ops.stressors()?.set_stressors(node, &all).await }.await
-        });
-        try_join_all(set).await.map(drop)
+    /// Brings `nodes` and the links, on which a fault has ended, into the state that the remaining faults require.
+    pub(super) async fn restore(
+        &self,
+        fault: &ActiveFault,
+        nodes: &[NodeName],
+        desired: &DesiredState,
+    ) -> Result<(), InfraError> {
+        let ops = &self.prober.ops;
+        self.apply_shared(fault, nodes, desired).await?;
+        for disruption in fault.fault.disruptions().iter() {
+            match disruption {
+                _ if fault.auto_restarts => {}
+                Disruption::Process(ProcessAction::Kill | ProcessAction::Stop | ProcessAction::RemovePod(_)) => {
+                    let mut down = desired.select(nodes, |node| node.run < DesiredRunState::Down);
+                    down.retain(|node| !fault.started.contains(node));
+                    for_each(&down, |node| self.ensure_started(node, desired)).await?;
+                }
+                Disruption::Process(ProcessAction::Pause) => {
+                    self.control(&desired.select(nodes, DesiredNode::is_running), ProcessOp::Resume)
+                        .await?
+                }
+                Disruption::Volume(VolumeCondition::ReadOnly) => {
+                    let (mounts, writable) = (ops.mounts()?, desired.select(nodes, |node| !node.read_only));
+                    for_each(&writable, |node| mounts.set_read_only(node, false)).await?;
+                }
+                Disruption::KubeNode(_) => ops.cluster()?.restore_kube_nodes(fault.id()).await?,
+                Disruption::Misbehave { .. } => {
+                    self.clear_misbehavior(&desired.select(nodes, DesiredNode::is_running))
+                        .await?
+                }
+                // Restored above.
+                Disruption::Link(..) | Disruption::Stress { .. } | Disruption::Volume(VolumeCondition::Fill(_)) => {}
+                Disruption::Process(ProcessAction::Restart | ProcessAction::Upgrade) | Disruption::Halt(_) => {}
+            }
+        }
+        Ok(())
     }
 
-    /// Brings the targets of an ended fault into the state that the remaining faults require.
-    pub(super) async fn reconcile(&self, active: &ActiveFault) -> Result<(), InfraError> {
-        match &active.fault.kind {
-            FaultKind::Partition { .. }
-            | FaultKind::Isolate
-            | FaultKind::Delay { .. }
-            | FaultKind::PacketLoss { .. }
-            | FaultKind::Bandwidth { .. } => self.shape().await,
-            FaultKind::Stress(_) | FaultKind::DiskFill(_) => self.stress(&active.targets).await,
-            FaultKind::DiskReadOnly => {
-                let free = active.targets.iter().filter(|node| !is_read_only(&self.active, node));
-                let open = free.map(|node| async { self.prober.ops.mounts()?.set_read_only(node, false).await });
-                try_join_all(open).await.map(drop)
-            }
-            _ if active.auto_restarts => Ok(()),
-            FaultKind::Drain | FaultKind::Cordon | FaultKind::NodeFailure(_) => {
-                async { self.prober.ops.cluster()?.restore_kube_nodes(&active.fault.id).await }.await
-            }
-            FaultKind::Kill | FaultKind::Stop | FaultKind::Remove(_) => {
-                let up = |node: &&NodeName| {
-                    let down = matches!(
-                        desired_run_state(&self.active, &self.present, node),
-                        DesiredRunState::Absent | DesiredRunState::Down
-                    );
-                    !active.started.contains(*node) && !down
-                };
-                try_join_all(active.targets.iter().filter(up).map(|node| self.ensure_started(node)))
-                    .await
-                    .map(drop)
-            }
-            FaultKind::Pause => {
-                let awake =
-                    |node: &&NodeName| desired_run_state(&self.active, &self.present, node) == DesiredRunState::Running;
-                try_join_all(
-                    active
-                        .targets
-                        .iter()
-                        .filter(awake)
-                        .map(|node| self.prober.ops.nodes.control(node, ProcessOp::Resume)),
-                )
-                .await
-                .map(drop)
-            }
-            FaultKind::Misbehave { .. } => {
-                let up =
-                    |node: &&NodeName| desired_run_state(&self.active, &self.present, node) == DesiredRunState::Running;
-                // A hung node cannot receive the command, so it is restarted instead.
-                try_join_all(
-                    active
-                        .targets
-                        .iter()
-                        .filter(up)
-                        .map(|node| self.clear_misbehavior(node)),
-                )
-                .await
-                .map(drop)
-            }
-            FaultKind::Restart | FaultKind::Upgrade | FaultKind::Halt(_) => Ok(()),
+    /// Applies the state that the backend takes as a whole, if the fault contributes to it: all links, and the
+    /// stressors of `nodes`.
+    pub(super) async fn apply_shared(
+        &self,
+        fault: &ActiveFault,
+        nodes: &[NodeName],
+        desired: &DesiredState,
+    ) -> Result<(), InfraError> {
+        let (ops, rules) = (&self.prober.ops, &self.prober.rules);
+        if fault.impact.on_links {
+            let links = desired.link_state();
+            rules.begin_update(links.packets.clone());
+            ops.links.set_links(&links).await?;
+            rules.commit_update();
         }
+        if fault.fault.stressor().is_some() {
+            let stressors = ops.stressors()?;
+            for_each(nodes, |node| {
+                stressors.set_stressors(node, &desired.node(node).stressors)
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Applies a process operation to all `nodes` concurrently.
+    pub(crate) async fn control(&self, nodes: &[NodeName], op: ProcessOp<'_>) -> Result<(), InfraError> {
+        for_each(nodes, |node| self.prober.ops.nodes.control(node, op)).await
     }
 
     /// Starts a node unless an earlier attempt already has, and pauses it if another fault requires that.
-    pub(super) async fn ensure_started(&self, node: &str) -> Result<(), InfraError> {
-        let there = |state: NodeState| {
-            let mut components = state.components.iter();
-            components.all(|component| component.run != RunState::Gone)
-        };
-        if !self.prober.ops.nodes.state(node).await.is_ok_and(there) {
-            self.prober.ops.nodes.control(node, ProcessOp::Start).await?;
+    pub(super) async fn ensure_started(&self, node: &str, desired: &DesiredState) -> Result<(), InfraError> {
+        let nodes = &self.prober.ops.nodes;
+        let is_up = |state: NodeState| state.components.iter().all(|component| component.run != RunState::Gone);
+        if !nodes.state(node).await.is_ok_and(is_up) {
+            nodes.control(node, ProcessOp::Start).await?;
         }
-        if desired_run_state(&self.active, &self.present, node) == DesiredRunState::Paused {
-            self.prober.ops.nodes.control(node, ProcessOp::Pause).await?;
+        if desired.node(node).is_paused() {
+            nodes.control(node, ProcessOp::Pause).await?;
         }
         Ok(())
     }
 
-    /// Clears a node's misbehavior over RPC, or by a restart if that fails.
-    pub(super) async fn clear_misbehavior(&self, node: &str) -> Result<(), InfraError> {
-        if set_misbehavior(&self.prober, node, None).await.is_ok() {
-            return Ok(());
+    /// Starts the components of a node that are down, unless a fault keeps it down or paused. The caller's probe checks
+    /// the result.
+    pub(super) fn start_components(self: &Arc<Self>, node: &str) {
+        if lock(&self.state).desired().node(node).run <= DesiredRunState::Restarting {
+            let node = [node.to_owned()];
+            self.detach(|this| async move { Ok(this.control(&node, ProcessOp::Start).await?) });
         }
-        self.prober.ops.nodes.control(node, ProcessOp::Stop(Ms(500))).await?;
-        self.prober.ops.nodes.control(node, ProcessOp::Start).await
+    }
+
+    /// Sends the active misbehaviors again to restarted nodes, which have lost them. Skips `crash`, which has already
+    /// happened.
+    pub(super) fn reapply_misbehavior(self: &Arc<Self>, nodes: &[NodeName]) {
+        let desired = lock(&self.state).desired();
+        for node in desired.select(nodes, DesiredNode::is_running) {
+            let behaviors = desired.node(&node).misbehaviors.iter();
+            for behavior in behaviors.filter(|behavior| misbehave::name_in(behavior) != "crash") {
+                let (node, behavior) = (node.clone(), behavior.clone());
+                self.detach(|this| async move {
+                    let sent = poll_until(this.plan.timeouts.start, || {
+                        this.set_misbehavior(&node, Some(&behavior))
+                    })
+                    .await;
+                    sent.map_err(|error| super::FaultError::Probe(error.into()))
+                });
+            }
+        }
+    }
+
+    /// Clears the nodes' misbehavior over RPC. A hung node cannot receive the command, so it is restarted instead.
+    pub(super) async fn clear_misbehavior(&self, nodes: &[NodeName]) -> Result<(), InfraError> {
+        let processes = &self.prober.ops.nodes;
+        for_each(nodes, |node| async move {
+            if self.set_misbehavior(node, None).await.is_err() {
+                processes.control(node, ProcessOp::Stop(MISBEHAVIOR_GRACE)).await?;
+                processes.control(node, ProcessOp::Start).await?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Sets a devnode's misbehavior, or clears it if `behavior` is `None`.
+    async fn set_misbehavior(&self, node: &str, behavior: Option<&str>) -> Result<(), InfraError> {
+        let Some(rpc) = self.prober.rpc.get(node) else {
+            return Ok(());
+        };
+        let result = match (rpc.misbehavior(), behavior) {
+            (Some(control), Some(behavior)) => control.misbehave(behavior).await,
+            (Some(control), None) => control.behave().await,
+            (None, _) => Err(RpcError::unsupported("misbehave")),
+        };
+        let command = behavior.unwrap_or("to stop misbehaving");
+        let result = result.context(InfraCode::Rpc, format!("{node} did not accept the command {command}"));
+        result.map_err(|error| error.on_node(node))
     }
 }

@@ -1,6 +1,6 @@
 //! Orders the backend calls that change the same resource, and lets all others run concurrently.
 //!
-//! The fault controller never awaits a backend: one slow call would delay every other fault. It takes a [`Ticket`] for
+//! No backend call is awaited under the controller's lock. The controller takes a [`Ticket`] for
 //! the resources that a change affects, and a job applies the change when the earlier tickets have been dropped.
 
 use std::collections::BTreeMap;

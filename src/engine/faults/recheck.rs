@@ -5,13 +5,19 @@
 //! all faults are checked again before teardown. A failure is ignored if the probe was inconclusive, failed only once,
 //! or overlapped another change.
 
+use std::sync::Arc;
+
 use futures::future::join_all;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
+use trialnet_model::sync::lock;
 use trialnet_model::{FaultDuration, Ms};
 
-use super::super::probe::{ProbeFailure, SampleSize};
-use super::{ActiveFault, EffectCheck, FaultController, Reply, VERIFY_TIMEOUT, recheck, record_mismatch};
+use super::checks::{Check, Checks, Occasion};
+use super::routes::RouteCheck;
+use super::state::ActiveFault;
+use super::{FaultController, Outcome};
+use crate::probe::VERIFY_TIMEOUT;
 
 /// The interval between rechecks of a fault.
 const RECHECK_INTERVAL: Ms = Ms::secs(10);
@@ -78,7 +84,7 @@ impl Drop for Change {
 }
 
 /// Returns the time of the next recheck after one at `now`; `None` after the final check of a timed fault.
-pub(super) fn next_check_time(now: Instant, ends: Option<Instant>) -> Option<Instant> {
+fn next_check_time(now: Instant, ends: Option<Instant>) -> Option<Instant> {
     let regular = now + RECHECK_INTERVAL.duration();
     let Some(ends) = ends else { return Some(regular) };
     let last = ends
@@ -88,128 +94,112 @@ pub(super) fn next_check_time(now: Instant, ends: Option<Instant>) -> Option<Ins
 }
 
 impl FaultController {
-    /// Starts the rechecks that are due.
-    pub(super) fn recheck_due(&mut self, now: Instant) {
-        let still = self.changes.stable_count().is_some();
-        let mut due = Vec::new();
-        for active in &mut self.active {
-            if active.next_check.is_none_or(|check| check > now) {
-                continue;
+    /// Marks a fault as verified, which starts its duration and its rechecks.
+    pub(super) fn start_timers(self: &Arc<Self>, id: &str) {
+        let now = Instant::now();
+        let timers = self.update(|state| {
+            let fault = state.get_mut(id)?;
+            fault.verified = true;
+            if let FaultDuration::For(duration) = fault.fault.duration {
+                fault.expires = Some(now + duration.duration());
             }
-            if still {
-                active.next_check = next_check_time(now, active.ends);
-                due.push(active.clone());
-            } else {
-                let soon = now + POSTPONE_DELAY.duration();
-                active.next_check = Some(soon).filter(|soon| {
-                    active
-                        .ends
-                        .is_none_or(|ends| *soon + FINAL_CHECK_TIMEOUT.duration() < ends)
-                });
-            }
-        }
-        for active in due {
-            let Some(check) = self.periodic_check(&active) else {
-                continue;
-            };
-            let checking = if active
-                .ends
-                .is_some_and(|ends| ends <= now + FINAL_CHECK_LEAD.duration())
-            {
-                self.recheck_fault(active, check.targets_only(), FINAL_CHECK_TIMEOUT)
-            } else if matches!(check, EffectCheck::RateLimited { .. }) {
-                // This check needs a packet flood, which disturbs the chain.
-                continue;
-            } else {
-                self.recheck_fault(active, check, VERIFY_TIMEOUT)
-            };
-            self.jobs.spawn(checking);
-        }
-    }
-
-    /// Rechecks all active faults, and replies when done.
-    pub(super) fn recheck_all(&mut self, reply: Reply) {
-        let on = self.active.iter().cloned();
-        let checks: Vec<_> = on
-            .filter_map(|active| Some((self.periodic_check(&active)?, active)))
-            .collect();
-        let checking: Vec<_> = (checks.into_iter())
-            .map(|(check, active)| self.recheck_fault(active, check, RECHECK_ALL_TIMEOUT))
-            .collect();
-        self.jobs.spawn(async move {
-            join_all(checking).await;
-            drop(reply.send(Ok(())));
+            Some((fault.expires, fault.ended.clone()))
+        });
+        let Some((expires, ended)) = timers else { return };
+        let id = id.to_owned();
+        self.detach(|this| async move {
+            ended.run_until_cancelled(this.run_timers(id, now, expires)).await;
+            Ok(())
         });
     }
 
-    /// Rechecks a verified fault, and records it if its effect has vanished or spread.
-    pub(super) fn recheck_fault(
-        &self,
-        active: ActiveFault,
-        check: EffectCheck,
-        timeout: Ms,
-    ) -> impl Future<Output = ()> + Send + use<> {
-        let (engine, prober, changes) = (self.engine.clone(), self.prober.clone(), self.changes.clone());
-        let routes = self.route_check(&active);
-        async move {
-            let before = changes.stable_count();
-            // A bypass is evidence whatever else is changing.
-            if let Err(failure) = recheck(routes.as_ref(), &prober).await {
-                return record_mismatch(&engine, &active, &failure);
+    /// Rechecks a fault until it expires, and then reverts it.
+    async fn run_timers(self: Arc<Self>, id: String, verified: Instant, expires: Option<Instant>) {
+        let mut next = next_check_time(verified, expires);
+        while let Some(due) = next {
+            sleep_until(due).await;
+            let now = Instant::now();
+            let expires_within = |time: Ms| expires.is_some_and(|expires| expires <= now + time.duration());
+            if self.changes.stable_count().is_none() {
+                next = (!expires_within(POSTPONE_DELAY + FINAL_CHECK_TIMEOUT)).then(|| now + POSTPONE_DELAY.duration());
+                continue;
             }
-            let Some(before) = before else { return };
-            let Err(failure) = check.verify(&prober, Some(timeout)).await else {
-                return;
-            };
-            // An observation after the fault's expiry says nothing about the time before.
-            let ended = active.ends.is_some_and(|ends| Instant::now() >= ends);
-            if ended || changes.stable_count() != Some(before) || failure.mismatches < MIN_FAILURES {
-                tracing::debug!("recheck of {} was inconclusive: {}", active.fault.id, failure.observed);
-                return;
-            }
-            let observed = if failure.collateral.is_empty() {
-                format!("its effect vanished while it was active: {}", failure.observed)
+            let (occasion, timeout) = if expires_within(FINAL_CHECK_LEAD) {
+                (Occasion::Final, FINAL_CHECK_TIMEOUT)
             } else {
-                failure.observed
+                (Occasion::Periodic, VERIFY_TIMEOUT)
             };
-            record_mismatch(&engine, &active, &ProbeFailure { observed, ..failure });
+            drop(self.recheck(|other| other == id, occasion, timeout));
+            next = next_check_time(now, expires);
+        }
+        if let Some(expires) = expires {
+            sleep_until(expires).await;
+            drop(self.revert(&[id]));
         }
     }
 
-    /// Returns the recheck of a verified fault; `None` if no quick check is conclusive.
-    pub(super) fn periodic_check(&self, active: &ActiveFault) -> Option<EffectCheck> {
-        if !active.verified {
-            return None;
-        }
-        Some(match self.effect_check(active) {
-            EffectCheck::Gone(nodes, component) if active.fault.duration != FaultDuration::UntilKubeletRestart => {
-                let held = nodes.into_iter().filter(|node| !active.started.contains(node));
-                EffectCheck::Gone(held.collect(), component)
-            }
-            check @ (EffectCheck::Paused(_)
-            | EffectCheck::KubeNodes(..)
-            | EffectCheck::Stressed { .. }
-            | EffectCheck::ReadOnly(_)
-            | EffectCheck::Cut { .. }) => check,
-            EffectCheck::Slow { links, .. } => EffectCheck::Slow {
-                links,
-                spared: Vec::new(),
-                samples: SampleSize::Quick,
-            },
-            EffectCheck::Packets { .. } => {
-                let (pairs, rules) = (self.expected_pairs(active, false), self.rules.clone());
-                EffectCheck::QuickLoss(pairs, rules)
-            }
-            EffectCheck::RateLimited {
-                limited: bound, rules, ..
-            } => EffectCheck::RateLimited {
-                limited: bound,
-                all: Vec::new(),
-                open: Vec::new(),
-                rules,
-            },
-            _ => return None,
+    /// Rechecks all active faults, because the run has findings.
+    pub(crate) fn recheck_all(self: &Arc<Self>) -> Outcome {
+        self.recheck(|_| true, Occasion::Finding, RECHECK_ALL_TIMEOUT)
+    }
+
+    /// Rechecks the verified faults whose ID is `selected`.
+    pub(super) fn recheck(
+        self: &Arc<Self>,
+        selected: impl Fn(&str) -> bool,
+        occasion: Occasion,
+        timeout: Ms,
+    ) -> Outcome {
+        let state = lock(&self.state);
+        let changes = self.changes.stable_count();
+        let faults = state
+            .active
+            .iter()
+            .filter(|fault| fault.verified && selected(fault.id()));
+        let rechecks = faults.map(|fault| {
+            let (routes, checks) = (
+                RouteCheck::new(&state, fault),
+                Checks::of_effect(&state, fault, occasion),
+            );
+            Arc::clone(self).recheck_fault(fault.clone(), routes, checks, changes, timeout)
+        });
+        let rechecks = join_all(rechecks);
+        self.spawn(|_| async {
+            rechecks.await;
+            Ok(())
         })
+    }
+
+    /// Records it if a fault's effect has vanished or spread. `changes` is the count when the checks were derived.
+    async fn recheck_fault(
+        self: Arc<Self>,
+        fault: ActiveFault,
+        routes: Option<RouteCheck>,
+        checks: Vec<Check>,
+        changes: Option<u64>,
+        timeout: Ms,
+    ) {
+        // A bypass is evidence whatever else is changing.
+        if let Some(routes) = routes
+            && let Err(failure) = routes.recheck(&self.prober).await
+        {
+            return self.record_mismatch(&fault, &failure);
+        }
+        if changes.is_none() {
+            return;
+        }
+        let Err(mut failure) = self.verify(&checks, Some(timeout)).await else {
+            return;
+        };
+        // An observation after the fault's expiry says nothing about the time before.
+        let expired = fault.expires.is_some_and(|expires| Instant::now() >= expires);
+        if expired || self.changes.stable_count() != changes || failure.mismatches < MIN_FAILURES {
+            return tracing::debug!("recheck of {} was inconclusive: {failure}", fault.id());
+        }
+        if failure.collateral.is_empty() {
+            failure.observed = format!("its effect vanished while it was active: {failure}");
+        }
+        self.record_mismatch(&fault, &failure);
     }
 }
 

@@ -9,12 +9,13 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use trialnet_model::link::LinkId;
 use trialnet_model::traffic::{Bypass, Traffic, Transport};
-use trialnet_model::{FaultKind, Ms, NodeName, Plan, SyncMode};
+use trialnet_model::{Ms, NodeName, Plan, SyncMode};
 
-use super::super::probe::{ProbeFailure, Prober};
-use super::{
-    ActiveFault, DesiredRunState, FaultController, affects_pair, connects, desired_run_state, links_of, shapes,
-};
+use super::checks::probes_streams;
+use super::desired::{DesiredNode, DesiredState, directions};
+use super::state::{ActiveFault, State};
+use super::{all_links, connects};
+use crate::probe::{ProbeFailure, Prober};
 
 /// How long the nodes may take to dial a link. A fault can be injected before they have connected, or just after a
 /// restart.
@@ -38,62 +39,49 @@ pub(super) struct RouteCheck {
     targets: Vec<NodeName>,
 }
 
-impl FaultController {
-    /// The route check of a fault; `None` if it is not a link fault, or if packet rules cover all of its pairs.
-    pub(super) fn route_check(&self, active: &ActiveFault) -> Option<RouteCheck> {
-        let kind = &active.fault.kind;
-        if !kind.is_link_fault() || self.plan.has_packet_links() {
+impl RouteCheck {
+    /// Returns the route check of a fault; `None` if it is not a link fault, or if packet rules cover all of its pairs.
+    pub(super) fn new(state: &State, fault: &ActiveFault) -> Option<Self> {
+        let plan = &state.plan;
+        if !fault.impact.on_links || plan.has_packet_links() {
             return None;
         }
-        // On Kubernetes the node agent injects these, whatever route the packets of a planned pair take.
-        let by_packets = kind.loses_packets() && !self.uses_stream_probes();
-        let is_cut = matches!(kind, FaultKind::Partition { .. } | FaultKind::Isolate);
-        let all = &self.plan.network.nodes;
-        let planned: BTreeSet<_> = (self.plan.network.links.iter())
-            .flat_map(|&(a, b)| [(a, b), (b, a)])
-            .collect();
-        let mut exposed = BTreeSet::new();
-        for (a, from) in all.iter().map(|node| &node.name).enumerate() {
-            for (b, to) in all.iter().map(|node| &node.name).enumerate() {
-                let is_exposed = if planned.contains(&(a, b)) {
-                    !by_packets && affects_pair(active, from, to)
-                } else if is_cut {
-                    affects_pair(active, from, to)
-                } else {
-                    // Delays and rates list only planned pairs.
-                    active.affects(from) || active.affects(to)
-                };
-                if a != b && is_exposed {
-                    exposed.insert((from.clone(), to.clone()));
-                }
-            }
-        }
+        // On Kubernetes the node agent drops packets, whatever route those of a planned pair take.
+        let proxied = fault.links(|impairment| !impairment.drops_packets() || probes_streams(plan));
+        let owned = |(from, to): (&NodeName, &NodeName)| (from.clone(), to.clone());
+        let mut exposed: BTreeSet<_> = directions(&proxied).into_iter().map(owned).collect();
+
+        let (cuts, others): (Vec<_>, Vec<_>) = fault.impaired.iter().partition(|links| links.impairment.is_cut());
+        let targets = fault.remaining_targets();
+        let should_affect = |from: &NodeName, to: &NodeName| {
+            let is_cut = cuts.iter().any(|cut| cut.set.contains(&fault.targets, from, to));
+            // Delays and rates list only planned pairs.
+            let is_degraded = !others.is_empty() && (targets.contains(from) || targets.contains(to));
+            is_cut && fault.remains_between(from, to) || is_degraded
+        };
+        let nodes: Vec<NodeName> = plan.network.nodes.iter().map(|node| node.name.clone()).collect();
+        let links = all_links(plan);
+        let planned = directions(&links);
+        let pairs = nodes.iter().flat_map(|from| nodes.iter().map(move |to| (from, to)));
+        let unplanned = pairs.filter(|pair| pair.0 != pair.1 && !planned.contains(pair));
+        exposed.extend(unplanned.filter(|(from, to)| should_affect(from, to)).map(owned));
         if exposed.is_empty() {
             return None;
         }
-        let others = shapes(
-            &self.plan,
-            self.active.iter().filter(|on| on.fault.id != active.fault.id),
-        );
-        let mut usable = self.live_links(links_of(&self.plan, active));
-        usable.retain(|link| !by_packets && !others.iter().any(|shape| shape.cut && shape.link == *link));
-        let exists = |node: &NodeName| {
-            matches!(
-                desired_run_state(&self.active, &self.present, node),
-                DesiredRunState::Running | DesiredRunState::Paused
-            ) && !self.awaits_revert(node)
-        };
-        Some(RouteCheck {
-            plan: Arc::clone(&self.plan),
-            nodes: all.iter().map(|node| node.name.clone()).filter(exists).collect(),
+
+        let without = DesiredState::new(state, |other| other.id() != fault.id());
+        let desired = state.desired();
+        let mut usable = desired.live_links(proxied);
+        usable.retain(|link| !without.is_cut(link));
+        Some(Self {
+            plan: Arc::clone(plan),
+            nodes: desired.select(&nodes, DesiredNode::has_processes),
             exposed,
             usable,
-            targets: active.remaining_targets(),
+            targets,
         })
     }
-}
 
-impl RouteCheck {
     /// Waits until the nodes use the fault's links.
     ///
     /// # Errors

@@ -271,6 +271,7 @@ fn a_node_that_was_dropped_recovers() {
                 state: FaultState::Dropped,
                 targets: vec!["validator-3".to_owned()],
                 detail: "another pod".to_owned(),
+                evidence: Vec::new(),
             });
         }
         sim.run(1000);

@@ -208,6 +208,7 @@ fn a_replaced_target_is_judged_after_the_recovery_timeout() {
         state: FaultState::Dropped,
         targets: names(&[6]),
         detail: "another pod".to_owned(),
+        evidence: Vec::new(),
     });
     sim.run(SETTLE + 3000);
     assert_eq!(sim.summaries(), []);
@@ -258,6 +259,7 @@ fn a_leader_fault_applies_to_the_resolved_target() {
         state: FaultState::Planned,
         targets: names(&[2]),
         detail: String::new(),
+        evidence: Vec::new(),
     });
     sim.fault("f", FaultState::Injected);
     sim.fault("f", FaultState::Verified);

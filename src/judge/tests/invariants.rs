@@ -387,6 +387,7 @@ fn a_stall_is_attributed_to_a_fault_that_exceeded_its_scope() {
                 state,
                 targets: names(&[1]),
                 detail: "links outside its scope are cut".to_owned(),
+                evidence: Vec::new(),
             });
         }
         let report = sim.tear_down();

@@ -310,6 +310,7 @@ fn extreme_record(kind: usize, node: usize, [one, two, three]: [u64; 3]) -> Reco
                 state: states[node % states.len()],
                 targets: vec![name],
                 detail: String::new(),
+                evidence: Vec::new(),
             }
         }
         9 => Record::Step {

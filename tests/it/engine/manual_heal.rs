@@ -26,8 +26,12 @@ async fn run_with_manual_heal(plan: Plan) -> (EndedRun, Vec<Result<(), String>>)
         {
             let (healer, id, sender) = (healer.clone(), id.clone(), sender.clone());
             tokio::spawn(async move {
-                sender.send(healer.heal("another").await).unwrap();
-                sender.send(healer.heal(&id).await).unwrap();
+                sender
+                    .send(healer.heal("another").await.map_err(|error| error.to_string()))
+                    .unwrap();
+                sender
+                    .send(healer.heal(&id).await.map_err(|error| error.to_string()))
+                    .unwrap();
             });
         }
         records.lock().unwrap().push(stamped);

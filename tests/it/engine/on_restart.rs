@@ -29,6 +29,7 @@ fn dropped(ended: &EndedRun, fault: &str) -> Vec<(Vec<String>, String)> {
             state: FaultState::Dropped,
             targets,
             detail,
+            ..
         } if id == fault => Some((targets.clone(), detail.clone())),
         _ => None,
     };

@@ -73,7 +73,7 @@ async fn stressors_combine_and_are_reverted_independently() {
     let details = ended.verified_details();
     assert_eq!(details[0], "2 threads used 2.0 CPUs in node of validator-0");
     assert!(
-        details[1].starts_with("1 threads used 1.0 CPUs and 64 MiB allocated"),
+        details[1].starts_with("1 thread used 1.0 CPUs and 64 MiB allocated"),
         "{details:?}"
     );
     assert!(details[1].contains("in node of validator-1"), "{details:?}");

@@ -2,18 +2,56 @@
 
 use tokio::time::Instant;
 use trialnet_chain::rpc::{Rpc, RpcError};
-use trialnet_chain::{MembershipMethod, ValidatorVotes, power_tx, validator_key};
+use trialnet_chain::{ChainError, MembershipMethod, ValidatorVotes, power_tx, validator_key};
+use trialnet_judge::Judge;
 use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
 use trialnet_model::record::{MembershipState, Record, RpcFailure};
-use trialnet_model::verdict::Class;
+use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName};
 
-use super::steps::{Network, StepFailure};
-use super::{Message, lock};
+use super::StepFailure;
+use crate::network::Network;
 
 /// The interval for resending votes to Clique sealers: a sealer that was down missed the vote, and one that restarted
 /// has lost it.
 const VOTE_INTERVAL: Ms = Ms::secs(2);
+
+/// The reason error a transaction or a vote was not sent or not accepted.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error("trialnet cannot change the validators of this chain")]
+    Unsupported,
+    #[error("no node is available")]
+    NoNode,
+    #[error("the key of {0} is unknown")]
+    UnknownKey(NodeName),
+    #[error(
+        "transaction not sent: the power {power} requested earlier for {validator} has not taken effect after \
+         {timeout}, and two changes of one key in a block would halt every node"
+    )]
+    Pending {
+        validator: NodeName,
+        power: u64,
+        timeout: Ms,
+    },
+    #[error(
+        "transaction not sent: {validator} is not a validator at height {height}, and removing a non-validator would \
+         halt every node"
+    )]
+    NotAValidator { validator: NodeName, height: u64 },
+    #[error(transparent)]
+    Encoding(#[from] ChainError),
+    #[error(transparent)]
+    Rpc(#[from] RpcError),
+    #[error("{0}: {1}")]
+    OnNode(NodeName, Box<Self>),
+}
+
+impl Refusal {
+    fn on_node(node: &str, refusal: impl Into<Self>) -> Self {
+        Self::OnNode(node.to_owned(), Box::new(refusal.into()))
+    }
+}
 
 impl Network {
     /// Applies the changes in order.
@@ -29,23 +67,17 @@ impl Network {
             // Leftover votes would re-add a validator that is removed later.
             self.discard_votes(membership, change).await;
             let Some(height) = height else {
-                let status = self.engine.query(Message::Missing).await;
-                return Err(StepFailure::Step {
-                    code: "membership/not-in-force",
-                    class: Class::ExpectationFailed,
-                    expected: format!(
-                        "within {}, the chain's validator set shows that {}",
-                        membership.within,
-                        describe_change(change)
-                    ),
-                    observed: format!(
-                        "the validators are {}; the quorum is at height {}",
-                        status.validators, status.quorum_height
-                    ),
-                });
+                let (within, change) = (membership.within, describe_change(change));
+                let expected = format!("within {within}, the chain's validator set shows that {change}");
+                let (validators, height) = (
+                    self.engine.query(Judge::describe_validators).await,
+                    self.quorum_height().await,
+                );
+                let observed = format!("the validators are {validators}; the quorum is at height {height}");
+                return Err(StepFailure::unmet("membership/not-in-force", expected, observed));
             };
             // This supersedes any earlier request, even if the chain has jailed the node since.
-            lock(&self.unconfirmed).remove(&change.validator);
+            lock(&self.pending_powers).remove(&change.validator);
             self.record_change(membership, change, MembershipState::InForce { height });
         }
         Ok(())
@@ -54,18 +86,26 @@ impl Network {
     /// Waits until the validator set shows a change, and returns its height; `None` on timeout.
     async fn wait_for_change(&self, membership: &Membership, change: &PowerChange, deadline: Instant) -> Option<u64> {
         let left = || Ms::from(deadline.saturating_duration_since(Instant::now()));
-        let in_force = |reply| Message::Power(change.validator.clone(), change.power, reply);
-        while let Some(MembershipMethod::Votes(votes)) = self.adapter.capabilities().membership
+        let PowerChange { validator, power } = change;
+        while let Some(MembershipMethod::Votes(votes)) = self.chain.capabilities().membership
             && left() > VOTE_INTERVAL
         {
-            if let Some(height) = self.engine.query_within(VOTE_INTERVAL, in_force).await {
+            if let Some(height) = self.wait_for_power(validator, *power, VOTE_INTERVAL).await {
                 return Some(height);
             }
-            if let Err(observed) = self.vote(votes, membership, change).await {
-                tracing::debug!("cannot vote on {} now: {observed}", change.validator);
+            if let Err(refusal) = self.vote(votes, membership, change).await {
+                tracing::debug!("cannot vote on {} now: {refusal}", change.validator);
             }
         }
-        self.engine.query_within(left(), in_force).await
+        self.wait_for_power(validator, *power, left()).await
+    }
+
+    /// Returns the height at which the effective validator set gives a node this power; `None` on timeout.
+    async fn wait_for_power(&self, node: &str, power: u64, timeout: Ms) -> Option<u64> {
+        let node = node.to_owned();
+        self.engine
+            .wait_within(timeout, move |judge| judge.power_applied_at(&node, power))
+            .await
     }
 
     /// Waits until the power that a `tx` step requested for a node has taken effect: two changes of one key in a block
@@ -73,19 +113,20 @@ impl Network {
     ///
     /// # Errors
     /// It does not take effect within `timeouts.settle`.
-    pub(super) async fn wait_for_pending_power(&self, validator: &NodeName) -> Result<(), String> {
-        let Some(power) = lock(&self.unconfirmed).get(validator).copied() else {
+    pub(super) async fn wait_for_pending_power(&self, validator: &NodeName) -> Result<(), Refusal> {
+        let Some(power) = lock(&self.pending_powers).get(validator).copied() else {
             return Ok(());
         };
         let timeout = self.plan.timeouts.settle;
-        let in_force = |reply| Message::Power(validator.clone(), power, reply);
-        if self.engine.query_within(timeout, in_force).await.is_none() {
-            return Err(format!(
-                "transaction not sent: the power {power} requested earlier for {validator} has not taken effect after \
-                 {timeout}, and two changes of one key in a block would halt every node"
-            ));
+        if self.wait_for_power(validator, power, timeout).await.is_none() {
+            let validator = validator.clone();
+            return Err(Refusal::Pending {
+                validator,
+                power,
+                timeout,
+            });
         }
-        lock(&self.unconfirmed).remove(validator);
+        lock(&self.pending_powers).remove(validator);
         Ok(())
     }
 
@@ -95,17 +136,13 @@ impl Network {
         membership: &Membership,
         change: &PowerChange,
     ) -> Result<Vec<NodeName>, StepFailure> {
-        let result = match self.adapter.capabilities().membership {
+        let result = match self.chain.capabilities().membership {
             Some(MembershipMethod::Transaction(_)) => self.send_change(membership, change).await,
             Some(MembershipMethod::Votes(votes)) => self.vote(votes, membership, change).await,
-            None => Err("trialnet cannot change the validators of this chain".to_owned()),
+            None => Err(Refusal::Unsupported),
         };
-        result.map_err(|observed| StepFailure::Step {
-            code: "membership/refused",
-            class: Class::ExpectationFailed,
-            expected: format!("a node accepts the change that {}", describe_change(change)),
-            observed,
-        })
+        let expected = format!("a node accepts the change that {}", describe_change(change));
+        result.map_err(|refusal| StepFailure::unmet("membership/refused", expected, refusal))
     }
 
     fn record_change(&self, membership: &Membership, change: &PowerChange, state: MembershipState) {
@@ -119,54 +156,55 @@ impl Network {
 
     /// Sends the transaction to the first node that accepts it. It is never resent: a duplicate removal would halt
     /// every CometBFT node.
-    async fn send_change(&self, membership: &Membership, change: &PowerChange) -> Result<Vec<NodeName>, String> {
+    async fn send_change(&self, membership: &Membership, change: &PowerChange) -> Result<Vec<NodeName>, Refusal> {
         self.wait_for_pending_power(&change.validator).await?;
-        let mut observed = "no node is available".to_owned();
+        let mut refusal = Refusal::NoNode;
         for (node, rpc) in self.request_targets(membership) {
             if change.power == 0
-                && let Err(why) = self.check_removable(rpc, &change.validator).await
+                && let Err(error) = self.check_removable(rpc, &change.validator).await
             {
-                observed = format!("{node}: {why}");
+                refusal = Refusal::on_node(node, error);
                 continue;
             }
             let version = self.version_of(node);
             let bytes = power_tx(
-                self.adapter,
+                self.chain,
                 &self.plan,
                 &lock(&self.keys),
                 &membership.id,
                 change,
                 &version,
             );
-            match rpc.send_tx(&bytes.map_err(|error| error.to_string())?).await {
+            match rpc.send_tx(&bytes?).await {
                 Ok(_) => return Ok(vec![node.clone()]),
-                Err(RpcError::Failed {
-                    cause: RpcFailure::Refused,
-                    detail,
-                }) => observed = format!("{node}: {detail}"),
+                Err(
+                    error @ RpcError::Failed {
+                        cause: RpcFailure::Refused,
+                        ..
+                    },
+                ) => refusal = Refusal::on_node(node, error),
                 // It may still have arrived; the validator set will show that.
                 Err(RpcError::Failed { .. }) => return Ok(vec![node.clone()]),
-                Err(refused) => return Err(format!("{node}: {refused}")),
+                Err(refused) => return Err(Refusal::on_node(node, refused)),
             }
         }
-        Err(observed)
+        Err(refusal)
     }
 
     /// Checks that a key can be removed. Removing a non-validator halts every CometBFT node, so that is never sent.
     ///
     /// # Errors
     /// The key is unknown or not a validator, or the query failed.
-    pub(super) async fn check_removable(&self, rpc: &Rpc, validator: &str) -> Result<(), String> {
-        let key = validator_key(&self.plan, &lock(&self.keys), validator).ok_or("its key is unknown")?;
-        let set = rpc.validators(None).await.map_err(|error| error.to_string())?;
-        if set.validators.iter().any(|one| one.address == key.address) {
+    pub(super) async fn check_removable(&self, rpc: &Rpc, validator: &str) -> Result<(), Refusal> {
+        let address = self.address_of(validator)?;
+        let set = rpc.validators(None).await?;
+        if set.validators.iter().any(|one| one.address == address) {
             return Ok(());
         }
-        Err(format!(
-            "transaction not sent: {validator} is not a validator at height {}, and removing a non-validator would \
-             halt every node",
-            set.height
-        ))
+        Err(Refusal::NotAValidator {
+            validator: validator.to_owned(),
+            height: set.height,
+        })
     }
 
     /// Sends the vote to all reachable nodes. Non-sealers have no vote, so it is harmless there.
@@ -175,45 +213,41 @@ impl Network {
         votes: &dyn ValidatorVotes,
         membership: &Membership,
         change: &PowerChange,
-    ) -> Result<Vec<NodeName>, String> {
-        let account = self.account(change)?;
-        let (mut through, mut observed) = (Vec::new(), "no node is available".to_owned());
+    ) -> Result<Vec<NodeName>, Refusal> {
+        let account = self.address_of(&change.validator)?.to_lowercase();
+        let (mut through, mut refusal) = (Vec::new(), Refusal::NoNode);
         for (node, rpc) in self.request_targets(membership) {
             match votes.propose(rpc, &account, change.power > 0).await {
                 Ok(()) => through.push(node.clone()),
-                Err(error) => observed = format!("{node}: {error}"),
+                Err(error) => refusal = Refusal::on_node(node, error),
             }
         }
-        if through.is_empty() { Err(observed) } else { Ok(through) }
+        if through.is_empty() { Err(refusal) } else { Ok(through) }
     }
 
     /// Withdraws the votes. A node that is unreachable loses its vote when it restarts.
     async fn discard_votes(&self, membership: &Membership, change: &PowerChange) {
-        let Some(MembershipMethod::Votes(votes)) = self.adapter.capabilities().membership else {
+        let Some(MembershipMethod::Votes(votes)) = self.chain.capabilities().membership else {
             return;
         };
-        let Ok(account) = self.account(change) else { return };
+        let Ok(address) = self.address_of(&change.validator) else {
+            return;
+        };
         for (node, rpc) in self.request_targets(membership) {
-            if let Err(error) = votes.discard(rpc, &account).await {
+            if let Err(error) = votes.discard(rpc, &address.to_lowercase()).await {
                 tracing::debug!("{node} may still vote on {}: {error}", change.validator);
             }
         }
     }
 
-    fn account(&self, change: &PowerChange) -> Result<String, String> {
-        let key = validator_key(&self.plan, &lock(&self.keys), &change.validator);
-        Ok(key.ok_or("its account is unknown")?.address.to_lowercase())
+    fn address_of(&self, validator: &str) -> Result<String, Refusal> {
+        let key = validator_key(&self.plan, &lock(&self.keys), validator);
+        Ok(key.ok_or_else(|| Refusal::UnknownKey(validator.to_owned()))?.address)
     }
 
     fn request_targets<'a>(&'a self, membership: &'a Membership) -> impl Iterator<Item = (&'a NodeName, &'a Rpc)> {
         let nodes = membership.through.iter();
         nodes.filter_map(|node| Some((node, self.rpc.get(node)?)))
-    }
-
-    /// Returns the version that a node runs now.
-    pub(super) fn version_of(&self, node: &str) -> String {
-        let revisions = lock(&self.revisions);
-        revisions.get(node).map(|now| now.version.clone()).unwrap_or_default()
     }
 }
 

@@ -4,10 +4,23 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
-use trialnet_model::record::{FaultState, Record};
+use trialnet_model::record::FaultState;
 
-use super::faults::Request;
-use super::steps::Network;
+use crate::network::Network;
+
+/// The reason why a fault was not healed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HealError {
+    /// The run no longer accepts requests.
+    #[error("the run's steps have finished, and it is reverting its faults")]
+    Finished,
+    /// No active fault has this ID.
+    #[error("fault \"{0}\" is not active")]
+    NotActive(String),
+    /// The revert or its verification failed, for this reason.
+    #[error("{0}")]
+    RevertFailed(String),
+}
 
 /// A handle that heals a run's faults early, like a `heal` step. Clones address the same run.
 #[derive(Clone, Debug)]
@@ -24,7 +37,7 @@ pub struct HealRequests {
 #[derive(Debug)]
 struct HealRequest {
     fault: String,
-    reply: oneshot::Sender<Result<(), String>>,
+    reply: oneshot::Sender<Result<(), HealError>>,
 }
 
 /// Creates both ends for a new run.
@@ -39,18 +52,19 @@ impl Healer {
     ///
     /// # Errors
     /// The fault is not active, or could not be healed.
-    pub async fn heal(&self, fault: &str) -> Result<(), String> {
-        let over = || "the run's steps have finished, and it is reverting its faults".to_owned();
-        let (reply, answer) = oneshot::channel();
+    pub async fn heal(&self, fault: &str) -> Result<(), HealError> {
+        let (reply, response) = oneshot::channel();
         let fault = fault.to_owned();
-        self.requests.send(HealRequest { fault, reply }).map_err(|_| over())?;
-        answer.await.map_err(|_| over())?
+        self.requests
+            .send(HealRequest { fault, reply })
+            .map_err(|_| HealError::Finished)?;
+        response.await.map_err(|_| HealError::Finished)?
     }
 }
 
 impl Network {
     /// Serves manual heal requests until all senders are dropped.
-    pub(super) async fn serve_heal_requests(self: Arc<Self>, mut requests: HealRequests) {
+    pub(crate) async fn serve_heal_requests(self: Arc<Self>, mut requests: HealRequests) {
         // Dropping the set tells pending requesters that the run is over.
         let mut healing = JoinSet::new();
         while let Some(HealRequest { fault, reply }) = requests.requests.recv().await {
@@ -63,18 +77,16 @@ impl Network {
         while healing.join_next().await.is_some() {}
     }
 
-    async fn heal_manually(&self, id: String) -> Result<(), String> {
-        let faults = self.faults.request(Request::GetState).await?;
-        let Some(on) = faults.on.into_iter().find(|on| on.fault.id == id) else {
-            return Err(format!("fault \"{id}\" is not active"));
+    async fn heal_manually(&self, id: String) -> Result<(), HealError> {
+        let mut active = self.faults.fault_set().on.into_iter();
+        let Some(stored) = active.find(|stored| stored.fault.id == id) else {
+            return Err(HealError::NotActive(id));
         };
         // Record this before the revert: from here on the fault's effect is uncertain.
-        self.engine.record(Record::Fault {
-            id: id.clone(),
-            state: FaultState::ManualHeal,
-            targets: on.targets,
-            detail: String::new(),
-        });
-        self.heal(&[id]).await
+        self.engine
+            .record_fault(&id, FaultState::ManualHeal, &stored.targets, "");
+        self.heal(&[id])
+            .await
+            .map_err(|error| HealError::RevertFailed(error.to_string()))
     }
 }

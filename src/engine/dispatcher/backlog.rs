@@ -12,9 +12,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 use trialnet_chain::observe::stream::StreamEvent;
 use trialnet_model::Ms;
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::Record;
 
-use super::{Dispatcher, Message};
+use super::{Call, Dispatcher};
 
 /// How long a previously connected observer may send nothing.
 const OBSERVER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -22,10 +23,11 @@ const OBSERVER_TIMEOUT: Duration = Duration::from_secs(60);
 const MIN_TICK_INTERVAL: Ms = Ms(5);
 
 /// An input that originates on the host.
-#[derive(Debug)]
 pub(super) enum Input {
-    Message(Message),
     Record(Record),
+    Call(Call),
+    /// Stop waiting for the observer. Handled on arrival, ahead of the queued inputs.
+    ReleaseObserver,
 }
 
 /// Whether inputs wait for the observer.
@@ -43,7 +45,7 @@ enum State {
 }
 
 /// The inputs that wait for the observer.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Backlog {
     state: State,
     /// The inputs in arrival order, with their arrival times.
@@ -109,7 +111,7 @@ impl Dispatcher<'_> {
     /// Queues or processes a local input. Returns whether the run is over.
     pub(super) fn on_input(&mut self, input: Input) -> bool {
         let at = self.clock.now();
-        if matches!(input, Input::Message(Message::ReleaseObserver)) {
+        if matches!(input, Input::ReleaseObserver) {
             return self.stop_waiting();
         }
         if self.backlog.state == State::Buffering {
@@ -190,13 +192,11 @@ impl Dispatcher<'_> {
         }
         self.backlog.state = State::Frozen;
         // Ahead of the queued inputs, which must not be judged without the missing observations.
-        let error = Record::InfraError {
-            code: "infra/observer-lost".to_owned(),
-            node: None,
-            expected: "records from the in-cluster observer".to_owned(),
-            observed: reason,
-        };
-        self.process(error, self.last);
+        let error = InfraError::new(
+            InfraCode::ObserverLost,
+            format!("the in-cluster observer was lost: {reason}"),
+        );
+        self.process(error.into(), self.last);
         self.flush()
     }
 
@@ -221,10 +221,11 @@ impl Dispatcher<'_> {
 
     fn handle(&mut self, input: Input, at: Ms) -> bool {
         match input {
-            Input::Message(message) => {
-                self.handle_message(message);
+            Input::Call(call) => {
+                call(self);
                 false
             }
+            Input::ReleaseObserver => false,
             Input::Record(record) => {
                 let end = record == Record::End;
                 self.process(record, at);

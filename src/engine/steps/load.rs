@@ -11,10 +11,12 @@ use tokio_util::sync::CancellationToken;
 use trialnet_chain::rpc::{Committed, Rpc, RpcError};
 use trialnet_chain::{Balances, Chain, SENDERS, tx_bytes};
 use trialnet_model::record::{BalancesResult, Record, TxEvent};
+use trialnet_model::sync::lock;
 use trialnet_model::{Condition, Expect, Load, Ms, NodeName, Plan, Tx, TxBody, effects};
 
-use super::steps::Network;
-use super::{EngineHandle, Message, lock};
+use super::membership::Refusal;
+use crate::dispatcher::EngineHandle;
+use crate::network::Network;
 
 /// The poll interval of a transaction on a node that has not committed it.
 const POLL_INTERVAL: Ms = Ms(100);
@@ -35,7 +37,7 @@ const TRACK_TIMEOUT: Ms = Ms::secs(60);
 
 /// The tracking state of a load.
 #[derive(Clone)]
-pub(super) struct LoadTracker {
+pub(crate) struct LoadTracker {
     /// One permit per tracked transaction.
     slots: Arc<Semaphore>,
     /// Cancelled at the first commit.
@@ -43,32 +45,26 @@ pub(super) struct LoadTracker {
 }
 
 /// The reason why a transaction was not submitted.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum SubmitError {
-    /// The node rejected it.
-    Refused(String),
+    /// The node rejected it, or it was not sent.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
     /// The node did not respond, so it may or may not have the transaction.
-    NoResponse(String),
+    #[error(transparent)]
+    NoResponse(RpcError),
 }
 
 impl Network {
     /// Sends a transaction, and then tracks it on every node.
     pub(super) async fn submit_tx(&self, tx: &Tx) -> Result<(), SubmitError> {
-        let rpc = self
-            .rpc
-            .get(&tx.node)
-            .ok_or_else(|| SubmitError::NoResponse(format!("{} has no RPC address", tx.node)))?;
+        let rpc = self.rpc.get(&tx.node).ok_or(Refusal::NoNode)?;
         let version = self.version_of(&tx.node);
-        let bytes = tx_bytes(self.adapter, &self.plan, &lock(&self.keys), tx, &version)
-            .map_err(|error| SubmitError::Refused(error.to_string()))?;
+        let bytes = tx_bytes(self.chain, &self.plan, &lock(&self.keys), tx, &version).map_err(Refusal::from)?;
         if let TxBody::Power { validator, power } = &tx.body {
-            self.wait_for_pending_power(validator)
-                .await
-                .map_err(SubmitError::Refused)?;
+            self.wait_for_pending_power(validator).await?;
             if *power == 0 {
-                self.check_removable(rpc, validator)
-                    .await
-                    .map_err(SubmitError::Refused)?;
+                self.check_removable(rpc, validator).await?;
             }
         }
         let record = |event| {
@@ -80,7 +76,7 @@ impl Network {
         match rpc.send_tx(&bytes).await {
             Ok(hash) => {
                 if let TxBody::Power { validator, power } = &tx.body {
-                    lock(&self.unconfirmed).insert(validator.clone(), *power);
+                    lock(&self.pending_powers).insert(validator.clone(), *power);
                 }
                 record(TxEvent::Accepted {
                     node: tx.node.clone(),
@@ -101,13 +97,13 @@ impl Network {
                 }
                 Ok(())
             }
-            Err(error @ RpcError::Failed { .. }) => Err(SubmitError::NoResponse(error.to_string())),
+            Err(error @ RpcError::Failed { .. }) => Err(SubmitError::NoResponse(error)),
             Err(error) => {
                 record(TxEvent::Refused {
                     node: tx.node.clone(),
                     reason: error.to_string(),
                 });
-                Err(SubmitError::Refused(error.to_string()))
+                Err(SubmitError::Refused(error.into()))
             }
         }
     }
@@ -119,9 +115,10 @@ impl Network {
         if matches!(expect.condition, Condition::Balances) {
             let depth = effects::finality_depth(&self.plan);
             // Wait for a final block after the genesis.
-            self.engine.query(|reply| Message::Height(depth + 1, reply)).await;
-            let highest = self.engine.query(Message::Missing).await.quorum_height;
-            let height = highest.saturating_sub(depth);
+            let final_height = self
+                .engine
+                .wait_for(move |judge| judge.quorum_height().checked_sub(depth).filter(|height| *height > 0));
+            let height = final_height.await;
             let nodes = self.rpc.iter();
             join_all(nodes.map(|(node, rpc)| self.record_balances(step, node, rpc, (height, depth)))).await;
         }
@@ -135,14 +132,14 @@ impl Network {
     /// transaction.
     async fn refresh_tx(&self, id: &str, node: &NodeName, rpc: &Rpc) -> Infallible {
         loop {
-            let stale = |reply| Message::StaleTx(id.to_owned(), node.clone(), reply);
-            if let Some(hash) = self.engine.query(stale).await
+            let tx = (id.to_owned(), node.clone());
+            if let Some(hash) = self.engine.query(move |judge| judge.stale_tx(&tx.0, &tx.1)).await
                 && let Ok(Some(Committed {
                     height,
                     code,
-                    confirmations: above,
+                    confirmations,
                 })) = rpc.tx(&hash).await
-                && above >= effects::finality_depth(&self.plan)
+                && confirmations >= effects::finality_depth(&self.plan)
             {
                 let (id, node) = (id.to_owned(), node.clone());
                 let event = TxEvent::Committed { node, height, code };
@@ -155,7 +152,7 @@ impl Network {
     async fn record_balances(&self, step: usize, node: &NodeName, rpc: &Rpc, (height, depth): (u64, u64)) {
         let mut last = None;
         loop {
-            let result = match final_balances(self.adapter, &self.plan, rpc, height, depth).await {
+            let result = match final_balances(self.chain, &self.plan, rpc, height, depth).await {
                 Ok(Balances { sum, supply }) => BalancesResult::Known {
                     sum: sum.to_string(),
                     supply: supply.to_string(),
@@ -189,11 +186,11 @@ impl Network {
         let mut end = load.duration.map(|duration| Instant::now() + duration.duration());
         let mut counts = Counts::default();
         let mut sending = JoinSet::new();
-        let following = LoadTracker {
+        let tracker = LoadTracker {
             slots: Arc::new(Semaphore::new(TRACKED.1.into())),
             first_commit: CancellationToken::new(),
         };
-        lock(&self.loads).push(following.clone());
+        lock(&self.loads).push(tracker.clone());
         let mut last_report = Instant::now();
         let targets: Vec<Rpc> = load
             .nodes
@@ -201,7 +198,7 @@ impl Network {
             .filter_map(|node| self.rpc.get(node))
             .cloned()
             .collect();
-        let mut turns = TxAssigner::new(load.rate, targets.len());
+        let mut assigner = TxAssigner::new(load.rate, targets.len());
         while !targets.is_empty() && self.wait_until_due(&mut tick, &mut end).await {
             while sending.len() >= IN_FLIGHT {
                 counts.add(sending.join_next().await);
@@ -210,19 +207,19 @@ impl Network {
                 counts.add(Some(done));
             }
             let n = counts.sent;
-            let (target, followed) = turns.assign(n);
+            let (target, tracked) = assigner.assign(n);
             let rpc = targets[target].clone();
             let (plan, of) = (Arc::clone(&self.plan), load.clone());
-            let LoadTracker { slots, first_commit } = following.clone();
-            let (adapter, engine, over) = (self.adapter, self.engine.clone(), self.over.clone());
+            let LoadTracker { slots, first_commit } = tracker.clone();
+            let (chain, engine, over) = (self.chain, self.engine.clone(), self.over.clone());
             counts.sent += 1;
             sending.spawn(async move {
                 let begun = Instant::now();
-                let sent = match adapter.capabilities().transactions {
+                let sent = match chain.capabilities().transactions {
                     Some(transactions) => transactions.send_load(&plan, &of, &rpc, n).await,
                     None => Err(RpcError::unsupported("transactions")),
                 };
-                let slot = slots.try_acquire_owned().ok().filter(|_| followed);
+                let slot = slots.try_acquire_owned().ok().filter(|_| tracked);
                 if let (Ok(hash), Some(slot)) = (&sent, slot) {
                     let tracking = track_load_tx(
                         of.id,
@@ -248,12 +245,10 @@ impl Network {
         }
         self.engine.record(counts.record(&load.id));
     }
-}
 
-impl Network {
     /// Waits until each load has a committed transaction or no tracked ones. The judge reports what is missing after
     /// the timeout.
-    pub(super) async fn wait_for_loads(&self, timeout: Ms) {
+    pub(crate) async fn wait_for_loads(&self, timeout: Ms) {
         let loads = lock(&self.loads).clone();
         let known = async {
             for LoadTracker { slots, first_commit } in loads {
@@ -267,7 +262,7 @@ impl Network {
         let _known = tokio::time::timeout(timeout.duration(), known).await;
     }
 
-    /// Waits until a load's next transaction is due; returns `false` if the load has ended. Transactions due before the
+    /// Waits until a load's next transaction is due; reassigner `false` if the load has ended. Transactions due before the
     /// end are sent even if the host is late.
     async fn wait_until_due(&self, tick: &mut Interval, end: &mut Option<Instant>) -> bool {
         if end.is_none() && self.steps_done.run_until_cancelled(tick.tick()).await.is_some() {
@@ -281,9 +276,9 @@ impl Network {
     }
 }
 
-/// Returns a node's balances at a height, once that block is final on the node.
+/// Reassigner a node's balances at a height, once that block is final on the node.
 async fn final_balances(
-    adapter: &dyn Chain,
+    chain: &dyn Chain,
     plan: &Plan,
     rpc: &Rpc,
     height: u64,
@@ -295,7 +290,7 @@ async fn final_balances(
             message: format!("block {height} is not final yet"),
         });
     }
-    let queries = adapter
+    let queries = chain
         .capabilities()
         .balances
         .ok_or_else(|| RpcError::unsupported("balances"))?;
@@ -323,7 +318,7 @@ impl TxAssigner {
         Self { every, until }
     }
 
-    /// Returns the node of the `n`th transaction, and whether to track it.
+    /// Reassigner the node of the `n`th transaction, and whether to track it.
     fn assign(&mut self, n: u64) -> (usize, bool) {
         // Each sender always uses the same node, which then knows its earlier transactions.
         let node = usize::try_from(n % SENDERS).unwrap_or(0) % self.until.len();
@@ -333,7 +328,7 @@ impl TxAssigner {
     }
 }
 
-/// Returns the time between two transactions.
+/// Reassigner the time between two transactions.
 fn interval(rate: f64) -> std::time::Duration {
     // No run lasts a year, and a longer interval could overflow the clock.
     std::time::Duration::try_from_secs_f64((1.0 / rate).min(365.0 * 86_400.0)).unwrap_or(Ms::secs(1).duration())
@@ -384,18 +379,16 @@ async fn track_load_tx(
     let mut counted = false;
     // A load may be sent into a halt of any length.
     while begun.elapsed() < TRACK_TIMEOUT.duration() || counted && !first_commit.is_cancelled() {
-        let answer = rpc.tx(&hash).await;
+        let response = rpc.tx(&hash).await;
         // Tracking is impossible on a node without a transaction index.
-        if answer.is_ok() && !counted {
+        if response.is_ok() && !counted {
             counted = true;
             engine.record(Record::Followed { id: id.clone() });
         }
         if let Ok(Some(Committed {
-            confirmations: above,
-            code,
-            ..
-        })) = answer
-            && above >= depth
+            confirmations, code, ..
+        })) = response
+            && confirmations >= depth
         {
             // A transaction that failed in execution does not count.
             if code != 0 {
@@ -454,15 +447,15 @@ mod tests {
             (12, 3),
             (100, 1),
         ] {
-            let mut turns = TxAssigner::new(rate.into(), nodes);
-            let mut followed = vec![0; nodes];
+            let mut assigner = TxAssigner::new(rate.into(), nodes);
+            let mut tracked = vec![0; nodes];
             for n in 0..u64::from(rate) * 10 {
-                let (node, follows) = turns.assign(n);
-                followed[node] += usize::from(follows);
+                let (node, tracks) = assigner.assign(n);
+                tracked[node] += usize::from(tracks);
             }
             // Two per second, for ten seconds.
             let even = |count: &usize| count.abs_diff(20 / nodes) <= 1;
-            assert!(followed.iter().all(even), "{rate} per second: {followed:?}");
+            assert!(tracked.iter().all(even), "{rate} per second: {tracked:?}");
         }
     }
 }

@@ -5,16 +5,18 @@ use std::sync::{Arc, Mutex};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use trialnet_model::record::{FaultState, Record};
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::record::FaultState;
+use trialnet_model::sync::lock;
 use trialnet_model::{Action, Repeat, Step};
 
-use super::faults::Request;
-use super::steps::Network;
-use super::{Message, lock};
+use super::chaos::wait_for_injection;
+use crate::faults::FaultError;
+use crate::network::Network;
 
 /// A handle for healing a running series.
 #[derive(Clone, Debug)]
-pub(super) struct Series {
+pub(crate) struct Series {
     /// Cancelled to prevent further occurrences.
     healed: CancellationToken,
     /// Cancelled when the series has stopped.
@@ -72,70 +74,43 @@ impl Network {
 
     /// Injects the next occurrence once the previous one has ended. Returns whether the series continues.
     async fn inject_repeat(&self, Repeat { fault, .. }: &Repeat, series: &Series) -> bool {
-        let before = lock(&series.last).clone();
-        let max_delay = self.plan.max_repeat_delay(fault);
-        let over = self
+        let (previous, max_delay) = (lock(&series.last).clone(), self.plan.max_repeat_delay(fault));
+        let late = format!(
+            "the revert of {previous:?} was not verified within {max_delay} after {:?} was due",
+            fault.id
+        );
+        let ended = self
             .engine
-            .query_within(max_delay, |reply| Message::FaultEnded(before.clone(), reply));
-        let over = tokio::select! {
-            biased;
-            () = series.healed.cancelled() => return true,
-            over = over => over,
+            .wait_until(max_delay, move |judge| judge.is_fault_over(&previous));
+        let targets = match series.healed.run_until_cancelled(ended).await {
+            _ if series.healed.is_cancelled() => return true,
+            Some(true) => self.resolve_targets(fault).await,
+            _ => Err(InfraError::new(InfraCode::RepeatLate, late).with_help("increase `every`")),
         };
-        if over.is_none() {
-            self.engine.record(Record::InfraError {
-                code: "infra/repeat-late".to_owned(),
-                node: None,
-                expected: format!(
-                    "\"{before}\" has ended at most {max_delay} after \"{}\" is due",
-                    fault.id
-                ),
-                observed: "its revert was not verified in time; increase `every`".to_owned(),
-            });
+        let Ok(targets) = targets.map_err(|error| self.engine.record(error)) else {
             return false;
-        }
-        let targets = match self.resolve_targets(fault).await {
-            Ok(targets) => targets,
-            Err(observed) => {
-                self.engine.record(Record::InfraError {
-                    code: "infra/fault-failed".to_owned(),
-                    node: None,
-                    expected: format!("a target for \"{}\" ({})", fault.id, fault.kind.keyword()),
-                    observed,
-                });
-                return false;
-            }
         };
         lock(&series.last).clone_from(&fault.id);
-        let injected = self
-            .faults
-            .request(|reply| Request::Inject(fault.clone(), targets, reply))
-            .await;
-        // Failures have already been recorded.
-        let injected = injected.and_then(|injected| injected);
-        injected.inspect_err(|observed| tracing::warn!("{observed}")).is_ok()
+        wait_for_injection(self.faults.inject(fault.clone(), targets)).await
     }
 
     /// Records an occurrence that a `heal` has cancelled.
     fn skip_repeat(&self, Repeat { fault, .. }: &Repeat) {
-        self.engine.record(Record::Fault {
-            id: fault.id.clone(),
-            state: FaultState::Skipped,
-            targets: fault.targets.nodes().to_vec(),
-            detail: "the series was healed before this occurrence".to_owned(),
-        });
+        let reason = "the series was healed before this occurrence";
+        self.engine
+            .record_fault(&fault.id, FaultState::Skipped, fault.targets.nodes(), reason);
     }
 
     /// Stops the series among these faults, and then heals the active ones.
-    pub(super) async fn heal(&self, ids: &[String]) -> Result<(), String> {
-        let mut on = Vec::new();
+    pub(super) async fn heal(&self, ids: &[String]) -> Result<(), FaultError> {
+        let mut active = Vec::new();
         for id in ids {
             let series = lock(&self.series).remove(id);
-            on.push(match series {
+            active.push(match series {
                 Some(series) => series.end().await,
                 None => id.clone(),
             });
         }
-        self.faults.request(|reply| Request::Heal(on, reply)).await?
+        self.faults.heal(active).await
     }
 }

@@ -6,35 +6,28 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use sha2::{Digest as _, Sha256};
 use trialnet_model::Corrupt;
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::{NodeEvent, Record};
-use trialnet_model::verdict::Class;
 use trialnet_model::volume::{Damage, Digest};
 
-use super::steps::{Network, StepFailure};
+use super::StepFailure;
+use crate::network::Network;
 
 impl Network {
     /// Corrupts the step's files, and records their independently read digests.
     pub(super) async fn corrupt(&self, step: &Corrupt) -> Result<(), StepFailure> {
         for node in &step.nodes {
-            self.corrupt_node(node, step)
-                .await
-                .map_err(|observed| StepFailure::Step {
-                    code: "infra/fault-failed",
-                    class: Class::Infrastructure,
-                    expected: format!("{} is corrupted on {node}", step.file),
-                    observed,
-                })?;
+            let expected = format!("{} is corrupted on {node}", step.file);
+            let corrupted = self.corrupt_node(node, step).await;
+            corrupted.map_err(|error| StepFailure::infra(InfraCode::FaultFailed, expected, error))?;
         }
         Ok(())
     }
 
-    async fn corrupt_node(&self, node: &str, Corrupt { id, file, bytes, .. }: &Corrupt) -> Result<(), String> {
-        let read_digests = || async {
-            async { self.ops.volumes()?.digests(node, file).await }
-                .await
-                .map_err(|error| error.to_string())
-        };
-        let before = read_digests().await?;
+    async fn corrupt_node(&self, node: &str, Corrupt { id, file, bytes, .. }: &Corrupt) -> Result<(), InfraError> {
+        let volumes = self.ops.volumes()?;
+        let failed = |message: String| Err(InfraError::new(InfraCode::FaultFailed, message));
+        let before = volumes.digests(node, file).await?;
         let seed = |digest: &Digest| format!("{} {id} {node} {}", self.plan.seed, digest.file);
         let targets = before.iter().filter(|digest| digest.size > 0);
         let damages: Vec<Damage> = targets
@@ -45,18 +38,17 @@ impl Network {
             })
             .collect();
         if damages.is_empty() {
-            return Err(match before.first() {
+            return failed(match before.first() {
                 Some(empty) => format!("{} is empty", empty.file),
                 None => "no such file".to_owned(),
             });
         }
-        let done = async { self.ops.volumes()?.corrupt(node, &damages).await }.await;
-        done.map_err(|error| error.to_string())?;
-        let after = read_digests().await?;
+        volumes.corrupt(node, &damages).await?;
+        let after = volumes.digests(node, file).await?;
         for Damage { file, sha256, offsets } in damages {
             let now = after.iter().find(|digest| digest.file == file);
             let Some(now) = now.filter(|now| now.sha256 != sha256) else {
-                return Err(format!("{file} is unchanged"));
+                return failed(format!("{file} is unchanged"));
             };
             self.engine.record(Record::Node {
                 node: node.to_owned(),

@@ -1,16 +1,33 @@
 //! Governance: passes an upgrade proposal, and waits until the nodes halt at its height.
 
-use futures::future::join_all;
 use trialnet_chain::rpc::{Rpc, RpcError};
 use trialnet_chain::{Governance, ProposalStatus};
+use trialnet_model::evidence::Evidence;
 use trialnet_model::record::{FaultState, ProposalState, Record};
 use trialnet_model::upgrade::Proposal;
-use trialnet_model::verdict::Class;
 use trialnet_model::{Fault, Ms, NodeName};
 
-use super::probe::poll_until;
-use super::steps::{Network, StepFailure};
-use super::upgrade::{ExpectedHalt, batch_failure};
+use super::StepFailure;
+use super::upgrade::batch_failure;
+use crate::network::Network;
+use crate::probe::{TimedOut, poll_until};
+
+/// The reason why a proposal has not passed.
+#[derive(Debug, thiserror::Error)]
+enum ProposalError {
+    #[error("this chain has no governance")]
+    Unsupported,
+    #[error("no node is available")]
+    NoNode,
+    #[error("{0}: {1}")]
+    Rpc(NodeName, RpcError),
+    #[error("voting is still open")]
+    Open,
+    #[error("{0}")]
+    Rejected(String),
+    #[error(transparent)]
+    TimedOut(#[from] Box<TimedOut<ProposalError>>),
+}
 
 impl Network {
     /// Submits a proposal, has the validators vote for it, and waits until it passes. `nodes` are those that must reach
@@ -23,15 +40,9 @@ impl Network {
     ) -> Result<(), StepFailure> {
         let within = proposal.voting + self.plan.timeouts.start;
         let passed = self.propose_and_vote(step, proposal, nodes, within).await;
-        passed.map_err(|observed| StepFailure::Step {
-            code: "upgrade/plan",
-            class: Class::ExpectationFailed,
-            expected: format!(
-                "the chain passes the upgrade plan {} for height {} within {within}",
-                proposal.plan, proposal.height
-            ),
-            observed,
-        })
+        let Proposal { plan, height, .. } = proposal;
+        let expected = format!("the chain passes the upgrade plan {plan} for height {height} within {within}");
+        passed.map_err(|error| StepFailure::unmet("upgrade/plan", expected, error))
     }
 
     async fn propose_and_vote(
@@ -40,13 +51,9 @@ impl Network {
         proposal: &Proposal,
         nodes: &[&NodeName],
         within: Ms,
-    ) -> Result<(), String> {
+    ) -> Result<(), ProposalError> {
         let plan = &self.plan;
-        let governance: &dyn Governance = self
-            .adapter
-            .capabilities()
-            .governance
-            .ok_or("this chain has no governance")?;
+        let governance: &dyn Governance = self.chain.capabilities().governance.ok_or(ProposalError::Unsupported)?;
         let record = |state| {
             self.engine.record(Record::Proposal {
                 id: step.to_owned(),
@@ -59,76 +66,67 @@ impl Network {
             governance.propose(plan, step, proposal, &rpc).await
         })
         .await?;
-        let read_stage = || {
+        let read_status = || {
             self.request_any(nodes, |rpc| async move {
                 governance.proposal_status(plan, step, &rpc).await
             })
         };
-        poll_until(plan.timeouts.start, read_stage).await?;
+        poll_until(plan.timeouts.start, read_status).await.map_err(Box::new)?;
         record(ProposalState::Open);
         self.request_any(nodes, |rpc| async move { governance.vote(plan, step, &rpc).await })
             .await?;
         let decided = || async {
-            match read_stage().await? {
-                ProposalStatus::Open => Err("voting is still open".to_owned()),
+            match read_status().await? {
+                ProposalStatus::Open => Err(ProposalError::Open),
                 ProposalStatus::Passed => Ok(Ok(())),
-                ProposalStatus::Failed(why) => Ok(Err(why.to_owned())),
+                ProposalStatus::Failed(reason) => Ok(Err(ProposalError::Rejected(reason.to_owned()))),
             }
         };
-        poll_until(within, decided).await??;
+        poll_until(within, decided).await.map_err(Box::new)??;
         record(ProposalState::Passed);
         Ok(())
     }
 
     /// Returns the first successful response of any node, or the last error. Tries `first` before the others, which may
     /// be cut off and accept a transaction that never propagates.
-    async fn request_any<T, Asking>(&self, first: &[&NodeName], request: impl Fn(Rpc) -> Asking) -> Result<T, String>
+    async fn request_any<T, Response>(
+        &self,
+        first: &[&NodeName],
+        request: impl Fn(Rpc) -> Response,
+    ) -> Result<T, ProposalError>
     where
-        Asking: Future<Output = Result<T, RpcError>>,
+        Response: Future<Output = Result<T, RpcError>>,
     {
-        let mut observed = "no node is available".to_owned();
+        let mut last_error = ProposalError::NoNode;
         let mut all: Vec<_> = self.rpc.iter().collect();
         all.sort_by_key(|(node, _)| !first.contains(node));
         for (node, rpc) in all {
             match request(rpc.clone()).await {
-                Ok(answer) => return Ok(answer),
-                Err(error) => observed = format!("{node}: {error}"),
+                Ok(response) => return Ok(response),
+                Err(error) => last_error = ProposalError::Rpc(node.clone(), error),
             }
         }
-        Err(observed)
+        Err(last_error)
     }
 
     /// Passes an upgrade plan that no node's binary supports, and waits until all nodes have halted.
     pub(super) async fn halt(&self, fault: &Fault, proposal: &Proposal) -> Result<(), StepFailure> {
         let nodes = fault.targets.nodes();
         self.pass_proposal(&fault.id, proposal, &Vec::from_iter(nodes)).await?;
-        let stop = ExpectedHalt {
-            height: proposal.height,
-            within: self.height_timeout(proposal.height).await,
-            exits: false,
-        };
-        let failures = join_all(nodes.iter().map(|node| stop.check(&self.engine, node))).await;
-        let failures: Vec<_> = failures.into_iter().flatten().collect();
+        let halt = self.expect_halt(proposal.height, false).await;
+        let failures = halt.check(&self.engine, nodes).await;
         if !failures.is_empty() {
-            return Err(batch_failure(failures, None));
+            return Err(batch_failure(failures));
         }
-        let detail = format!(
-            "{} nodes have halted at height {} and still respond",
-            nodes.len(),
-            proposal.height
-        );
-        for state in [FaultState::Planned, FaultState::Injected, FaultState::Verified] {
-            self.engine.record(Record::Fault {
-                id: fault.id.clone(),
-                state,
-                targets: nodes.to_vec(),
-                detail: if state == FaultState::Verified {
-                    detail.clone()
-                } else {
-                    String::new()
-                },
-            });
+        for state in [FaultState::Planned, FaultState::Injected] {
+            self.engine.record_fault(&fault.id, state, nodes, "");
         }
+        let halted = Evidence::Halted {
+            nodes: nodes.len(),
+            height: proposal.height,
+        };
+        self.engine
+            .record_evidence(&fault.id, FaultState::Verified, nodes, vec![halted]);
         Ok(())
     }
 }

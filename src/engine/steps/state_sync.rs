@@ -1,21 +1,29 @@
 //! State sync: configures late nodes to fetch a recent application state, and to verify it against a block that most
 //! other nodes reported.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use futures::future::{join, join_all};
 use trialnet_chain::rpc::Rpc;
 use trialnet_chain::{RPC, TrustOptions};
-use trialnet_model::error::InfraError;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::spec::NodeSpec;
 use trialnet_model::{Node, NodeName, SyncMode};
 
-use super::faults::Request;
-use super::probe::poll_until;
-use super::steps::Network;
+use crate::network::Network;
+use crate::probe::poll_until;
 
 /// The number of RPC servers for verification; CometBFT requires at least two.
 const SERVERS: usize = 2;
+
+/// The reason why no block can be trusted yet.
+#[derive(Debug, thiserror::Error)]
+enum TrustError {
+    #[error("no node has a block yet")]
+    NoBlock,
+    #[error("no majority reports the same block at height {0}")]
+    NoMajority(u64),
+}
 
 impl Network {
     /// Returns the specs of those `starting` nodes that use state sync, with a currently trusted block.
@@ -23,13 +31,12 @@ impl Network {
     /// # Errors
     /// The other nodes do not agree on a block.
     pub(super) async fn state_sync_specs(&self, starting: &[NodeName]) -> Result<Vec<NodeSpec>, InfraError> {
-        let chain = self.adapter;
-        let (Some(settings), Some(setup)) = (chain.capabilities().state_sync, &self.render_inputs) else {
+        let chain = self.chain;
+        let (Some(settings), Some(inputs)) = (chain.capabilities().state_sync, &self.prepared.inputs) else {
             return Ok(Vec::new());
         };
-        // A node that has run before keeps its own state. If the fault controller has stopped, the start reports that.
-        let present =
-            (self.faults.request(Request::GetState).await).map_or_else(|_| BTreeSet::new(), |faults| faults.present);
+        // A node that has run before keeps its own state.
+        let present = self.faults.fault_set().present;
         let syncs = |node: &&mut Node| {
             node.sync == SyncMode::State && starting.contains(&node.name) && !present.contains(&node.name)
         };
@@ -41,13 +48,9 @@ impl Network {
         let others = || self.rpc.iter().filter(|(node, _)| present.contains(*node));
         let (height, hash, nodes) = poll_until(self.plan.timeouts.start, || majority_block(others().collect()))
             .await
-            .map_err(|observed| InfraError {
-                code: "infra/rpc".to_owned(),
-                node: Some(joining[0].name.clone()),
-                expected: "a trusted block that most other nodes agree on".to_owned(),
-                observed,
-            })?;
-        let addresses = setup.addresses();
+            .context(InfraCode::Rpc, "cannot find a trusted block for state sync")
+            .map_err(|error| error.on_node(&joining[0].name))?;
+        let addresses = inputs.addresses();
         let server = |node: &NodeName| {
             let reserved = addresses.nodes.get(node)?;
             // In a cluster each node has a Service of its name.
@@ -69,34 +72,34 @@ impl Network {
             }
         }
         let names: Vec<NodeName> = joining.iter().map(|node| node.name.clone()).collect();
-        let rendered = setup.render(&plan, chain)?.nodes;
+        let rendered = inputs.render(&plan, chain)?.nodes;
         let joining = rendered.into_iter().filter(|spec| names.contains(&spec.name));
         Ok(joining.map(|spec| NodeSpec { started: true, ..spec }).collect())
     }
 }
 
 /// Returns the latest height that most nodes have, the majority's hash for it, and the nodes in that majority.
-async fn majority_block(nodes: Vec<(&NodeName, &Rpc)>) -> Result<(u64, String, Vec<NodeName>), String> {
+async fn majority_block(nodes: Vec<(&NodeName, &Rpc)>) -> Result<(u64, String, Vec<NodeName>), TrustError> {
     let heights = join_all(nodes.iter().map(|(_, rpc)| rpc.status())).await;
     let mut heights: Vec<u64> = heights.into_iter().flatten().map(|status| status.height).collect();
     heights.sort_unstable();
     // The lower median.
     let height = heights.len().checked_sub(1).map_or(0, |last| heights[last / 2]);
     if height == 0 {
-        return Err("no node has a block yet".to_owned());
+        return Err(TrustError::NoBlock);
     }
-    let mut given: BTreeMap<String, Vec<NodeName>> = BTreeMap::new();
-    let answers = nodes
+    let mut by_hash: BTreeMap<String, Vec<NodeName>> = BTreeMap::new();
+    let responses = nodes
         .iter()
         .map(|(node, rpc)| join(std::future::ready(*node), rpc.headers(height, height)));
-    for (node, headers) in join_all(answers).await {
+    for (node, headers) in join_all(responses).await {
         if let Some(header) = headers.ok().and_then(|headers| headers.into_iter().next()) {
-            given.entry(header.hash).or_default().push(node.clone());
+            by_hash.entry(header.hash).or_default().push(node.clone());
         }
     }
-    let all: usize = given.values().map(Vec::len).sum();
-    let most = given.into_iter().max_by_key(|(_, nodes)| nodes.len());
+    let all: usize = by_hash.values().map(Vec::len).sum();
+    let most = by_hash.into_iter().max_by_key(|(_, nodes)| nodes.len());
     let most = most.filter(|(_, nodes)| 2 * nodes.len() > all);
-    let (hash, nodes) = most.ok_or_else(|| format!("no majority reports the same block at height {height}"))?;
+    let (hash, nodes) = most.ok_or(TrustError::NoMajority(height))?;
     Ok((height, hash, nodes))
 }

@@ -1,0 +1,309 @@
+//! The dispatcher: timestamps records, passes them to the judge and the reporters, and answers queries about the judge.
+
+mod backlog;
+
+use futures::FutureExt as _;
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
+use trialnet_chain::clock::Clock;
+use trialnet_chain::observe::stream::StreamEvent;
+use trialnet_judge::Judge;
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::evidence::{Evidence, describe};
+use trialnet_model::record::{Event, FaultState, Phase, Record, TimedRecord};
+use trialnet_model::verdict::{Class, Report, Verdict};
+use trialnet_model::{Ms, NodeName, Plan};
+
+use self::backlog::{Backlog, Input};
+
+/// The capacity of the channels from the observer.
+const OBSERVER_BUFFER: usize = 1024;
+
+/// A function that the dispatcher runs once it has processed all earlier records.
+type Call = Box<dyn FnOnce(&mut Dispatcher<'_>) + Send>;
+
+/// A query that is evaluated after each record, until it returns `true`.
+type Waiter = Box<dyn FnMut(&Judge) -> bool + Send>;
+
+/// A handle for sending records and queries to the dispatcher. Clones share the dispatcher; messages from one task stay
+/// in order.
+#[derive(Clone, Debug)]
+pub(crate) struct EngineHandle {
+    pub(crate) records: mpsc::UnboundedSender<Record>,
+    /// The channel for the in-process observer's records.
+    pub(crate) samples: mpsc::Sender<Record>,
+    /// The channel for events from the in-cluster observer's connection.
+    pub(crate) observer_events: mpsc::Sender<StreamEvent>,
+    messages: mpsc::UnboundedSender<Input>,
+}
+
+/// The receiving ends of an [`EngineHandle`].
+pub(crate) struct Inbox {
+    records: mpsc::UnboundedReceiver<Record>,
+    samples: mpsc::Receiver<Record>,
+    observer_events: mpsc::Receiver<StreamEvent>,
+    messages: mpsc::UnboundedReceiver<Input>,
+}
+
+/// Connects a handle and an inbox, given both ends of the record channel.
+pub(crate) fn channel(
+    sender: mpsc::UnboundedSender<Record>,
+    receiver: mpsc::UnboundedReceiver<Record>,
+) -> (EngineHandle, Inbox) {
+    let (samples, events) = (mpsc::channel(OBSERVER_BUFFER), mpsc::channel(OBSERVER_BUFFER));
+    let messages = mpsc::unbounded_channel();
+    (
+        EngineHandle {
+            records: sender,
+            samples: samples.0,
+            observer_events: events.0,
+            messages: messages.0,
+        },
+        Inbox {
+            records: receiver,
+            samples: samples.1,
+            observer_events: events.1,
+            messages: messages.1,
+        },
+    )
+}
+
+/// Returns the error for a panic in trialnet.
+pub(crate) fn bug(message: String) -> InfraError {
+    InfraError::new(InfraCode::Internal, message).with_help("this is a bug in trialnet")
+}
+
+impl EngineHandle {
+    /// Writes a record. The dispatcher is gone only after `End`, when records no longer matter.
+    pub(crate) fn record(&self, record: impl Into<Record>) {
+        drop(self.records.send(record.into()));
+    }
+
+    /// Records the new state of a fault, with the reason if there is one.
+    pub(crate) fn record_fault(&self, id: &str, state: FaultState, targets: &[NodeName], detail: impl ToString) {
+        let (id, targets, detail) = (id.to_owned(), targets.to_vec(), detail.to_string());
+        self.record(Record::Fault {
+            id,
+            state,
+            targets,
+            detail,
+            evidence: Vec::new(),
+        });
+    }
+
+    /// Records a state of a fault that probes have confirmed.
+    pub(crate) fn record_evidence(&self, id: &str, state: FaultState, targets: &[NodeName], evidence: Vec<Evidence>) {
+        let (id, targets, detail) = (id.to_owned(), targets.to_vec(), describe(&evidence));
+        self.record(Record::Fault {
+            id,
+            state,
+            targets,
+            detail,
+            evidence,
+        });
+    }
+
+    /// Stops waiting for the in-cluster observer.
+    pub(crate) fn release_observer(&self) {
+        drop(self.messages.send(Input::ReleaseObserver));
+    }
+
+    /// Returns a value from the dispatcher once all earlier records are judged: immediately, unless the in-cluster
+    /// observer lags.
+    pub(crate) async fn call<T: Send + 'static>(&self, read: impl FnOnce(&Dispatcher<'_>) -> T + Send + 'static) -> T {
+        let (reply, response) = oneshot::channel();
+        let call: Call = Box::new(|dispatcher| drop(reply.send(read(dispatcher))));
+        drop(self.messages.send(Input::Call(call)));
+        receive(response).await
+    }
+
+    /// Returns a value from the judge once all earlier records are judged.
+    pub(crate) async fn query<T: Send + 'static>(&self, read: impl FnOnce(&Judge) -> T + Send + 'static) -> T {
+        self.call(|dispatcher| read(&dispatcher.judge)).await
+    }
+
+    /// Waits until `read` returns a value. It is evaluated from this call on, after each record.
+    pub(crate) fn wait_for<T, Read>(&self, mut read: Read) -> impl Future<Output = T> + use<T, Read>
+    where
+        T: Send + 'static,
+        Read: FnMut(&Judge) -> Option<T> + Send + 'static,
+    {
+        let (reply, response) = oneshot::channel();
+        let mut reply = Some(reply);
+        let mut waiter: Waiter = Box::new(move |judge| {
+            if let Some(value) = read(judge) {
+                drop(reply.take().map(|reply| reply.send(value)));
+            }
+            reply.as_ref().is_none_or(oneshot::Sender::is_closed)
+        });
+        drop(self.messages.send(Input::Call(Box::new(|dispatcher| {
+            if !waiter(&dispatcher.judge) {
+                dispatcher.waiters.push(waiter);
+            }
+        }))));
+        receive(response)
+    }
+
+    /// Waits like [`Self::wait_for`], and returns `None` on timeout. A late value still counts if it follows from
+    /// observations made before the timeout.
+    pub(crate) async fn wait_within<T: Send + 'static>(
+        &self,
+        timeout: Ms,
+        read: impl FnMut(&Judge) -> Option<T> + Send + 'static,
+    ) -> Option<T> {
+        let mut waiting = std::pin::pin!(self.wait_for(read));
+        if let Ok(value) = tokio::time::timeout(timeout.duration(), &mut waiting).await {
+            return Some(value);
+        }
+        self.call(|_| ()).await;
+        waiting.now_or_never()
+    }
+
+    /// Waits until a condition holds. Returns `false` on timeout.
+    pub(crate) async fn wait_until(&self, timeout: Ms, holds: impl Fn(&Judge) -> bool + Send + 'static) -> bool {
+        self.wait_within(timeout, move |judge| holds(judge).then_some(()))
+            .await
+            .is_some()
+    }
+
+    /// Returns the verdict that the run would have if it ended now.
+    pub(crate) async fn verdict(&self) -> Verdict {
+        let (mut judge, at) = self
+            .call(|dispatcher| (dispatcher.judge.clone(), dispatcher.last))
+            .await;
+        for record in [Record::Phase(Phase::TearingDown), Record::End] {
+            judge.feed(&TimedRecord { at, record });
+        }
+        judge.report().verdict
+    }
+}
+
+/// Waits for a reply. Never resolves if the run is over, because the waiting task is then about to be dropped.
+async fn receive<T>(response: oneshot::Receiver<T>) -> T {
+    match response.await {
+        Ok(value) => value,
+        Err(_) => std::future::pending().await,
+    }
+}
+
+/// Owns the run's state.
+pub(crate) struct Dispatcher<'a> {
+    judge: Judge,
+    clock: Clock,
+    /// The timestamp of the latest record.
+    pub(crate) last: Ms,
+    sink: &'a mut (dyn FnMut(Event) + Send),
+    waiters: Vec<Waiter>,
+    /// Cancelled on a safety violation or an infrastructure error.
+    abort: CancellationToken,
+    backlog: Backlog,
+}
+
+impl<'a> Dispatcher<'a> {
+    pub(crate) fn new(
+        plan: &std::sync::Arc<Plan>,
+        clock: Clock,
+        sink: &'a mut (dyn FnMut(Event) + Send),
+        abort: CancellationToken,
+    ) -> Self {
+        Self {
+            judge: Judge::new(plan),
+            clock,
+            last: Ms(0),
+            sink,
+            waiters: Vec::new(),
+            abort,
+            backlog: Backlog::default(),
+        }
+    }
+
+    /// Runs until the last record, and returns the judge's report.
+    pub(crate) async fn run(mut self, mut inbox: Inbox) -> Report {
+        let mut over = false;
+        while !over {
+            let deadline = self.next_deadline().map(tokio::time::sleep_until);
+            over = tokio::select! {
+                biased;
+                Some(record) = inbox.records.recv() => self.on_input(Input::Record(record)),
+                message = inbox.messages.recv() => self.on_message(&mut inbox.records, message),
+                Some(record) = inbox.samples.recv() => self.on_input(Input::Record(record)),
+                Some(event) = inbox.observer_events.recv() => self.on_observer_event(event),
+                Some(()) = futures::future::OptionFuture::from(deadline) => self.on_deadline(),
+            };
+        }
+        let report = self.judge.report();
+        (self.sink)(Event::Done(report.clone()));
+        report
+    }
+
+    /// Handles a query or the closing of the query channel, after first draining the records that were sent before it.
+    /// Returns whether the run is over.
+    fn on_message(&mut self, records: &mut mpsc::UnboundedReceiver<Record>, message: Option<Input>) -> bool {
+        while let Ok(record) = records.try_recv() {
+            if self.on_input(Input::Record(record)) {
+                return true;
+            }
+        }
+        message.is_none_or(|message| self.on_input(message))
+    }
+
+    /// Processes a record with the current time.
+    pub(crate) fn process_now(&mut self, record: Record) {
+        self.process(record, self.clock.now());
+    }
+
+    /// Timestamps, judges and reports a record that arrived at `at`.
+    fn process(&mut self, record: Record, at: Ms) {
+        self.last = self.backlog.stamp(self.last, at);
+        if record == Record::Phase(Phase::TearingDown) {
+            self.backlog.end();
+        }
+        let stamped = TimedRecord { at: self.last, record };
+        let findings = self.judge.feed(&stamped);
+        (self.sink)(Event::Record(stamped));
+        for finding in findings {
+            // Safety violations and infrastructure errors are final; a failed expectation ends its own step.
+            if matches!(finding.class, Class::SafetyViolated | Class::Infrastructure) {
+                self.abort.cancel();
+            }
+            (self.sink)(Event::Finding(finding));
+        }
+        self.waiters.retain_mut(|waiter| !waiter(&self.judge));
+    }
+
+    /// Describes why the network is not ready.
+    pub(crate) fn describe_unready(&self) -> String {
+        let height = self.judge.quorum_height();
+        let nodes = match self.judge.startup_failures() {
+            None => format!("every node responds, but the quorum is at height {height}"),
+            Some(failures) => format!("{failures}; the quorum is at height {height}"),
+        };
+        match self.backlog.connect_error() {
+            Some(reason) => format!("{nodes}; the in-cluster observer is unreachable: {reason}"),
+            None => nodes,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Simulates a record that another thread sends between the polls of the two channels.
+    #[test]
+    fn earlier_records_are_processed_before_a_query_or_shutdown() {
+        let plan = std::sync::Arc::new(trialnet_chain::sample::plan("devnode", 4, 0));
+        let mut received = 0;
+        let mut sink = |event| received += usize::from(matches!(event, Event::Record(_)));
+        let mut dispatcher = Dispatcher::new(&plan, Clock::start(), &mut sink, CancellationToken::new());
+        let (records, mut events) = mpsc::unbounded_channel();
+        records.send(Record::Ready).unwrap();
+        assert!(!dispatcher.on_message(&mut events, Some(Input::Call(Box::new(|_| ())))));
+        assert!(events.is_empty());
+        records.send(Record::End).unwrap();
+        assert!(dispatcher.on_message(&mut events, None));
+        let report = dispatcher.judge.report();
+        assert!(report.findings.iter().all(|finding| finding.code != "run/incomplete"));
+        assert_eq!(received, 2);
+    }
+}

@@ -1,0 +1,340 @@
+//! The phases of a run: prepare, start, run the steps, settle, tear down.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+
+use futures::future::try_join;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use trialnet_chain::clock::Clock;
+use trialnet_chain::endpoint::Dialer;
+use trialnet_chain::observe::stream;
+use trialnet_chain::{Chain, observe};
+use trialnet_judge::Judge;
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::record::{Phase, Record};
+use trialnet_model::verdict::Verdict;
+use trialnet_model::{Ms, Plan};
+
+use crate::backend::{Deployer, Nodes, Teardown};
+use crate::dispatcher::{EngineHandle, bug};
+use crate::faults::{FaultSet, RELEASE_TIMEOUT};
+use crate::logs::{Logs, READ_TIMEOUT};
+use crate::network::Network;
+use crate::prepare::{Prepared, RenderInputs, observer, observer_config, prepare};
+use crate::steps::{Abort, StepFailure};
+use crate::{Cancel, HealRequests, Keep};
+
+/// The time between SIGTERM and SIGKILL during teardown.
+const TEARDOWN_GRACE: Ms = Ms::secs(2);
+/// How long to wait for a lagging observer after the run is cancelled.
+const CANCEL_GRACE: Ms = Ms::secs(1);
+/// The timeout for rechecking all faults before tearing down a run with findings.
+const RECHECK_TIMEOUT: Ms = Ms::secs(8);
+/// The interval at which the host's resources are measured.
+const RESOURCE_POLL: Ms = Ms::secs(1);
+/// The timeout for reading the logs of a run that was aborted: its verdict no longer depends on them.
+const ABORTED_READ_TIMEOUT: Ms = Ms::secs(3);
+/// The interval between lease renewals; leases expire after ten seconds.
+const RENEW_INTERVAL: Ms = Ms::secs(2);
+/// How far the judge, which processes records sequentially, may lag.
+const JUDGE_LAG: Ms = Ms::secs(5);
+
+/// Descriptions of the resources that teardown could not remove and, if the network was left running, its inputs.
+type Remains = (Vec<String>, Option<RenderInputs>);
+
+/// The driver of a run, shared by the step task and teardown.
+pub(crate) struct RunDriver {
+    pub(crate) plan: Arc<Plan>,
+    pub(crate) deployer: Arc<dyn Deployer>,
+    pub(crate) chain: &'static dyn Chain,
+    pub(crate) engine: EngineHandle,
+    pub(crate) clock: Clock,
+    pub(crate) cancel: Cancel,
+    /// Cancelled by the dispatcher on a safety violation or an infrastructure error.
+    pub(crate) abort: CancellationToken,
+    /// Cancelled when the network is about to be removed.
+    pub(crate) over: CancellationToken,
+    pub(crate) keep: Keep,
+    /// Whether to leave the network running once it is ready.
+    pub(crate) detach: bool,
+    /// Set when the nodes have been started.
+    pub(crate) network: OnceLock<Arc<Network>>,
+}
+
+impl RunDriver {
+    /// Runs all phases and records the end of the run. Tears the network down even if the driver itself panics.
+    pub(crate) async fn run(self: Arc<Self>, heal_requests: HealRequests) -> Remains {
+        let result = tokio::spawn(Box::pin(Arc::clone(&self).run_and_tear_down(heal_requests))).await;
+        self.over.cancel();
+        let remains = match result {
+            Ok(remains) => remains,
+            Err(panic) => {
+                self.engine
+                    .record(bug(format!("cannot tear the network down: {panic}")));
+                // The teardown itself may be what panicked.
+                let driver = Arc::clone(&self);
+                let destroyed = tokio::spawn(async move { driver.destroy(Ms(0), false).await }).await;
+                let failed = |error| {
+                    vec![format!(
+                        "teardown did not finish: {error}; the remaining resources are removed when this process exits"
+                    )]
+                };
+                (destroyed.unwrap_or_else(failed), None)
+            }
+        };
+        self.engine.record(Record::End);
+        remains
+    }
+
+    /// Runs all phases and always tears down, unless the network is ready and is to be left running.
+    async fn run_and_tear_down(self: Arc<Self>, heal_requests: HealRequests) -> Remains {
+        // A separate task turns a panic into an error, so that the network is still torn down.
+        let mut phases = tokio::spawn(Box::pin(Arc::clone(&self).run_phases(heal_requests)));
+        let resources = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&self).watch_resources()));
+        let ended = tokio::select! {
+            biased;
+            () = self.cancel.stop.cancelled() => None,
+            () = self.abort.cancelled() => Some(Ok(Err(Abort::Recorded))),
+            ended = &mut phases => Some(ended),
+        };
+        phases.abort();
+        match ended {
+            None => self.engine.record(Record::Interrupted {
+                signal: self.cancel.reason(),
+            }),
+            Some(Ok(Err(Abort::InfraError(error)))) => self.engine.record(error),
+            Some(Err(panic)) => self.engine.record(bug(format!("cannot run the steps: {panic}"))),
+            Some(Ok(Ok(()))) if self.detach => {
+                return (
+                    Vec::new(),
+                    self.network.get().and_then(|network| network.prepared.inputs.clone()),
+                );
+            }
+            Some(Ok(_)) => {}
+        }
+        let before_teardown = async {
+            self.collect_evidence(resources).await;
+            let _late = timeout(RECHECK_TIMEOUT.duration(), self.recheck_faults()).await;
+        };
+        self.cancel.stop.run_until_cancelled(Box::pin(before_teardown)).await;
+        (Box::pin(self.tear_down()).await, None)
+    }
+
+    /// Measures the host's resources until one is exhausted, and records it.
+    async fn watch_resources(self: Arc<Self>) {
+        while !self.record_exhaustion().await {
+            tokio::time::sleep(RESOURCE_POLL.duration()).await;
+        }
+    }
+
+    /// Measures the host's resources once. Returns whether one is exhausted.
+    async fn record_exhaustion(&self) -> bool {
+        let exhausted = self.deployer.exhausted_resource().await;
+        exhausted.map(|error| self.engine.record(error)).is_some()
+    }
+
+    /// Reads the logs to their end and measures the resources a last time, before teardown frees them.
+    async fn collect_evidence(&self, watching: AbortOnDropHandle<()>) {
+        if let Some(logs) = self.network.get().and_then(|network| network.logs.as_ref()) {
+            let timeout = if self.abort.is_cancelled() {
+                ABORTED_READ_TIMEOUT
+            } else {
+                READ_TIMEOUT
+            };
+            logs.read_to_end(None, timeout).await;
+        }
+        watching.abort();
+        // A task that has finished has recorded the exhaustion.
+        if watching.await.is_err() {
+            self.record_exhaustion().await;
+        }
+    }
+
+    /// Rechecks the active faults if the run has findings, so that the chain is not blamed for a fault whose effect has
+    /// changed.
+    async fn recheck_faults(&self) {
+        if let Some(network) = self.network.get()
+            && self.engine.verdict().await < Verdict::Infrastructure
+        {
+            network.faults.changes.wait_until_idle().await;
+            // A failure of the fault controller is already a finding.
+            drop(network.faults.recheck_all().await);
+        }
+    }
+
+    async fn run_phases(self: Arc<Self>, heal_requests: HealRequests) -> Result<(), Abort> {
+        let (engine, timeouts) = (&self.engine, &self.plan.timeouts);
+        let network = self.start().await?;
+        if self.detach {
+            // A node may have exited while another was starting, and a session has no judge to report that later.
+            let has_findings = engine.verdict().await < Verdict::Infrastructure;
+            return if has_findings { Err(Abort::Recorded) } else { Ok(()) };
+        }
+
+        engine.record(Record::Phase(Phase::Running));
+        let _manual_heals =
+            AbortOnDropHandle::new(tokio::spawn(Arc::clone(&network).serve_heal_requests(heal_requests)));
+        // An early end of the steps also ends the chaos schedule and the load; otherwise all run to completion.
+        let steps = async {
+            let chaos = async {
+                Box::pin(network.run_chaos()).await;
+                Ok(())
+            };
+            try_join(Box::pin(network.run_steps()), chaos).await?;
+            network.steps_done.cancel();
+            Ok(())
+        };
+        let load = async {
+            let Some(step) = self.plan.whole_run_load() else {
+                return Ok(());
+            };
+            Box::pin(network.run_step(step)).await
+        };
+        let Ok(ended) = timeout(timeouts.run.duration(), try_join(steps, load)).await else {
+            let expected = format!("the last step ends within timeouts.run = {}", timeouts.run);
+            let failure = StepFailure::unmet(
+                "run/timeout",
+                expected,
+                "it did not; raise timeouts.run or shorten the steps",
+            );
+            engine.record(Record::Step {
+                step: network.current_step.load(Ordering::Relaxed),
+                state: failure.into(),
+            });
+            return Err(Abort::Recorded);
+        };
+        ended?;
+
+        engine.record(Record::Phase(Phase::Settling));
+        if let Err(error) = network.faults.heal_all().await {
+            tracing::warn!("{error}");
+        }
+        network.wait_for_loads(timeouts.settle).await;
+        // The judge reports what is missing at the timeout, by its own clock, which may lag.
+        let is_settled = |judge: &Judge| judge.is_settled() || judge.is_settle_over();
+        engine.wait_until(timeouts.settle + JUDGE_LAG, is_settled).await;
+        Ok(())
+    }
+
+    /// Prepares and starts the network, and waits until it is ready.
+    async fn start(&self) -> Result<Arc<Network>, InfraError> {
+        let (engine, deployer, limit) = (&self.engine, &*self.deployer, self.plan.timeouts.start);
+        let late = |reason: &str| {
+            let message = format!("the network was not ready within timeouts.start = {limit}: {reason}");
+            InfraError::new(InfraCode::StartTimeout, message)
+        };
+        engine.record(Record::Phase(Phase::Preparing));
+        // Outside the start timeout: creating a cluster may take minutes and has its own timeouts.
+        deployer.prepare_environment().await?;
+        let prepared = timeout(limit.duration(), prepare(&self.plan, self.chain, deployer)).await;
+        let prepared = prepared.map_err(|_| late("preparation did not finish"))??;
+
+        engine.record(Record::Phase(Phase::Starting));
+        let begun = self.clock.now();
+        // A session is observed only until it is ready; nothing would fetch later records.
+        let in_cluster = observer(&self.plan, self.chain, &prepared.rendered).filter(|_| !self.detach);
+        let dialer = in_cluster
+            .map(|observer| deployer.add_observer(&observer))
+            .transpose()?;
+        let applied = timeout(limit.duration(), deployer.apply(&prepared.rendered.nodes)).await;
+        applied.map_err(|_| match deployer.pending_reason().as_str() {
+            "" => late("not every process could be started"),
+            reason => late(&format!("not every process could be started: {reason}")),
+        })??;
+        let network = self.connect(prepared, dialer)?;
+        if !engine
+            .wait_until(limit.since(self.clock.now().since(begun)), Judge::is_ready)
+            .await
+        {
+            return Err(late(&engine.call(|dispatcher| dispatcher.describe_unready()).await));
+        }
+        // Allow the same time as for a node that a step starts. The judge reports nodes that still lag.
+        engine.wait_until(self.plan.timeouts.settle, Judge::is_caught_up).await;
+        engine.record(Record::Ready);
+        Ok(network)
+    }
+
+    /// Starts the fault controller, the log search, the observer and the lease renewal.
+    fn connect(&self, prepared: Prepared, dialer: Option<Dialer>) -> Result<Arc<Network>, InfraError> {
+        let (engine, over, plan) = (&self.engine, &self.over, &self.plan);
+        let (ops, faults) = (self.deployer.ops(), FaultSet::initial(plan));
+        let mut network = Network::new(
+            Arc::clone(plan),
+            self.chain,
+            engine.clone(),
+            ops,
+            prepared,
+            faults,
+            over.clone(),
+        )?;
+        network.logs = Some(Logs::start(&network, self.clock));
+        if let Some(dialer) = dialer {
+            drop(stream::follow(
+                dialer,
+                self.clock,
+                engine.observer_events.clone(),
+                over.clone(),
+            ));
+        } else {
+            let config = observer_config(
+                plan,
+                &network.prepared.rendered.keys,
+                std::mem::take(&mut network.targets),
+            );
+            drop(observe::observe(
+                config,
+                self.clock,
+                engine.samples.clone(),
+                over.clone(),
+            ));
+        }
+        let renewing = renew_leases(Arc::clone(&network.ops.nodes), engine.clone());
+        tokio::spawn(over.clone().run_until_cancelled_owned(renewing));
+        Ok(Arc::clone(self.network.get_or_init(|| Arc::new(network))))
+    }
+
+    /// Reverts the faults and removes the network. Never changes the verdict. Returns the leftovers.
+    async fn tear_down(&self) -> Vec<String> {
+        let Cancel { stop, kill, .. } = &self.cancel;
+        self.engine.record(Record::Phase(Phase::TearingDown));
+        // The in-cluster observer is removed with the nodes, so fetch its records first.
+        let cancelled = async {
+            stop.cancelled().await;
+            let _late = timeout(CANCEL_GRACE.duration(), kill.cancelled()).await;
+        };
+        tokio::select! {
+            () = self.engine.call(|_| ()) => {}
+            () = cancelled => self.engine.release_observer(),
+        }
+        let keep_homes = match self.keep {
+            Keep::Never => false,
+            Keep::Always => true,
+            Keep::OnFailure => !matches!(self.engine.verdict().await, Verdict::Passed | Verdict::Interrupted),
+        };
+        self.over.cancel();
+        if let Some(network) = self.network.get() {
+            let release = timeout((RELEASE_TIMEOUT + TEARDOWN_GRACE).duration(), network.faults.release());
+            kill.run_until_cancelled(release).await;
+        }
+        match kill.run_until_cancelled(self.destroy(TEARDOWN_GRACE, keep_homes)).await {
+            Some(leftovers) => leftovers,
+            None => self.destroy(Ms(0), keep_homes).await,
+        }
+    }
+
+    async fn destroy(&self, grace: Ms, keep_homes: bool) -> Vec<String> {
+        self.deployer.destroy(Teardown { grace, keep_homes }).await
+    }
+}
+
+/// Renews the faults' leases until that fails.
+async fn renew_leases(nodes: Arc<dyn Nodes>, engine: EngineHandle) {
+    loop {
+        if let Err(error) = nodes.renew_leases().await {
+            return engine.record(error);
+        }
+        tokio::time::sleep(RENEW_INTERVAL.duration()).await;
+    }
+}

@@ -1,0 +1,378 @@
+//! The checks that compare the nodes and links that a fault touches with their desired state.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::future::try_join_all;
+use trialnet_model::link::{LinkId, PacketShape, TYPICAL_MTU, rate_queue};
+use trialnet_model::{
+    BackendKind, Disruption, FaultDuration, Impairment, KubeNodeAction, Ms, NodeName, Plan, ProcessAction, Stress,
+    VolumeCondition,
+};
+
+use super::desired::{DesiredNode, DesiredState, directions};
+use super::state::{ActiveFault, State};
+use super::{FaultController, connects, link_ids};
+use crate::probe::{DelayedLink, Probed, SampleSize, VERIFY_TIMEOUT};
+
+/// The verification timeout for delays, which a busy host can mask for a while.
+const DELAY_VERIFY_TIMEOUT: Ms = Ms::secs(10);
+/// Links with more latency than this are skipped when measuring throughput.
+const MAX_THROUGHPUT_LATENCY: Ms = Ms(250);
+
+/// One property that a probe verifies.
+#[derive(Debug)]
+pub(super) enum Check {
+    /// The property holds for each of these nodes.
+    Nodes(Vec<NodeName>, NodeCheck),
+    /// The cluster nodes of this fault are disrupted or, after its revert, schedulable.
+    KubeNodes(String),
+    /// No bytes pass over these links.
+    Cut(Vec<LinkId>),
+    /// A cut has not spread to these links.
+    Spared(Vec<LinkId>),
+    /// Each link delivers its first byte, and in less than the given time unless that is zero.
+    Open(Vec<(LinkId, Ms)>),
+    /// The first links are delayed, and the second are not.
+    Delayed(Vec<DelayedLink>, Vec<LinkId>, SampleSize),
+    /// Each flow loses as many packets as it should.
+    Loss(Vec<PacketShape>, SampleSize),
+    /// Each flow that has a rate limit keeps to it.
+    RateLimits(Vec<PacketShape>),
+    /// Each unimpaired flow exceeds this former rate limit.
+    Unthrottled(Vec<PacketShape>, u64),
+}
+
+/// A property of one node.
+#[derive(Debug)]
+pub(super) enum NodeCheck {
+    /// All its processes are gone, or that of this component.
+    Gone(Option<String>),
+    Paused,
+    Resumed,
+    Unreachable,
+    /// It runs and responds.
+    Responds,
+    /// It runs and responds once trialnet has started the components that exited on their own.
+    Recovers,
+    /// The stressor of this fault runs as requested.
+    Stressed(String, Stress),
+    /// The stressor of this fault is gone.
+    Unstressed(String),
+    /// Its volume is read-only if `true`, and otherwise writable.
+    ReadOnly(bool),
+    Misbehaves(String),
+}
+
+/// The occasion on which an active fault is checked. It determines how thorough and how intrusive the checks are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Occasion {
+    /// It has just been injected: full samples, also of the links outside its scope.
+    Injection,
+    /// A regular recheck: no packet flood, which would disturb the chain.
+    Periodic,
+    /// It is about to be reverted: only its own links.
+    Final,
+    /// The run has findings, which a changed effect could explain.
+    Finding,
+}
+
+/// Derives the checks for one fault from the desired state.
+pub(super) struct Checks<'a> {
+    state: &'a State,
+    desired: DesiredState,
+    fault: &'a ActiveFault,
+}
+
+impl<'a> Checks<'a> {
+    /// Returns the checks that show that an active fault has its effect.
+    pub(super) fn of_effect(state: &'a State, fault: &'a ActiveFault, occasion: Occasion) -> Vec<Check> {
+        // The replacement is verified separately, and the node is down only briefly.
+        if fault.auto_restarts {
+            return Vec::new();
+        }
+        let this = Self {
+            state,
+            desired: state.desired(),
+            fault,
+        };
+        let mut checks = this.link_effect(occasion);
+        for disruption in fault.fault.disruptions().iter() {
+            checks.extend(this.node_effect(disruption, occasion));
+        }
+        checks
+    }
+
+    /// Returns the checks that show that a fault that is no longer active has been reverted on all its targets.
+    pub(super) fn of_revert(state: &State, fault: &ActiveFault) -> Vec<Check> {
+        let mut fault = fault.clone();
+        fault.dropped.clear();
+        let this = Checks {
+            state,
+            desired: state.desired(),
+            fault: &fault,
+        };
+        let mut checks = this.link_revert();
+        for disruption in fault.fault.disruptions().iter() {
+            checks.extend(this.node_revert(disruption));
+        }
+        checks
+    }
+
+    /// Returns a check of those remaining targets whose desired state matches.
+    fn on(&self, matches: impl Fn(&DesiredNode) -> bool, check: NodeCheck) -> Check {
+        Check::Nodes(self.desired.select(&self.fault.remaining_targets(), matches), check)
+    }
+
+    fn node_effect(&self, disruption: &Disruption, occasion: Occasion) -> Vec<Check> {
+        let ActiveFault {
+            fault,
+            targets,
+            started,
+            ..
+        } = self.fault;
+        let is_injection = occasion == Occasion::Injection;
+        vec![match disruption {
+            Disruption::Process(ProcessAction::Kill | ProcessAction::Stop | ProcessAction::RemovePod(_)) => {
+                let stays_down = is_injection || fault.duration != FaultDuration::UntilKubeletRestart;
+                let down = targets.iter().filter(|node| stays_down && !started.contains(*node));
+                Check::Nodes(down.cloned().collect(), NodeCheck::Gone(fault.component.clone()))
+            }
+            // A node that another fault keeps down is not paused.
+            Disruption::Process(ProcessAction::Pause) => self.on(DesiredNode::is_paused, NodeCheck::Paused),
+            Disruption::Stress { .. } | Disruption::Volume(VolumeCondition::Fill(_)) => {
+                let stressed = NodeCheck::Stressed(fault.id.clone(), fault.stressor().unwrap_or_default());
+                self.on(DesiredNode::has_containers, stressed)
+            }
+            Disruption::Volume(VolumeCondition::ReadOnly) => {
+                self.on(DesiredNode::has_containers, NodeCheck::ReadOnly(true))
+            }
+            Disruption::KubeNode(KubeNodeAction::Cordon | KubeNodeAction::Drain) => Check::KubeNodes(fault.id.clone()),
+            Disruption::KubeNode(KubeNodeAction::Fail(_)) => {
+                return vec![
+                    Check::KubeNodes(fault.id.clone()),
+                    self.on(|_| true, NodeCheck::Unreachable),
+                ];
+            }
+            Disruption::Misbehave { behavior, .. } => {
+                self.on(|_| is_injection, NodeCheck::Misbehaves(behavior.clone()))
+            }
+            Disruption::Process(ProcessAction::Restart | ProcessAction::Upgrade)
+            | Disruption::Link(..)
+            | Disruption::Halt(_) => return Vec::new(),
+        }]
+    }
+
+    fn node_revert(&self, disruption: &Disruption) -> Vec<Check> {
+        let id = || self.fault.id().to_owned();
+        let up = |check| self.on(DesiredNode::responds, check);
+        let unstressed = || self.on(DesiredNode::has_containers, NodeCheck::Unstressed(id()));
+        match disruption {
+            // Nodes that Kubernetes restarts are not paused again; the pause's own recheck detects that.
+            _ if self.fault.auto_restarts => vec![up(NodeCheck::after_auto_restart(self.fault))],
+            Disruption::Process(ProcessAction::Pause) => vec![up(NodeCheck::Resumed), up(NodeCheck::Responds)],
+            Disruption::Stress { .. } => vec![unstressed(), up(NodeCheck::Responds)],
+            Disruption::Volume(VolumeCondition::Fill(_)) => vec![unstressed(), up(NodeCheck::Recovers)],
+            Disruption::Volume(VolumeCondition::ReadOnly) => {
+                let is_writable = |node: &DesiredNode| node.has_containers() && !node.read_only;
+                vec![
+                    self.on(is_writable, NodeCheck::ReadOnly(false)),
+                    up(NodeCheck::Recovers),
+                ]
+            }
+            Disruption::KubeNode(KubeNodeAction::Cordon) => vec![Check::KubeNodes(id())],
+            Disruption::Process(
+                ProcessAction::Kill
+                | ProcessAction::Stop
+                | ProcessAction::RemovePod(_)
+                | ProcessAction::Restart
+                | ProcessAction::Upgrade,
+            )
+            | Disruption::KubeNode(KubeNodeAction::Drain | KubeNodeAction::Fail(_))
+            | Disruption::Misbehave { .. }
+            | Disruption::Halt(_) => vec![
+                self.on(DesiredNode::is_paused, NodeCheck::Paused),
+                up(NodeCheck::Responds),
+            ],
+            Disruption::Link(..) => Vec::new(),
+        }
+    }
+
+    fn link_effect(&self, occasion: Occasion) -> Vec<Check> {
+        let plan = &self.state.plan;
+        let all = || link_ids(plan, &plan.fault_links());
+        let spared = || self.desired.healthy_links(all());
+        let cut = || Check::Cut(self.desired.live_links(self.fault.links(Impairment::is_cut)));
+        let own_flows = || self.flows(self.fault.links(|_| true));
+        let loss_everywhere = || Check::Loss(self.flows(all()), SampleSize::Full);
+        let is_injection = occasion == Occasion::Injection;
+        // One set of checks covers all links with the same kind of impairment.
+        let mut kinds: Vec<Impairment> = self.fault.impaired.iter().map(|links| links.impairment).collect();
+        kinds.dedup_by_key(|kind| std::mem::discriminant(kind));
+        let checks = kinds.into_iter().flat_map(|kind| match kind {
+            Impairment::Cut if occasion == Occasion::Final => vec![cut()],
+            Impairment::Cut => vec![cut(), Check::Spared(spared())],
+            Impairment::OneWayCut if is_injection => vec![cut(), Check::Spared(spared()), loss_everywhere()],
+            Impairment::Loss { .. } if is_injection => vec![loss_everywhere()],
+            Impairment::OneWayCut | Impairment::Loss { .. } => vec![Check::Loss(own_flows(), SampleSize::Quick)],
+            Impairment::Delay { .. } if is_injection => vec![Check::Delayed(self.delays(), spared(), SampleSize::Full)],
+            Impairment::Delay { .. } => vec![Check::Delayed(self.delays(), Vec::new(), SampleSize::Quick)],
+            Impairment::Rate(_) if occasion == Occasion::Periodic => Vec::new(),
+            Impairment::Rate(_) => {
+                let mut checks = vec![Check::RateLimits(own_flows())];
+                if is_injection && !probes_streams(plan) {
+                    checks.push(loss_everywhere());
+                } else if is_injection && !spared().is_empty() {
+                    checks.push(Check::Open(spared().into_iter().map(|link| (link, Ms(0))).collect()));
+                }
+                checks
+            }
+        });
+        checks.collect()
+    }
+
+    fn link_revert(&self) -> Vec<Check> {
+        let flows = || self.flows(self.fault.links(|_| true));
+        let (mut checks, mut former_delays) = (Vec::new(), BTreeMap::new());
+        for impaired in self.fault.impaired.iter() {
+            match impaired.impairment {
+                Impairment::Cut => {}
+                // A link that still has the fault's minimum latency is not healed.
+                Impairment::Delay { latency, jitter } => {
+                    former_delays.extend(self.fault.links_of(impaired).map(|link| (link, latency.since(jitter))));
+                }
+                Impairment::OneWayCut | Impairment::Loss { .. } => checks.push(Check::Loss(flows(), SampleSize::Full)),
+                Impairment::Rate(rate) => {
+                    let measurable = flows().into_iter().filter(|flow| !self.has_high_latency(flow));
+                    checks.extend([
+                        Check::RateLimits(flows()),
+                        Check::Unthrottled(measurable.collect(), rate),
+                    ]);
+                }
+            }
+        }
+        if self.fault.impact.on_links {
+            let bounded = |link: LinkId| (link.clone(), former_delays.get(&link).copied().unwrap_or_default());
+            let healthy = self.desired.healthy_links(self.fault.links(|_| true));
+            checks.push(Check::Open(healthy.into_iter().map(bounded).collect()));
+        }
+        checks
+    }
+
+    /// Returns the desired loss and rate in both directions of those `links` that can be probed.
+    fn flows(&self, mut links: Vec<LinkId>) -> Vec<PacketShape> {
+        links.retain(|link| !(probes_streams(&self.state.plan) && self.desired.is_cut(link)));
+        let live = self.desired.live_links(links);
+        directions(&live)
+            .into_iter()
+            .map(|(from, to)| self.desired.flow(from, to))
+            .collect()
+    }
+
+    fn has_high_latency(&self, flow: &PacketShape) -> bool {
+        let mut shapes = self.desired.shapes.values();
+        shapes.any(|shape| {
+            shape.latency + shape.jitter > MAX_THROUGHPUT_LATENCY && connects(&shape.link, &flow.from, &flow.to)
+        })
+    }
+
+    /// Returns the bounds of the total delay on the fault's delayed links, so that one delay cannot hide another that
+    /// has no effect. The lower bound excludes delays that may expire meanwhile.
+    fn delays(&self) -> Vec<DelayedLink> {
+        let stays = |other: &ActiveFault| {
+            other.id() == self.fault.id() || !matches!(other.fault.duration, FaultDuration::For(_))
+        };
+        let lasting = DesiredState::new(self.state, stays);
+        let bounds = |link: LinkId| {
+            let (now, lasting) = (self.desired.shapes.get(&link)?, lasting.shapes.get(&link)?);
+            // On a rate-limited link, a full packet also waits in the queue.
+            let rates = directions([&link])
+                .into_iter()
+                .filter_map(|(from, to)| self.desired.flow(from, to).rate);
+            let queueing = rates
+                .map(|rate| Ms(rate_queue(rate) * TYPICAL_MTU * 8000 / rate.max(1)))
+                .max();
+            let (min, max) = (
+                lasting.latency.since(lasting.jitter),
+                now.latency + now.jitter + queueing.unwrap_or_default(),
+            );
+            (!now.cut).then_some(DelayedLink { link, min, max })
+        };
+        let delayed = self
+            .fault
+            .links(|impairment| matches!(impairment, Impairment::Delay { .. }));
+        self.desired
+            .live_links(delayed)
+            .into_iter()
+            .filter_map(bounds)
+            .collect()
+    }
+}
+
+impl NodeCheck {
+    /// Returns the check that Kubernetes has restarted a target. The kubelet restarts only dead containers, so after
+    /// the kill of one component, trialnet starts those that exited inside a live container.
+    pub(super) fn after_auto_restart(fault: &ActiveFault) -> Self {
+        if fault.fault.component.is_some() {
+            Self::Recovers
+        } else {
+            Self::Responds
+        }
+    }
+}
+
+/// Returns whether traffic can be probed only as TCP streams, over links that are not cut.
+pub(super) fn probes_streams(plan: &Plan) -> bool {
+    plan.backend == BackendKind::Local
+}
+
+impl FaultController {
+    /// Runs the checks in order, and returns their evidence or the first failure. `limit` replaces the default timeouts.
+    pub(super) async fn verify(self: &Arc<Self>, checks: &[Check], limit: Option<Ms>) -> Probed {
+        let (prober, mut evidence) = (&self.prober, Vec::new());
+        let (timeout, delay_timeout) = (limit.unwrap_or(VERIFY_TIMEOUT), limit.unwrap_or(DELAY_VERIFY_TIMEOUT));
+        for check in checks {
+            evidence.extend(match check {
+                Check::Nodes(nodes, check) => {
+                    try_join_all(nodes.iter().map(|node| self.verify_node(node, check, timeout)))
+                        .await?
+                        .concat()
+                }
+                Check::KubeNodes(fault) => prober.verify_kube_nodes(fault, timeout).await?,
+                Check::Cut(links) => prober.verify_cut(links, timeout).await?,
+                Check::Spared(links) => prober.verify_spared(links, timeout).await?,
+                Check::Open(links) if links.iter().any(|(_, bound)| *bound > Ms(0)) => {
+                    prober.verify_open(links, delay_timeout).await?
+                }
+                Check::Open(links) => prober.verify_open(links, timeout).await?,
+                Check::Delayed(links, spared, samples) => {
+                    prober.verify_delay(links, spared, *samples, delay_timeout).await?
+                }
+                Check::Loss(flows, samples) => prober.verify_loss(flows, *samples, timeout).await?,
+                Check::RateLimits(flows) => prober.verify_rate_limit(flows, timeout).await?,
+                Check::Unthrottled(flows, rate) => prober.verify_unthrottled(flows, *rate, timeout).await?,
+            });
+        }
+        Ok(evidence)
+    }
+
+    async fn verify_node(self: &Arc<Self>, node: &str, check: &NodeCheck, timeout: Ms) -> Probed {
+        let (prober, timeouts) = (&self.prober, &self.plan.timeouts);
+        match check {
+            NodeCheck::Gone(component) => prober.verify_gone(node, component.as_deref(), timeout).await,
+            NodeCheck::Paused => prober.verify_paused(node, timeout).await,
+            NodeCheck::Resumed => prober.verify_resumed(node, timeout).await,
+            NodeCheck::Unreachable => prober.verify_unreachable(node, timeout).await,
+            NodeCheck::Responds => prober.wait_for_rpc(node, timeouts.start, |_| {}).await,
+            NodeCheck::Recovers => {
+                prober
+                    .wait_for_rpc(node, timeouts.start, |node| self.start_components(node))
+                    .await
+            }
+            NodeCheck::Stressed(fault, stress) => prober.verify_stress(node, fault, *stress, timeout).await,
+            NodeCheck::Unstressed(fault) => prober.verify_stress_stopped(node, fault, timeout).await,
+            NodeCheck::ReadOnly(read_only) => prober.verify_volume(node, *read_only, timeout).await,
+            NodeCheck::Misbehaves(behavior) => prober.verify_misbehavior(node, behavior, timeouts.run).await,
+        }
+    }
+}

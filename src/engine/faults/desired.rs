@@ -1,0 +1,268 @@
+//! The desired state of all nodes and links: the union of the active faults' disruptions.
+//!
+//! A node is down while any fault keeps it down, and a link is cut while any fault cuts it. Latencies and stressors add
+//! up, delivery probabilities multiply, and the lowest rate limit applies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trialnet_model::link::{LinkId, LinkShape, PacketShape};
+use trialnet_model::{
+    Disruption, Impairment, KubeNodeAction, Ms, NodeName, OnRestart, ProcessAction, Stress, VolumeCondition, misbehave,
+};
+
+use super::state::{ActiveFault, ImpairedLinks, State};
+use crate::backend::LinkState;
+
+/// The misbehaviors in which a devnode gives no valid response.
+const UNRESPONSIVE_BEHAVIORS: [&str; 7] = [
+    "crash",
+    "hang",
+    "garbage",
+    "endless-body",
+    "half-body",
+    "wrong-types",
+    "redirect",
+];
+
+/// The state that the backend must have.
+#[derive(Debug, Default)]
+pub(super) struct DesiredState {
+    nodes: BTreeMap<NodeName, DesiredNode>,
+    /// The links that are cut or delayed.
+    pub(super) shapes: BTreeMap<LinkId, LinkShape>,
+    /// The directions in which packets are lost or limited, by sender and receiver.
+    flows: BTreeMap<(NodeName, NodeName), PacketShape>,
+}
+
+/// The desired state of a node's processes. If faults disagree, the later variant wins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum DesiredRunState {
+    Running,
+    /// Possibly down, until Kubernetes restarts or reschedules it.
+    Restarting,
+    Paused,
+    Down,
+    /// Not started yet.
+    Absent,
+}
+
+/// The desired state of a node.
+#[derive(Clone, Debug)]
+pub(super) struct DesiredNode {
+    pub(super) run: DesiredRunState,
+    /// Its stressors, by fault ID.
+    pub(super) stressors: BTreeMap<String, Stress>,
+    pub(super) read_only: bool,
+    /// Its misbehaviors, including those that have not begun yet.
+    pub(super) misbehaviors: Vec<String>,
+    /// It cannot write, and so may have exited.
+    write_blocked: bool,
+    /// Its containers may be missing, because Kubernetes replaces them or its cluster node has failed.
+    displaced: bool,
+    /// It may still be down or paused, because the backend has not reverted a fault that has ended.
+    awaits_revert: bool,
+}
+
+static ABSENT: DesiredNode = DesiredNode::new(DesiredRunState::Absent);
+
+impl DesiredNode {
+    const fn new(run: DesiredRunState) -> Self {
+        Self {
+            run,
+            stressors: BTreeMap::new(),
+            read_only: false,
+            misbehaviors: Vec::new(),
+            write_blocked: false,
+            displaced: false,
+            awaits_revert: false,
+        }
+    }
+
+    fn add(&mut self, name: &str, fault: &ActiveFault) {
+        for disruption in fault.fault.disruptions().iter() {
+            let run = match disruption {
+                _ if fault.auto_restarts => DesiredRunState::Restarting,
+                Disruption::Process(ProcessAction::Kill | ProcessAction::Stop) if fault.started.contains(name) => {
+                    continue;
+                }
+                Disruption::Process(ProcessAction::Kill | ProcessAction::Stop)
+                | Disruption::KubeNode(KubeNodeAction::Fail(_)) => DesiredRunState::Down,
+                Disruption::Process(ProcessAction::Pause) => DesiredRunState::Paused,
+                Disruption::Process(ProcessAction::RemovePod(_)) | Disruption::KubeNode(KubeNodeAction::Drain) => {
+                    DesiredRunState::Restarting
+                }
+                Disruption::Stress { .. } | Disruption::Volume(VolumeCondition::Fill(_)) => {
+                    let stressor = fault.fault.stressor().unwrap_or_default();
+                    self.stressors.insert(fault.id().to_owned(), stressor);
+                    continue;
+                }
+                Disruption::Volume(VolumeCondition::ReadOnly) => {
+                    self.read_only = true;
+                    continue;
+                }
+                Disruption::Misbehave { behavior, .. } => {
+                    self.misbehaviors.push(behavior.clone());
+                    continue;
+                }
+                Disruption::Process(ProcessAction::Restart | ProcessAction::Upgrade)
+                | Disruption::KubeNode(KubeNodeAction::Cordon)
+                | Disruption::Link(..)
+                | Disruption::Halt(_) => continue,
+            };
+            self.run = self.run.max(run);
+        }
+        self.write_blocked |= fault.impact.blocks_writes;
+        self.displaced |= fault.auto_restarts || fault.impact.on_kube_nodes && fault.impact.terminates_processes;
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.run == DesiredRunState::Running
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.run == DesiredRunState::Paused
+    }
+
+    /// Returns whether it should respond to RPC requests.
+    pub(super) fn responds(&self) -> bool {
+        self.is_running() && !self.write_blocked && !self.has_misbehavior(&UNRESPONSIVE_BEHAVIORS)
+    }
+
+    /// Returns whether its containers exist, whatever the state of their processes.
+    pub(super) fn has_containers(&self) -> bool {
+        self.run != DesiredRunState::Absent && !self.displaced
+    }
+
+    /// Returns whether its processes exist, and so have sockets.
+    pub(super) fn has_processes(&self) -> bool {
+        (self.is_running() || self.is_paused()) && !self.awaits_revert
+    }
+
+    /// Returns whether it should accept connections from its peers.
+    fn accepts_peers(&self) -> bool {
+        self.is_running() && !self.awaits_revert && !self.write_blocked && !self.has_misbehavior(&["crash"])
+    }
+
+    fn has_misbehavior(&self, names: &[&str]) -> bool {
+        self.misbehaviors
+            .iter()
+            .any(|behavior| names.contains(&misbehave::name_in(behavior)))
+    }
+}
+
+impl DesiredState {
+    /// Computes the desired state under those active faults that `include` selects.
+    pub(super) fn new(state: &State, include: impl Fn(&ActiveFault) -> bool) -> Self {
+        let mut desired = Self::default();
+        for name in &state.present {
+            desired.node_mut(name).run = DesiredRunState::Running;
+        }
+        for fault in state.active.iter().filter(|fault| include(fault)) {
+            for name in fault.remaining_targets() {
+                desired.node_mut(&name).add(&name, fault);
+            }
+            for impaired in fault.impaired.iter() {
+                desired.impair(fault, impaired);
+            }
+        }
+        for fault in &state.reverting {
+            for name in fault.remaining_targets() {
+                desired.node_mut(&name).awaits_revert |= fault.impact.terminates_processes || fault.impact.pauses;
+            }
+        }
+        desired
+    }
+
+    fn impair(&mut self, fault: &ActiveFault, impaired: &ImpairedLinks) {
+        let links = fault.links_of(impaired);
+        let (loss, rate) = match impaired.impairment {
+            Impairment::Cut => return links.for_each(|link| self.shape_mut(link, fault).cut = true),
+            Impairment::Delay { latency, jitter } => {
+                return links.for_each(|link| {
+                    let shape = self.shape_mut(link, fault);
+                    (shape.latency, shape.jitter) = (shape.latency + latency, shape.jitter + jitter);
+                });
+            }
+            Impairment::OneWayCut => (1.0, None),
+            Impairment::Loss { percent } => (percent / 100.0, None),
+            Impairment::Rate(rate) => (0.0, Some(rate)),
+        };
+        for (from, to) in directions(links) {
+            if impaired.impairment != Impairment::OneWayCut || impaired.set.contains_directed(&fault.targets, from, to)
+            {
+                let mut flow = self.flow(from, to);
+                flow.loss = 1.0 - (1.0 - flow.loss) * (1.0 - loss);
+                flow.rate = flow.rate.into_iter().chain(rate).min();
+                self.flows.insert((from.clone(), to.clone()), flow);
+            }
+        }
+    }
+
+    fn node_mut(&mut self, name: &str) -> &mut DesiredNode {
+        self.nodes.entry(name.to_owned()).or_insert_with(|| ABSENT.clone())
+    }
+
+    fn shape_mut(&mut self, link: &LinkId, fault: &ActiveFault) -> &mut LinkShape {
+        let shape = self.shapes.entry(link.clone()).or_insert_with(|| LinkShape {
+            link: link.clone(),
+            cut: false,
+            latency: Ms(0),
+            jitter: Ms(0),
+            drops: true,
+        });
+        // If a fault that survives restarts shares the link, this one is removed when the replacement is detected.
+        shape.drops &= fault.fault.on_restart == OnRestart::Drop;
+        shape
+    }
+
+    pub(super) fn node(&self, name: &str) -> &DesiredNode {
+        self.nodes.get(name).unwrap_or(&ABSENT)
+    }
+
+    /// Returns those of `nodes` whose desired state matches.
+    pub(super) fn select(&self, nodes: &[NodeName], matches: impl Fn(&DesiredNode) -> bool) -> Vec<NodeName> {
+        nodes.iter().filter(|node| matches(self.node(node))).cloned().collect()
+    }
+
+    /// Returns the loss and the rate limit from one node to another.
+    pub(super) fn flow(&self, from: &str, to: &str) -> PacketShape {
+        let pair = (from.to_owned(), to.to_owned());
+        let impaired = self.flows.get(&pair).cloned();
+        impaired.unwrap_or(PacketShape {
+            from: pair.0,
+            to: pair.1,
+            loss: 0.0,
+            rate: None,
+        })
+    }
+
+    pub(super) fn is_cut(&self, link: &LinkId) -> bool {
+        self.shapes.get(link).is_some_and(|shape| shape.cut)
+    }
+
+    /// Returns those of `links` whose ends are both up.
+    pub(super) fn live_links(&self, mut links: Vec<LinkId>) -> Vec<LinkId> {
+        links.retain(|link| self.node(&link.from).accepts_peers() && self.node(&link.to).accepts_peers());
+        links
+    }
+
+    /// Returns those of `links` that are live and that no fault affects.
+    pub(super) fn healthy_links(&self, mut links: Vec<LinkId>) -> Vec<LinkId> {
+        let is_filtered = |(from, to): (&NodeName, &NodeName)| self.flows.contains_key(&(from.clone(), to.clone()));
+        links.retain(|link| !self.shapes.contains_key(link) && !directions([link]).into_iter().any(is_filtered));
+        self.live_links(links)
+    }
+
+    pub(super) fn link_state(&self) -> LinkState {
+        LinkState {
+            shapes: self.shapes.values().cloned().collect(),
+            packets: self.flows.values().cloned().collect(),
+        }
+    }
+}
+
+/// Returns both directions of each link, as sender and receiver.
+pub(super) fn directions<'a>(links: impl IntoIterator<Item = &'a LinkId>) -> BTreeSet<(&'a NodeName, &'a NodeName)> {
+    let both = |link: &'a LinkId| [(&link.from, &link.to), (&link.to, &link.from)];
+    links.into_iter().flat_map(both).collect()
+}

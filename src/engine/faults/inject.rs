@@ -1,0 +1,318 @@
+//! Injects faults and verifies their effect.
+
+use std::sync::Arc;
+
+use futures::future::{join_all, try_join_all};
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::evidence::Evidence;
+use trialnet_model::process::{NodeState, RunState};
+use trialnet_model::record::{FaultState, NodeEvent, Record};
+use trialnet_model::sync::lock;
+use trialnet_model::{
+    App, Disruption, Fault, Ms, NodeName, OnRestart, ProcessAction, REMOVAL_TIMEOUT, Removal, STOP_GRACE,
+};
+
+use super::apply::for_each;
+use super::checks::{Check, Checks, NodeCheck, Occasion};
+use super::desired::DesiredState;
+use super::queue::Ticket;
+use super::recheck::Change;
+use super::routes::RouteCheck;
+use super::state::ActiveFault;
+use super::{FaultController, FaultError, Outcome};
+use crate::backend::ProcessOp;
+use crate::probe::{ProbeFailure, Probed, poll_until};
+
+/// How long the consensus component has to exit after losing its application.
+const CORE_EXIT_TIMEOUT: Ms = Ms::secs(3);
+/// The patterns used to look for leftover files in a wiped volume.
+const LEFTOVER_PATTERNS: [&str; 4] = ["*", "*/*", "*/*/*", "*/*/*/*"];
+/// How often to recheck a fault that seems to exceed its scope, if other faults started in the meantime.
+const SCOPE_RECHECKS: u32 = 3;
+
+/// An injection, as it was decided under the controller's lock.
+struct Injection {
+    fault: ActiveFault,
+    desired: DesiredState,
+    routes: Option<RouteCheck>,
+    checks: Vec<Check>,
+    /// The number of changes that had begun, including this one.
+    changes_begun: u64,
+}
+
+impl FaultController {
+    /// Injects a fault on resolved targets. The outcome is known when its effect is verified.
+    pub(crate) fn inject(self: &Arc<Self>, fault: Fault, targets: Vec<NodeName>) -> Outcome {
+        let mut fault = ActiveFault::new(&self.plan, fault, targets);
+        self.record(&fault, FaultState::Planned, "");
+        if fault.impact.restarts {
+            return self.restart(fault);
+        }
+        let (change, ticket, injection) = self.update(|state| {
+            fault.masked = state.is_masked(&fault);
+            state.active.push(fault.clone());
+            // A misbehavior may begin much later, and must not postpone rechecks until then.
+            let change = Some(self.changes.begin()).filter(|_| !fault.impact.misbehaves);
+            let ticket = state.ticket(&fault);
+            let injection = Injection {
+                desired: state.desired(),
+                routes: RouteCheck::new(state, &fault),
+                checks: Checks::of_effect(state, &fault, Occasion::Injection),
+                changes_begun: self.changes.begun(),
+                fault,
+            };
+            (change, ticket, injection)
+        });
+        if injection.fault.fault.on_restart == OnRestart::Drop {
+            self.watch_replacements(injection.fault.clone());
+        }
+        self.spawn(|this| this.run_injection(injection, ticket, change))
+    }
+
+    async fn run_injection(
+        self: Arc<Self>,
+        injection: Injection,
+        ticket: Ticket,
+        _change: Option<Change>,
+    ) -> Result<(), FaultError> {
+        let fault = &injection.fault;
+        let unverified = |failure| self.report_unverified(fault, failure);
+        let ticket = ticket.wait().await;
+        // Detecting a replacement requires the earlier state.
+        let replaced = if fault.auto_restarts || fault.impact.removes_pods {
+            &fault.targets[..]
+        } else {
+            &[]
+        };
+        let before = self
+            .read_states(replaced)
+            .await
+            .map_err(|error| unverified(error.into()))?;
+        // After an error the fault may be partly applied, so it stays active and is reverted as usual.
+        self.apply(fault, &injection.desired)
+            .await
+            .map_err(|error| self.report(error))?;
+        drop(ticket);
+        self.record(fault, FaultState::Injected, "");
+        let mut evidence = self.verify_injection(&injection, &before).await.map_err(unverified)?;
+        self.wipe(fault).await.map_err(|error| self.report(error))?;
+        if self.plan.network.app.is_some() && fault.fault.component.as_deref() == Some(App::COMPONENT) {
+            let killed = try_join_all(fault.targets.iter().map(|node| self.ensure_core_exits(node))).await;
+            evidence.extend(killed.map_err(|error| self.report(error))?.into_iter().flatten());
+        }
+        if fault.masked {
+            evidence = vec![Evidence::Masked {
+                nodes: fault.masked_nodes(),
+            }];
+        }
+        self.record_evidence(fault, FaultState::Verified, evidence);
+        self.start_timers(fault.id());
+        if fault.auto_restarts {
+            self.end_after_auto_restart(fault.clone());
+        }
+        Ok(())
+    }
+
+    async fn verify_injection(self: &Arc<Self>, injection: &Injection, before: &[NodeState]) -> Probed {
+        let Injection {
+            fault, routes, checks, ..
+        } = injection;
+        // First, because the other probes cannot explain why a node that uses only UDP does not answer them.
+        if let Some(routes) = routes {
+            routes.wait_for_use(&self.prober).await?;
+        }
+        let replaced = self.verify_replaced(fault, before).await?;
+        let mut effect = self.verify(checks, None).await;
+        let mut begun = injection.changes_begun;
+        for _ in 0..SCOPE_RECHECKS {
+            // A fault that started in the meantime may explain the effect on non-targets.
+            let exceeded = effect.as_ref().is_err_and(|failure| !failure.collateral.is_empty());
+            if !exceeded || std::mem::replace(&mut begun, self.changes.begun()) == begun {
+                break;
+            }
+            let current =
+                self.update(|state| Some(Checks::of_effect(state, state.get(fault.id())?, Occasion::Injection)));
+            let Some(checks) = current else { break };
+            effect = self.verify(&checks, None).await;
+        }
+        if let Some(routes) = routes {
+            routes.recheck(&self.prober).await?;
+        }
+        Ok([replaced, effect?].concat())
+    }
+
+    /// Verifies that Kubernetes has replaced or terminated the targets, whose earlier state is `before`.
+    async fn verify_replaced(&self, fault: &ActiveFault, before: &[NodeState]) -> Probed {
+        // A container restart is also visible only after the kubelet reports it.
+        let mut timeout = REMOVAL_TIMEOUT;
+        for disruption in fault.fault.disruptions().iter() {
+            if let Disruption::Process(ProcessAction::RemovePod(Removal::Delete { grace: Some(grace) })) = disruption {
+                timeout = timeout + *grace;
+            }
+        }
+        let (new_pod, component) = (fault.impact.removes_pods, fault.fault.component.as_deref());
+        let nodes = fault.targets.iter().zip(before);
+        let probes = nodes.map(|(node, before)| self.prober.verify_replaced(node, before, new_pod, component, timeout));
+        Ok(try_join_all(probes).await?.concat())
+    }
+
+    /// Reads the state of the nodes' processes.
+    pub(crate) async fn read_states(&self, nodes: &[NodeName]) -> Result<Vec<NodeState>, InfraError> {
+        try_join_all(nodes.iter().map(|node| self.prober.ops.nodes.state(node))).await
+    }
+
+    /// Records why a new fault could not be verified. The step that waits for it reports an inconclusive probe; for a
+    /// chaos fault, which would otherwise stay active forever, that is recorded here.
+    fn report_unverified(&self, fault: &ActiveFault, failure: ProbeFailure) -> FaultError {
+        self.record_mismatch(fault, &failure);
+        let mut schedule = self.plan.chaos.iter().flat_map(|chaos| &chaos.schedule);
+        if failure.state().is_none() && schedule.any(|scheduled| scheduled.fault.id == fault.id()) {
+            let message = format!(
+                "cannot verify the effect of the {} fault {:?}",
+                fault.fault.keyword(),
+                fault.id()
+            );
+            self.engine
+                .record(InfraError::new(InfraCode::FaultFailed, message).caused_by(failure.clone()));
+        }
+        failure.into()
+    }
+
+    /// Waits for the consensus component to exit after losing its application, and kills it if it does not. With a
+    /// request in flight, CometBFT 0.38 may hang during shutdown while still serving RPC.
+    async fn ensure_core_exits(self: &Arc<Self>, node: &str) -> Result<Option<Evidence>, InfraError> {
+        let nodes = &self.prober.ops.nodes;
+        let exited = poll_until(CORE_EXIT_TIMEOUT, || async {
+            let mut components = nodes.state(node).await.map_err(drop)?.components.into_iter();
+            let runs = components.any(|component| component.name == App::CORE && component.run != RunState::Gone);
+            if runs { Err(()) } else { Ok(()) }
+        });
+        if exited.await.is_ok() {
+            return Ok(None);
+        }
+        nodes.control(node, ProcessOp::Kill(Some(App::CORE))).await?;
+        // The fault may have been healed manually in the meantime.
+        self.start_components(node);
+        Ok(Some(Evidence::Killed {
+            node: node.to_owned(),
+            component: App::CORE.to_owned(),
+            after: CORE_EXIT_TIMEOUT,
+        }))
+    }
+
+    /// Wipes the targets' volumes if the fault requires it, and verifies that no files are left. The data of a removed
+    /// pod is lost with the pod.
+    async fn wipe(&self, fault: &ActiveFault) -> Result<(), InfraError> {
+        if !fault.fault.wipe {
+            return Ok(());
+        }
+        if !fault.impact.removes_pods {
+            let volumes = self.prober.ops.volumes()?;
+            for_each(&fault.targets, |node| async move {
+                volumes.wipe(node).await?;
+                for pattern in LEFTOVER_PATTERNS {
+                    if let Some(left) = volumes.digests(node, pattern).await?.first() {
+                        let message = format!("{} still exists ({} bytes) in the wiped volume", left.file, left.size);
+                        return Err(InfraError::new(InfraCode::FaultNoEffect, message).on_node(node));
+                    }
+                }
+                Ok(())
+            })
+            .await?;
+        }
+        for node in fault.targets.iter().cloned() {
+            self.engine.record(Record::Node {
+                node,
+                event: NodeEvent::Wiped,
+            });
+        }
+        Ok(())
+    }
+
+    /// Drops a fault from each target whose pod or container is replaced while it is active.
+    fn watch_replacements(self: &Arc<Self>, fault: ActiveFault) {
+        self.detach(|this| async move {
+            let pods = this.prober.ops.pods()?;
+            let (this, fault) = (&this, &fault);
+            let watches = fault.targets.iter().map(|node| async move {
+                match pods.wait_for_replacement(node).await {
+                    Ok(replacement) => this.drop_target(fault.id(), node.clone(), replacement),
+                    Err(error) => tracing::debug!("cannot watch {node} for a replacement: {error}"),
+                }
+            });
+            fault.ended.run_until_cancelled(join_all(watches)).await;
+            Ok(())
+        });
+    }
+
+    /// Runs a job that restarts nodes, after all earlier changes to them. `action` names it in the error.
+    ///
+    /// # Errors
+    /// Another fault affects one of the nodes.
+    pub(crate) fn spawn_restart<T, Job>(
+        self: &Arc<Self>,
+        action: &'static str,
+        nodes: Vec<NodeName>,
+        job: impl FnOnce(Arc<Self>) -> Job,
+    ) -> Result<Outcome<T>, FaultError>
+    where
+        T: Send + 'static,
+        Job: Future<Output = T> + Send + 'static,
+    {
+        let mut state = lock(&self.state);
+        if let Some(node) = state
+            .desired()
+            .select(&nodes, |node| !node.is_running())
+            .into_iter()
+            .next()
+        {
+            return Err(FaultError::Affected { action, node });
+        }
+        let (change, ticket) = (self.changes.begin(), state.queues.enter_nodes(&nodes));
+        drop(state);
+        let job = Box::pin(job(Arc::clone(self)));
+        Ok(self.spawn(|this| async move {
+            drop(ticket.wait().await);
+            let result = job.await;
+            drop(change);
+            this.reapply_misbehavior(&nodes);
+            Ok(result)
+        }))
+    }
+
+    /// Stops and starts the targets, passing through all five fault states.
+    fn restart(self: &Arc<Self>, fault: ActiveFault) -> Outcome {
+        let restarting = self.spawn_restart("restart", fault.targets.clone(), |this| this.run_restart(fault.clone()));
+        // If the fault belongs to a step, the step reports this.
+        if let Err(error) = &restarting
+            && self.plan.faults().all(|(_, planned)| planned.id != fault.id())
+        {
+            self.record(&fault, FaultState::Skipped, error);
+        }
+        Box::pin(async { restarting?.await? })
+    }
+
+    async fn run_restart(self: Arc<Self>, fault: ActiveFault) -> Result<(), FaultError> {
+        let (targets, report) = (&fault.targets, |error| self.report(error));
+        self.control(targets, ProcessOp::Stop(STOP_GRACE))
+            .await
+            .map_err(report)?;
+        self.record(&fault, FaultState::Injected, "");
+        let gone = self
+            .verify(&[Check::Nodes(targets.clone(), NodeCheck::Gone(None))], None)
+            .await;
+        let gone = gone.map_err(|failure| self.report_unverified(&fault, failure));
+        if let Ok(evidence) = &gone {
+            self.wipe(&fault).await.map_err(report)?;
+            self.record_evidence(&fault, FaultState::Verified, evidence.clone());
+        }
+        // Do not leave nodes down, even if verification failed.
+        self.control(targets, ProcessOp::Start).await.map_err(report)?;
+        gone?;
+        self.record(&fault, FaultState::Reverted, "");
+        let checks = [Check::Nodes(targets.clone(), NodeCheck::Responds)];
+        let result = self.verify(&checks, None).await.map_err(FaultError::from);
+        self.record_revert(&fault, &result);
+        result.map(drop)
+    }
+}

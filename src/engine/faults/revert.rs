@@ -1,0 +1,386 @@
+//! Ends faults: by a heal, by expiry, by a `start` of their targets, by a replacement, or at teardown.
+
+use std::sync::Arc;
+
+use backon::Retryable as _;
+use futures::future::{join_all, try_join_all};
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::evidence::{Evidence, describe_masking};
+use trialnet_model::process::Replacement;
+use trialnet_model::record::FaultState;
+use trialnet_model::spec::NodeSpec;
+use trialnet_model::{Ms, NodeName};
+
+use super::apply::for_each;
+use super::checks::{Check, Checks, NodeCheck, Occasion};
+use super::desired::{DesiredNode, DesiredState};
+use super::queue::Ticket;
+use super::recheck::Change;
+use super::state::{ActiveFault, State};
+use super::{FaultController, FaultError, Outcome};
+use crate::backend::ProcessOp;
+use crate::probe::VERIFY_TIMEOUT;
+
+/// The timeout for reverting faults before teardown.
+pub(crate) const RELEASE_TIMEOUT: Ms = Ms::secs(5);
+/// The maximum number of attempts of a revert.
+const REVERT_ATTEMPTS: u32 = 3;
+/// The backoff before the second attempt; doubled before the third.
+const REVERT_BACKOFF: Ms = Ms(300);
+
+/// The revert of a fault, as it was decided under the controller's lock.
+struct Revert {
+    fault: ActiveFault,
+    desired: DesiredState,
+    ticket: Ticket,
+    /// The nodes that resume with a misbehavior that ended while they were paused.
+    misbehaving: Vec<NodeName>,
+}
+
+impl FaultController {
+    /// Checks faults one last time, then reverts them in the given order. The outcome is known when all reverts are
+    /// verified.
+    pub(crate) fn heal(self: &Arc<Self>, ids: Vec<String>) -> Outcome {
+        let rechecks = self.recheck(
+            |id| ids.iter().any(|healed| healed == id),
+            Occasion::Final,
+            VERIFY_TIMEOUT,
+        );
+        self.spawn(|this| async move {
+            rechecks.await?;
+            this.revert(&ids).await
+        })
+    }
+
+    /// Heals all faults, newest first.
+    pub(crate) fn heal_all(self: &Arc<Self>) -> Outcome {
+        let newest_first = self.fault_set().on.into_iter().rev();
+        self.heal(newest_first.map(|stored| stored.fault.id).collect())
+    }
+
+    /// Ends faults, in the given order for each node and for the links.
+    pub(super) fn revert(self: &Arc<Self>, ids: &[String]) -> Outcome {
+        let (change, reverts, verifications) = self.update(|state| {
+            let reverts: Vec<Revert> = ids.iter().filter_map(|id| self.begin_revert(state, id)).collect();
+            // Each check expects the state after all of these reverts, so they are not yet listed as pending.
+            let verification = |Revert { fault, .. }: &Revert| {
+                (
+                    fault.clone(),
+                    Checks::of_revert(state, fault),
+                    self.wait_for_crash(state, fault),
+                )
+            };
+            let verifications: Vec<_> = reverts.iter().map(verification).collect();
+            state
+                .reverting
+                .extend(reverts.iter().map(|revert| revert.fault.clone()));
+            let change: Option<Change> = (!reverts.is_empty()).then(|| self.changes.begin());
+            (change, reverts, verifications)
+        });
+        self.spawn(|this| async move {
+            let (this, _change) = (&this, change);
+            let reverted = join_all(reverts.into_iter().map(|revert| this.run_revert(revert))).await;
+            let verifications = verifications.into_iter().zip(reverted);
+            let verified = verifications
+                .map(|((fault, checks, crash), reverted)| this.verify_revert(fault, reverted, checks, crash));
+            join_all(verified).await.into_iter().collect()
+        })
+    }
+
+    /// Removes a fault from the active ones, and queues its revert.
+    fn begin_revert(&self, state: &mut State, id: &str) -> Option<Revert> {
+        let Some(fault) = state.remove(id) else {
+            let targets = self
+                .plan
+                .fault(id)
+                .map(|fault| fault.targets.nodes())
+                .unwrap_or_default();
+            self.engine.record_fault(id, FaultState::AlreadyEnded, targets, "");
+            return None;
+        };
+        // Chaos faults and manual faults are not required to have an effect.
+        if fault.masked && self.plan.faults().any(|(_, planned)| planned.id == id) {
+            let reason = describe_masking(&fault.masked_nodes());
+            self.record(
+                &fault,
+                FaultState::NoEffect,
+                format!("it had no effect while it was active: {reason}"),
+            );
+        }
+        let desired = state.desired();
+        if fault.impact.misbehaves {
+            state
+                .still_misbehaving
+                .extend(desired.select(&fault.targets, DesiredNode::is_paused));
+        }
+        let mut misbehaving = desired.select(&fault.targets, |node| fault.impact.pauses && node.is_running());
+        misbehaving.retain(|node| state.still_misbehaving.remove(node));
+        Some(Revert {
+            ticket: state.ticket(&fault),
+            fault,
+            desired,
+            misbehaving,
+        })
+    }
+
+    async fn run_revert(
+        self: &Arc<Self>,
+        Revert {
+            fault,
+            desired,
+            ticket,
+            misbehaving,
+        }: Revert,
+    ) -> Result<(), InfraError> {
+        let _ticket = ticket.wait().await;
+        let result = retry_revert(fault.id(), || async {
+            self.restore(&fault, &fault.targets, &desired).await?;
+            self.clear_misbehavior(&misbehaving).await
+        });
+        let result = result.await;
+        self.update(|state| state.reverting.retain(|other| other.id() != fault.id()));
+        // Kubernetes reverts such a fault, and only the probe shows when it has.
+        if result.is_ok() && !fault.auto_restarts {
+            self.record(&fault, FaultState::Reverted, "");
+        }
+        self.reapply_misbehavior(if fault.impact.terminates_processes {
+            &fault.targets
+        } else {
+            &misbehaving
+        });
+        result
+    }
+
+    async fn verify_revert(
+        self: &Arc<Self>,
+        fault: ActiveFault,
+        reverted: Result<(), InfraError>,
+        checks: Vec<Check>,
+        crash: impl Future<Output = Option<NodeName>>,
+    ) -> Result<(), FaultError> {
+        let result = match reverted {
+            Ok(()) => tokio::select! {
+                biased;
+                probed = self.verify(&checks, None) => probed.map_err(FaultError::from),
+                Some(node) = crash => Err(FaultError::Exited(node)),
+            },
+            Err(error) => Err(error.into()),
+        };
+        self.record_revert(&fault, &result);
+        result
+            .map(drop)
+            .map_err(|error| FaultError::NotHealed(fault.id().to_owned(), Box::new(error)))
+    }
+
+    /// Records the result of verifying a revert.
+    pub(super) fn record_revert(&self, fault: &ActiveFault, result: &Result<Vec<Evidence>, FaultError>) {
+        match result {
+            Ok(evidence) => {
+                if fault.auto_restarts {
+                    self.record(fault, FaultState::Reverted, "");
+                }
+                self.record_evidence(fault, FaultState::RevertVerified, evidence.clone());
+            }
+            Err(error) => self.record(fault, FaultState::RevertFailed, error),
+        }
+    }
+
+    /// Resolves to the first of a fault's killed or stopped targets that crashes from now on, so that the wait for its
+    /// response can end.
+    fn wait_for_crash(&self, state: &State, fault: &ActiveFault) -> impl Future<Output = Option<NodeName>> + use<> {
+        let watch = |node: NodeName| {
+            let mut before = None;
+            self.engine.wait_for(move |judge| {
+                let restarts = judge.restarts(&node);
+                (restarts > *before.get_or_insert(restarts) && judge.has_exited(&node)).then(|| node.clone())
+            })
+        };
+        let restarted = state
+            .desired()
+            .select(&fault.targets, |node| fault.keeps_down() && node.responds());
+        let mut crashes: FuturesUnordered<_> = restarted.into_iter().map(watch).collect();
+        async move { crashes.next().await }
+    }
+
+    /// Ends a fault when Kubernetes has restarted its targets, or failed to in time.
+    pub(super) fn end_after_auto_restart(self: &Arc<Self>, fault: ActiveFault) {
+        self.detach(|this| async move {
+            let checks = [Check::Nodes(
+                fault.targets.clone(),
+                NodeCheck::after_auto_restart(&fault),
+            )];
+            let restarted = this.verify(&checks, None).await;
+            // A heal may have ended the fault already, and waits for the same restart.
+            this.update(|state| match (state.remove(fault.id()), restarted) {
+                (None, _) => {}
+                (Some(_), Ok(evidence)) => this.record_revert(&fault, &Ok(evidence)),
+                (Some(_), Err(failure)) => this.record(
+                    &fault,
+                    FaultState::RevertFailed,
+                    format!("Kubernetes did not restart it: {failure}"),
+                ),
+            });
+            Ok(())
+        });
+    }
+
+    /// Ends a fault for a target whose pod or container was replaced, including in the containers that remain. The
+    /// fault ends as a whole when it affects nothing else and its targets are up again.
+    pub(super) fn drop_target(self: &Arc<Self>, id: &str, node: NodeName, replacement: Replacement) {
+        let nodes = [node.clone()];
+        let queued = self.update(|state| {
+            let fault = state.get_mut(id)?;
+            fault.dropped.insert(node.clone());
+            let fault = fault.clone();
+            self.engine.record_evidence(
+                id,
+                FaultState::Dropped,
+                &nodes,
+                vec![Evidence::Replaced { node, replacement }],
+            );
+            Some((self.changes.begin(), state.ticket(&fault), state.desired(), fault))
+        });
+        let Some((change, ticket, desired, fault)) = queued else {
+            return;
+        };
+        self.detach(|this| async move {
+            let (_change, ticket) = (change, ticket.wait().await);
+            let restored = if fault.impact.pauses {
+                // Unlike a revert, this also resumes a node that Kubernetes is still restarting.
+                this.control(&desired.select(&nodes, |node| !node.is_paused()), ProcessOp::Resume)
+                    .await
+            } else {
+                this.restore(&fault, &nodes, &desired).await
+            };
+            drop(ticket);
+            if fault.remaining_targets().is_empty() || fault.impact.on_links && fault.links(|_| true).is_empty() {
+                let checks = [Check::Nodes(
+                    fault.dropped.iter().cloned().collect(),
+                    NodeCheck::Responds,
+                )];
+                if let Err(failure) = this.verify(&checks, None).await {
+                    tracing::debug!(
+                        "{} has ended, but not all targets have recovered: {failure}",
+                        fault.id()
+                    );
+                }
+                if !fault.ended.is_cancelled() {
+                    drop(this.revert(&[fault.id().to_owned()]));
+                }
+            }
+            // The revert tries again, and reports a failure.
+            Ok(restored?)
+        });
+    }
+
+    /// Starts nodes that have not run yet or that a kill or stop keeps down. Such a fault ends when its last target is
+    /// started. Nodes that have never run get their spec from `specs`, if it is there.
+    pub(crate) fn start(self: &Arc<Self>, nodes: Vec<NodeName>, mut specs: Vec<NodeSpec>) -> Outcome {
+        let (change, ticket, desired, ended) = self.update(|state| {
+            specs.retain(|spec| !state.present.contains(&spec.name));
+            state.present.extend(nodes.iter().cloned());
+            let mut ended = Vec::new();
+            for fault in state.active.iter_mut().filter(|fault| fault.keeps_down()) {
+                fault
+                    .started
+                    .extend(nodes.iter().filter(|node| fault.targets.contains(node)).cloned());
+                if fault.targets.iter().all(|target| fault.started.contains(target)) {
+                    ended.push(fault.id().to_owned());
+                }
+            }
+            let ended: Vec<ActiveFault> = ended.iter().filter_map(|id| state.remove(id)).collect();
+            (
+                self.changes.begin(),
+                state.queues.enter_nodes(&nodes),
+                state.desired(),
+                ended,
+            )
+        });
+        self.spawn(|this| async move {
+            let (_change, ticket) = (change, ticket.wait().await);
+            let mut down = desired.select(&nodes, |node| node.is_running() || node.is_paused());
+            down.retain(|node| specs.iter().all(|spec| spec.name != *node));
+            let started = for_each(&down, |node| this.ensure_started(node, &desired)).await;
+            started.map_err(|error| this.report(error))?;
+            drop(ticket);
+            this.reapply_misbehavior(&nodes);
+            for fault in &ended {
+                this.record(fault, FaultState::Reverted, "");
+            }
+            // On Kubernetes each gets a new pod, which other changes need not wait for.
+            let processes = &this.prober.ops.nodes;
+            let replaced = try_join_all(
+                specs
+                    .iter()
+                    .map(|spec| processes.control(&spec.name, ProcessOp::Replace(spec))),
+            );
+            replaced.await.map_err(|error| this.report(error))?;
+            let checks = [
+                Check::Nodes(desired.select(&nodes, DesiredNode::is_paused), NodeCheck::Paused),
+                Check::Nodes(desired.select(&nodes, |node| !node.is_paused()), NodeCheck::Responds),
+            ];
+            let result = this.verify(&checks, None).await.map_err(FaultError::from);
+            for fault in &ended {
+                this.record_revert(fault, &result);
+            }
+            result.map(drop)
+        })
+    }
+
+    /// Stops the controller and reverts all faults without verification, within [`RELEASE_TIMEOUT`].
+    ///
+    /// Faults that affect only their targets' own processes and volumes end with the network, and get no record.
+    pub(crate) async fn release(&self) {
+        // Pending checks would probe a network that is being torn down.
+        self.stop.cancel();
+        self.jobs.close();
+        self.jobs.wait().await;
+        let (before, mut faults) = self.update(|state| {
+            state.active.append(&mut state.reverting);
+            (state.desired(), std::mem::take(&mut state.active))
+        });
+        faults.reverse();
+        faults.retain(|ActiveFault { fault, impact, .. }| {
+            impact.pauses || impact.on_links || impact.on_kube_nodes || fault.stressor().is_some()
+        });
+        // Revert concurrently: an unreachable agent must not keep a node paused.
+        let released = join_all(faults.iter().map(|fault| self.release_fault(fault, &before))).await;
+        for (fault, result) in faults.iter().zip(released) {
+            match result {
+                Ok(()) => self.record(fault, FaultState::Reverted, "the network is being removed"),
+                Err(error) => {
+                    let detail = format!("{error}; it ends with the network, or when its lease expires");
+                    self.record(fault, FaultState::RevertFailed, detail);
+                }
+            }
+        }
+    }
+
+    /// Reverts one fault, ignoring all others.
+    async fn release_fault(&self, fault: &ActiveFault, before: &DesiredState) -> Result<(), InfraError> {
+        let paused = before.select(&fault.targets, |node| fault.impact.pauses && node.is_paused());
+        let releasing = retry_revert(fault.id(), || async {
+            self.control(&paused, ProcessOp::Resume).await?;
+            if fault.impact.on_kube_nodes {
+                self.prober.ops.cluster()?.restore_kube_nodes(fault.id()).await?;
+            }
+            self.apply_shared(fault, &fault.targets, &DesiredState::default()).await
+        });
+        let late = || InfraError::new(InfraCode::RevertFailed, format!("no response within {RELEASE_TIMEOUT}"));
+        tokio::time::timeout(RELEASE_TIMEOUT.duration(), releasing)
+            .await
+            .map_err(|_| late())?
+    }
+}
+
+/// Attempts a revert up to [`REVERT_ATTEMPTS`] times, and returns the last error if all attempts fail.
+async fn retry_revert<Reverting>(id: &str, revert: impl Fn() -> Reverting) -> Result<(), InfraError>
+where
+    Reverting: Future<Output = Result<(), InfraError>>,
+{
+    revert
+        .retry((1..REVERT_ATTEMPTS).map(|attempt| REVERT_BACKOFF.duration() * attempt))
+        .notify(|error, _| tracing::warn!("revert of {id} failed: {error}"))
+        .await
+}

@@ -1,0 +1,253 @@
+//! The set of active faults.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use trialnet_model::link::LinkId;
+use trialnet_model::{Disruption, Fault, Impact, Impairment, LinkSet, NodeName, Plan, Start};
+
+use super::desired::{DesiredRunState, DesiredState};
+use super::link_ids;
+use super::queue::{Queues, Resource, Ticket};
+
+/// The fault controller's state, from which another controller can resume. It determines the state of every node and
+/// link.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct FaultSet {
+    /// The active faults, in injection order.
+    pub on: Vec<StoredFault>,
+    /// The nodes that have been started, with the network or by a step.
+    pub present: BTreeSet<NodeName>,
+}
+
+/// An active fault, as stored in a session.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct StoredFault {
+    /// The fault. Its expiry timer does not survive the controller that injected it.
+    pub fault: Fault,
+    /// Its targets.
+    pub targets: Vec<NodeName>,
+    /// The targets that a `start` has restarted since.
+    pub started: BTreeSet<NodeName>,
+}
+
+impl FaultSet {
+    /// Returns the state before the first fault.
+    #[must_use]
+    pub fn initial(plan: &Plan) -> Self {
+        let present = (plan.network.nodes.iter())
+            .filter(|node| node.start == Start::Auto)
+            .map(|node| node.name.clone())
+            .collect();
+        Self {
+            on: Vec::new(),
+            present,
+        }
+    }
+}
+
+/// An active fault and the controller's bookkeeping for it.
+#[derive(Clone, Debug)]
+pub(super) struct ActiveFault {
+    pub(super) fault: Arc<Fault>,
+    pub(super) impact: Impact,
+    pub(super) targets: Vec<NodeName>,
+    /// Its link disruptions.
+    pub(super) impaired: Arc<[ImpairedLinks]>,
+    /// Whether Kubernetes restarts the targets automatically.
+    pub(super) auto_restarts: bool,
+    /// The targets that a `start` step has restarted since.
+    pub(super) started: BTreeSet<NodeName>,
+    /// The targets for which it ended because their pod or container was replaced.
+    pub(super) dropped: BTreeSet<NodeName>,
+    /// Whether its effect was verified.
+    pub(super) verified: bool,
+    /// Whether other faults have masked its entire effect since it was injected.
+    pub(super) masked: bool,
+    pub(super) expires: Option<Instant>,
+    /// Cancelled when it leaves the set of active faults.
+    pub(super) ended: CancellationToken,
+}
+
+/// A link disruption, with the plan's links that it covers.
+#[derive(Debug)]
+pub(super) struct ImpairedLinks {
+    pub(super) set: LinkSet,
+    pub(super) impairment: Impairment,
+    links: Vec<LinkId>,
+}
+
+impl ActiveFault {
+    pub(super) fn new(plan: &Plan, fault: Fault, targets: Vec<NodeName>) -> Self {
+        let all = link_ids(plan, &plan.fault_links());
+        let resolve = |disruption: &Disruption| {
+            let Disruption::Link(set, impairment) = disruption else {
+                return None;
+            };
+            let links = all.iter().filter(|link| set.contains(&targets, &link.from, &link.to));
+            Some(ImpairedLinks {
+                set: set.clone(),
+                impairment: *impairment,
+                links: links.cloned().collect(),
+            })
+        };
+        let impaired = fault.disruptions().iter().filter_map(resolve).collect();
+        Self {
+            impact: fault.impact(),
+            auto_restarts: plan.auto_restarts(&fault),
+            fault: Arc::new(fault),
+            targets,
+            impaired,
+            started: BTreeSet::new(),
+            dropped: BTreeSet::new(),
+            verified: false,
+            masked: false,
+            expires: None,
+            ended: CancellationToken::new(),
+        }
+    }
+
+    pub(super) fn id(&self) -> &str {
+        &self.fault.id
+    }
+
+    /// Returns the targets for which it has not been dropped.
+    pub(super) fn remaining_targets(&self) -> Vec<NodeName> {
+        let remaining = self.targets.iter().filter(|node| !self.dropped.contains(*node));
+        remaining.cloned().collect()
+    }
+
+    /// Returns whether it keeps its targets down until trialnet starts them.
+    pub(super) fn keeps_down(&self) -> bool {
+        self.impact.keeps_dead && !self.auto_restarts
+    }
+
+    /// Returns whether it has not been dropped for either end of a link.
+    pub(super) fn remains_between(&self, one: &str, other: &str) -> bool {
+        !self.dropped.contains(one) && !self.dropped.contains(other)
+    }
+
+    /// Returns the links that one of its disruptions still affects.
+    pub(super) fn links_of<'a>(&'a self, impaired: &'a ImpairedLinks) -> impl Iterator<Item = &'a LinkId> {
+        impaired
+            .links
+            .iter()
+            .filter(|link| self.remains_between(&link.from, &link.to))
+    }
+
+    /// Returns the links that it still affects with a matching impairment.
+    pub(super) fn links(&self, matches: impl Fn(Impairment) -> bool) -> Vec<LinkId> {
+        let matching = self.impaired.iter().filter(|impaired| matches(impaired.impairment));
+        let links: BTreeSet<&LinkId> = matching.flat_map(|impaired| self.links_of(impaired)).collect();
+        links.into_iter().cloned().collect()
+    }
+
+    /// Returns the nodes that [`Evidence::Masked`](trialnet_model::evidence::Evidence::Masked) lists.
+    pub(super) fn masked_nodes(&self) -> Vec<NodeName> {
+        if self.impact.on_links {
+            Vec::new()
+        } else {
+            self.targets.clone()
+        }
+    }
+}
+
+/// The state of the fault controller.
+pub(super) struct State {
+    pub(super) plan: Arc<Plan>,
+    /// The active faults, in injection order.
+    pub(super) active: Vec<ActiveFault>,
+    /// Faults that have ended, but that the backend has not reverted yet.
+    pub(super) reverting: Vec<ActiveFault>,
+    /// The nodes that have been started, with the network or by a step.
+    pub(super) present: BTreeSet<NodeName>,
+    /// Nodes whose misbehavior ended while they were paused. It is cleared when they resume.
+    pub(super) still_misbehaving: BTreeSet<NodeName>,
+    pub(super) queues: Queues,
+}
+
+impl State {
+    pub(super) fn new(plan: Arc<Plan>, FaultSet { on, present }: FaultSet) -> Self {
+        let resume = |StoredFault {
+                          fault,
+                          targets,
+                          started,
+                      }| ActiveFault {
+            started,
+            verified: true,
+            ..ActiveFault::new(&plan, fault, targets)
+        };
+        Self {
+            active: on.into_iter().map(resume).collect(),
+            plan,
+            reverting: Vec::new(),
+            present,
+            still_misbehaving: BTreeSet::new(),
+            queues: Queues::default(),
+        }
+    }
+
+    pub(super) fn to_fault_set(&self) -> FaultSet {
+        let store = |active: &ActiveFault| StoredFault {
+            fault: Fault::clone(&active.fault),
+            targets: active.targets.clone(),
+            started: active.started.clone(),
+        };
+        FaultSet {
+            on: self.active.iter().map(store).collect(),
+            present: self.present.clone(),
+        }
+    }
+
+    pub(super) fn get(&self, id: &str) -> Option<&ActiveFault> {
+        self.active.iter().find(|active| active.id() == id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut ActiveFault> {
+        self.active.iter_mut().find(|active| active.id() == id)
+    }
+
+    /// Removes a fault from the active ones, which stops its timers.
+    pub(super) fn remove(&mut self, id: &str) -> Option<ActiveFault> {
+        let position = self.active.iter().position(|active| active.id() == id)?;
+        self.active[position].ended.cancel();
+        Some(self.active.remove(position))
+    }
+
+    /// Returns the desired state under all active faults.
+    pub(super) fn desired(&self) -> DesiredState {
+        DesiredState::new(self, |_| true)
+    }
+
+    /// Joins the queues of the resources that a fault changes.
+    pub(super) fn ticket(&mut self, fault: &ActiveFault) -> Ticket {
+        let on_nodes = fault.fault.disruptions().len() > fault.impaired.len();
+        let nodes = fault.targets.iter().filter(|_| on_nodes).cloned().map(Resource::Node);
+        self.queues
+            .enter(nodes.chain(fault.impact.on_links.then_some(Resource::Links)))
+    }
+
+    /// Returns whether other faults mask the fault's entire effect.
+    pub(super) fn is_masked(&self, fault: &ActiveFault) -> bool {
+        let others = DesiredState::new(self, |other| other.id() != fault.id());
+        let has_live_links = !others.live_links(fault.links(|_| true)).is_empty();
+        let all_at_least = |run| fault.targets.iter().all(|node| others.node(node).run >= run);
+        let is_masked = |impact: Impact| match impact {
+            Impact { on_links: true, .. } => !has_live_links,
+            _ if fault.auto_restarts || fault.fault.wipe => false,
+            Impact { keeps_dead: true, .. } => all_at_least(DesiredRunState::Down),
+            Impact { pauses, .. } => pauses && all_at_least(DesiredRunState::Paused),
+        };
+        fault.fault.disruptions().iter().map(Disruption::impact).all(is_masked)
+    }
+
+    /// Clears the `masked` flag of faults that are no longer masked.
+    pub(super) fn update_masking(&mut self) {
+        for index in 0..self.active.len() {
+            self.active[index].masked = self.active[index].masked && self.is_masked(&self.active[index]);
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! A started network: the state that its steps share.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Mutex};
+
+use tokio_util::sync::CancellationToken;
+use trialnet_chain::observe::Target;
+use trialnet_chain::rpc::{Client, ClientFactory, Rpc};
+use trialnet_chain::{Chain, ExternalKeys, RPC};
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::{Ms, NodeName, Plan};
+
+use crate::backend::NodeOps;
+use crate::dispatcher::EngineHandle;
+use crate::faults::{FaultController, FaultSet};
+use crate::logs::Logs;
+use crate::prepare::Prepared;
+use crate::probe::{ActiveRules, Prober};
+use crate::steps::{LoadTracker, Revisions, Series};
+
+/// The timeout of the engine's own RPC requests.
+pub(crate) const RPC_TIMEOUT: Ms = Ms::secs(5);
+
+/// A network that has been started.
+pub(crate) struct Network {
+    pub(crate) plan: Arc<Plan>,
+    pub(crate) chain: &'static dyn Chain,
+    pub(crate) engine: EngineHandle,
+    pub(crate) ops: NodeOps,
+    pub(crate) prepared: Prepared,
+    /// The RPC endpoints, until the observer takes them.
+    pub(crate) targets: Vec<Target>,
+    pub(crate) rpc: BTreeMap<NodeName, Rpc>,
+    pub(crate) faults: Arc<FaultController>,
+    /// The search of the nodes' logs; `None` in a session, which judges nothing.
+    pub(crate) logs: Option<Logs>,
+    /// Cancelled when the network is about to be removed.
+    pub(crate) over: CancellationToken,
+    /// Cancelled when the chaos schedule and all steps except the whole-run load have finished.
+    pub(crate) steps_done: CancellationToken,
+    /// The index of the current step.
+    pub(crate) current_step: AtomicUsize,
+    /// The consensus keys that are not derived from the seed.
+    pub(crate) keys: Mutex<ExternalKeys>,
+    /// The loads that have begun.
+    pub(crate) loads: Mutex<Vec<LoadTracker>>,
+    /// The repeated faults, by the ID of the first occurrence.
+    pub(crate) series: Mutex<BTreeMap<String, Series>>,
+    pub(crate) revisions: Mutex<Revisions>,
+    /// The powers that `tx` steps have requested and that are not known to be in effect yet.
+    pub(crate) pending_powers: Mutex<BTreeMap<NodeName, u64>>,
+}
+
+impl Network {
+    /// Creates the RPC clients, and a fault controller that continues from `faults`.
+    pub(crate) fn new(
+        plan: Arc<Plan>,
+        chain: &'static dyn Chain,
+        engine: EngineHandle,
+        ops: NodeOps,
+        prepared: Prepared,
+        faults: FaultSet,
+        over: CancellationToken,
+    ) -> Result<Self, InfraError> {
+        let http = Client::new().context(InfraCode::Rpc, "cannot create an HTTP client")?;
+        let factory = ClientFactory::for_chain(chain, plan.network.custom_dialect());
+        let (mut rpc, mut targets) = (BTreeMap::new(), Vec::new());
+        for node in prepared.rendered.nodes.iter().map(|spec| spec.name.clone()) {
+            let (endpoint, client) = (ops.nodes.endpoint(&node, RPC)?, factory.clone());
+            rpc.insert(node.clone(), http.node(endpoint.clone(), client.clone(), RPC_TIMEOUT));
+            targets.push(Target { node, endpoint, client });
+        }
+        let prober = Prober {
+            ops: ops.clone(),
+            rpc: rpc.clone(),
+            handshakes: prepared.rendered.handshakes.clone(),
+            rules: ActiveRules::default(),
+        };
+        Ok(Self {
+            faults: FaultController::new(Arc::clone(&plan), engine.clone(), prober, faults, over.clone()),
+            keys: Mutex::new(prepared.rendered.keys.clone()),
+            revisions: Mutex::new(Revisions::initial(&plan)),
+            plan,
+            chain,
+            engine,
+            ops,
+            prepared,
+            targets,
+            rpc,
+            logs: None,
+            over,
+            steps_done: CancellationToken::new(),
+            current_step: AtomicUsize::new(0),
+            loads: Mutex::default(),
+            series: Mutex::default(),
+            pending_powers: Mutex::default(),
+        })
+    }
+}

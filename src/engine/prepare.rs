@@ -1,0 +1,311 @@
+//! Everything before the first node starts: addresses, setup jobs, and the specs of the nodes at each version.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use futures::future::try_join_all;
+use serde::{Deserialize, Serialize};
+use trialnet_chain::observe::pod::Settings as ObserverSettings;
+use trialnet_chain::{Chain, ChainError, ExternalKeys, RPC, Rendered, observe, validator_key};
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::link::LinkId;
+use trialnet_model::spec::{
+    Addresses, Component, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec, Placement, Program,
+};
+use trialnet_model::upgrade::{KeyMove, Settings};
+use trialnet_model::{Attach, Ms, NodeName, ObserveFrom, Plan, SyncMode, effects};
+
+use crate::backend::{Deployer, Observer};
+use crate::faults::all_links;
+
+/// The spec of each node after each upgrade, by upgrade ID; [`INITIAL`] keys the initial spec.
+pub(crate) type UpgradeSpecs = BTreeMap<(NodeName, String), NodeSpec>;
+
+/// The upgrade ID that stands for the initial state.
+pub(crate) const INITIAL: &str = "";
+
+const RENDER_FAILED: &str = "cannot generate the nodes' files";
+
+/// A network that is ready to be started.
+#[derive(Default)]
+pub(crate) struct Prepared {
+    pub(crate) rendered: Rendered,
+    /// `None` for attached pods.
+    pub(crate) inputs: Option<RenderInputs>,
+    pub(crate) upgrade_specs: UpgradeSpecs,
+}
+
+/// The inputs that, together with the plan, reproduce a network's files byte for byte.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RenderInputs {
+    nodes: BTreeMap<NodeName, NodeAddresses>,
+    links: Vec<(LinkId, SocketAddr)>,
+    /// The output of each job, by name.
+    outputs: BTreeMap<String, Vec<u8>>,
+}
+
+impl RenderInputs {
+    /// Returns the reserved addresses.
+    #[must_use]
+    pub fn addresses(&self) -> Addresses {
+        Addresses {
+            nodes: self.nodes.clone(),
+            links: self.links.iter().cloned().collect(),
+        }
+    }
+
+    /// Renders the nodes as they were deployed.
+    ///
+    /// # Errors
+    /// Rendering fails, for example because another version of trialnet created the plan.
+    pub fn render(&self, plan: &Plan, chain: &dyn Chain) -> Result<Rendered, InfraError> {
+        let output = |stdout: &Vec<u8>| JobOutput { stdout: stdout.clone() };
+        let outputs = self.outputs.iter().map(|(name, stdout)| (name.clone(), output(stdout)));
+        chain
+            .render(plan, &self.addresses(), &outputs.collect())
+            .context(InfraCode::Render, RENDER_FAILED)
+    }
+}
+
+/// Reserves addresses, runs the setup jobs and renders the files; starts no node.
+pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deployer) -> Result<Prepared, InfraError> {
+    if let Some(attach) = &plan.network.attach {
+        return prepare_attached(plan, chain, deployer, attach).await;
+    }
+    let addresses = deployer.reserve(&node_requests(plan, chain), &all_links(plan)).await?;
+    let jobs = chain.capabilities().setup.map(|setup| setup.prepare(plan, &addresses));
+    let jobs = jobs.transpose().context(InfraCode::Render, RENDER_FAILED)?;
+    let outputs = run_jobs(deployer, &jobs.unwrap_or_default()).await?;
+    let render = |plan: &Plan| chain.render(plan, &addresses, &outputs);
+    let rendered = render(plan).context(InfraCode::Render, RENDER_FAILED)?;
+    let upgrade_specs =
+        render_upgrades(plan, &rendered, chain.info().halt_key, render).context(InfraCode::Render, RENDER_FAILED)?;
+    // Detect missing binaries before anything runs. State sync nodes get new files when they start.
+    let nodes = plan.network.nodes.iter().zip(&rendered.nodes);
+    let state_sync = nodes.filter_map(|(node, spec)| (node.sync == SyncMode::State).then_some(spec));
+    let replacements: Vec<NodeSpec> = upgrade_specs.values().chain(state_sync).cloned().collect();
+    deployer.prepare_replacements(&replacements).await?;
+    let inputs = Some(RenderInputs {
+        nodes: addresses.nodes,
+        links: addresses.links.into_iter().collect(),
+        outputs: outputs.into_iter().map(|(name, job)| (name, job.stdout)).collect(),
+    });
+    Ok(Prepared {
+        rendered,
+        inputs,
+        upgrade_specs,
+    })
+}
+
+/// Runs jobs, sequentially per node and concurrently across nodes. Returns their output by name.
+async fn run_jobs(deployer: &dyn Deployer, jobs: &[Job]) -> Result<BTreeMap<String, JobOutput>, InfraError> {
+    let mut by_node: BTreeMap<_, Vec<Job>> = BTreeMap::new();
+    for job in jobs {
+        by_node.entry(job.node.clone()).or_default().push(job.clone());
+    }
+    let run_in_order = |jobs: Vec<Job>| async move {
+        let mut outputs = Vec::new();
+        for job in jobs {
+            outputs.push((job.name.clone(), deployer.run_job(&job).await?));
+        }
+        Ok::<_, InfraError>(outputs)
+    };
+    let outputs = try_join_all(by_node.into_values().map(run_in_order)).await?;
+    Ok(outputs.into_iter().flatten().collect())
+}
+
+/// Builds the specs of attached pods, of which only the RPC port is known.
+async fn prepare_attached(
+    plan: &Plan,
+    chain: &dyn Chain,
+    deployer: &dyn Deployer,
+    attach: &Attach,
+) -> Result<Prepared, InfraError> {
+    let mut requests = node_requests(plan, chain);
+    for request in &mut requests {
+        request.volumes.clear();
+        request.ports.retain(|port| port.name == RPC);
+        for port in &mut request.ports {
+            port.number = attach.rpc_port.unwrap_or(port.number);
+        }
+    }
+    deployer.reserve(&requests, &[]).await?;
+    let spec = |node: &trialnet_model::Node| NodeSpec {
+        name: node.name.clone(),
+        placement: Placement {
+            context: plan.kubernetes.context.clone(),
+            namespace: Some(attach.namespace.clone()),
+        },
+        components: vec![Component {
+            name: "found".to_owned(),
+            program: Program::Attached,
+            version: node.version.clone(),
+            args: Vec::new(),
+            env: BTreeMap::new(),
+            ports: vec![RPC.to_owned()],
+            files: Vec::new(),
+            user: None,
+            resources: trialnet_model::Resources::default(),
+        }],
+        volumes: Vec::new(),
+        started: true,
+    };
+    let mut prepared = Prepared::default();
+    prepared.rendered.nodes = plan.network.nodes.iter().map(spec).collect();
+    Ok(prepared)
+}
+
+/// Returns the ports and volumes to reserve for each node.
+pub fn node_requests(plan: &Plan, chain: &dyn Chain) -> Vec<NodeRequest> {
+    let layout = chain.layout(&plan.network);
+    let requests = plan.network.nodes.iter().map(|node| NodeRequest {
+        node: node.name.clone(),
+        ports: layout.ports.clone(),
+        volumes: layout.volumes.clone(),
+    });
+    requests.collect()
+}
+
+/// Renders each upgraded node after each upgrade, including the settings of earlier ones. `render` renders the nodes of
+/// a plan.
+///
+/// # Errors
+/// Rendering fails.
+pub fn render_upgrades(
+    plan: &Plan,
+    rendered: &Rendered,
+    halt_key: Option<&str>,
+    render: impl Fn(&Plan) -> Result<Rendered, ChainError>,
+) -> Result<UpgradeSpecs, ChainError> {
+    let mut all = UpgradeSpecs::new();
+    let mut keep = |by: &str, specs: &[NodeSpec], more: &BTreeMap<NodeName, Settings>, moved: &dyn Fn(&str) -> bool| {
+        for spec in specs.iter().filter(|spec| moved(&spec.name)) {
+            // A node is always started before it is upgraded.
+            let mut spec = NodeSpec {
+                started: true,
+                ..spec.clone()
+            };
+            if let Some(Settings { env, args, .. }) = more.get(&spec.name) {
+                // Settings apply only to the component that serves RPC.
+                for component in spec
+                    .components
+                    .iter_mut()
+                    .filter(|one| one.ports.iter().any(|port| port == RPC))
+                {
+                    component.env.extend(env.clone());
+                    component.args.extend(args.clone());
+                }
+            }
+            all.insert((spec.name.clone(), by.to_owned()), spec);
+        }
+    };
+    let moved_ever = |name: &str| {
+        plan.upgrades()
+            .any(|(_, upgrade)| upgrade.nodes().any(|node| node == name))
+    };
+    let mut now = plan.clone();
+    let mut more: BTreeMap<NodeName, Settings> = BTreeMap::new();
+    keep(INITIAL, &rendered.nodes, &more, &moved_ever);
+    let mut before = BTreeMap::new();
+    for (step, upgrade) in plan.upgrades() {
+        let moves = |name: &str| upgrade.nodes().any(|node| node == name);
+        before.insert(&upgrade.id, (now.network.nodes.clone(), more.clone()));
+        let undone = upgrade.undoes.as_ref().and_then(|of| before.get(of)).cloned();
+        for (index, node) in now
+            .network
+            .nodes
+            .iter_mut()
+            .enumerate()
+            .filter(|(_, node)| moves(&node.name))
+        {
+            if let Some((nodes, settings)) = &undone {
+                node.clone_from(&nodes[index]);
+                let settings = settings.get(&node.name).cloned().unwrap_or_default();
+                more.insert(node.name.clone(), settings);
+            } else {
+                let Settings { config, env, args } = upgrade.settings.clone();
+                node.version.clone_from(&upgrade.to);
+                node.config.extend(config);
+                let settings = more.entry(node.name.clone()).or_default();
+                settings.env.extend(env);
+                settings.args.extend(args);
+            }
+            if let Some(key) = halt_key {
+                let halts = |after: &dyn Fn(usize) -> bool| {
+                    let mut all = plan.upgrades().filter(|(at, _)| after(at.index));
+                    all.find_map(|(_, other)| other.halt.filter(|_| other.nodes().any(|name| *name == node.name)))
+                };
+                // If no step halts the node, the scenario's own value of the key is kept.
+                match (halts(&|at| at > step.index), halts(&|_| true)) {
+                    (Some(height), _) => drop(node.config.insert(key.to_owned(), height.into())),
+                    (None, Some(_)) => drop(node.config.remove(key)),
+                    (None, None) => {}
+                }
+            }
+        }
+        if let Some(KeyMove { from, to, .. }) = &upgrade.keys
+            && let (Some(from), Some(to)) = (now.node_index(from), now.node_index(to))
+        {
+            let nodes = &mut now.network.nodes;
+            let keys = (nodes[from].key_owner().clone(), nodes[to].key_owner().clone());
+            (nodes[to].signs_as, nodes[from].signs_as) = (Some(keys.0), Some(keys.1));
+        }
+        keep(&upgrade.id, &render(&now)?.nodes, &more, &moves);
+    }
+    Ok(all)
+}
+
+/// Returns the in-cluster observer, if the scenario requests one.
+pub fn observer(plan: &Plan, chain: &dyn Chain, rendered: &Rendered) -> Option<Observer> {
+    if plan.kubernetes.observe != ObserveFrom::Cluster {
+        return None;
+    }
+    let observe::Config {
+        interval,
+        timeout,
+        validators,
+        depth,
+        initial_height,
+        targets: _,
+    } = observer_config(plan, &rendered.keys, Vec::new());
+    let settings = ObserverSettings {
+        protocol: observe::pod::PROTOCOL,
+        chain: chain.info().name.to_owned(),
+        dialect: plan.network.custom_dialect(),
+        interval,
+        timeout,
+        validators,
+        depth,
+        initial_height,
+    };
+    let target = |spec: &NodeSpec| (spec.name.clone(), RPC.to_owned());
+    Some(Observer {
+        targets: rendered.nodes.iter().map(target).collect(),
+        settings: serde_json::to_value(settings).expect("settings have only string keys"),
+    })
+}
+
+/// Returns the observer's configuration.
+pub(crate) fn observer_config(plan: &Plan, keys: &ExternalKeys, targets: Vec<observe::Target>) -> observe::Config {
+    let interval = plan.poll_interval();
+    observe::Config {
+        targets,
+        interval,
+        timeout: Ms::secs(2),
+        validators: validators(plan, keys),
+        depth: effects::finality_depth(plan),
+        initial_height: plan.network.initial_height,
+    }
+}
+
+/// Returns the node names by validator address, in upper-case hex.
+pub(crate) fn validators(plan: &Plan, keys: &ExternalKeys) -> BTreeMap<String, NodeName> {
+    if !plan.network.knows_keys() {
+        return BTreeMap::new();
+    }
+    let named = |node: &trialnet_model::Node| {
+        let key = validator_key(plan, keys, &node.name)?;
+        Some((key.address.to_uppercase(), node.name.clone()))
+    };
+    plan.network.nodes.iter().filter_map(named).collect()
+}

@@ -1,0 +1,337 @@
+//! The probe of link delays, which must not mistake a busy host for one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trialnet_model::Ms;
+use trialnet_model::evidence::Evidence;
+use trialnet_model::link::{LinkEvidence, LinkId};
+
+use super::links::{MAX_LINKS, endpoints_by_count};
+use super::{Attempts, ProbeFailure, Probed, Prober, SampleSize, median, sample_evenly};
+
+/// The total delay that consecutive slow attempts must add up to. Connections within one attempt are not independent,
+/// because a proxy that waits for CPU delays them all; but a busy host does not stall only the proxy for this long
+/// across attempts.
+const DELAY_SAMPLE_TIME: Ms = Ms(500);
+/// The minimum and maximum number of those attempts.
+const DELAY_ATTEMPTS: (usize, usize) = (3, 5);
+/// How many times slower than its baseline a connection over an undelayed link may be on a busy host. Each hop waits
+/// for CPU: over a link, the proxy (twice), the node and the prober; for the baseline, only the node and the prober.
+pub(super) const BASELINE_FACTOR: u64 = 4;
+/// The shortest delay that can be measured.
+pub(super) const MIN_MEASURABLE_DELAY: Ms = Ms(10);
+/// The slack added to 1.5 times the expected delay, and the number of attempts that must exceed that bound, with none
+/// below it, before the delay counts as stronger than requested.
+const DELAY_SLACK: Ms = Ms(50);
+const MIN_SLOW_ATTEMPTS: u32 = 4;
+/// The number of too-slow attempts after which the probe fails without waiting for its timeout.
+const MAX_SLOW_ATTEMPTS: u32 = 25;
+
+/// A delayed link, with the bounds of its one-way delay.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DelayedLink {
+    pub(crate) link: LinkId,
+    pub(crate) min: Ms,
+    pub(crate) max: Ms,
+}
+
+impl Prober {
+    /// Verifies the time to first byte: as requested on the delayed links, and short on the `spared` ones.
+    ///
+    /// A busy host also slows connections, so a slow sample counts only if its baseline was fast, and an excessive
+    /// delay only if every attempt shows it. One sample that is too fast resets the count. A quick check looks only for
+    /// those.
+    pub(crate) async fn verify_delay(
+        &self,
+        delays: &[DelayedLink],
+        spared: &[LinkId],
+        samples: SampleSize,
+        timeout: Ms,
+    ) -> Probed {
+        let (delays, spared) = (sample_evenly(delays, MAX_LINKS), sample_evenly(spared, MAX_LINKS));
+        let mut tracker = DelayTracker::new(delays, spared, |link| self.handshakes.contains_key(&link.to));
+        let Some((shortest, longest, round_trip)) = tracker.range() else {
+            return Ok(Vec::new());
+        };
+        let quick = samples == SampleSize::Quick;
+        let enough = if quick { 1 } else { delay_attempts(longest) };
+        // A second round trip, in case the node needs a handshake first.
+        let byte_timeout = Ms(2 * round_trip.0) + Ms::secs(1);
+        let mut attempts = Attempts::new(timeout + Ms(round_trip.0 * enough as u64));
+        loop {
+            let measured = self.probe_links(&tracker.links(), byte_timeout, true).await;
+            let measured = measured.map_err(ProbeFailure::from);
+            let Err(failure) = measured.and_then(|now| tracker.add_attempt(&now, enough)) else {
+                break;
+            };
+            let too_slow = !failure.collateral.is_empty();
+            // A busy host can make connections slower, but never faster.
+            if quick && (failure.mismatches == 0 || too_slow) {
+                break;
+            }
+            if too_slow && failure.mismatches >= MAX_SLOW_ATTEMPTS {
+                return Err(failure);
+            }
+            match attempts.retry(failure).await {
+                Ok(()) => {}
+                Err(failure) if failure.mismatches > 0 || tracker.slow < enough => return Err(failure),
+                Err(_) => break,
+            }
+        }
+        Ok(vec![Evidence::Delay {
+            median: median(&mut tracker.times),
+            connections: tracker.times.len(),
+            attempts: tracker.slow,
+            requested: (shortest, round_trip),
+        }])
+    }
+}
+
+/// Returns the number of attempts needed to verify delays, given the longest of them.
+fn delay_attempts(longest: Ms) -> usize {
+    let attempts = usize::try_from(DELAY_SAMPLE_TIME.0 / longest.0.max(1)).unwrap_or(DELAY_ATTEMPTS.1);
+    attempts.clamp(DELAY_ATTEMPTS.0, DELAY_ATTEMPTS.1)
+}
+
+/// Returns the first-byte times that are conclusive evidence of a delay. Each sample comes with its minimum expected
+/// time.
+///
+/// # Errors
+/// A connection was faster than its minimum.
+fn conclusive_delays<'a>(now: impl Iterator<Item = (&'a LinkEvidence, Ms)>) -> Result<Vec<Ms>, ProbeFailure> {
+    let mut times = Vec::new();
+    for (evidence, least) in now {
+        let (from, to) = (&evidence.link.to, &evidence.link.from);
+        let conclusive = least < MIN_MEASURABLE_DELAY
+            || evidence
+                .baseline
+                .is_some_and(|baseline| baseline.0 * BASELINE_FACTOR < least.0);
+        match evidence.first_byte {
+            Some(time) if time < least => {
+                return Err(ProbeFailure::mismatch(format!(
+                    "{time} from {from} to {to}, less than {least}"
+                )));
+            }
+            Some(time) if conclusive => times.push(time),
+            Some(_) | None => {}
+        }
+    }
+    Ok(times)
+}
+
+/// The accumulated latency measurements of a delay probe.
+struct DelayTracker {
+    delays: Vec<DelayedLink>,
+    /// The maximum time to first byte of each link: as much as its delay explains or, for other links, the shortest
+    /// delay.
+    bounds: BTreeMap<LinkId, Ms>,
+    /// The links that have met their bound.
+    within_bound: BTreeSet<LinkId>,
+    /// The links that exceeded their bound despite a fast baseline: the count and the last description.
+    late: BTreeMap<LinkId, (u32, String)>,
+    /// The number of attempts with a slow connection and a fast baseline, and the times of those connections.
+    slow: usize,
+    times: Vec<Ms>,
+    /// The number of consecutive attempts with a connection that was too fast.
+    too_fast: u32,
+}
+
+impl DelayTracker {
+    fn new(delays: Vec<DelayedLink>, spared: Vec<LinkId>, speaks_second: impl Fn(&LinkId) -> bool) -> Self {
+        let explained = |delay: &DelayedLink| {
+            // A round trip, plus one more trip if the node needs a handshake.
+            let trips = if speaks_second(&delay.link) { 3 } else { 2 };
+            (delay.link.clone(), Ms(delay.max.0 * trips * 3 / 2) + DELAY_SLACK)
+        };
+        let least = delays.iter().map(|delay| delay.min).min().unwrap_or_default();
+        let quick = |link| (link, least.max(Ms(2 * MIN_MEASURABLE_DELAY.0)));
+        let bounds = spared.into_iter().map(quick).chain(delays.iter().map(explained));
+        Self {
+            bounds: bounds.collect(),
+            delays,
+            within_bound: BTreeSet::new(),
+            late: BTreeMap::new(),
+            slow: 0,
+            times: Vec::new(),
+            too_fast: 0,
+        }
+    }
+
+    /// Returns the shortest and longest delay and the longest round trip; `None` if there are no delays.
+    fn range(&self) -> Option<(Ms, Ms, Ms)> {
+        let least = || self.delays.iter().map(|delay| delay.min);
+        let most = self.delays.iter().map(|delay| delay.max).max()?;
+        Some((least().min()?, least().max()?, Ms(most.0 * 2)))
+    }
+
+    /// Returns the links to probe: the delayed ones, and the others until they have proved fast.
+    fn links(&self) -> Vec<LinkId> {
+        let delayed = self.delays.iter().map(|delay| &delay.link);
+        let delayed: BTreeSet<&LinkId> = delayed.collect();
+        let all = self.bounds.keys();
+        let left = all.filter(|link| delayed.contains(link) || !self.within_bound.contains(*link));
+        left.cloned().collect()
+    }
+
+    /// Adds the results of one attempt.
+    ///
+    /// # Errors
+    /// The delays are not confirmed yet, or are contradicted.
+    fn add_attempt(&mut self, now: &[LinkEvidence], enough: usize) -> Result<(), ProbeFailure> {
+        for LinkEvidence {
+            link,
+            first_byte,
+            baseline,
+            ..
+        } in now
+        {
+            let Some(&bound) = self.bounds.get(link) else { continue };
+            if first_byte.is_some_and(|time| time <= bound) {
+                self.within_bound.insert(link.clone());
+            } else if baseline.is_some_and(|baseline| baseline.0 * BASELINE_FACTOR < bound.0) {
+                let time = first_byte.map_or_else(|| "no bytes".to_owned(), |time| time.to_string());
+                let text = format!(
+                    "{time} from {} to {}, but the delay explains at most {bound}",
+                    link.to, link.from
+                );
+                let late = self.late.entry(link.clone()).or_default();
+                *late = (late.0 + 1, text);
+            }
+        }
+        let least = |link: &LinkId| {
+            self.delays
+                .iter()
+                .find(|delay| delay.link == *link)
+                .map(|delay| delay.min)
+        };
+        let result = conclusive_delays(
+            now.iter()
+                .filter_map(|evidence| Some((evidence, least(&evidence.link)?))),
+        );
+        match result {
+            Err(failure) => {
+                (self.slow, self.times) = (0, Vec::new());
+                self.too_fast += 1;
+                return Err(ProbeFailure {
+                    mismatches: self.too_fast,
+                    ..failure
+                });
+            }
+            Ok(more) => {
+                self.too_fast = 0;
+                self.slow += usize::from(!more.is_empty());
+                self.times.extend(more);
+            }
+        }
+        if self.slow < enough {
+            return Err(ProbeFailure::inconclusive(format!(
+                "the host is too busy: the baseline was under a quarter of the delay in only {} of {enough} attempts",
+                self.slow
+            )));
+        }
+        let late = || self.late.iter().filter(|(link, _)| !self.within_bound.contains(*link));
+        let Some((_, (_, observed))) = late().next() else {
+            return Ok(());
+        };
+        let attempts = late().map(|(_, (attempts, _))| *attempts).max().unwrap_or(0);
+        Err(ProbeFailure {
+            observed: observed.clone(),
+            mismatches: if attempts < MIN_SLOW_ATTEMPTS { 0 } else { attempts },
+            collateral: endpoints_by_count(late().map(|(link, _)| link)),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trialnet_model::record::FaultState;
+
+    use super::super::links::tests::link_evidence;
+    use super::*;
+
+    #[test]
+    fn a_short_delay_needs_more_attempts() {
+        let attempts = [0, 40, 100, 300, 1000, 60_000].map(|longest| delay_attempts(Ms(longest)));
+        assert_eq!(attempts, [5, 5, 5, 3, 3, 3]);
+    }
+
+    #[test]
+    fn a_busy_host_is_not_a_delay() {
+        let result = |all: &[LinkEvidence]| conclusive_delays(all.iter().map(|one| (one, Ms(40))));
+        assert_eq!(
+            result(&[link_evidence(41, 1), link_evidence(90, 9)]),
+            Ok(vec![Ms(41), Ms(90)])
+        );
+        // A slow baseline makes the sample inconclusive.
+        assert_eq!(
+            result(&[link_evidence(41, 10), link_evidence(300, 250)]),
+            Ok(Vec::new())
+        );
+        let unknown = LinkEvidence {
+            baseline: None,
+            ..link_evidence(41, 0)
+        };
+        assert_eq!(result(&[unknown]), Ok(Vec::new()));
+        // A sample that is too fast disproves the delay, however busy the host is.
+        assert_eq!(
+            result(&[link_evidence(90, 1), link_evidence(39, 200)])
+                .unwrap_err()
+                .observed,
+            "39ms from b to a, less than 40ms"
+        );
+    }
+
+    fn link(from: &str, to: &str) -> LinkId {
+        LinkId {
+            from: from.to_owned(),
+            to: to.to_owned(),
+            port: "p2p".to_owned(),
+        }
+    }
+
+    /// Feeds attempts for one link with a 100 ms delay each way and one without, and returns the last result.
+    fn track_attempts(attempts: &[(u64, u64, u64)]) -> Result<(), ProbeFailure> {
+        let delay = DelayedLink {
+            link: link("a", "b"),
+            min: Ms(100),
+            max: Ms(100),
+        };
+        let mut tracker = DelayTracker::new(vec![delay], vec![link("b", "c")], |_| false);
+        let mut last = Err(ProbeFailure::inconclusive(""));
+        for &(slow, spared, baseline) in attempts {
+            let of = |link: LinkId, time| LinkEvidence {
+                link,
+                ..link_evidence(time, baseline)
+            };
+            last = tracker.add_attempt(&[of(link("a", "b"), slow), of(link("b", "c"), spared)], 3);
+        }
+        last
+    }
+
+    #[test]
+    fn a_delay_must_match_the_request() {
+        assert_eq!(track_attempts(&[(205, 1, 1); 3]), Ok(()));
+        assert_eq!(
+            track_attempts(&[(205, 1, 1); 2]).unwrap_err().mismatches,
+            0,
+            "not enough yet"
+        );
+        let weak = track_attempts(&[(205, 1, 1), (205, 1, 1), (80, 1, 1), (80, 1, 1)]).unwrap_err();
+        assert_eq!((weak.mismatches, weak.state()), (2, Some(FaultState::NoEffect)));
+        // Every attempt shows twice the delay, or a delay on an unaffected link.
+        for attempts in [[(410, 1, 1); 4], [(205, 205, 1); 4]] {
+            assert_eq!(track_attempts(&attempts[..3]).unwrap_err().state(), None);
+            let strong = track_attempts(&attempts).unwrap_err();
+            assert_eq!(strong.state(), Some(FaultState::ExceededScope), "{strong:?}");
+            assert!(strong.collateral.contains(&"b".to_owned()), "{strong:?}");
+            // One attempt within bounds is enough to pass.
+            let once = [&attempts[..], &[(205, 1, 1)]].concat();
+            assert_eq!(track_attempts(&once), Ok(()));
+        }
+        // If the baseline is slow too, the host is the cause.
+        assert_eq!(
+            track_attempts(&[(205, 1, 1), (205, 1, 1), (205, 1, 1), (900, 900, 500)]),
+            Ok(())
+        );
+    }
+}

@@ -1,0 +1,248 @@
+//! Probes of whether links deliver bytes.
+
+use std::collections::BTreeMap;
+
+use trialnet_model::error::InfraError;
+use trialnet_model::evidence::Evidence;
+use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions};
+use trialnet_model::{Ms, NodeName};
+
+use super::delay::{BASELINE_FACTOR, MIN_MEASURABLE_DELAY};
+use super::{Attempts, ProbeFailure, Probed, Prober, sample_evenly};
+
+/// The timeout for the first byte of a new connection over a link.
+const FIRST_BYTE_TIMEOUT: Ms = Ms(250);
+/// The first-byte timeout when retrying a link that should be open. A proxy may be waiting for CPU, whereas a cut link
+/// never delivers.
+const RETRY_BYTE_TIMEOUT: Ms = Ms(1000);
+/// The maximum number of links to probe, sampled at a fixed stride.
+pub(super) const MAX_LINKS: usize = 48;
+
+impl Prober {
+    /// Verifies that no bytes pass over these links, on new or open connections.
+    pub(crate) async fn verify_cut(&self, links: &[LinkId], timeout: Ms) -> Probed {
+        let links = sample_evenly(links, MAX_LINKS);
+        let (mut attempts, mut before) = (Attempts::new(timeout), None);
+        // Bytes in flight at the time of the cut may still arrive, so retry until the timeout.
+        loop {
+            let attempt = async {
+                let earlier = match before.take() {
+                    Some(earlier) => earlier,
+                    None => self.probe_links(&links, FIRST_BYTE_TIMEOUT, false).await?,
+                };
+                let now = before.insert(self.probe_links(&links, FIRST_BYTE_TIMEOUT, false).await?);
+                check_no_traffic(&earlier, now)?;
+                let open_connections = now.iter().flat_map(|link| &link.open).map(BTreeMap::len).sum();
+                Ok(Evidence::Cut {
+                    links: now.len(),
+                    open_connections,
+                    duration: FIRST_BYTE_TIMEOUT,
+                })
+            };
+            match attempt.await {
+                Ok(evidence) => return Ok(vec![evidence]),
+                Err(failure) => attempts.retry(failure).await?,
+            }
+        }
+    }
+
+    /// Verifies that a cut has not spread to these links. An inconclusive result is only noted.
+    pub(crate) async fn verify_spared(&self, links: &[LinkId], timeout: Ms) -> Probed {
+        let unbounded: Vec<_> = links.iter().map(|link| (link.clone(), Ms(0))).collect();
+        match self.count_open_links(&unbounded, timeout).await {
+            Ok((links, unchecked)) => Ok([Evidence::Spared { links }].into_iter().chain(unchecked).collect()),
+            Err(failure) if failure.mismatches == 0 => Ok(vec![Evidence::Unchecked {
+                links: links.len().min(MAX_LINKS),
+                reason: failure.observed,
+            }]),
+            Err(failure) => Err(ProbeFailure {
+                observed: format!("more links were cut than requested: {failure}"),
+                ..failure
+            }),
+        }
+    }
+
+    /// Verifies that a new connection over each link delivers its first byte in less than the given time. Times under
+    /// [`MIN_MEASURABLE_DELAY`] are not enforced. Links whose baseline connection also fails are ignored, unless all do.
+    pub(crate) async fn verify_open(&self, links: &[(LinkId, Ms)], timeout: Ms) -> Probed {
+        let (links, unchecked) = self.count_open_links(links, timeout).await?;
+        Ok([Evidence::Open { links }].into_iter().chain(unchecked).collect())
+    }
+
+    /// Probes links until they carry bytes. Returns how many did, and a note on those that could not be checked.
+    async fn count_open_links(
+        &self,
+        links: &[(LinkId, Ms)],
+        timeout: Ms,
+    ) -> Result<(usize, Option<Evidence>), ProbeFailure> {
+        let bounds: BTreeMap<LinkId, Ms> = sample_evenly(links, MAX_LINKS).into_iter().collect();
+        let is_slow = |evidence: &LinkEvidence| {
+            let bound = bounds
+                .get(&evidence.link)
+                .filter(|bound| **bound >= MIN_MEASURABLE_DELAY);
+            evidence
+                .first_byte
+                .is_none_or(|time| bound.is_some_and(|bound| time >= *bound))
+        };
+        let mut missing: Vec<LinkId> = bounds.keys().cloned().collect();
+        let (mut attempts, mut byte_timeout, mut late) = (Attempts::new(timeout), FIRST_BYTE_TIMEOUT, false);
+        let failure = loop {
+            let failure = match self.probe_links(&missing, byte_timeout, true).await {
+                Ok(mut slow) => {
+                    slow.retain(is_slow);
+                    missing = slow.iter().map(|evidence| evidence.link.clone()).collect();
+                    late = slow.iter().any(|evidence| evidence.first_byte.is_some());
+                    let Some(failure) = explain_slow_links(&slow) else {
+                        return Ok((bounds.len(), None));
+                    };
+                    failure
+                }
+                Err(error) => error.into(),
+            };
+            byte_timeout = RETRY_BYTE_TIMEOUT;
+            if let Err(failure) = attempts.retry(failure).await {
+                break failure;
+            }
+        };
+        // A busy host gets more time, but a link that stays slow does not count as healed.
+        if failure.mismatches > 0 || missing.len() == bounds.len() || late {
+            return Err(failure);
+        }
+        let unchecked = Evidence::Unchecked {
+            links: missing.len(),
+            reason: failure.observed,
+        };
+        Ok((bounds.len() - missing.len(), Some(unchecked)))
+    }
+
+    /// Opens a connection over each link and, with `baseline`, one that bypasses it.
+    pub(super) async fn probe_links(
+        &self,
+        links: &[LinkId],
+        timeout: Ms,
+        baseline: bool,
+    ) -> Result<Vec<LinkEvidence>, InfraError> {
+        let known = links.iter().filter_map(|link| self.handshakes.get_key_value(&link.to));
+        let handshakes = known.map(|(node, bytes)| (node.clone(), bytes.clone())).collect();
+        let options = LinkProbeOptions {
+            timeout,
+            baseline,
+            handshakes,
+        };
+        self.ops.links.probe_links(links, options).await
+    }
+}
+
+/// Returns the failure for links that should be open but were silent or late; `None` if there are none.
+fn explain_slow_links(slow: &[LinkEvidence]) -> Option<ProbeFailure> {
+    let describe = |LinkEvidence { link, first_byte, .. }: &LinkEvidence| match first_byte {
+        None => format!("no bytes from {} to {}", link.to, link.from),
+        Some(time) => format!("latency is still {time} from {} to {}", link.to, link.from),
+    };
+    let impaired = || slow.iter().filter(|evidence| is_caused_by_link(evidence));
+    Some(match impaired().next() {
+        Some(first) => ProbeFailure {
+            collateral: endpoints_by_count(impaired().map(|evidence| &evidence.link)),
+            ..ProbeFailure::mismatch(describe(first))
+        },
+        None => ProbeFailure::inconclusive(describe(slow.first()?) + ", but the baseline connection is barely better"),
+    })
+}
+
+/// Returns whether a late or missing byte is due to the link rather than the node or a busy host: the baseline was much
+/// faster.
+fn is_caused_by_link(
+    LinkEvidence {
+        first_byte, baseline, ..
+    }: &LinkEvidence,
+) -> bool {
+    baseline.is_some_and(|baseline| first_byte.is_none_or(|time| baseline.0 * BASELINE_FACTOR < time.0))
+}
+
+/// Returns the end nodes of these links, most frequent first.
+pub(super) fn endpoints_by_count<'a>(links: impl Iterator<Item = &'a LinkId>) -> Vec<NodeName> {
+    let mut counts = BTreeMap::<&NodeName, usize>::new();
+    for LinkId { from, to, .. } in links {
+        for end in [from, to] {
+            *counts.entry(end).or_default() += 1;
+        }
+    }
+    let mut ends: Vec<_> = counts.into_iter().collect();
+    ends.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    ends.into_iter().map(|(name, _)| name.clone()).collect()
+}
+
+/// Checks that no bytes were transferred between two probes of the same links.
+fn check_no_traffic(before: &[LinkEvidence], now: &[LinkEvidence]) -> Result<(), ProbeFailure> {
+    for (before, now) in before.iter().zip(now) {
+        let LinkId { from, to, .. } = &now.link;
+        let observed = if let Some(time) = now.first_byte {
+            format!("a new connection delivered a byte from {to} to {from} after {time}")
+        } else if let Some(bytes) = bytes_received(&before.open, &now.open) {
+            format!("{bytes} bytes moved from {to} to {from} on an open connection")
+        } else if let Some(bytes) = bytes_received(&before.accepted, &now.accepted) {
+            format!("{bytes} bytes moved from {from} to {to} on an open connection")
+        } else {
+            continue;
+        };
+        return Err(ProbeFailure::mismatch(observed));
+    }
+    Ok(())
+}
+
+/// Returns the growth of the first byte counter that has grown; `None` also if either reading is unknown. Connections
+/// are identified by their port.
+fn bytes_received(before: &Option<BTreeMap<u16, u64>>, now: &Option<BTreeMap<u16, u64>>) -> Option<u64> {
+    let before = before.as_ref()?;
+    let growth = |(port, bytes): (&u16, &u64)| bytes.saturating_sub(before.get(port).copied().unwrap_or(0));
+    now.as_ref()?.iter().map(growth).find(|bytes| *bytes > 0)
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    pub(crate) fn link_evidence(first_byte: u64, baseline: u64) -> LinkEvidence {
+        LinkEvidence {
+            link: LinkId {
+                from: "a".to_owned(),
+                to: "b".to_owned(),
+                port: "p2p".to_owned(),
+            },
+            first_byte: Some(Ms(first_byte)),
+            baseline: Some(Ms(baseline)),
+            open: None,
+            accepted: None,
+        }
+    }
+
+    #[test]
+    fn bytes_at_either_end_disprove_a_cut() {
+        let attempt = |open: u64, accepted: u64| LinkEvidence {
+            first_byte: None,
+            open: Some(BTreeMap::from([(1, open)])),
+            accepted: Some(BTreeMap::from([(2, accepted)])),
+            ..link_evidence(0, 0)
+        };
+        let before = [attempt(5, 7)];
+        assert_eq!(check_no_traffic(&before, &[attempt(5, 7)]), Ok(()));
+        assert_eq!(
+            check_no_traffic(&before, &[attempt(4, 7)]),
+            Ok(()),
+            "a new connection on the same port"
+        );
+        let result = |open, accepted| {
+            check_no_traffic(&before, &[attempt(open, accepted)])
+                .unwrap_err()
+                .observed
+        };
+        assert_eq!(result(6, 7), "1 bytes moved from b to a on an open connection");
+        assert_eq!(result(5, 10), "3 bytes moved from a to b on an open connection");
+    }
+
+    #[test]
+    fn a_busy_host_is_not_a_remaining_delay() {
+        assert!(is_caused_by_link(&link_evidence(90, 2)));
+        assert!(!is_caused_by_link(&link_evidence(90, 45)));
+    }
+}

@@ -1,0 +1,517 @@
+//! Probes of a node's processes, RPC, stressors, volume and cluster node.
+
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::evidence::{Evidence, RpcState};
+use trialnet_model::process::{ComponentState, NodeState, Replacement, RunState, StressEvidence, StressUsage};
+use trialnet_model::record::RpcFailure;
+use trialnet_model::volume::VolumeEvidence;
+use trialnet_model::{Ms, Stress, format_size, misbehave};
+
+use super::{Attempts, ProbeFailure, Probed, Prober, poll_probe, poll_until};
+
+/// The time without a response after which a node's RPC counts as unresponsive.
+const SHORT_RPC_TIMEOUT: Ms = Ms(400);
+/// The RPC timeout when a response or refusal is expected: a connection through the API server may be slow to open.
+const LONG_RPC_TIMEOUT: Ms = Ms(2000);
+/// How long a crash or a hang may take to show once the chain has reached its height.
+const MISBEHAVIOR_TIMEOUT: Ms = Ms::secs(10);
+
+/// The reason why an upgraded node is not up.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StartFailure {
+    #[error("{component} of {node} exited")]
+    Exited { node: String, component: String },
+    #[error(transparent)]
+    Unreachable(ProbeFailure),
+}
+
+impl Prober {
+    /// Verifies that a node's processes are gone and its RPC port is closed, or that the process of one component is
+    /// gone.
+    pub(crate) async fn verify_gone(&self, node: &str, component: Option<&str>, timeout: Ms) -> Probed {
+        poll_probe(timeout, || async {
+            let state = self.component_state(node, component).await?;
+            require_state(node, &state, RunState::Gone)?;
+            if component.is_some() {
+                return Ok(processes(node, &state, RunState::Gone, None));
+            }
+            match self.request_status(node, LONG_RPC_TIMEOUT).await {
+                Err((RpcFailure::Refused, _)) => Ok(processes(node, &state, RunState::Gone, Some(RpcState::Closed))),
+                // A busy host or a broken port-forward.
+                Err((_, detail)) => Err(ProbeFailure::inconclusive(format!(
+                    "its RPC port is not closed: {detail}"
+                ))),
+                Ok(_) => Err(ProbeFailure::mismatch("its RPC still responds")),
+            }
+        })
+        .await
+    }
+
+    /// Verifies a replacement since `before`. With `new_pod`, the pod must be new or gone; otherwise each component (or
+    /// the named one) must be in a new container or gone.
+    pub(crate) async fn verify_replaced(
+        &self,
+        node: &str,
+        before: &NodeState,
+        new_pod: bool,
+        component: Option<&str>,
+        timeout: Ms,
+    ) -> Probed {
+        poll_probe(timeout, || async {
+            let mut evidence = Vec::new();
+            for now in &self.component_state(node, component).await?.components {
+                let Some(old) = before.components.iter().find(|old| old.name == now.name) else {
+                    continue;
+                };
+                let replacement = replacement(old, now, new_pod).ok_or_else(|| {
+                    ProbeFailure::mismatch(format!("{} of {node} is still {}", now.name, describe_location(now)))
+                })?;
+                evidence.push(Evidence::Replaced {
+                    node: node.to_owned(),
+                    replacement,
+                });
+            }
+            evidence.dedup();
+            if evidence.is_empty() {
+                return Err(ProbeFailure::inconclusive(format!(
+                    "the state of the containers of {node} is unknown"
+                )));
+            }
+            Ok(evidence)
+        })
+        .await
+    }
+
+    /// Verifies the state of a fault's cluster nodes.
+    pub(crate) async fn verify_kube_nodes(&self, fault: &str, timeout: Ms) -> Probed {
+        poll_probe(timeout, || async {
+            match self.ops.cluster()?.probe_kube_nodes(fault).await {
+                Ok(states) => Ok(states.into_iter().map(Evidence::KubeNode).collect()),
+                Err(error) if matches!(error.code(), InfraCode::KubeNodeState | InfraCode::KubeNodeMissing) => {
+                    Err(ProbeFailure::mismatch(error.to_string()))
+                }
+                Err(error) => Err(error.into()),
+            }
+        })
+        .await
+    }
+
+    /// Verifies that a node does not respond, for any reason.
+    pub(crate) async fn verify_unreachable(&self, node: &str, timeout: Ms) -> Probed {
+        poll_probe(timeout, || async {
+            let Err((cause, detail)) = self.request_status(node, SHORT_RPC_TIMEOUT).await else {
+                return Err(ProbeFailure::mismatch(format!("{node} still responds")));
+            };
+            Ok(vec![Evidence::Unreachable {
+                node: node.to_owned(),
+                cause,
+                detail,
+            }])
+        })
+        .await
+    }
+
+    /// Verifies that a node's processes are paused and its RPC does not respond.
+    pub(crate) async fn verify_paused(&self, node: &str, timeout: Ms) -> Probed {
+        poll_probe(timeout, || async {
+            let state = self.ops.nodes.state(node).await?;
+            require_state(node, &state, RunState::Paused)?;
+            let rpc = match self.request_status(node, SHORT_RPC_TIMEOUT).await {
+                Err((RpcFailure::Timeout, _)) => RpcState::Silent(SHORT_RPC_TIMEOUT),
+                // It was paused before it began to listen.
+                Err((RpcFailure::Refused, _)) => RpcState::Closed,
+                Err((_, detail)) => {
+                    let observed = format!("its RPC failed with an error other than a timeout: {detail}");
+                    return Err(ProbeFailure::inconclusive(observed));
+                }
+                Ok(_) => return Err(ProbeFailure::mismatch("its RPC still responds")),
+            };
+            Ok(processes(node, &state, RunState::Paused, Some(rpc)))
+        })
+        .await
+    }
+
+    /// Verifies that no process of a node is paused.
+    pub(crate) async fn verify_resumed(&self, node: &str, timeout: Ms) -> Probed {
+        poll_probe(timeout, || async {
+            match find_in_state(&self.ops.nodes.state(node).await?, RunState::Paused) {
+                Some(paused) => Err(unexpected_state(node, paused)),
+                None => Ok(Vec::new()),
+            }
+        })
+        .await
+    }
+
+    /// Verifies a fault's stressor in each component of a node. A CPU-limited container may allocate memory or disk
+    /// space slowly, so the timeout restarts as long as usage keeps growing.
+    pub(crate) async fn verify_stress(&self, node: &str, fault: &str, requested: Stress, timeout: Ms) -> Probed {
+        let stressors = self.ops.stressors()?;
+        let (mut attempts, mut most, mut growing) = (Attempts::new(timeout), None, false);
+        loop {
+            let measured = stressors.probe_stress(node, fault).await.map_err(ProbeFailure::from);
+            let checked = measured.and_then(|measured| {
+                let progress = stress_progress(&measured, requested);
+                growing |= most.is_some_and(|most| progress > most);
+                most = most.max(Some(progress));
+                measured
+                    .iter()
+                    .map(|one| check_stress(node, one, requested))
+                    .collect::<Probed>()
+            });
+            let Err(failure) = checked else { return checked };
+            if let Err(failure) = attempts.retry(failure).await {
+                if !std::mem::take(&mut growing) {
+                    return Err(failure);
+                }
+                attempts = Attempts::new(timeout);
+            }
+        }
+    }
+
+    /// Verifies that a fault's stressors in a node have stopped.
+    pub(crate) async fn verify_stress_stopped(&self, node: &str, fault: &str, timeout: Ms) -> Probed {
+        poll_probe(timeout, || async {
+            let measured = self.ops.stressors()?.probe_stress(node, fault).await?;
+            let Some(StressEvidence { component, .. }) = measured.iter().find(|one| one.observed.is_some()) else {
+                return Ok(Vec::new());
+            };
+            Err(ProbeFailure::mismatch(format!(
+                "the stressor is still running in {component} of {node}"
+            )))
+        })
+        .await
+    }
+
+    /// Verifies that a node's volume is read-only or writable, by its mount flags and by creating a file.
+    pub(crate) async fn verify_volume(&self, node: &str, read_only: bool, timeout: Ms) -> Probed {
+        let check = |VolumeEvidence { component, observed }| {
+            if observed.read_only != read_only || observed.write_error.is_some() != read_only {
+                return Err(ProbeFailure::mismatch(format!(
+                    "the volume in {component} of {node} is mounted {}, and {}",
+                    if observed.read_only { "read-only" } else { "writable" },
+                    observed.write_error.as_deref().unwrap_or("a file can be created"),
+                )));
+            }
+            Ok(Evidence::Volume {
+                node: node.to_owned(),
+                component,
+                write_error: observed.write_error,
+            })
+        };
+        poll_probe(timeout, || async {
+            self.ops
+                .mounts()?
+                .probe_volume(node)
+                .await?
+                .into_iter()
+                .map(check)
+                .collect()
+        })
+        .await
+    }
+
+    /// Waits until all components of a node run and it responds. Calls `on_down` whenever a component is down.
+    pub(crate) async fn wait_for_rpc(&self, node: &str, timeout: Ms, on_down: impl Fn(&str)) -> Probed {
+        let attempt = || async {
+            let state = self.ops.nodes.state(node).await?;
+            if find_in_state(&state, RunState::Gone).is_some() {
+                on_down(node);
+            }
+            require_state(node, &state, RunState::Running)?;
+            self.read_version(node).await?;
+            Ok::<_, ProbeFailure>(processes(node, &state, RunState::Running, Some(RpcState::Responds)))
+        };
+        Ok(poll_until(timeout, attempt).await?)
+    }
+
+    /// Waits until a node runs in a later generation than `before` and responds. Returns the evidence and the version
+    /// that it reports.
+    pub(crate) async fn wait_for_restart(
+        &self,
+        node: &str,
+        before: &NodeState,
+        timeout: Ms,
+    ) -> Result<(Vec<Evidence>, String), StartFailure> {
+        let is_old = |now: &&ComponentState| {
+            let mut old = before.components.iter();
+            old.any(|old| old.name == now.name && now.generation <= old.generation)
+        };
+        let outcome = poll_until(timeout, || async {
+            let state = self.ops.nodes.state(node).await?;
+            if let Some(old) = state.components.iter().find(is_old) {
+                return Err(ProbeFailure::mismatch(format!(
+                    "{} of {node} is still generation {}",
+                    old.name, old.generation
+                )));
+            }
+            // It was started, so it must have exited on its own.
+            if let Some(exited) = find_in_state(&state, RunState::Gone) {
+                return Ok(Err(StartFailure::Exited {
+                    node: node.to_owned(),
+                    component: exited.name.clone(),
+                }));
+            }
+            let version = self.read_version(node).await?;
+            Ok(Ok((
+                processes(node, &state, RunState::Running, Some(RpcState::Responds)),
+                version,
+            )))
+        });
+        outcome.await.map_err(|error| StartFailure::Unreachable(error.into()))?
+    }
+
+    /// Returns the highest generation of a node's components.
+    pub(crate) async fn generation(&self, node: &str) -> Result<u32, InfraError> {
+        let components = self.ops.nodes.state(node).await?.components;
+        Ok(components
+            .iter()
+            .map(|component| component.generation)
+            .max()
+            .unwrap_or(0))
+    }
+
+    /// Waits for the height at which a devnode's misbehavior begins, and verifies it if it is immediately visible from
+    /// outside.
+    pub(crate) async fn verify_misbehavior(&self, node: &str, behavior: &str, timeout: Ms) -> Probed {
+        let begins = behavior
+            .split_once('@')
+            .and_then(|(_, height)| height.parse().ok())
+            .unwrap_or(0);
+        // Get the height from the other nodes, because this one may lie.
+        let height = poll_until(timeout, || async {
+            let mut highest = 0;
+            for (name, rpc) in &self.rpc {
+                if name != node
+                    && let Ok(Ok(status)) = tokio::time::timeout(SHORT_RPC_TIMEOUT.duration(), rpc.status()).await
+                {
+                    highest = highest.max(status.height);
+                }
+            }
+            if highest < begins {
+                return Err(ProbeFailure::mismatch(format!(
+                    "the chain is at height {highest}, and the misbehavior begins at {begins}"
+                )));
+            }
+            Ok(highest)
+        })
+        .await?;
+        let hangs = || async {
+            match self.request_status(node, SHORT_RPC_TIMEOUT).await {
+                Err((cause @ RpcFailure::Timeout, detail)) => Ok(vec![Evidence::Unreachable {
+                    node: node.to_owned(),
+                    cause,
+                    detail,
+                }]),
+                Err((_, detail)) => Err(ProbeFailure::inconclusive(detail)),
+                Ok(_) => Err(ProbeFailure::mismatch("its RPC still responds")),
+            }
+        };
+        match misbehave::name_in(behavior) {
+            "crash" => self.verify_gone(node, None, MISBEHAVIOR_TIMEOUT).await,
+            "hang" => poll_probe(MISBEHAVIOR_TIMEOUT, hangs).await,
+            // The judge detects the other misbehaviors; a probe can only confirm that the command was accepted.
+            _ => Ok(vec![Evidence::Misbehaving {
+                node: node.to_owned(),
+                behavior: behavior.to_owned(),
+                height,
+            }]),
+        }
+    }
+
+    /// Returns the state of all components of a node, or of the named one.
+    async fn component_state(&self, node: &str, component: Option<&str>) -> Result<NodeState, ProbeFailure> {
+        let mut state = self.ops.nodes.state(node).await?;
+        if let Some(name) = component {
+            state.components.retain(|component| component.name == name);
+            if state.components.is_empty() {
+                return Err(ProbeFailure::mismatch(format!("{node} has no component {name}")));
+            }
+        }
+        Ok(state)
+    }
+
+    /// Returns the version that a node reports. The failure distinguishes an invalid response from no response.
+    async fn read_version(&self, node: &str) -> Result<String, ProbeFailure> {
+        self.request_status(node, LONG_RPC_TIMEOUT)
+            .await
+            .map_err(|(cause, detail)| {
+                ProbeFailure::mismatch(match cause {
+                    RpcFailure::InvalidResponse => format!("its RPC response is invalid: {detail}"),
+                    _ => format!("its RPC does not respond: {detail}"),
+                })
+            })
+    }
+
+    /// Requests a node's status over a new connection, and returns its version.
+    async fn request_status(&self, node: &str, timeout: Ms) -> Result<String, (RpcFailure, String)> {
+        let Some(rpc) = self.rpc.get(node) else {
+            return Err((RpcFailure::InvalidResponse, format!("{node} has no RPC address")));
+        };
+        // If the node is behind a port-forward, the client knows whether that was open.
+        let status = rpc.with_fresh_connections(timeout).status().await;
+        status.map(|status| status.version).map_err(|error| error.to_failure())
+    }
+}
+
+fn find_in_state(state: &NodeState, run: RunState) -> Option<&ComponentState> {
+    state.components.iter().find(|component| component.run == run)
+}
+
+/// Checks that all components are in the state `run`.
+fn require_state(node: &str, state: &NodeState, run: RunState) -> Result<(), ProbeFailure> {
+    let other = state.components.iter().find(|component| component.run != run);
+    other.map_or(Ok(()), |other| Err(unexpected_state(node, other)))
+}
+
+fn unexpected_state(node: &str, ComponentState { name, pid, run, .. }: &ComponentState) -> ProbeFailure {
+    let pid = pid.map(|pid| format!(", pid {pid}")).unwrap_or_default();
+    ProbeFailure::mismatch(match run {
+        RunState::Gone => format!("{name} of {node} is down"),
+        RunState::Running | RunState::Paused => format!("{name} of {node} is still {run}{pid}"),
+    })
+}
+
+fn processes(
+    node: &str,
+    NodeState { components }: &NodeState,
+    state: RunState,
+    rpc: Option<RpcState>,
+) -> Vec<Evidence> {
+    vec![Evidence::Processes {
+        node: node.to_owned(),
+        components: components.iter().map(|component| component.name.clone()).collect(),
+        pids: components.iter().filter_map(|component| component.pid).collect(),
+        state,
+        rpc,
+    }]
+}
+
+/// Returns a stressor's progress: one unit per MiB and per percent of the volume, capped at the requested amounts.
+fn stress_progress(observed: &[StressEvidence], requested: Stress) -> u64 {
+    let percent = requested.fill.map_or(0, |fill| fill.percent);
+    let steps =
+        |observed: StressUsage| (observed.memory.min(requested.memory) >> 20) + u64::from(observed.full.min(percent));
+    observed
+        .iter()
+        .filter_map(|evidence| evidence.observed)
+        .map(steps)
+        .sum()
+}
+
+/// Checks that the measured usage of a stressor is as requested.
+fn check_stress(
+    node: &str,
+    StressEvidence { component, observed }: &StressEvidence,
+    requested: Stress,
+) -> Result<Evidence, ProbeFailure> {
+    let mismatch = |observed: String| Err(ProbeFailure::mismatch(format!("{observed} in {component} of {node}")));
+    let Some(usage) = *observed else {
+        return mismatch("no stressor is running".to_owned());
+    };
+    if usage.busy < requested.cpu {
+        return mismatch(format!("{} of {} threads are runnable", usage.busy, requested.cpu));
+    }
+    if requested.cpu > 0 && usage.used == Ms(0) {
+        let observed = format!(
+            "the stressor got no CPU time for {} in {component} of {node}",
+            usage.took
+        );
+        return Err(ProbeFailure::inconclusive(observed));
+    }
+    // The kernel's per-CPU memory counters are updated lazily.
+    if usage.memory + (512 << 10) < requested.memory {
+        return mismatch(format!(
+            "{} of {} allocated",
+            format_size(usage.memory),
+            format_size(requested.memory)
+        ));
+    }
+    if let Some(fill) = requested.fill.filter(|fill| usage.full < fill.percent) {
+        return mismatch(format!(
+            "the volume is {} % full instead of {} %",
+            usage.full, fill.percent
+        ));
+    }
+    Ok(Evidence::Stress {
+        node: node.to_owned(),
+        component: component.clone(),
+        requested,
+        usage,
+    })
+}
+
+/// Returns how a component's pod or, unless `new_pod` is required, its container was replaced.
+fn replacement(before: &ComponentState, now: &ComponentState, new_pod: bool) -> Option<Replacement> {
+    match (&before.container, &now.container) {
+        (Some(old), Some(new)) if old.pod_uid != new.pod_uid => Some(Replacement::PodReplaced {
+            old: old.pod_uid.clone(),
+            new: new.pod_uid.clone(),
+        }),
+        (Some(old), None) => Some(Replacement::PodDeleted {
+            old: old.pod_uid.clone(),
+        }),
+        _ if new_pod => None,
+        (Some(old), Some(new)) if old.container_id != new.container_id || old.restarts < new.restarts => {
+            Some(Replacement::ContainerRestarted { restarts: new.restarts })
+        }
+        _ => (now.run == RunState::Gone).then_some(Replacement::ContainerExited),
+    }
+}
+
+/// Describes a component's pod and container.
+fn describe_location(component: &ComponentState) -> String {
+    let Some(identity) = &component.container else {
+        return "not in a pod".to_owned();
+    };
+    let id = identity.container_id.rsplit('/').next().unwrap_or_default();
+    format!(
+        "in pod {}, container {id:.12}, {} restarts",
+        identity.pod_uid, identity.restarts
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stress_must_reach_the_requested_usage() {
+        let check = |observed| {
+            let evidence = StressEvidence {
+                component: "core".to_owned(),
+                observed,
+            };
+            let requested = Stress {
+                fill: None,
+                drops: false,
+                cpu: 2,
+                memory: 3 << 20,
+            };
+            check_stress("a", &evidence, requested)
+        };
+        let good = StressUsage {
+            full: 0,
+            busy: 2,
+            used: Ms(390),
+            took: Ms(300),
+            memory: 5 << 20,
+        };
+        assert_eq!(
+            check(Some(good)).unwrap().to_string(),
+            "2 threads used 1.3 CPUs and 5 MiB allocated in core of a"
+        );
+        assert_eq!(check(None).unwrap_err().observed, "no stressor is running in core of a");
+        let idle = check(Some(StressUsage { busy: 1, ..good })).unwrap_err();
+        assert_eq!(idle.observed, "1 of 2 threads are runnable in core of a");
+        let starved = check(Some(StressUsage { used: Ms(0), ..good })).unwrap_err();
+        assert!(
+            starved.observed.contains("no CPU time for 300ms") && starved.mismatches == 0,
+            "{starved:?}"
+        );
+        let small = check(Some(StressUsage {
+            memory: 2 << 20,
+            ..good
+        }));
+        assert_eq!(small.unwrap_err().observed, "2 MiB of 3 MiB allocated in core of a");
+    }
+}

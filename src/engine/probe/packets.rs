@@ -1,0 +1,439 @@
+//! Probes of packet loss and rate limits.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::evidence::{Evidence, format_permille};
+use trialnet_model::link::{
+    DATAGRAM_HEADERS, PacketEvidence, PacketShape, ProbeBurst, TYPICAL_MTU, rate_burst, rate_queue,
+};
+use trialnet_model::sync::lock;
+use trialnet_model::{Ms, format_rate};
+
+use super::{Attempts, ProbeFailure, Probed, Prober, SampleSize, median, poll_probe, sample_evenly};
+
+/// The minimum and maximum number of datagrams per pair of nodes.
+const DATAGRAMS: (u32, u32) = (1000, 4000);
+/// The number of datagrams in a quick sample.
+const QUICK_DATAGRAMS: u32 = 200;
+/// The maximum number of pairs to probe for packet loss.
+const MAX_LOSS_PAIRS: usize = 24;
+/// The duration of a burst that is retried because a faster one could not be counted.
+const SLOW_BURST_TIME: Ms = Ms(2000);
+/// The maximum number of pairs to probe for a rate limit, which needs more and larger datagrams.
+const MAX_RATE_PAIRS: usize = 4;
+/// The duration of a rate probe, and its volume as a multiple of what the limit allows.
+const FLOOD_TIME: Ms = Ms(1000);
+const FLOOD_FACTOR: u64 = 6;
+
+impl Prober {
+    /// Verifies the packet loss in each direction. Other faults may start or end meanwhile, so the rules from both
+    /// before and after the probe are allowed.
+    pub(crate) async fn verify_loss(&self, flows: &[PacketShape], samples: SampleSize, timeout: Ms) -> Probed {
+        let count = match samples {
+            SampleSize::Full => flows.iter().map(|flow| datagram_count(flow.loss)).max().unwrap_or(0),
+            SampleSize::Quick => QUICK_DATAGRAMS,
+        };
+        let sample = |keep: &dyn Fn(f64) -> bool| {
+            sample_flows(flows, MAX_LOSS_PAIRS / 2, |flow| flow.rate.is_none() && keep(flow.loss))
+        };
+        let is_measurable = |loss| samples == SampleSize::Full || loss > tolerance(loss, count);
+        let chosen = [
+            sample(&|loss| loss > 0.0 && is_measurable(loss)),
+            sample(&|loss| loss <= 0.0),
+        ]
+        .concat();
+        if chosen.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (mut attempts, mut burst) = (
+            Attempts::new(timeout),
+            ProbeBurst {
+                count,
+                size: 0,
+                spread: None,
+            },
+        );
+        loop {
+            let failure = match self.send_burst(&chosen, burst).await {
+                Ok(results) => match check_loss(count, &results) {
+                    Ok(evidence) => return Ok(evidence),
+                    Err(failure) => failure,
+                },
+                Err(error) => {
+                    if error.code() == InfraCode::Prober {
+                        burst.spread = Some(SLOW_BURST_TIME);
+                    }
+                    error.into()
+                }
+            };
+            attempts.retry(failure).await?;
+        }
+    }
+
+    /// Verifies that throughput on rate-limited flows is at most the limit and at least an eighth of it, since the
+    /// chain uses a share too. The rules from both before and after the probe are allowed.
+    pub(crate) async fn verify_rate_limit(&self, flows: &[PacketShape], timeout: Ms) -> Probed {
+        let chosen = sample_flows(flows, MAX_RATE_PAIRS, |flow| flow.rate.is_some());
+        let Some(limit) = chosen.iter().filter_map(|flow| flow.rate).max() else {
+            return Ok(Vec::new());
+        };
+        let burst = flood(limit);
+        poll_probe(timeout, || async {
+            let mut rates = Vec::new();
+            for (range, evidence) in &self.send_burst(&chosen, burst).await? {
+                rates.push(check_rate(evidence, burst, range)?);
+            }
+            Ok(vec![Evidence::Throttled {
+                median: median(&mut rates),
+                directions: rates.len(),
+                limit,
+            }])
+        })
+        .await
+    }
+
+    /// Verifies that throughput on unimpaired flows exceeds a former limit.
+    pub(crate) async fn verify_unthrottled(&self, flows: &[PacketShape], limit: u64, timeout: Ms) -> Probed {
+        let chosen = sample_flows(flows, MAX_RATE_PAIRS, |flow| flow.rate.is_none() && flow.loss <= 0.0);
+        if chosen.is_empty() {
+            return Ok(Vec::new());
+        }
+        let burst = flood(limit);
+        poll_probe(timeout, || async {
+            let mut rates = Vec::new();
+            for (range, evidence) in &self.send_burst(&chosen, burst).await? {
+                // Another fault may have added a rate limit or packet loss meanwhile.
+                if range.rate.0.is_none() && range.loss.1 <= 0.0 {
+                    rates.push(check_rate_exceeds(limit, evidence, burst)?);
+                }
+            }
+            Ok(vec![Evidence::Unthrottled {
+                median: median(&mut rates),
+                directions: rates.len(),
+                limit,
+            }])
+        })
+        .await
+    }
+
+    /// Sends a burst over each flow, and returns the results with the range of rules that may have applied.
+    async fn send_burst(
+        &self,
+        flows: &[PacketShape],
+        burst: ProbeBurst,
+    ) -> Result<Vec<(FlowRange, PacketEvidence)>, InfraError> {
+        let pairs: Vec<_> = flows.iter().map(|flow| (flow.from.clone(), flow.to.clone())).collect();
+        let mut rules = self.rules.candidates();
+        let results = self.ops.links.probe_packets(&pairs, burst).await?;
+        rules.extend(self.rules.candidates());
+        Ok(flows.iter().map(|flow| flow_range(&rules, flow)).zip(results).collect())
+    }
+}
+
+/// Samples at most `most` of the flows that match.
+fn sample_flows(flows: &[PacketShape], most: usize, keep: impl Fn(&PacketShape) -> bool) -> Vec<PacketShape> {
+    let matching: Vec<PacketShape> = flows.iter().filter(|flow| keep(flow)).cloned().collect();
+    sample_evenly(&matching, most)
+}
+
+/// The packet rules that may be in force, for probes that overlap a change.
+#[derive(Debug, Default)]
+pub(crate) struct ActiveRules(Mutex<Vec<Vec<PacketShape>>>);
+
+impl ActiveRules {
+    /// Registers new rules. Until the update is committed, either the old or the new rules may apply.
+    pub(crate) fn begin_update(&self, shapes: Vec<PacketShape>) {
+        lock(&self.0).push(shapes);
+    }
+
+    /// Marks the latest rules as the only ones in force.
+    pub(crate) fn commit_update(&self) {
+        let mut all = lock(&self.0);
+        let before = all.len().saturating_sub(1);
+        all.drain(..before);
+    }
+
+    /// Returns all rule sets that may be in force.
+    fn candidates(&self) -> Vec<Vec<PacketShape>> {
+        lock(&self.0).clone()
+    }
+}
+
+/// The minimum and maximum loss and rate limit (`None`: unlimited) that may have applied from one node to another.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct FlowRange {
+    loss: (f64, f64),
+    rate: (Option<u64>, Option<u64>),
+}
+
+fn flow_range<'a>(
+    states: impl IntoIterator<Item = &'a Vec<PacketShape>>,
+    PacketShape { from, to, .. }: &PacketShape,
+) -> FlowRange {
+    let of = |shapes: &Vec<PacketShape>| {
+        let shape = shapes.iter().find(|shape| (&shape.from, &shape.to) == (from, to));
+        let (loss, rate) = shape.map_or((0.0, None), |shape| (shape.loss, shape.rate));
+        FlowRange {
+            loss: (loss, loss),
+            rate: (rate, rate),
+        }
+    };
+    // Unlimited ranks above any limit.
+    let most = |rate: &Option<u64>| rate.unwrap_or(u64::MAX);
+    let all = states.into_iter().map(of);
+    all.reduce(|one, other| FlowRange {
+        loss: (one.loss.0.min(other.loss.0), one.loss.1.max(other.loss.1)),
+        rate: (
+            std::cmp::min_by_key(one.rate.0, other.rate.0, most),
+            std::cmp::max_by_key(one.rate.1, other.rate.1, most),
+        ),
+    })
+    .unwrap_or_default()
+}
+
+/// Returns the allowed difference between observed and requested loss. For n packets with loss probability p, the
+/// observed share has the standard deviation √(p(1−p)/n), and deviates by more than 4.5 of those once in 150,000
+/// attempts. One more packet is allowed for loss on the hosts.
+fn tolerance(loss: f64, count: u32) -> f64 {
+    let count = f64::from(count);
+    4.5 * (loss * (1.0 - loss) / count).sqrt() + 1.0 / count
+}
+
+/// Returns the number of packets needed to distinguish this loss from none: with n = 40/p the tolerance is at most 0.74
+/// p.
+fn datagram_count(loss: f64) -> u32 {
+    let needed = (DATAGRAMS.0..=DATAGRAMS.1).find(|count| f64::from(*count) * loss >= 40.0);
+    if loss > 0.0 {
+        needed.unwrap_or(DATAGRAMS.1)
+    } else {
+        DATAGRAMS.0
+    }
+}
+
+/// Checks the share of lost packets in each direction, and returns its mean for each requested loss.
+fn check_loss(packets: u32, results: &[(FlowRange, PacketEvidence)]) -> Probed {
+    let mut by_request = BTreeMap::<_, Vec<f64>>::new();
+    // Drops by a rate limit cannot be distinguished from packet loss.
+    for (range, evidence) in results.iter().filter(|(range, _)| range.rate.0.is_none()) {
+        let PacketEvidence { from, to, sent, .. } = evidence;
+        let share = 1.0 - f64::from(evidence.received) / f64::from((*sent).max(1));
+        let (least, most) = range.loss;
+        let requested = (permille(least), permille(most));
+        let (below, above) = (tolerance(least, *sent), tolerance(most, *sent));
+        if share < least - below || share > most + above {
+            return Err(ProbeFailure::mismatch(format!(
+                "{:.1} % of {sent} packets from {from} to {to} were lost, but {} (± {:.1}) was requested",
+                share * 100.0,
+                format_permille(requested),
+                below.max(above) * 100.0,
+            )));
+        }
+        by_request.entry(requested).or_default().push(share);
+    }
+    let summarize = |(requested_permille, shares): (_, Vec<f64>)| Evidence::Loss {
+        packets,
+        directions: shares.len(),
+        lost_permille: permille(shares.iter().sum::<f64>() / shares.len() as f64),
+        requested_permille,
+    };
+    Ok(by_request.into_iter().map(summarize).collect())
+}
+
+fn permille(share: f64) -> u32 {
+    (share * 1000.0).round() as u32
+}
+
+/// Returns a burst several times larger than the rate, queue and burst size of this limit allow. Its datagrams are
+/// small enough not to be fragmented.
+fn flood(rate: u64) -> ProbeBurst {
+    let size = if rate < 1_000_000 { 300 } else { 1200 };
+    let passes = rate_burst(rate) + rate_queue(rate) * TYPICAL_MTU + rate / 8 * FLOOD_TIME.0 / 1000;
+    let count = FLOOD_FACTOR * passes / u64::from(size + DATAGRAM_HEADERS);
+    ProbeBurst {
+        count: u32::try_from(count).unwrap_or(u32::MAX),
+        size,
+        spread: Some(FLOOD_TIME),
+    }
+}
+
+/// Returns the bytes that were sent and received, and the number that a rate limit lets pass until they were counted.
+fn volumes(evidence: &PacketEvidence, burst: ProbeBurst, limit: u64) -> (u64, u64, u64) {
+    let bytes = |count: u32| u64::from(count) * u64::from(burst.size + DATAGRAM_HEADERS);
+    (
+        bytes(evidence.sent),
+        bytes(evidence.received),
+        rate_burst(limit) + limit / 8 * evidence.counted.0 / 1000,
+    )
+}
+
+/// Returns the measured throughput in bits per second.
+///
+/// # Errors
+/// It exceeds the limit or is below an eighth of it; or too little was sent to be conclusive.
+fn check_rate(evidence: &PacketEvidence, burst: ProbeBurst, range: &FlowRange) -> Result<u64, ProbeFailure> {
+    let PacketEvidence {
+        from,
+        to,
+        counted,
+        took,
+        ..
+    } = evidence;
+    let (sent, received, allowed) = volumes(evidence, burst, range.rate.1.unwrap_or(0));
+    let arrived = format!("{received} of {sent} bytes from {from} to {to} arrived within {counted}");
+    if let Some(limit) = range.rate.1 {
+        if sent * 2 < allowed * 3 {
+            return Err(ProbeFailure::inconclusive(format!(
+                "only {sent} bytes were sent from {from} to {to} in {counted}, and the limit allows {allowed}: the \
+                 host is too busy"
+            )));
+        }
+        if received * 10 > allowed * 11 {
+            return Err(ProbeFailure::mismatch(format!(
+                "{arrived}, but only {allowed} may pass at {}",
+                format_rate(limit)
+            )));
+        }
+    }
+    let least = range.rate.0.map_or(sent, |rate| sent.min(rate / 8 * took.0 / 1000));
+    // With packet loss as well, there is no lower bound.
+    if range.loss.1 == 0.0 && received * 8 < least {
+        return Err(ProbeFailure::mismatch(format!(
+            "{arrived}, but at least {} should have",
+            least / 8
+        )));
+    }
+    Ok(received * 8 * 1000 / took.0.max(1))
+}
+
+/// Returns the measured throughput in bits per second.
+///
+/// # Errors
+/// It does not exceed the former `limit`; or the host was too slow for a conclusive result.
+fn check_rate_exceeds(limit: u64, evidence: &PacketEvidence, burst: ProbeBurst) -> Result<u64, ProbeFailure> {
+    let PacketEvidence { from, to, counted, .. } = evidence;
+    let (sent, received, allowed) = volumes(evidence, burst, limit);
+    if received * 10 > allowed * 11 {
+        return Ok(received * 8 * 1000 / counted.0.max(1));
+    }
+    let observed = format!(
+        "{received} of {sent} bytes from {from} to {to} arrived within {counted}, no more than the {allowed} allowed \
+         at {}",
+        format_rate(limit)
+    );
+    Err(if sent * 2 < allowed * 3 {
+        ProbeFailure::inconclusive(format!("{observed}: the host is too busy"))
+    } else {
+        ProbeFailure::mismatch(observed)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_and_new_rules_are_allowed_during_an_update() {
+        let shape = |loss| PacketShape {
+            from: "a".to_owned(),
+            to: "b".to_owned(),
+            loss,
+            rate: None,
+        };
+        let pair = |from: &str, to: &str| PacketShape {
+            from: from.to_owned(),
+            to: to.to_owned(),
+            loss: 0.3,
+            rate: None,
+        };
+        let range = |states: &[Vec<PacketShape>], pair: &PacketShape| flow_range(states, pair).loss;
+        let rules = ActiveRules::default();
+        assert_eq!(range(&rules.candidates(), &pair("a", "b")), (0.0, 0.0));
+        rules.begin_update(vec![shape(0.3)]);
+        rules.commit_update();
+        assert_eq!(range(&rules.candidates(), &pair("a", "b")), (0.3, 0.3));
+        let before = rules.candidates();
+        rules.begin_update(vec![shape(0.5)]);
+        assert_eq!(range(&rules.candidates(), &pair("a", "b")), (0.3, 0.5));
+        rules.commit_update();
+        assert_eq!(range(&rules.candidates(), &pair("a", "b")), (0.5, 0.5));
+        rules.begin_update(Vec::new());
+        rules.commit_update();
+        assert_eq!(
+            range(&[before.clone(), rules.candidates()].concat(), &pair("a", "b")),
+            (0.0, 0.3)
+        );
+        assert_eq!(range(&before, &pair("b", "a")), (0.0, 0.0));
+    }
+
+    #[test]
+    fn a_rate_limit_is_distinguished_from_none_and_from_a_busy_host() {
+        let rate = 1_000_000;
+        let burst = flood(rate);
+        let whole = u64::from(burst.size + DATAGRAM_HEADERS);
+        let observed = |received: u64, counted: u64| PacketEvidence {
+            from: "a".to_owned(),
+            to: "b".to_owned(),
+            sent: burst.count,
+            received: u32::try_from(received / whole).unwrap(),
+            took: FLOOD_TIME,
+            counted: Ms(counted),
+        };
+        let range = FlowRange {
+            rate: (Some(rate), Some(rate)),
+            ..FlowRange::default()
+        };
+        let result = |received, counted| check_rate(&observed(received, counted), burst, &range);
+        let good = result(125_000, 1100).unwrap();
+        assert!((980_000..=1_000_000).contains(&good), "{good}");
+        let more = result(u64::from(burst.count) * whole, 1100).unwrap_err();
+        assert!(
+            more.observed.contains("may pass at 1mbit") && more.mismatches == 1,
+            "{more:?}"
+        );
+        assert!(result(10_000, 1100).unwrap_err().observed.contains("should have"));
+        let busy = result(125_000, 8000).unwrap_err();
+        assert!(busy.observed.contains("too busy") && busy.mismatches == 0, "{busy:?}");
+        // If the limit may have ended meanwhile, there is no upper bound.
+        let ending = FlowRange {
+            rate: (Some(rate), None),
+            ..range
+        };
+        check_rate(&observed(300_000, 1100), burst, &ending).unwrap();
+        let lossy = FlowRange {
+            loss: (0.0, 0.9),
+            ..range
+        };
+        check_rate(&observed(10_000, 1100), burst, &lossy).unwrap();
+    }
+
+    #[test]
+    fn a_flood_exceeds_the_rate_and_the_queue() {
+        for rate in [100_000, 999_000, 1_000_000, 100_000_000] {
+            let ProbeBurst { count, size, .. } = flood(rate);
+            let sent = u64::from(count) * u64::from(size + DATAGRAM_HEADERS);
+            assert!(sent > 2 * (rate / 8 + rate_queue(rate) * TYPICAL_MTU), "{rate}: {sent}");
+            assert!(count > 200, "{rate}: {count}");
+        }
+    }
+
+    #[test]
+    fn the_datagram_count_distinguishes_every_loss_from_none() {
+        for percent in 1..=90 {
+            let loss = f64::from(percent) / 100.0;
+            let count = datagram_count(loss);
+            assert!((1000..=4000).contains(&count), "{percent}: {count}");
+            assert!(
+                loss > tolerance(loss, count),
+                "{percent} % of {count} is within the tolerance of no loss"
+            );
+            assert!(
+                tolerance(0.0, count) < loss - tolerance(loss, count),
+                "{percent}: no loss could pass for this loss"
+            );
+        }
+        assert_eq!((datagram_count(0.0), datagram_count(1.0)), (1000, 1000));
+        assert!(tolerance(1.0, 1000) < 0.002);
+    }
+}

@@ -1,0 +1,42 @@
+//! Runs the `[chaos]` schedule concurrently with the steps.
+
+use tokio::time::Instant;
+use trialnet_model::ScheduledFault;
+use trialnet_model::record::FaultState;
+
+use crate::faults::Outcome;
+use crate::network::Network;
+
+impl Network {
+    /// Injects each fault at its time, counted from now, and returns when the last one has ended.
+    ///
+    /// Faults are injected one at a time, so that each is verified before the next changes the state. Restarts, which
+    /// end only when the node responds again, run concurrently. A fault that exceeds the fault budget is skipped, and
+    /// the reason is recorded.
+    pub(crate) async fn run_chaos(&self) {
+        let Some(chaos) = &self.plan.chaos else { return };
+        let (ready, mut restarts) = (Instant::now(), Vec::new());
+        for ScheduledFault { at, fault } in &chaos.schedule {
+            tokio::time::sleep_until(ready + at.duration()).await;
+            let (id, targets) = (fault.id.clone(), fault.targets.nodes().to_vec());
+            if let Some(reason) = self.engine.query(move |judge| judge.budget_conflict(&id)).await {
+                self.engine
+                    .record_fault(&fault.id, FaultState::Skipped, &targets, reason);
+            } else if fault.impact().restarts {
+                restarts.push(self.faults.inject(fault.clone(), targets));
+            } else {
+                wait_for_injection(self.faults.inject(fault.clone(), targets)).await;
+            }
+        }
+        for restart in restarts {
+            wait_for_injection(restart).await;
+        }
+        self.engine.wait_for(|judge| judge.is_chaos_idle().then_some(())).await;
+    }
+}
+
+/// Waits for an injection that no step waits for, and returns whether it succeeded. The fault controller records
+/// failures.
+pub(super) async fn wait_for_injection(injection: Outcome) -> bool {
+    injection.await.inspect_err(|error| tracing::warn!("{error}")).is_ok()
+}

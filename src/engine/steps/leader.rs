@@ -1,0 +1,107 @@
+//! Resolves `pick = "leader"` to the current proposer.
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use trialnet_chain::rpc::{Leader, Rpc, RpcError};
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::sync::lock;
+use trialnet_model::{Fault, LEADER_TIMEOUT, Ms, NodeName, Targets};
+
+use crate::network::Network;
+use crate::prepare::validators;
+use crate::probe::poll_until;
+
+/// The timeout for querying a node for the proposer; short, because the proposer changes quickly.
+const PROPOSER_TIMEOUT: Ms = Ms(500);
+
+/// The reason why the current proposer cannot be the target.
+#[derive(Debug, thiserror::Error)]
+enum LeaderError {
+    #[error("no node reported the proposer in time")]
+    Unknown,
+    #[error(transparent)]
+    Rpc(RpcError),
+    #[error("the proposer is {0}, which is not one of {1}")]
+    NotEligible(NodeName, String),
+}
+
+impl Network {
+    /// Returns a fault's targets. For a leader, waits until the proposer is one of the candidates.
+    pub(super) async fn resolve_targets(&self, fault: &Fault) -> Result<Vec<NodeName>, InfraError> {
+        let Targets::Leader { among } = &fault.targets else {
+            return Ok(fault.targets.nodes().to_vec());
+        };
+        let names = validators(&self.plan, &lock(&self.keys));
+        let leader = poll_until(LEADER_TIMEOUT, || async {
+            let address = self.proposer().await?;
+            let leader = names.get(&address.to_uppercase()).cloned().unwrap_or(address);
+            if !among.contains(&leader) {
+                return Err(LeaderError::NotEligible(leader, among.join(", ")));
+            }
+            Ok(vec![leader])
+        });
+        leader.await.context(
+            InfraCode::FaultFailed,
+            format!("cannot choose a target for {:?}", fault.id),
+        )
+    }
+
+    /// Returns the address of the current proposer, as the nodes report it.
+    async fn proposer(&self) -> Result<String, LeaderError> {
+        let request = |rpc: Rpc| async move { tokio::time::timeout(PROPOSER_TIMEOUT.duration(), rpc.leader()).await };
+        let mut responses: FuturesUnordered<_> = self.rpc.values().cloned().map(request).collect();
+        let (mut reports, mut error) = (Vec::new(), LeaderError::Unknown);
+        while let Some(response) = responses.next().await {
+            match response {
+                Ok(Ok(leader)) => reports.push(leader),
+                Ok(Err(failure)) => error = LeaderError::Rpc(failure),
+                Err(_late) => {}
+            }
+            // A majority makes the remaining responses unnecessary.
+            if agreed_proposer(&reports).is_some_and(|(_, votes)| 2 * votes > self.rpc.len()) {
+                break;
+            }
+        }
+        let (leader, _) = agreed_proposer(&reports).ok_or(error)?;
+        Ok(leader.address.clone())
+    }
+}
+
+/// Returns the proposer of the latest round on which at least two nodes agree, and their number. This ignores a node
+/// that is cut off, lags or lies. If no two agree, the latest report wins.
+fn agreed_proposer(reports: &[Leader]) -> Option<(&Leader, usize)> {
+    let votes = |leader: &Leader| reports.iter().filter(|other| *other == leader).count();
+    let all = reports.iter().map(|leader| (leader, votes(leader)));
+    all.max_by_key(|(leader, votes)| (*votes > 1, leader.height, leader.round))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn isolated_or_lying_nodes_do_not_decide_the_proposer() {
+        let report = |height, round, address: &str| Leader {
+            height,
+            round,
+            address: address.to_owned(),
+        };
+        let majority =
+            |reports: &[Leader]| agreed_proposer(reports).map(|(leader, votes)| (leader.address.clone(), votes));
+        let (old, now) = (report(5, 3, "OLD"), report(90, 0, "NOW"));
+        assert_eq!(majority(&[]), None);
+        assert_eq!(
+            majority(&[old.clone(), now.clone(), now.clone()]),
+            Some(("NOW".to_owned(), 2))
+        );
+        // Two nodes were cut off together, and the others are moving to the next height.
+        let next = report(91, 0, "NEXT");
+        let split = [old.clone(), old.clone(), now.clone(), next.clone(), next, now.clone()];
+        assert_eq!(majority(&split), Some(("NEXT".to_owned(), 2)));
+        assert_eq!(
+            majority(&[report(u64::MAX, 0, "LIAR"), now.clone(), now.clone()]),
+            Some(("NOW".to_owned(), 2))
+        );
+        assert_eq!(majority(&[old, now]), Some(("NOW".to_owned(), 1)));
+    }
+}

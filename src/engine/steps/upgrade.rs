@@ -1,0 +1,477 @@
+//! Upgrades nodes in batches, each with a gate, and rolls back on failure if the scenario requests it.
+
+mod replace;
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use trialnet_chain::validator_key;
+use trialnet_judge::{GateStatus, HaltStatus, Judge};
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::record::{Record, UpgradeState};
+use trialnet_model::spec::NodeSpec;
+use trialnet_model::sync::lock;
+use trialnet_model::upgrade::{Batch, Gate, KeyMove, OnFailure, Upgrade};
+use trialnet_model::{Fault, Ms, NodeName, Plan};
+
+use super::StepFailure;
+use crate::dispatcher::EngineHandle;
+use crate::faults::FaultError;
+use crate::network::Network;
+use crate::prepare::INITIAL;
+use crate::probe::poll_until;
+
+/// How long to wait for the judge to receive an exit that a probe has already seen.
+const EXIT_RECORD_TIMEOUT: Ms = Ms(2000);
+/// The code for a process that exited unexpectedly.
+const EXITED: &str = "upgrade/exited";
+/// The code for any failure during a rollback.
+const ROLLBACK_FAILED: &str = "upgrade/rollback-failed";
+
+/// The versions that the nodes run, and ran before their upgrades.
+pub(crate) struct Revisions {
+    current: BTreeMap<NodeName, Revision>,
+    /// Each upgraded node's previous revision, by upgrade ID; removed by an automatic rollback.
+    previous: BTreeMap<(String, NodeName), Revision>,
+}
+
+/// The version of a node, and its origin.
+#[derive(Clone, Debug, Default)]
+struct Revision {
+    version: String,
+    /// The upgrade that produced it, or [`INITIAL`].
+    upgrade: String,
+}
+
+impl Revisions {
+    pub(crate) fn initial(plan: &Plan) -> Self {
+        let initial = |node: &trialnet_model::Node| {
+            (
+                node.name.clone(),
+                Revision {
+                    version: node.version.clone(),
+                    upgrade: INITIAL.to_owned(),
+                },
+            )
+        };
+        Self {
+            current: plan.network.nodes.iter().map(initial).collect(),
+            previous: BTreeMap::new(),
+        }
+    }
+}
+
+/// The version change of one node.
+#[derive(Clone, Debug)]
+struct NodeUpgrade {
+    /// The step's ID.
+    id: String,
+    node: NodeName,
+    from: String,
+    to: String,
+    rollback: bool,
+    /// The version string that it must report afterwards; `None` if unknown.
+    expected_version: Option<String>,
+    /// The genesis that it must report afterwards, if that changes.
+    genesis: Option<String>,
+    spec: NodeSpec,
+    /// For a key swap, the signing state files that move with the key.
+    key_files: Option<&'static [&'static str]>,
+    /// Set if a snapshot is saved before the upgrade and restored on rollback: the signing state files to preserve.
+    snapshot: Option<&'static [&'static str]>,
+}
+
+/// The halt that a node must reach on its own before it is upgraded.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ExpectedHalt {
+    /// The height of its last block.
+    height: u64,
+    /// The timeout.
+    within: Ms,
+    /// Whether its process exits; otherwise it halts but keeps responding.
+    exits: bool,
+}
+
+/// The failure of a batch.
+#[derive(Debug)]
+enum BatchError {
+    /// Something outside the chain failed. It may already have been recorded.
+    Infrastructure(FaultError),
+    /// Checks failed, for single nodes or for the whole batch.
+    Failed(Vec<FailedCheck>),
+}
+
+impl<E: Into<FaultError>> From<E> for BatchError {
+    fn from(error: E) -> Self {
+        Self::Infrastructure(error.into())
+    }
+}
+
+/// Returns an error if any check has failed.
+fn require_none(failures: impl IntoIterator<Item = FailedCheck>) -> Result<(), BatchError> {
+    let failures: Vec<FailedCheck> = failures.into_iter().collect();
+    if failures.is_empty() {
+        Ok(())
+    } else {
+        Err(BatchError::Failed(failures))
+    }
+}
+
+/// A check that a batch failed.
+#[derive(Clone, Debug)]
+pub(super) struct FailedCheck {
+    code: &'static str,
+    /// The node; `None` for the whole batch.
+    node: Option<NodeName>,
+    expected: String,
+    observed: String,
+}
+
+impl Network {
+    /// Upgrades the nodes, and rolls back on failure if the scenario requests it.
+    pub(super) async fn upgrade(&self, upgrade: &Upgrade) -> Result<(), StepFailure> {
+        if let Some(proposal) = &upgrade.proposal {
+            self.pass_proposal(&upgrade.id, proposal, &Vec::from_iter(upgrade.nodes()))
+                .await?;
+        }
+        let mut done: Vec<&Batch> = Vec::new();
+        for batch in &upgrade.batches {
+            if self.is_rolled_back(upgrade, batch) {
+                continue;
+            }
+            if !done.is_empty() {
+                tokio::time::sleep(upgrade.pause.duration()).await;
+            }
+            done.push(batch);
+            match Box::pin(self.run_batch(upgrade, batch, false)).await {
+                Ok(()) => upgrade.keys.iter().for_each(|keys| self.swap_known_keys(keys)),
+                Err(failure @ StepFailure::Chain { .. }) if upgrade.on_failure != OnFailure::Stop => {
+                    // Stop at the first failed rollback, because taking more nodes down could cost the quorum.
+                    for batch in done.iter().rev() {
+                        Box::pin(self.run_batch(upgrade, batch, true)).await?;
+                        let previous = &mut lock(&self.revisions).previous;
+                        previous.retain(|(id, node), _| *id != upgrade.id || !batch.nodes().contains(node));
+                    }
+                    return Err(failure);
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the version that a node runs now.
+    pub(super) fn version_of(&self, node: &str) -> String {
+        let current = &lock(&self.revisions).current;
+        current.get(node).map(|now| now.version.clone()).unwrap_or_default()
+    }
+
+    /// Returns whether a batch of a `rollback` step has nothing to undo, because the upgrade never reached it or was
+    /// rolled back automatically. Stopping these nodes in addition to the failed one could cost the quorum.
+    fn is_rolled_back(&self, upgrade: &Upgrade, batch: &Batch) -> bool {
+        let previous = &lock(&self.revisions).previous;
+        let moved = |of: &String| (batch.nodes().iter()).any(|node| previous.contains_key(&(of.clone(), node.clone())));
+        upgrade.undoes.as_ref().is_some_and(|of| !moved(of))
+    }
+
+    /// Swaps the two nodes' consensus keys, and their pending power requests, in the engine's state.
+    fn swap_known_keys(&self, KeyMove { from, to, .. }: &KeyMove) {
+        let mut keys = lock(&self.keys);
+        let of = |node| validator_key(&self.plan, &keys, node);
+        if let (Some(old), Some(new)) = (of(from), of(to)) {
+            keys.insert(to.clone(), old);
+            keys.insert(from.clone(), new);
+        }
+        let mut pending = lock(&self.pending_powers);
+        let powers = [(to, pending.remove(from)), (from, pending.remove(to))];
+        pending.extend(
+            powers
+                .into_iter()
+                .filter_map(|(node, power)| Some((node.clone(), power?))),
+        );
+    }
+
+    /// Returns a halt at `height`, with three times the block time per block, plus the start timeout, to reach it.
+    pub(super) async fn expect_halt(&self, height: u64, exits: bool) -> ExpectedHalt {
+        let blocks = height.saturating_sub(self.quorum_height().await);
+        let within =
+            Ms(self.plan.network.block_time.0.saturating_mul(blocks).saturating_mul(3)) + self.plan.timeouts.start;
+        ExpectedHalt { height, within, exits }
+    }
+
+    /// Upgrades a batch or rolls it back, and records the result for each node.
+    async fn run_batch(&self, upgrade: &Upgrade, batch: &Batch, rollback: bool) -> Result<(), StepFailure> {
+        let infra = |error: FaultError| {
+            let expected = format!("the nodes of {} are upgraded to version {}", upgrade.id, upgrade.to);
+            StepFailure::infra(InfraCode::FaultFailed, expected, error)
+        };
+        let nodes: Result<Vec<_>, _> = batch
+            .nodes()
+            .iter()
+            .map(|node| self.plan_node(upgrade, node, rollback))
+            .collect();
+        let nodes = nodes.map_err(|error| infra(error.into()))?;
+        let halt = match upgrade.halt_height().filter(|_| !rollback) {
+            Some(height) => Some(self.expect_halt(height, upgrade.halt.is_some()).await),
+            None => None,
+        };
+        let fault = if rollback { &batch.rollback } else { &batch.forward };
+        let mut failures = match self.replace_batch(fault, &nodes, halt, upgrade.gate).await {
+            Ok(()) => return Ok(()),
+            Err(BatchError::Infrastructure(error)) => return Err(infra(error)),
+            Err(BatchError::Failed(failures)) => failures,
+        };
+        for failure in &mut failures {
+            let exited = failure.code == EXITED;
+            if rollback {
+                failure.code = ROLLBACK_FAILED;
+            }
+            for node in &nodes {
+                if failure.node.as_ref().is_some_and(|failed| *failed != node.node) {
+                    continue;
+                }
+                if exited {
+                    // Wait for the supervisor's exit record, which includes the last log lines.
+                    let name = node.node.clone();
+                    self.engine
+                        .wait_until(EXIT_RECORD_TIMEOUT, move |judge| judge.has_exited(&name))
+                        .await;
+                }
+                let FailedCheck {
+                    code,
+                    expected,
+                    observed,
+                    ..
+                } = failure.clone();
+                node.record(
+                    &self.engine,
+                    UpgradeState::Failed {
+                        code: code.to_owned(),
+                        expected,
+                        observed,
+                    },
+                );
+            }
+        }
+        Err(batch_failure(failures))
+    }
+
+    /// Plans the upgrade or the rollback of a node, and updates its revision.
+    fn plan_node(&self, upgrade: &Upgrade, node: &NodeName, rollback: bool) -> Result<NodeUpgrade, InfraError> {
+        let (mut revisions, key) = (lock(&self.revisions), (upgrade.id.clone(), node.clone()));
+        let from = revisions.current.get(node).cloned().unwrap_or_default();
+        let (to, expected_version) = if rollback {
+            let to = revisions.previous.get(&key).cloned().unwrap_or_default();
+            let version = self.plan.versions.get(&to.version);
+            (to, version.and_then(|version| version.reported_version.clone()))
+        } else {
+            revisions.previous.insert(key, from.clone());
+            (
+                Revision {
+                    version: upgrade.to.clone(),
+                    upgrade: upgrade.id.clone(),
+                },
+                Some(upgrade.expect_version.clone()),
+            )
+        };
+        revisions.current.insert(node.clone(), to.clone());
+        let spec_of = |revision: &Revision| {
+            self.prepared
+                .upgrade_specs
+                .get(&(node.clone(), revision.upgrade.clone()))
+        };
+        let genesis_of = |revision: &Revision| {
+            self.chain
+                .capabilities()
+                .genesis_reports?
+                .configured_genesis(spec_of(revision)?)
+        };
+        let missing = || {
+            InfraError::new(
+                InfraCode::Render,
+                format!("no spec was rendered for {node} at version {}", to.version),
+            )
+        };
+        let info = self.chain.info();
+        Ok(NodeUpgrade {
+            id: upgrade.id.clone(),
+            node: node.clone(),
+            rollback,
+            expected_version,
+            genesis: genesis_of(&to).filter(|genesis| Some(genesis) != genesis_of(&from).as_ref()),
+            spec: spec_of(&to).ok_or_else(missing)?.clone(),
+            key_files: info.files_moved_with_key.filter(|_| upgrade.keys.is_some()),
+            snapshot: (upgrade.on_failure == OnFailure::Restore).then(|| info.signing_state_files.unwrap_or_default()),
+            from: from.version,
+            to: to.version,
+        })
+    }
+
+    /// Replaces the nodes of a batch, and waits for its gate.
+    async fn replace_batch(
+        &self,
+        fault: &Fault,
+        nodes: &[NodeUpgrade],
+        halt: Option<ExpectedHalt>,
+        gate: Gate,
+    ) -> Result<(), BatchError> {
+        // Wait for nodes that concurrent faults keep down.
+        let (names, timeout) = (fault.targets.nodes().to_vec(), self.plan.timeouts.start);
+        let unaffected = names.clone();
+        if !self
+            .engine
+            .wait_until(timeout, move |judge| judge.are_free(&unaffected))
+            .await
+        {
+            let message = format!("{} did not recover from other faults in time", names.join(", "));
+            return Err(InfraError::new(InfraCode::FaultFailed, message).into());
+        }
+        let replacement = replace::Replacement {
+            id: fault.id.clone(),
+            nodes: nodes.to_vec(),
+            halt,
+            timeout,
+            engine: self.engine.clone(),
+        };
+        self.faults
+            .spawn_restart("upgrade", names, |faults| replacement.run(faults))?
+            .await??;
+        // Check the gate first, because it best explains why a node does not respond.
+        let height = self.wait_for_gate(fault, gate).await?;
+        require_none(
+            join_all(nodes.iter().map(|node| self.check_genesis(node)))
+                .await
+                .into_iter()
+                .flatten(),
+        )?;
+        for node in nodes {
+            node.record(&self.engine, UpgradeState::Gated { height });
+        }
+        Ok(())
+    }
+
+    /// Checks that a node whose genesis was changed reports the new one.
+    async fn check_genesis(&self, node: &NodeUpgrade) -> Option<FailedCheck> {
+        let (configured, rpc) = (node.genesis.as_ref()?, self.rpc.get(&node.node)?);
+        let reports = self.chain.capabilities().genesis_reports?;
+        let observed = match poll_until(self.plan.timeouts.start, || reports.reported_genesis(rpc)).await {
+            Ok(reported_genesis) if reported_genesis == *configured => {
+                node.record(&self.engine, UpgradeState::Genesis { reported_genesis });
+                return None;
+            }
+            Ok(reported) => format!("it reports: {reported}"),
+            Err(error) => format!("it does not report its genesis: {error}"),
+        };
+        Some(node.failure(
+            "upgrade/genesis",
+            format!("runs with the new genesis: {configured}"),
+            observed,
+        ))
+    }
+
+    /// Waits until a batch has caught up and the network has made progress, and returns the quorum height.
+    async fn wait_for_gate(&self, fault: &Fault, Gate { blocks, within }: Gate) -> Result<u64, BatchError> {
+        let (id, from) = (fault.id.clone(), self.quorum_height().await);
+        let status = move |judge: &Judge| judge.gate_status(&id, from.saturating_add(blocks));
+        let current = status.clone();
+        let is_final = |status: &GateStatus| !matches!(status, GateStatus::Waiting(..));
+        let status = match self
+            .engine
+            .wait_within(within, move |judge| Some(status(judge)).filter(is_final))
+            .await
+        {
+            Some(status) => status,
+            None => self.engine.query(current).await,
+        };
+        let (code, node, observed) = match status {
+            GateStatus::Passed(height) => return Ok(height),
+            GateStatus::Exited(node) => (EXITED, Some(node), "its process exited".to_owned()),
+            GateStatus::Waiting(node, observed) => ("upgrade/gate", node, observed),
+        };
+        let nodes = fault.targets.nodes().join(", ");
+        let expected =
+            format!("{nodes} caught up and the network committed {blocks} blocks from height {from}, within {within}");
+        Err(BatchError::Failed(vec![FailedCheck {
+            code,
+            node,
+            expected,
+            observed,
+        }]))
+    }
+}
+
+impl NodeUpgrade {
+    fn record(&self, engine: &EngineHandle, state: UpgradeState) {
+        engine.record(Record::Upgrade {
+            id: self.id.clone(),
+            node: self.node.clone(),
+            from: self.from.clone(),
+            to: self.to.clone(),
+            rollback: self.rollback,
+            state,
+        });
+    }
+
+    /// Returns a failed check of this node. `expected` continues its name.
+    fn failure(&self, code: &'static str, expected: String, observed: String) -> FailedCheck {
+        FailedCheck {
+            code,
+            node: Some(self.node.clone()),
+            expected: format!("{} {expected}", self.node),
+            observed,
+        }
+    }
+}
+
+impl ExpectedHalt {
+    /// Waits for the nodes to halt as expected; returns the failures of those that do not.
+    pub(super) async fn check(self, engine: &EngineHandle, nodes: &[NodeName]) -> Vec<FailedCheck> {
+        let Self { height, within, exits } = self;
+        let how = if exits {
+            "exits with code 0"
+        } else {
+            "halts but keeps responding"
+        };
+        let check_node = |node: NodeName| async move {
+            let name = node.clone();
+            let check = if exits {
+                Judge::check_halt_exit
+            } else {
+                Judge::check_plan_halt
+            };
+            let decided = move |judge: &Judge| match check(judge, &name, height) {
+                HaltStatus::Waiting => None,
+                HaltStatus::Halted => Some(None),
+                HaltStatus::Deviated(observed) => Some(Some(observed)),
+            };
+            let observed = match engine.wait_within(within, decided).await {
+                Some(deviation) => deviation?,
+                None => format!(
+                    "it did not; the quorum is at height {}",
+                    engine.query(Judge::quorum_height).await
+                ),
+            };
+            let expected = format!("{node} {how} at height {height}, within {within}");
+            Some(FailedCheck {
+                code: "upgrade/halt",
+                node: Some(node),
+                expected,
+                observed,
+            })
+        };
+        join_all(nodes.iter().cloned().map(check_node))
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+}
+
+/// Converts a batch's failed checks into a step failure. The first provides the code and the expectation; the records
+/// have the rest.
+pub(super) fn batch_failure(failures: Vec<FailedCheck>) -> StepFailure {
+    let observed: Vec<String> = failures.iter().map(|failure| failure.observed.clone()).collect();
+    let first = failures.into_iter().next();
+    let (code, expected) = first.map(|first| (first.code, first.expected)).unwrap_or_default();
+    StepFailure::unmet(code, expected, observed.join("; "))
+}

@@ -1,0 +1,291 @@
+//! What the probes observed when they verified a fault or its revert.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::process::{KubeNodeEvidence, Replacement, RunState, StressUsage};
+use crate::record::RpcFailure;
+use crate::{Ms, NodeName, Stress, format_rate, format_size};
+
+/// One observation of a probe. In `records.jsonl`, the key `kind` names the variant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "kebab-case")]
+#[expect(missing_docs, reason = "the comment of each variant explains its fields")]
+pub enum Evidence {
+    /// The processes of these components are in `state`. Attached pods have no `pids`. `rpc` is absent if only one
+    /// component was probed.
+    Processes {
+        node: NodeName,
+        components: Vec<String>,
+        pids: BTreeSet<u32>,
+        state: RunState,
+        rpc: Option<RpcState>,
+    },
+    /// A request to the node failed.
+    Unreachable {
+        node: NodeName,
+        cause: RpcFailure,
+        detail: String,
+    },
+    /// The node's pod or container was replaced.
+    Replaced { node: NodeName, replacement: Replacement },
+    /// Trialnet killed a component that had not exited `after` losing its application.
+    Killed {
+        node: NodeName,
+        component: String,
+        after: Ms,
+    },
+    /// The state of a cluster node.
+    KubeNode(KubeNodeEvidence),
+    /// The measured usage of a stressor.
+    Stress {
+        node: NodeName,
+        component: String,
+        requested: Stress,
+        usage: StressUsage,
+    },
+    /// The volume is read-only if creating a file failed with `write_error`, and otherwise writable.
+    Volume {
+        node: NodeName,
+        component: String,
+        write_error: Option<String>,
+    },
+    /// A devnode accepted a misbehavior, and the chain has reached the height at which that begins.
+    Misbehaving {
+        node: NodeName,
+        behavior: String,
+        height: u64,
+    },
+    /// This many nodes have halted and still respond.
+    Halted { nodes: usize, height: u64 },
+    /// For `duration`, no byte passed over a new connection on each of the `links`, or over the `open_connections`.
+    Cut {
+        links: usize,
+        open_connections: usize,
+        duration: Ms,
+    },
+    /// A new connection delivered bytes on this many links.
+    Open { links: usize },
+    /// This many links outside the fault's scope deliver bytes.
+    Spared { links: usize },
+    /// The probe of this many links was inconclusive.
+    Unchecked { links: usize, reason: String },
+    /// The `median` time to the first byte, and the range that the requested delays explain.
+    Delay {
+        median: Ms,
+        connections: usize,
+        attempts: usize,
+        requested: (Ms, Ms),
+    },
+    /// The mean loss of `packets` datagrams in each direction, and the range that the faults requested.
+    Loss {
+        packets: u32,
+        directions: usize,
+        lost_permille: u32,
+        requested_permille: (u32, u32),
+    },
+    /// The `median` throughput under a rate `limit`, both in bits per second.
+    Throttled { median: u64, directions: usize, limit: u64 },
+    /// The `median` throughput after a rate `limit` was lifted, both in bits per second.
+    Unthrottled { median: u64, directions: usize, limit: u64 },
+    /// Other faults hide the effect, because they keep these nodes down or paused; if empty, an end of each link.
+    Masked { nodes: Vec<NodeName> },
+}
+
+/// The result of a status request over a new connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RpcState {
+    /// The node responded.
+    Responds,
+    /// The connection was refused.
+    Closed,
+    /// There was no response for this long.
+    Silent(Ms),
+}
+
+/// Describes a list of observations in one line.
+#[must_use]
+pub fn describe(evidence: &[Evidence]) -> String {
+    let parts: Vec<String> = evidence.iter().map(ToString::to_string).collect();
+    parts.join("; ")
+}
+
+impl fmt::Display for Evidence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Processes {
+                node,
+                components,
+                pids,
+                state,
+                rpc,
+            } => {
+                let pids: Vec<String> = pids.iter().map(u32::to_string).collect();
+                let names = components.join(", ");
+                let processes = if pids.is_empty() {
+                    names.clone()
+                } else {
+                    format!("pid {}", pids.join(", "))
+                };
+                match rpc {
+                    None => write!(f, "{names} of {node} ({processes}) {state}"),
+                    Some(RpcState::Responds) => write!(f, "{processes} {state}, RPC responds"),
+                    Some(RpcState::Closed) => write!(f, "{processes} {state}, RPC port closed"),
+                    Some(RpcState::Silent(time)) => write!(f, "{processes} {state}, no RPC response for {time}"),
+                }
+            }
+            Self::Unreachable { node, detail, .. } => write!(f, "{node} is unreachable: {detail}"),
+            Self::Replaced { node, replacement } => write!(f, "{node}: {replacement}"),
+            Self::Killed { node, component, after } => {
+                write!(
+                    f,
+                    "{component} of {node} did not exit with its application (after {after}), and was killed"
+                )
+            }
+            Self::KubeNode(evidence) => evidence.fmt(f),
+            Self::Stress {
+                node,
+                component,
+                requested,
+                usage,
+            } => {
+                write!(f, "{} in {component} of {node}", describe_usage(*requested, *usage))
+            }
+            Self::Volume {
+                node,
+                component,
+                write_error,
+            } => match write_error {
+                Some(error) => write!(
+                    f,
+                    "read-only mount in {component} of {node}, cannot create a file ({error})"
+                ),
+                None => write!(f, "a file can be created in {component} of {node}"),
+            },
+            Self::Misbehaving { node, behavior, height } => {
+                write!(
+                    f,
+                    "{node} accepted the command {behavior}, the chain is at height {height}"
+                )
+            }
+            Self::Halted { nodes, height } => {
+                write!(f, "{nodes} nodes have halted at height {height} and still respond")
+            }
+            Self::Cut {
+                links,
+                open_connections: open,
+                duration,
+            } => {
+                write!(f, "no bytes on {links} new and {open} open connections in {duration}")
+            }
+            Self::Open { links } => write!(f, "bytes on {}", count(*links, "new connection")),
+            Self::Spared { links: 1 } => f.write_str("1 other link carries bytes"),
+            Self::Spared { links } => write!(f, "{links} other links carry bytes"),
+            Self::Unchecked { links, reason } => write!(f, "{links} could not be checked: {reason}"),
+            Self::Delay {
+                median,
+                connections,
+                attempts,
+                requested: (min, max),
+            } => write!(
+                f,
+                "first byte after {median} (median of {connections} connections in {attempts} attempts; {min} to {max} \
+                 requested)"
+            ),
+            Self::Loss {
+                packets,
+                directions,
+                lost_permille,
+                requested_permille,
+            } => write!(
+                f,
+                "of {packets} packets each, {} lost in {} ({} requested)",
+                format_permille((*lost_permille, *lost_permille)),
+                count(*directions, "direction"),
+                format_permille(*requested_permille)
+            ),
+            Self::Throttled {
+                median,
+                directions,
+                limit,
+            }
+            | Self::Unthrottled {
+                median,
+                directions,
+                limit,
+            } => {
+                let when = if matches!(self, Self::Throttled { .. }) {
+                    "requested"
+                } else {
+                    "before"
+                };
+                let (median, limit) = (format_rate(*median), format_rate(*limit));
+                write!(
+                    f,
+                    "throughput {median} (median of {}; {limit} {when})",
+                    count(*directions, "direction")
+                )
+            }
+            Self::Masked { nodes } => write!(f, "no effect yet: {}", describe_masking(nodes)),
+        }
+    }
+}
+
+/// Describes why a fault is [masked](Evidence::Masked).
+#[must_use]
+pub fn describe_masking(nodes: &[NodeName]) -> String {
+    match nodes {
+        [] => "none of its links had both ends up".to_owned(),
+        _ => format!("other faults kept {} down or paused", nodes.join(", ")),
+    }
+}
+
+/// Formats a range in permille as a percentage: `30.0 %` or `30.0 to 50.0 %`.
+#[must_use]
+pub fn format_permille((min, max): (u32, u32)) -> String {
+    let percent = |permille: u32| format!("{}.{}", permille / 10, permille % 10);
+    if min < max {
+        format!("{} to {} %", percent(min), percent(max))
+    } else {
+        format!("{} %", percent(max))
+    }
+}
+
+/// Describes the parts of a stressor's usage that were requested.
+fn describe_usage(requested: Stress, usage: StressUsage) -> String {
+    let tenths = usage.used.0.saturating_mul(10) / usage.took.0.max(1);
+    let threads = count(usage.busy as usize, "thread");
+    let cpu = (requested.cpu > 0).then(|| format!("{threads} used {}.{} CPUs", tenths / 10, tenths % 10));
+    let memory = (requested.memory > 0).then(|| format!("{} allocated", format_size(usage.memory)));
+    let fill = requested.fill.map(|_| format!("the volume is {} % full", usage.full));
+    let parts: Vec<String> = [cpu, memory, fill].into_iter().flatten().collect();
+    parts.join(" and ")
+}
+
+fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::Record;
+
+    #[test]
+    fn evidence_is_stored_as_data_and_is_optional() {
+        let old = r#"{"fault":{"id":"cut","state":"verified","targets":[],"detail":"text"}}"#;
+        let record: Record = serde_json::from_str(old).unwrap();
+        assert_eq!(serde_json::to_string(&record).unwrap(), old);
+        let json =
+            r#"{"kind":"loss","packets":1000,"directions":1,"lost_permille":298,"requested_permille":[300,500]}"#;
+        let loss: Evidence = serde_json::from_str(json).unwrap();
+        assert_eq!(serde_json::to_string(&loss).unwrap(), json);
+        assert_eq!(
+            describe(&[loss, Evidence::Open { links: 1 }]),
+            "of 1000 packets each, 29.8 % lost in 1 direction (30.0 to 50.0 % requested); bytes on 1 new connection"
+        );
+    }
+}

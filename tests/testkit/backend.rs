@@ -1,0 +1,607 @@
+//! The backend traits of the double.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use trialnet_chain::endpoint::Endpoint;
+use trialnet_chain::rpc::ClientFactory;
+use trialnet_engine::backend::{
+    ClusterFaults, Deployer, KubeNodeDisruption, LinkState, Links, Mounts, NodeOps, Nodes, Pods, ProcessOp, Stressors,
+    Teardown, Volumes, async_trait, unsupported,
+};
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::link::{
+    DATAGRAM_HEADERS, LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst, rate_burst,
+};
+use trialnet_model::process::{
+    ComponentState, ContainerIdentity, KubeNodeEvidence, KubeNodeState, NodeState, Replacement, RunState,
+    StressEvidence, StressUsage,
+};
+use trialnet_model::spec::{Addresses, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec};
+use trialnet_model::traffic::Traffic;
+use trialnet_model::volume::{Damage, Digest, SnapshotOp, VolumeEvidence, Writable};
+use trialnet_model::{Ms, NodeName, Removal, Stress};
+
+use crate::rpc::Rpc;
+use crate::world::MemoryNode;
+use crate::{Memory, Tamper, unknown};
+
+/// The genesis that a Cosmos SDK binary prints, with the modules that rendering needs.
+const GENESIS: &str = r#"{ "app_message": { "auth": {}, "bank": {}, "genutil": {} } }"#;
+
+/// The duration of a link probe.
+const LINK_PROBE_TIME: Ms = Ms(10);
+
+/// The duration of a change to a node's data, so that earlier responses have earlier timestamps.
+const DATA_CHANGE_TIME: Ms = Ms(1);
+
+#[async_trait]
+impl Deployer for Memory {
+    async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
+        let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
+        let node = |requested: &NodeRequest| {
+            let ports = requested
+                .ports
+                .iter()
+                .map(|port| (port.name.to_string(), port.number))
+                .collect();
+            let volumes = requested
+                .volumes
+                .iter()
+                .map(|volume| (volume.clone(), PathBuf::from("/").join(volume)))
+                .collect();
+            (requested.node.clone(), NodeAddresses { ip, ports, volumes })
+        };
+        let nodes = requests.iter().map(node).collect();
+        let links = links
+            .iter()
+            .map(|link| (link.clone(), SocketAddr::new(ip, 1)))
+            .collect();
+        Ok(Addresses { nodes, links })
+    }
+
+    async fn run_job(&self, _job: &Job) -> Result<JobOutput, InfraError> {
+        // Only the genesis job's output is used for rendering.
+        let stdout = GENESIS.as_bytes().to_vec();
+        Ok(JobOutput { stdout })
+    }
+
+    async fn apply(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
+        for spec in specs {
+            let (run, _) = watch::channel(RunState::Gone);
+            let node = MemoryNode {
+                name: spec.name.clone(),
+                version: version(spec),
+                generation: 0,
+                height: 0,
+                last: last_height(spec),
+                run,
+                listens: false,
+                pods: 1,
+                restarts: 0,
+                file: vec![0; 64],
+                signed: spec.name.clone(),
+                stress: BTreeMap::new(),
+                stress_probes: 0,
+                locked: false,
+                misbehaviors: Vec::new(),
+                snapshots: BTreeMap::new(),
+            };
+            self.lock().nodes.push(node);
+        }
+        for (index, spec) in specs.iter().enumerate() {
+            if spec.started {
+                self.run(index);
+            }
+        }
+        let growing = self.clone().grow();
+        let over = self.over.clone();
+        tokio::spawn(async move { over.run_until_cancelled(growing).await });
+        Ok(())
+    }
+
+    async fn exhausted_resource(&self) -> Option<InfraError> {
+        let resource = self.lock().exhausted?;
+        let code = serde_json::from_value(resource.code().to_string().into()).ok()?;
+        Some(InfraError::new(code, format!("the host is out of {}", resource.name())))
+    }
+
+    fn ops(&self) -> NodeOps {
+        let this = Arc::new(self.clone());
+        NodeOps {
+            volumes: Some(this.clone()),
+            mounts: Some(this.clone()),
+            stressors: Some(this.clone()),
+            pods: Some(this.clone()),
+            cluster: Some(this.clone()),
+            ..NodeOps::new(this)
+        }
+    }
+
+    async fn destroy(&self, teardown: Teardown) -> Vec<String> {
+        if teardown.grace > Ms(0) && self.lock().tamper == Tamper::IgnoreSigterm {
+            return std::future::pending().await;
+        }
+        let panics = self.lock().tamper == Tamper::PanicAtEnd;
+        if panics {
+            self.tamper(Tamper::None);
+        }
+        assert!(!panics, "simulated panic in destroy");
+        self.over.cancel();
+        let mut world = self.lock();
+        for node in &mut world.nodes {
+            node.exit(&self.events, None, true);
+        }
+        world.destroyed = true;
+        let something = world.tamper == Tamper::LeaveSomething;
+        Vec::from_iter(something.then(|| "something".to_owned()))
+    }
+}
+
+impl Memory {
+    fn kill(&self, node: &str) -> Result<(), InfraError> {
+        let tamper = self.lock().tamper;
+        match tamper {
+            Tamper::KillNothing => Ok(()),
+            Tamper::KillMore => {
+                let mut world = self.lock();
+                let next = world
+                    .nodes
+                    .iter()
+                    .position(|known| known.name == node)
+                    .map(|index| index + 1);
+                let (next, count) = (next.unwrap_or(0), world.nodes.len());
+                world.nodes[next % count].exit(&self.events, None, false);
+                drop(world);
+                self.with(node, |node| node.exit(&self.events, None, true))
+            }
+            _ => self.with(node, |node| node.exit(&self.events, None, true)),
+        }
+    }
+
+    async fn start(&self, node: &str) -> Result<(), InfraError> {
+        self.delay_revert().await;
+        let index = {
+            let world = self.lock();
+            if world.tamper == Tamper::StartNothing {
+                return Err(unknown("the binary"));
+            }
+            let index = world.nodes.iter().position(|known| known.name == node);
+            let index = index.ok_or_else(|| unknown(node))?;
+            if *world.nodes[index].run.borrow() != RunState::Gone {
+                return Err(InfraError::new(InfraCode::NodeRunning, "the node is already running").on_node(node));
+            }
+            index
+        };
+        self.run(index);
+        Ok(())
+    }
+
+    async fn replace(&self, spec: &NodeSpec) -> Result<(), InfraError> {
+        if self.lock().tamper == Tamper::StartMore {
+            self.with(&spec.name, |node| node.generation += 1)?;
+        }
+        if self.lock().tamper != Tamper::ReplaceNothing {
+            self.with(&spec.name, |node| node.version = version(spec))?;
+            self.with(&spec.name, |node| node.last = last_height(spec))?;
+        }
+        self.start(&spec.name).await
+    }
+
+    async fn resume(&self, node: &str) -> Result<(), InfraError> {
+        if let Tamper::ResumeFails(times @ 1..) = &mut self.lock().tamper {
+            *times -= 1;
+            return Err(unknown("the process"));
+        }
+        self.delay_revert().await;
+        self.with(node, |node| node.set_paused(false))?
+    }
+}
+
+#[async_trait]
+impl Nodes for Memory {
+    async fn control(&self, node: &str, op: ProcessOp<'_>) -> Result<(), InfraError> {
+        match op {
+            ProcessOp::Start => self.start(node).await,
+            ProcessOp::Replace(spec) => self.replace(spec).await,
+            ProcessOp::Stop(_) => self.with(node, |node| node.exit(&self.events, Some(0), true)),
+            ProcessOp::Crash(_) if self.has_pods() => self.exit_and_restart(node, |node| node.restarts += 1),
+            // Only trialnet restarts a local process.
+            ProcessOp::Kill(_) | ProcessOp::Crash(_) => self.kill(node),
+            ProcessOp::Pause => {
+                let tamper = self.lock().tamper;
+                assert!(tamper != Tamper::PanicAtPause, "simulated panic in pause");
+                self.with(node, |node| node.set_paused(true))?
+            }
+            ProcessOp::Resume => self.resume(node).await,
+        }
+    }
+
+    async fn state(&self, node: &str) -> Result<NodeState, InfraError> {
+        if self.lock().tamper == Tamper::StateFails {
+            return Err(InfraError::new(InfraCode::Io, "the state is unavailable").on_node(node));
+        }
+        let has_pods = self.has_pods();
+        self.with(node, |node| NodeState {
+            components: vec![ComponentState {
+                name: "node".to_owned(),
+                pid: Some(node.pid(0)),
+                generation: node.generation,
+                run: *node.run.borrow(),
+                container: has_pods.then(|| ContainerIdentity {
+                    pod_uid: format!("{}-{}", node.name, node.pods),
+                    container_id: format!("double://{}", node.generation),
+                    restarts: node.restarts,
+                }),
+            }],
+        })
+    }
+
+    fn endpoint(&self, node: &str, _port: &str) -> Result<Endpoint, InfraError> {
+        let world = self.lock();
+        let index = (world.nodes.iter()).position(|known| known.name == node);
+        let index = index.ok_or_else(|| unknown(node))?;
+        let memory = self.clone();
+        Ok(Endpoint {
+            client: Some(ClientFactory::new(move |connection| {
+                Box::new(Rpc {
+                    memory: memory.clone(),
+                    index,
+                    connection,
+                })
+            })),
+            // A placeholder address.
+            ..SocketAddr::from((Ipv4Addr::LOCALHOST, 1)).into()
+        })
+    }
+
+    fn log(&self, node: &str, component: &str) -> PathBuf {
+        PathBuf::from(format!("/nonexistent/{node}.{component}.log"))
+    }
+
+    async fn renew_leases(&self) -> Result<(), InfraError> {
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Links for Memory {
+    async fn set_links(&self, state: &LinkState) -> Result<(), InfraError> {
+        let mut world = self.lock();
+        let mut requested = state.shapes.clone();
+        match world.tamper {
+            Tamper::CutNothing => return Ok(()),
+            Tamper::DelayMore => (requested.iter_mut()).for_each(|shape| shape.latency = shape.latency + shape.latency),
+            Tamper::CutMore | Tamper::DelayOthers => {
+                if let Some(first) = state.shapes.first() {
+                    requested = world.every_link(first);
+                }
+            }
+            _ => {}
+        }
+        world.shapes = requested;
+        world.filters.clone_from(&state.packets);
+        Ok(())
+    }
+
+    async fn probe_links(&self, links: &[LinkId], options: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
+        // Advance virtual time; otherwise a polling caller would spin forever.
+        tokio::time::sleep(LINK_PROBE_TIME.duration()).await;
+        let collect_evidence = || {
+            let world = self.lock();
+            let evidence = |link: &LinkId| {
+                let shape = world.shapes.iter().find(|shape| shape.link == *link);
+                let LinkId { from, to, .. } = link;
+                let blocked = world.is_blocked(from, to) || world.is_blocked(to, from);
+                let cut = blocked || shape.is_some_and(|shape| shape.cut);
+                // A round trip.
+                let latency = shape.map_or(Ms(0), |shape| shape.latency + shape.latency);
+                let bytes = if cut { 0 } else { world.height };
+                let mut nodes = world.nodes.iter();
+                let responds = nodes.any(|node| node.name == *to && *node.run.borrow() == RunState::Running);
+                let first_byte = (responds && !cut && latency < options.timeout).then_some(latency);
+                LinkEvidence {
+                    link: link.clone(),
+                    first_byte,
+                    baseline: (responds && options.baseline).then_some(Ms(0)),
+                    open: Some(BTreeMap::from([(1, bytes)])),
+                    accepted: Some(BTreeMap::from([(1, bytes)])),
+                }
+            };
+            links.iter().map(evidence).collect()
+        };
+        Ok(collect_evidence())
+    }
+
+    async fn probe_packets(
+        &self,
+        pairs: &[(NodeName, NodeName)],
+        burst: ProbeBurst,
+    ) -> Result<Vec<PacketEvidence>, InfraError> {
+        let took = burst.spread.unwrap_or(Ms(100));
+        let world = self.lock();
+        let evidence = |(from, to): &(NodeName, NodeName)| {
+            let (lost, rate) = world.filter(from, to);
+            let most = rate.map(|rate| rate_burst(rate) + rate / 8 * took.0 / 1000);
+            let most = most.map(|bytes| bytes / u64::from(burst.size + DATAGRAM_HEADERS));
+            let most = most.map_or(u32::MAX, |count| u32::try_from(count).unwrap_or(u32::MAX));
+            PacketEvidence {
+                from: from.clone(),
+                to: to.clone(),
+                sent: burst.count,
+                received: arrived(burst.count, lost).min(most),
+                took,
+                counted: took,
+            }
+        };
+        let evidence = pairs.iter().map(evidence).collect();
+        drop(world);
+        Ok(evidence)
+    }
+
+    async fn probe_traffic(&self, nodes: &[NodeName]) -> Result<Option<Traffic>, InfraError> {
+        Ok(Some(self.lock().traffic(nodes)))
+    }
+}
+
+#[async_trait]
+impl Volumes for Memory {
+    async fn wipe(&self, node: &str) -> Result<(), InfraError> {
+        if self.lock().tamper == Tamper::WipeNothing {
+            return after_data_change(Ok(())).await;
+        }
+        let done = self.with(node, |node| node.height = 0);
+        after_data_change(done).await
+    }
+
+    async fn corrupt(&self, node: &str, damages: &[Damage]) -> Result<(), InfraError> {
+        let nothing = self.lock().tamper == Tamper::CorruptNothing;
+        let offsets = damages.iter().flat_map(|damage| &damage.offsets);
+        let offsets: Vec<usize> = offsets.filter_map(|offset| usize::try_from(*offset).ok()).collect();
+        let done = self.with(node, |node| {
+            for offset in offsets.into_iter().filter(|_| !nothing) {
+                node.file[offset] = !node.file[offset];
+            }
+        });
+        after_data_change(done).await
+    }
+
+    async fn copy(&self, node: &str, op: &SnapshotOp) -> Result<(), InfraError> {
+        let done = self.with(node, |node| match op {
+            SnapshotOp::Save { name } => {
+                node.snapshots.insert(name.clone(), node.height);
+            }
+            SnapshotOp::Restore { name, .. } => node.height = node.snapshots.get(name).copied().unwrap_or(0),
+            SnapshotOp::Write { text, .. } => node.signed.clone_from(text),
+        });
+        after_data_change(done).await
+    }
+
+    async fn read(&self, node: &str, _file: &str) -> Result<String, InfraError> {
+        self.with(node, |node| node.signed.clone())
+    }
+
+    async fn digests(&self, node: &str, pattern: &str) -> Result<Vec<Digest>, InfraError> {
+        let digest = self.with(node, |node| Digest {
+            file: "blocks".to_owned(),
+            size: 64,
+            // The content serves as the digest.
+            sha256: format!("{:?}", node.file),
+        });
+        let there = pattern == "blocks"
+            || self
+                .with(node, |node| pattern == "*" && node.height > 0)
+                .unwrap_or(false);
+        Ok(if there { vec![digest?] } else { Vec::new() })
+    }
+}
+
+#[async_trait]
+impl Mounts for Memory {
+    async fn set_read_only(&self, node: &str, read_only: bool) -> Result<(), InfraError> {
+        let nothing = self.lock().tamper == Tamper::StressNothing;
+        self.with(node, |node| {
+            if read_only && !nothing {
+                // The process is terminated, and cannot start on a read-only volume.
+                node.exit(&self.events, None, true);
+            }
+            node.locked = read_only && !nothing;
+        })
+    }
+
+    async fn probe_volume(&self, node: &str) -> Result<Vec<VolumeEvidence>, InfraError> {
+        let locked = self.with(node, |node| node.locked);
+
+        let read_only = locked?;
+        let refused = read_only.then(|| "Read-only file system".to_owned());
+        let (component, observed) = (
+            "node".to_owned(),
+            Writable {
+                read_only,
+                write_error: refused,
+            },
+        );
+        Ok(vec![VolumeEvidence { component, observed }])
+    }
+}
+
+#[async_trait]
+impl Stressors for Memory {
+    async fn set_stressors(&self, node: &str, stressors: &BTreeMap<String, Stress>) -> Result<(), InfraError> {
+        let tamper = self.lock().tamper;
+        let events = self.events.clone();
+        self.with(node, |node| {
+            if stressors.values().any(|stress| stress.fill.is_some()) {
+                // It cannot write.
+                node.exit(&events, Some(1), false);
+            }
+            if tamper == Tamper::StressForEver {
+                node.stress.extend(stressors.clone());
+            } else if tamper != Tamper::StressNothing {
+                node.stress.clone_from(stressors);
+            }
+        })
+    }
+
+    async fn probe_stress(&self, node: &str, fault: &str) -> Result<Vec<StressEvidence>, InfraError> {
+        let (stress, probes) = self.with(node, |node| {
+            node.stress_probes += 1;
+            (node.stress.get(fault).copied(), node.stress_probes)
+        })?;
+        let held = match self.lock().tamper {
+            Tamper::StressSlowly(most) => most.min(probes << 16),
+            _ => u64::MAX,
+        };
+        let took = Ms(100);
+        let usage = stress.map(|Stress { cpu, memory, fill, .. }| StressUsage {
+            busy: cpu,
+            used: Ms(took.0 * u64::from(cpu)),
+            took,
+            memory: memory.min(held),
+            full: fill.map_or(0, |fill| fill.percent),
+        });
+        let component = "node".to_owned();
+        Ok(vec![StressEvidence {
+            component,
+            observed: usage,
+        }])
+    }
+}
+
+#[async_trait]
+impl Pods for Memory {
+    async fn remove_pod(&self, node: &str, removal: Removal) -> Result<(), InfraError> {
+        let (tamper, persistence) = {
+            let world = self.lock();
+            (world.tamper, world.plan.network.persistence)
+        };
+        if removal == Removal::Evict && tamper == Tamper::RefuseEvictions {
+            Err(InfraError::new(InfraCode::EvictionRefused, "the disruption budget blocks the eviction").on_node(node))
+        } else {
+            self.exit_and_restart(node, |node| {
+                node.pods += 1;
+                node.restarts = 0;
+                if persistence.is_lost(true) {
+                    node.height = 0;
+                }
+            })
+        }
+    }
+
+    async fn wait_for_replacement(&self, node: &str) -> Result<Replacement, InfraError> {
+        let read_counts = || self.with(node, |node| (node.pods, node.restarts));
+        let (before, mut run) = (read_counts()?, self.with(node, |node| node.run.subscribe())?);
+        loop {
+            let now = read_counts()?;
+            if now != before {
+                let (old, new) = (format!("{node}-{}", before.0), format!("{node}-{}", now.0));
+                return Ok(if old == new {
+                    Replacement::ContainerRestarted { restarts: now.1 }
+                } else {
+                    Replacement::PodReplaced { old, new }
+                });
+            }
+            if run.changed().await.is_err() {
+                return futures::future::pending().await;
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl ClusterFaults for Memory {
+    async fn disrupt_kube_nodes(
+        &self,
+        fault: &str,
+        nodes: &[NodeName],
+        disruption: KubeNodeDisruption,
+    ) -> Result<(), InfraError> {
+        if self.lock().tamper == Tamper::RemoveNothing {
+            return Ok(());
+        }
+        self.lock()
+            .kube_nodes
+            .insert(fault.to_owned(), (disruption, nodes.to_vec()));
+        for node in nodes {
+            match disruption {
+                // Each pod is rescheduled on another cluster node.
+                KubeNodeDisruption::Drain(_) => self.remove_pod(node, Removal::Evict).await?,
+                KubeNodeDisruption::Cordon => {}
+                KubeNodeDisruption::Fail(_) => self.with(node, |node| node.exit(&self.events, None, false))?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn probe_kube_nodes(&self, fault: &str) -> Result<Vec<KubeNodeEvidence>, InfraError> {
+        let disrupted = self.lock().kube_nodes.contains_key(fault);
+        if self.lock().tamper == Tamper::DockerFails {
+            Err(InfraError::new(InfraCode::KubeNodeDocker, "docker is unreachable"))
+        } else if disrupted {
+            Ok(vec![KubeNodeEvidence {
+                name: "worker".to_owned(),
+                state: KubeNodeState::Cordoned,
+            }])
+        } else {
+            Err(InfraError::new(
+                InfraCode::KubeNodeMissing,
+                "the fault targeted no cluster node",
+            ))
+        }
+    }
+
+    async fn restore_kube_nodes(&self, fault: &str) -> Result<(), InfraError> {
+        let disrupted = {
+            let kube_nodes = &mut self.lock().kube_nodes;
+            match kube_nodes.get(fault) {
+                // Keep cordons, because the revert check probes whether they are schedulable again.
+                Some((KubeNodeDisruption::Cordon, _)) => None,
+                _ => kube_nodes.remove(fault),
+            }
+        };
+        let Some((KubeNodeDisruption::Fail(_), nodes)) = disrupted else {
+            return Ok(());
+        };
+        for node in nodes {
+            self.start(&node).await?;
+        }
+        Ok(())
+    }
+
+    async fn pause_api_server(&self, _duration: Ms) -> Result<(), InfraError> {
+        Err(unsupported("pause the API server"))
+    }
+}
+
+/// Returns how many of `count` packets are delivered, rounded.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "the result is between 0 and `count`"
+)]
+fn arrived(count: u32, lost: f64) -> u32 {
+    (f64::from(count) * (1.0 - lost)).round() as u32
+}
+
+/// Returns the version of a node's only component.
+fn version(spec: &NodeSpec) -> String {
+    let version = spec.components.first().map(|component| component.version.clone());
+    version.unwrap_or_default()
+}
+
+/// Reads the halt height from a node's configuration, as a devnode does.
+fn last_height(spec: &NodeSpec) -> Option<u64> {
+    let mut files = spec.components.first()?.files.iter();
+    let config = files.find(|file| file.path.ends_with("config.json"))?;
+    let config: serde_json::Value = serde_json::from_slice(&config.content).ok()?;
+    config.get("halt_height")?.as_u64()
+}
+
+/// Returns the result of a data change after its simulated duration.
+async fn after_data_change(done: Result<(), InfraError>) -> Result<(), InfraError> {
+    tokio::time::sleep(DATA_CHANGE_TIME.duration()).await;
+    done
+}

@@ -1,0 +1,275 @@
+//! The RPC of a simulated node.
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use sha2::{Digest as _, Sha256};
+use trialnet_chain::rpc::{
+    Committed, Connection, Leader, MAX_HEADERS, Misbehavior, NodeClient, Peers, RpcError, Status, Validator,
+    ValidatorSet,
+};
+use trialnet_model::process::RunState;
+use trialnet_model::record::{Header, RpcFailure};
+
+use crate::world::MemoryNode;
+use crate::{Memory, NodeDefect};
+
+/// The RPC of one node.
+pub(crate) struct Rpc {
+    pub(crate) memory: Memory,
+    pub(crate) index: usize,
+    pub(crate) connection: Connection,
+}
+
+fn rpc_failure(cause: RpcFailure, detail: &str) -> RpcError {
+    RpcError::Failed {
+        cause,
+        detail: detail.to_owned(),
+    }
+}
+
+fn refused(message: &str) -> RpcError {
+    RpcError::Refused {
+        code: -32601,
+        message: message.to_owned(),
+    }
+}
+
+impl Rpc {
+    /// Returns the node's height, or an error after the request timeout. Every request starts with this.
+    async fn height(&self) -> Result<u64, RpcError> {
+        self.connection.with_timeout(self.wait_for_height()).await
+    }
+
+    /// Waits while the node is paused, then returns its height.
+    async fn wait_for_height(&self) -> Result<u64, RpcError> {
+        let (listens, mut run) = {
+            let node = &self.memory.lock().nodes[self.index];
+            (node.listens, node.run.subscribe())
+        };
+        if !listens {
+            return Err(rpc_failure(RpcFailure::Refused, "connection refused"));
+        }
+        let state = run.wait_for(|run| *run != RunState::Paused).await.map(|run| *run);
+        if !matches!(state, Ok(RunState::Running)) {
+            return Err(rpc_failure(RpcFailure::Broken, "the node has exited"));
+        }
+        let (height, defects) = {
+            let world = self.memory.lock();
+            (
+                world.nodes[self.index].height,
+                world.defects(self.index).collect::<Vec<_>>(),
+            )
+        };
+        if defects.contains(&NodeDefect::Hangs) {
+            std::future::pending::<()>().await;
+        }
+        let back = defects.iter().filter_map(|defect| match defect {
+            NodeDefect::HeightRegression(blocks) => Some(*blocks),
+            NodeDefect::Late(until) if height < *until => Some(height),
+            _ => None,
+        });
+        let height = height.saturating_sub(back.sum());
+        Ok(if height < self.memory.lock().first { 0 } else { height })
+    }
+
+    /// Returns the block hash that this node reports for a height.
+    fn hash(&self, height: u64) -> String {
+        let other = |defect| matches!(defect, NodeDefect::Hashes(from) if from <= height && height > 0);
+        self.with(hash(height), other)
+    }
+
+    /// Returns the application state that this node reports for a height.
+    fn state(&self, height: u64) -> String {
+        self.with(
+            hash(height),
+            |defect| matches!(defect, NodeDefect::States(from) if from <= height),
+        )
+    }
+
+    fn with(&self, hash: String, other: impl Fn(NodeDefect) -> bool) -> String {
+        if self.memory.lock().defects(self.index).any(other) {
+            hash.replacen('0', "F", 1)
+        } else {
+            hash
+        }
+    }
+}
+
+/// Returns the correct block hash for a height.
+fn hash(height: u64) -> String {
+    if height == 0 {
+        String::new()
+    } else {
+        format!("{height:064X}")
+    }
+}
+
+impl NodeClient for Rpc {
+    fn status(&self) -> BoxFuture<'_, Result<Status, RpcError>> {
+        async {
+            let height = self.height().await?;
+            let world = self.memory.lock();
+            let MemoryNode { name, version, .. } = &world.nodes[self.index];
+            let known = world.plan.versions.get(version);
+            let reports = known.and_then(|version| version.reported_version.clone());
+            let (version, moniker) = (reports.unwrap_or_else(|| version.clone()), name.clone());
+            let chain = world.plan.scenario.clone();
+            let earliest = world.plan.network.initial_height.unwrap_or(1);
+            drop(world);
+            Ok(Status {
+                height,
+                hash: self.hash(height),
+                earliest,
+                catching_up: false,
+                version,
+                chain,
+                moniker,
+            })
+        }
+        .boxed()
+    }
+
+    fn headers(&self, from: u64, to: u64) -> BoxFuture<'_, Result<Vec<Header>, RpcError>> {
+        async move {
+            let last = self.height().await?.min(to);
+            let first = from
+                .max((last + 1).saturating_sub(MAX_HEADERS))
+                .max(self.memory.lock().first);
+            let header = |height: u64| Header {
+                height,
+                hash: self.hash(height),
+                parent: self.hash(height - 1),
+                time: "2026-01-01T00:00:00Z".to_owned(),
+            };
+            Ok((first..=last).map(header).collect())
+        }
+        .boxed()
+    }
+
+    fn app_state(&self, height: u64) -> BoxFuture<'_, Result<Option<String>, RpcError>> {
+        async move {
+            self.height().await?;
+            Ok(Some(self.state(height)))
+        }
+        .boxed()
+    }
+
+    fn peers(&self) -> BoxFuture<'_, Result<Peers, RpcError>> {
+        async {
+            self.height().await?;
+            let names = self.memory.lock().peers(self.index);
+            let count = names.len() as u64;
+            Ok(Peers { count, names })
+        }
+        .boxed()
+    }
+
+    fn validators(&self, at: Option<u64>) -> BoxFuture<'_, Result<ValidatorSet, RpcError>> {
+        async move {
+            if at.is_some() {
+                return Err(refused("the double has only the latest validator set"));
+            }
+            let height = self.height().await?;
+            let world = self.memory.lock();
+            if world.keys.is_empty() {
+                return Err(refused("the double has no validator keys"));
+            }
+            // As on a devnode, the next height's validators are already known.
+            let height = height + 1;
+            let powers = world.powers(height);
+            let known = world.keys.iter().zip(powers).filter(|(_, power)| *power > 0);
+            let validators = known.map(|((key, address), power)| Validator {
+                address: address.clone(),
+                key: key.clone(),
+                power,
+            });
+            let validators = validators.collect();
+            Ok(ValidatorSet { height, validators })
+        }
+        .boxed()
+    }
+
+    /// The validators take turns.
+    fn leader(&self) -> BoxFuture<'_, Result<Leader, RpcError>> {
+        async {
+            let ValidatorSet { height, validators } = self.validators(None).await?;
+            let turn = validators.get(usize::try_from(height).unwrap_or(0) % validators.len().max(1));
+            let address = turn.ok_or_else(|| refused("there are no validators"))?.address.clone();
+            let round = 0;
+            Ok(Leader { height, round, address })
+        }
+        .boxed()
+    }
+
+    /// Accepts any transaction into the next block.
+    fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> BoxFuture<'a, Result<String, RpcError>> {
+        async move {
+            self.height().await?;
+            let hash = hex::encode_upper(Sha256::digest(bytes));
+            let mut world = self.memory.lock();
+            let next = world.height + 1;
+            if world.txs.insert(hash.clone(), next).is_none() {
+                world.change_power(bytes);
+            }
+            Ok(hash)
+        }
+        .boxed()
+    }
+
+    fn tx<'a>(&'a self, hash: &'a str) -> BoxFuture<'a, Result<Option<Committed>, RpcError>> {
+        async move {
+            let height = self.height().await?;
+            let world = self.memory.lock();
+            let forgotten = world.has(self.index, NodeDefect::LosesTxs);
+            let known = world.txs.get(hash).filter(|at| **at <= height && !forgotten);
+            Ok(known.map(|at| Committed {
+                height: *at,
+                code: 0,
+                confirmations: 0,
+            }))
+        }
+        .boxed()
+    }
+
+    fn misbehavior(&self) -> Option<&dyn Misbehavior> {
+        Some(self)
+    }
+}
+
+impl Misbehavior for Rpc {
+    /// Applies a misbehavior. Those that only consensus would notice have no effect.
+    fn misbehave<'a>(&'a self, command: &'a str) -> BoxFuture<'a, Result<(), RpcError>> {
+        async move {
+            self.height().await?;
+            let mut world = self.memory.lock();
+            let (command, from) = command.split_once('@').unwrap_or((command, ""));
+            let from = from.parse().unwrap_or(world.height + 1);
+            let (name, value) = command.split_once('=').unwrap_or((command, ""));
+            let node = &mut world.nodes[self.index];
+            match name {
+                "wrong-hash" => node.misbehaviors.push(NodeDefect::Hashes(from)),
+                "app-hash" => node.misbehaviors.push(NodeDefect::States(from)),
+                "height-regression" => node
+                    .misbehaviors
+                    .push(NodeDefect::HeightRegression(value.parse().unwrap_or(3))),
+                "hang" => node.misbehaviors.push(NodeDefect::Hangs),
+                "freeze" | "lag" => node.misbehaviors.push(NodeDefect::Stalls),
+                "forget-txs" => node.misbehaviors.push(NodeDefect::LosesTxs),
+                "crash" => node.exit(&self.memory.events, Some(13), false),
+                "stall-as-proposer" | "delay-votes" | "bad-block" | "slow-disk" => {}
+                _ => return Err(refused("the double does not support this misbehavior")),
+            }
+            Ok(())
+        }
+        .boxed()
+    }
+
+    fn behave(&self) -> BoxFuture<'_, Result<(), RpcError>> {
+        async {
+            self.height().await?;
+            self.memory.lock().nodes[self.index].misbehaviors.clear();
+            Ok(())
+        }
+        .boxed()
+    }
+}
