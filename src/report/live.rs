@@ -22,11 +22,11 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::page::collector::{Collector, RunProgress};
+use super::page::collector::Collector;
 use super::page::html;
 use crate::heal_socket::{self, NotHealed};
 use crate::run_dir::RunDirError;
-use crate::stored_run::StoredRun;
+use crate::stored_run::{RunProgress, StoredRun};
 
 /// Interval between polls for new records.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -133,14 +133,10 @@ impl Follower {
 
     /// Reads the new records and returns a snapshot.
     fn poll(&mut self) -> Result<Snapshot, RunDirError> {
-        // Check the lock first: once it is released, the directory no longer changes.
-        let progress = match (self.run.is_being_written(), self.run.stored_report()?) {
-            (_, Some(_)) => RunProgress::Finished,
-            (true, None) => RunProgress::Live,
-            (false, None) => RunProgress::Incomplete,
-        };
-        while let Some(stamped) = self.run.read_next()? {
-            self.collector.feed(&stamped);
+        // Check the progress first, so that the final snapshot has all records.
+        let progress = self.run.progress();
+        while let Some(record) = self.run.read_next()? {
+            self.collector.feed(&record);
         }
         let data = self.collector.data(&self.run.path, progress);
         Ok(Snapshot {

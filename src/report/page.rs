@@ -11,11 +11,11 @@ mod track;
 
 use std::path::Path;
 
-use collector::{Collector, RunProgress};
+use collector::Collector;
 use serde::Serialize;
 
 use crate::run_dir::RunDirError;
-use crate::stored_run::StoredRun;
+use crate::stored_run::{RunProgress, StoredRun};
 
 /// The report's file name in the run directory.
 pub const FILE: &str = "report.html";

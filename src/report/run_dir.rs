@@ -264,7 +264,7 @@ mod tests {
 
     use super::*;
     use crate::sample;
-    use crate::stored_run::StoredRun;
+    use crate::stored_run::{RunProgress, StoredRun};
 
     fn written() -> (tempfile::TempDir, PathBuf) {
         let temp = tempfile::tempdir().unwrap();
@@ -343,9 +343,13 @@ mod tests {
         assert_eq!(followed.read_next().unwrap(), None, "a partial line is not returned");
         append(&path, "ord\":\"tick\"}\n");
         assert_eq!(followed.read_next().unwrap(), Some(sample::at(99_000, Record::Tick)));
-        assert!(followed.is_being_written());
+        assert_eq!(followed.progress(), RunProgress::Live);
         drop(dir);
-        assert!(!followed.is_being_written(), "the writer has released its lock");
+        assert_eq!(
+            followed.progress(),
+            RunProgress::Incomplete,
+            "the writer has released its lock"
+        );
     }
 
     #[test]

@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use fs_err as fs;
-use serde::Deserialize;
 use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Serialize};
 use trialnet_judge::Judge;
 use trialnet_model::record::{Record, TimedRecord};
 use trialnet_model::verdict::Report;
@@ -15,6 +15,18 @@ use crate::run_dir::{PLAN, RECORDS, RunDirError, SCENARIO, VERDICT};
 
 /// Maximum length of a record, in bytes.
 const MAX_LINE_BYTES: usize = 16 * 1024 * 1024;
+
+/// Whether a run is in progress, finished or incomplete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RunProgress {
+    /// In progress.
+    Live,
+    /// Finished with a verdict.
+    Finished,
+    /// Terminated without a verdict.
+    Incomplete,
+}
 
 /// An open run directory, with a read position in its records.
 #[derive(Debug)]
@@ -85,14 +97,19 @@ impl StoredRun {
         Ok(judge.report())
     }
 
-    /// Returns whether the run still holds its lock on the records.
+    /// Returns the state of the run. Unless it is live, the directory no longer changes.
     #[must_use]
-    pub fn is_being_written(&self) -> bool {
+    pub fn progress(&self) -> RunProgress {
+        // Check the run's lock first: the verdict may appear between the two checks, but never after the lock is gone.
         let file = self.records.get_ref().file();
         let is_locked = file.try_lock_shared().is_err();
         // If unlocking fails, closing the file releases the lock.
         drop(file.unlock());
-        is_locked
+        match (self.path.join(VERDICT).exists(), is_locked) {
+            (true, _) => RunProgress::Finished,
+            (false, true) => RunProgress::Live,
+            (false, false) => RunProgress::Incomplete,
+        }
     }
 
     /// Passes all remaining records to `consume`. Ignores a last line that was truncated because trialnet was killed.

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueHint};
 use trialnet_report::run_dir::{RunDirError, relative_path};
-use trialnet_report::stored_run::StoredRun;
+use trialnet_report::stored_run::{RunProgress, StoredRun};
 use trialnet_report::ui::{Ui, paint};
 use trialnet_report::{live, page};
 
@@ -45,23 +45,15 @@ pub(super) async fn run(args: &WatchArgs, Context { ui, cancel, .. }: Context<'_
 /// Returns the message for a run that has ended; `None` if it is still in progress.
 fn ended_message(path: &Path) -> std::result::Result<Option<String>, RunDirError> {
     let run = StoredRun::open(path)?;
-    // Check the lock first: the verdict may appear between the two checks, but never after the lock is released.
-    let in_progress = run.is_being_written();
-    Ok(match run.stored_report()? {
-        Some(report) => {
-            let page = path.join(page::FILE);
-            Some(format!(
-                "the run has finished: {}; report: {}",
-                report.verdict,
-                page.display()
-            ))
-        }
-        None if in_progress => None,
-        None => Some(format!(
-            "the run ended without a verdict; `trialnet report {}` writes its report",
-            path.display()
-        )),
-    })
+    if run.progress() == RunProgress::Live {
+        return Ok(None);
+    }
+    let page = path.join(page::FILE);
+    let (path, page) = (path.display(), page.display());
+    Ok(Some(match run.stored_report()? {
+        Some(report) => format!("the run has finished: {}; report: {page}", report.verdict),
+        None => format!("the run ended without a verdict; `trialnet report {path}` writes its report"),
+    }))
 }
 
 /// Serves the live report of a run in this process and prints its URL. Returns once the run has ended and all clients

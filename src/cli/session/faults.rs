@@ -242,7 +242,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_transaction_is_not_committed_when_the_records_end() {
-        assert!(!wait_for_commit(watch::channel(false).1).await);
-        assert!(wait_for_commit(watch::channel(true).1).await);
+        for is_committed in [false, true] {
+            let (_, committed) = watch::channel(is_committed);
+            assert_eq!(wait_for_commit(committed).await, is_committed);
+        }
     }
 }

@@ -15,7 +15,7 @@ use super::track::{NodeData, Track};
 use crate::describe;
 use crate::logs::{self, Excerpt};
 use crate::run_dir::RunDirError;
-use crate::stored_run::StoredRun;
+use crate::stored_run::{RunProgress, StoredRun};
 use crate::view::phase_name;
 
 /// Maximum number of points across all curves; more could not be distinguished.
@@ -36,18 +36,6 @@ const NETWORK_LOG_LINES: usize = 5;
 const NETWORK_LOG_NODES: usize = 4;
 /// The finding that the judge reports for every run until its last record.
 const INCOMPLETE_CODE: &str = "run/incomplete";
-
-/// Whether a run is in progress, finished or incomplete.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum RunProgress {
-    /// In progress; the page receives updates.
-    Live,
-    /// Finished with a verdict.
-    Finished,
-    /// Terminated without a verdict.
-    Incomplete,
-}
 
 /// The input of `page.js`. Times are in milliseconds from *ready*, or from the start if the network never became ready.
 #[derive(Debug, Serialize)]
