@@ -305,11 +305,15 @@ const FILTERS: &[(&str, &str)] = &[
     (r"(?m)^ *\+?\d+\.\d+s  ", "   TIME  "),
     (r"\d+(\.\d+)?m?s after ready", "TIME after ready"),
     (r"\(\d+(\.\d+)?s\)", "(TIME)"),
-    (r"(up|verified|recovered|for|in) (after |in )?\d+\.\d+s", "$1 ${2}TIME"),
+    // The width of the numbers decides where this line wraps.
+    (r"(?m)^(  faults .*)\n {16}", "$1 "),
+    (
+        r"(up|verified|recovered|for|in) (after |in )?(\d+\.\d+s|\d+ ms)",
+        "$1 ${2}TIME",
+    ),
     (r"(start|run|settle|teardown) \d+(\.\d+)?s", "$1 TIME"),
     (r"pid \d+", "pid PID"),
-    // The width of the numbers decides where this line wraps.
-    (r"\d+\s+blocks?\s+committed,\s+", "N blocks committed, "),
+    (r"\d+ blocks? committed, ", "N blocks committed, "),
     (r"observed(:? +)validator-1 \d+", "observed${1}validator-1 N"),
     (r"\d+ of \d+ heights \(\d+ %\)", "N of N heights (N %)"),
     (r"(at height|height|quorum at) \d+\b", "$1 N"),
