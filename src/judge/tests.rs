@@ -135,7 +135,7 @@ fn names(nodes: &[usize]) -> Vec<String> {
 /// Adds steps to a plan. Each `with_*` method returns the index of the new step.
 trait PlanExt {
     fn step(&mut self, id: Option<&str>, action: Action) -> usize;
-    fn with_fault(&mut self, id: &str, kind: FaultKind, targets: &[usize], duration: FaultDuration) -> usize;
+    fn with_fault(&mut self, id: &str, kind: Disruption, targets: &[usize], duration: FaultDuration) -> usize;
     fn with_split(&mut self, id: &str, sides: &[&[usize]]) -> usize;
     fn with_delay(&mut self, id: &str, latency: u64) -> usize;
     fn with_load(&mut self, rate: f64, nodes: &[usize], duration: u64) -> usize;
@@ -167,24 +167,13 @@ impl PlanExt for Plan {
         index
     }
 
-    fn with_fault(&mut self, id: &str, kind: FaultKind, targets: &[usize], duration: FaultDuration) -> usize {
-        let fault = Fault {
-            id: id.to_owned(),
-            kind,
-            targets: Targets::Nodes(names(targets)),
-            duration,
-            component: None,
-            wipe: false,
-            on_restart: trialnet_model::OnRestart::Reapply,
-        };
+    fn with_fault(&mut self, id: &str, kind: Disruption, targets: &[usize], duration: FaultDuration) -> usize {
+        let fault = sample::fault(id, kind, Targets::Nodes(names(targets)), duration);
         self.step(Some(id), Action::Fault(fault))
     }
 
     fn with_split(&mut self, id: &str, sides: &[&[usize]]) -> usize {
-        let kind = FaultKind::Partition {
-            sides: sides.iter().map(|side| names(side)).collect(),
-            one_way: false,
-        };
+        let kind = sample::partition(sides.iter().map(|side| names(side)).collect());
         let all: Vec<usize> = sides.concat();
         self.with_fault(id, kind, &all, FaultDuration::UntilHealed)
     }
@@ -194,12 +183,7 @@ impl PlanExt for Plan {
         let nodes: Vec<usize> = (0..self.network.nodes.len()).collect();
         let name = |node: usize| self.network.nodes[node].name.clone();
         let links = self.network.links.iter();
-        let kind = FaultKind::Delay {
-            links: links.map(|&(a, b)| (name(a), name(b))).collect(),
-            latency: Ms(latency),
-            jitter: Ms(0),
-            each: Vec::new(),
-        };
+        let kind = sample::delay(links.map(|&(a, b)| (name(a), name(b))).collect(), Ms(latency), Ms(0));
         self.with_fault(id, kind, &nodes, FaultDuration::UntilHealed)
     }
 

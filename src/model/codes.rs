@@ -15,7 +15,6 @@ pub type Code = (&'static str, &'static str, &'static str);
 /// The code lists of all modules.
 const LISTS: &[&[Code]] = &[
     scenario::CODES,
-    scenario::QUORUM_CODES,
     findings::CODES,
     infra::CODES,
     crate::misbehave::CODES,

@@ -51,6 +51,13 @@ impl std::ops::Add for Ms {
     }
 }
 
+impl std::ops::Mul<u64> for Ms {
+    type Output = Self;
+    fn mul(self, factor: u64) -> Self {
+        Self(self.0.saturating_mul(factor))
+    }
+}
+
 impl From<Duration> for Ms {
     fn from(duration: Duration) -> Self {
         Self(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))

@@ -30,6 +30,17 @@ pub fn cut_links(plan: &Plan, fault: &Fault, targets: &[NodeName]) -> BTreeSet<(
     cut
 }
 
+/// Returns the nodes at both ends of these links; none for [`LinkSet::OfTargets`].
+#[must_use]
+pub fn linked_nodes(plan: &Plan, set: &LinkSet) -> BTreeSet<usize> {
+    if let LinkSet::Pairs(pairs) = set {
+        return plan.node_indices(pairs.iter().flat_map(|(a, b)| [a, b]).collect::<BTreeSet<_>>());
+    }
+    let name = |node: usize| &plan.network.nodes[node].name;
+    let links = links(plan).filter(|&(a, b)| set.contains(&[], name(a), name(b)));
+    links.flat_map(|(a, b)| [a, b]).collect()
+}
+
 /// Returns the nodes that a fault separates from the side with the most voting power; ties go to the first side.
 /// Returns `None` unless the fault [partitions](crate::Impact::partitions) the network.
 #[must_use]
@@ -46,13 +57,10 @@ pub fn cut_off_nodes(plan: &Plan, fault: &Fault, powers: &[u64]) -> Option<BTree
 /// Returns the sides into which a fault cuts the network: the sets that it separates if every node is in exactly one,
 /// and otherwise the groups of nodes that stay connected.
 fn sides(plan: &Plan, fault: &Fault) -> Vec<Vec<usize>> {
-    if let [Disruption::Link(LinkSet::Between(sets), _)] = &fault.disruptions()[..] {
-        let sets: Vec<Vec<usize>> = sets.iter().map(|set| plan.node_indices(set)).collect();
-        let mut listed = sets.concat();
-        listed.sort_unstable();
-        if listed.into_iter().eq(0..plan.network.nodes.len()) {
-            return sets;
-        }
+    if let [Disruption::Link(LinkSet::Between(sets), _)] = &fault.disruptions[..]
+        && plan.is_divided_into(sets)
+    {
+        return sets.iter().map(|set| plan.node_indices(set)).collect();
     }
     let effects = effects_of(plan, fault, &plan.node_indices::<Vec<_>>(fault.targets.nodes()));
     connected_components(&net_of(plan, plan.network.consensus), &effects)

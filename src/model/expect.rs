@@ -119,7 +119,7 @@ pub enum Condition {
 }
 
 /// The settings of the invariants, which are checked throughout the run.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invariants {
     /// The longest time without growth of the quorum's height, outside declared faults.
     pub max_stall: Ms,

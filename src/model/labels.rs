@@ -28,11 +28,16 @@ impl Selector {
     }
 }
 
+/// A part of a label selector that cannot be parsed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("\"{0}\" is not a valid label requirement")]
+pub struct InvalidRequirement(String);
+
 /// Parses a label selector. An empty selector matches everything.
 ///
 /// # Errors
-/// A message that quotes the invalid requirement.
-pub fn parse(text: &str) -> Result<Selector, String> {
+/// The first invalid requirement.
+pub fn parse(text: &str) -> Result<Selector, InvalidRequirement> {
     if text.trim().is_empty() {
         return Ok(Selector::default());
     }
@@ -47,29 +52,29 @@ pub fn parse(text: &str) -> Result<Selector, String> {
         .map(Selector)
 }
 
-fn parse_requirement(text: &str) -> Result<Expression, String> {
-    let wrong = || format!("\"{text}\" is not a valid label requirement");
+fn parse_requirement(text: &str) -> Result<Expression, InvalidRequirement> {
+    let invalid = || InvalidRequirement(text.to_owned());
     let key = |key: &str| {
         let plain = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
         let good = !key.is_empty() && key.chars().all(plain);
-        good.then(|| key.to_owned()).ok_or_else(wrong)
+        good.then(|| key.to_owned()).ok_or_else(invalid)
     };
     let value = |value: &str| {
         let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
         let good = value.len() <= 63 && value.chars().all(plain);
-        good.then(|| value.to_owned()).ok_or_else(wrong)
+        good.then(|| value.to_owned()).ok_or_else(invalid)
     };
     if let Some((head, values)) = text.strip_suffix(')').and_then(|text| text.split_once('(')) {
         let values: BTreeSet<String> = values
             .split(',')
             .map(|one| value(one.trim()))
             .collect::<Result<_, _>>()?;
-        let (label, operator) = head.trim().rsplit_once(char::is_whitespace).ok_or_else(wrong)?;
+        let (label, operator) = head.trim().rsplit_once(char::is_whitespace).ok_or_else(invalid)?;
         let label = key(label.trim())?;
         return match operator {
             "in" => Ok(Expression::In(label, values)),
             "notin" => Ok(Expression::NotIn(label, values)),
-            _ => Err(wrong()),
+            _ => Err(invalid()),
         };
     }
     if let Some((label, is)) = text.split_once("!=") {

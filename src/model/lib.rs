@@ -19,6 +19,8 @@ pub mod misbehave;
 pub mod process;
 pub mod quorum;
 pub mod record;
+#[cfg(any(test, feature = "test-support"))]
+pub mod sample;
 pub mod spec;
 pub mod sync;
 pub mod traffic;

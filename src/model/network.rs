@@ -11,7 +11,7 @@ use crate::{Attach, Invariant, Ms, Resources, custom};
 pub type NodeName = String;
 
 /// The network as the scenario describes it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Network {
     /// The name of the chain.
     pub chain: String,
@@ -227,10 +227,11 @@ impl SyncMode {
 }
 
 /// Whether a node's data outlives its process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Persistence {
     /// Data survives when the process is killed or replaced.
+    #[default]
     Volume,
     /// Data survives the process but not the pod: volumes are memory-backed, with the size set in the plan.
     Memory,

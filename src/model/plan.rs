@@ -19,7 +19,7 @@ pub const FORMAT: u32 = 2;
 pub const MAX_API_OUTAGE: Ms = Ms::secs(45);
 
 /// A valid scenario with resolved targets, defaults and the results of the quorum analysis.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
     /// Always [`FORMAT`].
     pub format: u32,
@@ -60,10 +60,11 @@ pub struct Plan {
 }
 
 /// The backend that runs the network.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BackendKind {
     /// Plain processes on the host.
+    #[default]
     Local,
     /// Pods in a namespace of a cluster.
     Kubernetes,
@@ -72,7 +73,7 @@ pub enum BackendKind {
 }
 
 /// The timeouts of a run.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timeouts {
     /// From the first process start until every node responds and a block exists.
     pub start: Ms,
@@ -295,7 +296,7 @@ impl Plan {
         let attached = self.network.attach.is_some();
         let mut needs = AgentRequirements::default();
         for disruption in self.every_fault().flat_map(Fault::disruptions) {
-            match disruption {
+            match *disruption {
                 Disruption::Link(_, impairment) => {
                     needs.packets |= impairment.drops_packets() || self.has_packet_links();
                     needs.delays |= matches!(impairment, Impairment::Delay { .. }) && self.has_packet_links();
@@ -328,6 +329,23 @@ impl Plan {
         }
         let count = self.network.nodes.len();
         (0..count).flat_map(|a| (a + 1..count).map(move |b| (a, b))).collect()
+    }
+
+    /// Returns those of the [`Self::fault_links`] that involve one of these nodes: each once, lower index first.
+    #[must_use]
+    pub fn links_of(&self, nodes: &BTreeSet<usize>) -> Vec<(NodeName, NodeName)> {
+        let links = self.fault_links().into_iter().map(|(a, b)| (a.min(b), a.max(b)));
+        let links: BTreeSet<_> = links.filter(|(a, b)| nodes.contains(a) || nodes.contains(b)).collect();
+        let name = |node: usize| self.network.nodes[node].name.clone();
+        links.into_iter().map(|(a, b)| (name(a), name(b))).collect()
+    }
+
+    /// Returns whether every node is in exactly one of these sets.
+    #[must_use]
+    pub fn is_divided_into(&self, sets: &[Vec<NodeName>]) -> bool {
+        let mut listed: Vec<usize> = self.node_indices(sets.iter().flatten());
+        listed.sort_unstable();
+        listed.into_iter().eq(0..self.network.nodes.len())
     }
 
     /// Returns the nodes whose cluster nodes a step disrupts. Each gets a dedicated cluster node, so that the affected

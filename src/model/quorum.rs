@@ -4,6 +4,7 @@
 //! messages, so a quorum is measured per *connected component*: a set of online nodes that reach each other over uncut
 //! links, directly or through other nodes. At most one component can hold a quorum of a BFT, Clique or Raft chain.
 
+mod pick;
 #[cfg(test)]
 mod tests;
 
@@ -11,6 +12,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+
+pub use self::pick::{Pick, PickError, pick};
 
 /// The quorum rule of a chain's consensus protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,16 +68,16 @@ impl ConsensusModel {
     }
 }
 
-/// The liveness expected of a chain under a set of fault effects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The liveness expected of a chain under a set of fault effects, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ExpectedLiveness {
-    /// The chain must make progress.
-    MustProgress,
     /// The chain cannot make progress.
     MustHalt,
     /// The chain may either make progress or halt.
     Undetermined,
+    /// The chain must make progress.
+    MustProgress,
 }
 
 /// The properties of a network that quorum calculations need.
@@ -114,22 +117,6 @@ pub struct QuorumAnalysis {
     pub liveness: ExpectedLiveness,
     /// The calculation as text, for example `30 of 40 voting power online (27 needed)`.
     pub explanation: String,
-}
-
-/// The number of nodes that a `pick` selects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pick {
-    /// A fixed number.
-    Count(usize),
-    /// Half of the candidates, rounded down.
-    Half,
-    /// As many as the chain tolerates by voting power, on top of existing failures. Takes each candidate, in order,
-    /// whose loss still leaves a quorum.
-    F,
-    /// The smallest set whose loss halts the chain. Ties go to the first such set in candidate order.
-    FPlusOne,
-    /// A maximal set with less than half of the voting power, chosen greedily in candidate order.
-    Minority,
 }
 
 /// Evaluates the liveness of a network while all `effects` are active.
@@ -183,40 +170,6 @@ fn evaluate_unknown(net: &NetworkModel, effects: &[Effect]) -> QuorumAnalysis {
 /// The explanation for a network whose consensus model is unknown.
 const UNKNOWN_MODEL: &str = "the chain's consensus model is not specified";
 
-/// Selects nodes. `order` is a seeded random permutation of the candidates; earlier ones are preferred. [`Pick::F`],
-/// [`Pick::FPlusOne`] and [`Pick::Minority`] select only voting nodes that are online.
-///
-/// # Errors
-/// A message with the quorum calculation, if no such selection exists.
-pub fn pick(net: &NetworkModel, effects: &[Effect], order: &[usize], pick: Pick) -> Result<Vec<usize>, String> {
-    let state = NetworkState::new(net, effects);
-    let voters: Vec<usize> = order
-        .iter()
-        .copied()
-        .filter(|node| state.up[*node] && net.powers[*node] > 0)
-        .collect();
-    match pick {
-        Pick::Count(0) => Err("at least one node must be picked".into()),
-        Pick::Count(count) if count > order.len() => Err(format!(
-            "{count} nodes were requested, but there {}",
-            pluralize_with_verb(order.len(), "candidate")
-        )),
-        Pick::Count(count) => Ok(order[..count].to_vec()),
-        Pick::Half if order.len() < 2 => Err(format!(
-            "half of {} rounds down to zero",
-            pluralize(order.len(), "candidate")
-        )),
-        Pick::Half => Ok(order[..order.len() / 2].to_vec()),
-        Pick::F | Pick::FPlusOne | Pick::Minority if voters.is_empty() => {
-            Err("no candidate is an online voting node".into())
-        }
-        Pick::F | Pick::FPlusOne if net.consensus == ConsensusModel::Unknown => Err(UNKNOWN_MODEL.into()),
-        Pick::F => pick_f(net, effects, &voters),
-        Pick::FPlusOne => pick_f_plus_one(net, effects, &voters),
-        Pick::Minority => pick_minority(net, &voters),
-    }
-}
-
 /// Returns how many of the nodes in `present` can fail at once, in the worst case (highest power first), while the rest
 /// still hold a quorum of the whole network. Returns `None` if `present` holds no quorum. Ignores the topology.
 #[must_use]
@@ -246,131 +199,6 @@ impl fmt::Display for ExpectedLiveness {
     }
 }
 
-/// Selects a maximal set of nodes whose loss is tolerated. An additional failure never restores a quorum, so one greedy
-/// pass is enough.
-fn pick_f(net: &NetworkModel, effects: &[Effect], voters: &[usize]) -> Result<Vec<usize>, String> {
-    let now = evaluate(net, effects);
-    if now.liveness != ExpectedLiveness::MustProgress {
-        return Err(format!("the chain cannot tolerate a node failure: {}", now.explanation));
-    }
-    let mut chosen = Vec::new();
-    for &node in voters {
-        chosen.push(node);
-        if evaluate_without(net, effects, &chosen).liveness != ExpectedLiveness::MustProgress {
-            chosen.pop();
-        }
-    }
-    if !chosen.is_empty() {
-        return Ok(chosen);
-    }
-    let least = voters.iter().copied().min_by_key(|node| net.powers[*node]);
-    let loss = evaluate_without(net, effects, least.as_slice());
-    Err(format!(
-        "the chain cannot tolerate a node failure: losing any candidate leaves at best {}",
-        loss.explanation
-    ))
-}
-
-fn pick_f_plus_one(net: &NetworkModel, effects: &[Effect], voters: &[usize]) -> Result<Vec<usize>, String> {
-    let halts = |chosen: &[usize]| evaluate_without(net, effects, chosen).liveness == ExpectedLiveness::MustHalt;
-    if halts(&[]) {
-        return Err(format!(
-            "the chain is already halted: {}",
-            evaluate(net, effects).explanation
-        ));
-    }
-    if !halts(voters) {
-        let left = evaluate_without(net, effects, voters);
-        return Err(format!(
-            "losing all {} does not halt the chain: {}",
-            pluralize(voters.len(), "candidate"),
-            left.explanation
-        ));
-    }
-    let by_power = fewest_by_power(net, effects, voters, &halts);
-    // Nodes also relay messages, so losing fewer of them may partition the network.
-    let state = NetworkState::new(net, effects);
-    if state.uncertain.is_empty() && state.stays_connected(by_power.len()) {
-        return Ok(by_power);
-    }
-    let mut budget = SEARCH_BUDGET / state.cost();
-    for size in 1..=by_power.len() {
-        budget = budget.saturating_sub(combinations(voters.len(), size));
-        if budget == 0 {
-            break;
-        }
-        if let Some(set) = subsets(voters, size).find(|set| halts(set)) {
-            return Ok(set);
-        }
-    }
-    Ok(by_power)
-}
-
-/// Returns the smallest set of voters whose loss halts the chain by voting power alone, ignoring partitions that the
-/// loss may cause. Ties go to the first such set in candidate order.
-fn fewest_by_power(
-    net: &NetworkModel,
-    effects: &[Effect],
-    voters: &[usize],
-    halts: &dyn Fn(&[usize]) -> bool,
-) -> Vec<usize> {
-    let state = NetworkState::new(net, effects);
-    let rule = QuorumRule::new(net);
-    let components = state.components(&|node| state.up[node]);
-    // Only failures in a component that holds a quorum contribute to a halt.
-    let helps = |node: usize| {
-        let component = components.iter().find(|component| component.contains(&node));
-        component.is_some_and(|component| rule.weight_of(component) >= rule.threshold)
-    };
-    let mut greatest: Vec<usize> = voters.to_vec();
-    greatest.sort_by_key(|node| (!helps(*node), std::cmp::Reverse(rule.weights[*node])));
-    let enough = (1..=greatest.len())
-        .find(|size| halts(&greatest[..*size]))
-        .unwrap_or(greatest.len());
-    let mut chosen = Vec::new();
-    for &node in voters {
-        if chosen.len() == enough {
-            break;
-        }
-        let mut set = chosen.clone();
-        set.push(node);
-        let rest = greatest
-            .iter()
-            .filter(|other| !set.contains(other))
-            .take(enough - set.len());
-        let completed: Vec<usize> = set.iter().chain(rest).copied().collect();
-        if halts(&completed) {
-            chosen = set;
-        }
-    }
-    chosen
-}
-
-fn pick_minority(net: &NetworkModel, voters: &[usize]) -> Result<Vec<usize>, String> {
-    let rule = QuorumRule::new(net);
-    let mut chosen = Vec::new();
-    for &node in voters {
-        chosen.push(node);
-        if 2 * rule.weight_of(&chosen) >= rule.total {
-            chosen.pop();
-        }
-    }
-    if chosen.is_empty() {
-        let least = voters.iter().map(|node| rule.weights[*node]).min().unwrap_or(0);
-        return Err(format!(
-            "no candidate has less than half of the voting power: the smallest has {least} of {}",
-            rule.total
-        ));
-    }
-    Ok(chosen)
-}
-
-fn evaluate_without(net: &NetworkModel, effects: &[Effect], lost: &[usize]) -> QuorumAnalysis {
-    let mut effects = effects.to_vec();
-    effects.push(Effect::Down(lost.iter().copied().collect()));
-    evaluate(net, &effects)
-}
-
 /// A consensus model as vote weights and a threshold. Sums are `u128` so that they cannot overflow.
 struct QuorumRule {
     consensus: ConsensusModel,
@@ -391,7 +219,7 @@ impl QuorumRule {
             .map(|power| if one_each { (*power).min(1) } else { *power })
             .collect();
         let total: u128 = weights.iter().map(|weight| u128::from(*weight)).sum();
-        let need = match net.consensus {
+        let threshold = match net.consensus {
             ConsensusModel::Bft => 2 * total / 3 + 1,
             ConsensusModel::Clique | ConsensusModel::Raft => total / 2 + 1,
             ConsensusModel::LongestChain { .. } => 1,
@@ -401,7 +229,7 @@ impl QuorumRule {
             consensus: net.consensus,
             weights,
             total,
-            threshold: need,
+            threshold,
         }
     }
 
@@ -411,9 +239,7 @@ impl QuorumRule {
 
     /// Describes `sum` relative to the quorum threshold, for example `30 of 40 voting power online (27 needed)`.
     fn describe(&self, sum: u128) -> String {
-        let Self {
-            total, threshold: need, ..
-        } = self;
+        let Self { total, threshold, .. } = self;
         let unit = match self.consensus {
             _ if *total == 0 => return "no voting nodes".into(),
             ConsensusModel::Bft => "voting power",
@@ -422,7 +248,7 @@ impl QuorumRule {
             ConsensusModel::LongestChain { .. } => "block producers",
             ConsensusModel::Unknown => return UNKNOWN_MODEL.into(),
         };
-        format!("{sum} of {total} {unit} online ({need} needed)")
+        format!("{sum} of {total} {unit} online ({threshold} needed)")
     }
 }
 
@@ -503,7 +329,7 @@ impl NetworkState {
         state
     }
 
-    /// Returns the connected components of the nodes for which `in_play` is true.
+    /// Returns the connected components of the nodes for which `include` is true.
     fn components(&self, include: &dyn Fn(usize) -> bool) -> Vec<Vec<usize>> {
         let mut visited = vec![false; self.up.len()];
         let mut components = Vec::new();
@@ -606,7 +432,7 @@ impl NetworkState {
         }
     }
 
-    /// Returns the nodes that are in both `part` and `among`, sorted by weight.
+    /// Returns the nodes that are in both `component` and `among`, sorted by weight.
     fn sorted_intersection(&self, component: &[usize], among: &[usize], greatest_first: bool) -> Vec<usize> {
         let component = self.mask(component);
         let mut inside: Vec<usize> = among.iter().copied().filter(|node| component[*node]).collect();
@@ -625,7 +451,7 @@ impl NetworkState {
             .all(|component| self.component_stays_connected(component, losses))
     }
 
-    /// Returns whether `part` is guaranteed to stay connected after any `losses` node failures.
+    /// Returns whether `component` is guaranteed to stay connected after any `losses` node failures.
     ///
     /// A graph of n nodes with minimum degree at least (n + k − 2)/2 is k-connected (Chartrand and Harary, 1968), so it
     /// survives k − 1 failures.
@@ -742,12 +568,4 @@ fn combinations(items: usize, size: usize) -> usize {
             product.checked_mul(items - step).map(|product| product / (step + 1))
         })
         .unwrap_or(usize::MAX)
-}
-
-fn pluralize(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
-fn pluralize_with_verb(count: usize, noun: &str) -> String {
-    format!("{} {}", if count == 1 { "is" } else { "are" }, pluralize(count, noun))
 }

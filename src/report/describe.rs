@@ -7,8 +7,8 @@ use trialnet_model::membership::ChangeMethod;
 use trialnet_model::upgrade::{KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
 use trialnet_model::verdict::{StepEnd, StepReport};
 use trialnet_model::{
-    Action, Bounds, Call, Condition, Expect, Fault, FaultDuration, FaultKind, NodeName, OnRestart, Outage, Plan,
-    Removal, Snapshot, StartCondition, Step, Stress, Targets, TxBody, Window, format_rate, format_size,
+    Action, Bounds, Call, Condition, Expect, Fault, FaultDuration, LinkSet, NodeName, OnRestart, Plan, Snapshot,
+    StartCondition, Step, Targets, TxBody, Window,
 };
 
 /// Approximate maximum width of a node list, in characters.
@@ -334,13 +334,13 @@ fn describe_upgrade(upgrade: &Upgrade) -> String {
 /// Returns the display name of a fault's kind. The plan models a key move as an upgrade of two nodes, but it is shown
 /// as `key move`.
 #[must_use]
-pub fn fault_kind_name(plan: &Plan, fault: &Fault) -> &'static str {
+pub fn fault_kind_name<'a>(plan: &Plan, fault: &'a Fault) -> &'a str {
     let has = |upgrade: &Upgrade| upgrade.batches.iter().any(|batch| batch.forward.id == fault.id);
     let moves_key = |(_, upgrade): (&Step, &Upgrade)| upgrade.keys.is_some() && has(upgrade);
-    if fault.kind == FaultKind::Upgrade && plan.upgrades().any(moves_key) {
+    if fault.impact().upgrades && plan.upgrades().any(moves_key) {
         "key move"
     } else {
-        fault.kind.keyword()
+        &fault.keyword
     }
 }
 
@@ -351,76 +351,13 @@ pub fn describe_fault(fault: &Fault) -> String {
         Targets::Nodes(nodes) => format_node_names(nodes),
         Targets::Leader { among } => format!("the proposer among {}", format_node_names(among)),
     };
-    let what = match &fault.kind {
-        FaultKind::Kill | FaultKind::Pause | FaultKind::Stop | FaultKind::Restart | FaultKind::Upgrade => {
-            let component = fault.component.as_ref().map(|name| format!("{name} of "));
-            format!("{} {}{targets}", fault.kind.keyword(), component.unwrap_or_default())
-        }
-        FaultKind::Remove(how) => match how {
-            Removal::Delete { grace: None } => format!("delete the pod of {targets}"),
-            Removal::Delete { grace: Some(grace) } => {
-                format!("delete the pod of {targets} with a grace period of {grace}")
-            }
-            Removal::Force => format!("force-delete the pod of {targets}"),
-            Removal::Evict => format!("evict the pod of {targets}"),
-        },
-        FaultKind::Halt(Proposal { plan, height, .. }) => {
-            format!("halt {targets} at height {height} for upgrade plan {plan}")
-        }
-        FaultKind::Drain => format!("drain the cluster node of {targets}"),
-        FaultKind::Cordon => format!("cordon the cluster node of {targets}"),
-        FaultKind::NodeFailure(Outage::Stop) => format!("stop the cluster node of {targets}"),
-        FaultKind::NodeFailure(Outage::Pause) => format!("pause the cluster node of {targets}"),
-        FaultKind::Partition { sides: parts, one_way } => {
-            let direction = if *one_way {
-                ", one-way from the first side to the second"
-            } else {
-                ""
-            };
-            format!("partition {}{direction}", describe_sides(parts))
-        }
-        FaultKind::Isolate => format!("isolate {targets}"),
-        kind @ FaultKind::Delay {
-            links,
-            latency,
-            jitter,
-            each: _,
-        } => {
-            let which = describe_links(links);
-            let min = kind.min_latency().filter(|min| min != latency);
-            let min = min.map(|min| format!("{min} to ")).unwrap_or_default();
-            let jitter = if jitter.0 == 0 {
-                String::new()
-            } else {
-                format!(" ± {jitter}")
-            };
-            format!("delay {which} by {min}{latency}{jitter} each way")
-        }
-        FaultKind::Bandwidth { links, rate } => format!(
-            "limit bandwidth to {} on {} each way",
-            format_rate(*rate),
-            describe_links(links)
-        ),
-        FaultKind::PacketLoss { links, percent } => {
-            format!("drop {percent} % of packets on {} each way", describe_links(links))
-        }
-        FaultKind::DiskReadOnly => format!("start {targets} on a read-only volume"),
-        FaultKind::DiskFill(fill) => format!("fill the volume of {targets} to {} %", fill.percent),
-        FaultKind::Stress(Stress { cpu, memory, .. }) => {
-            let threads = usize::try_from(*cpu).unwrap_or(usize::MAX);
-            let threads = (*cpu > 0).then(|| count(threads, "thread"));
-            let memory_text = (*memory > 0).then(|| format!("{} of memory", format_size(*memory)));
-            let what: Vec<_> = threads.into_iter().chain(memory_text).collect();
-            format!("stress {targets} with {}", what.join(" and "))
-        }
-        FaultKind::Misbehave { behavior: how, .. } => format!("misbehave {how} on {targets}"),
-    };
+    let what = (fault.description.replace("{targets}", &targets)).replace("{links}", &describe_links(fault));
     let wiped = if fault.wipe { ", wiping data" } else { "" };
     let until = match fault.duration {
-        FaultDuration::UntilKubeletRestart if matches!(fault.kind, FaultKind::Remove(_)) => String::new(),
+        FaultDuration::UntilKubeletRestart if fault.impact().removes_pods => String::new(),
         FaultDuration::For(duration) => format!(" for {duration}"),
         // No binary for the upgrade is available, so the halt never ends.
-        FaultDuration::UntilHealed if matches!(fault.kind, FaultKind::Halt(_)) => String::new(),
+        FaultDuration::UntilHealed if fault.impact().halts_for_upgrade => String::new(),
         FaultDuration::UntilHealed => " until healed".to_owned(),
         FaultDuration::UntilKubeletRestart => ", restarted by the kubelet".to_owned(),
         FaultDuration::Immediate => String::new(),
@@ -432,11 +369,19 @@ pub fn describe_fault(fault: &Fault) -> String {
     format!("{what}{until}{wiped}{dropped}")
 }
 
-/// Describes links: `the link a to b`, `6 links`.
-fn describe_links(links: &[(NodeName, NodeName)]) -> String {
-    match links {
+/// Describes the links of a fault: `the link a to b`, `6 links`, `a | b`.
+fn describe_links(fault: &Fault) -> String {
+    let mut pairs = Vec::new();
+    for (links, _) in fault.link_impairments() {
+        match links {
+            LinkSet::Between(sides) => return describe_sides(sides),
+            LinkSet::OfTargets => return "all links".to_owned(),
+            LinkSet::Pairs(more) => pairs.extend(more),
+        }
+    }
+    match pairs[..] {
         [(a, b)] => format!("the link {a} to {b}"),
-        _ => count(links.len(), "link"),
+        _ => count(pairs.len(), "link"),
     }
 }
 
@@ -512,7 +457,7 @@ pub(crate) fn describe_exit(code: Option<i32>, signal: Option<i32>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_model::Ms;
+    use trialnet_model::{Ms, sample};
 
     use super::*;
 
@@ -570,18 +515,12 @@ mod tests {
     #[test]
     fn describes_faults() {
         let split = |parts: Vec<Vec<String>>| {
-            describe_fault(&Fault {
-                id: "split".into(),
-                targets: Targets::Nodes(parts.concat()),
-                kind: FaultKind::Partition {
-                    sides: parts,
-                    one_way: false,
-                },
-                duration: FaultDuration::UntilHealed,
-                component: None,
-                wipe: false,
-                on_restart: trialnet_model::OnRestart::Reapply,
-            })
+            describe_fault(&sample::fault(
+                "split",
+                sample::partition(parts.clone()),
+                Targets::Nodes(parts.concat()),
+                FaultDuration::UntilHealed,
+            ))
         };
         assert_eq!(
             split(vec![nodes("v", 0..2), nodes("v", 2..4)]),
@@ -592,17 +531,14 @@ mod tests {
             split(std::iter::once(nodes("v", 0..4)).chain(alone).collect()),
             "partition v-0..3 | each of full-0..89 alone until healed"
         );
-        let leader = Fault {
-            id: "gone".into(),
-            kind: FaultKind::Pause,
-            targets: Targets::Leader {
+        let leader = sample::fault(
+            "gone",
+            sample::PAUSE,
+            Targets::Leader {
                 among: nodes("v", 0..4),
             },
-            duration: FaultDuration::For(Ms::secs(5)),
-            component: None,
-            wipe: false,
-            on_restart: trialnet_model::OnRestart::Reapply,
-        };
+            FaultDuration::For(Ms::secs(5)),
+        );
         assert_eq!(describe_fault(&leader), "pause the proposer among v-0..3 for 5s");
     }
 

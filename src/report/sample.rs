@@ -104,36 +104,27 @@ fn steps(validators: &[NodeName]) -> Vec<Step> {
         (
             Some("victim"),
             Some("one validator dies"),
-            Action::Fault(Fault {
-                id: "victim".into(),
-                kind: FaultKind::Kill,
-                targets: Targets::Nodes(vec!["validator-2".into()]),
-                duration: FaultDuration::For(Ms::secs(5)),
-                component: None,
-                wipe: false,
-                on_restart: trialnet_model::OnRestart::Reapply,
-            }),
+            Action::Fault(sample::fault(
+                "victim",
+                sample::KILL,
+                Targets::Nodes(vec!["validator-2".into()]),
+                FaultDuration::For(Ms::secs(5)),
+            )),
         ),
         (None, None, expect(Condition::Recovery { of: "victim".into() }, 20)),
         (
             Some("split"),
             None,
-            Action::Fault(Fault {
-                id: "split".into(),
-                kind: FaultKind::Partition {
-                    sides: vec![
-                        validators[..2].to_vec(),
-                        validators[2..].to_vec(),
-                        vec!["full-0".into()],
-                    ],
-                    one_way: false,
-                },
-                targets: Targets::Nodes(validators.to_vec()),
-                duration: FaultDuration::UntilHealed,
-                component: None,
-                wipe: false,
-                on_restart: trialnet_model::OnRestart::Reapply,
-            }),
+            Action::Fault(sample::fault(
+                "split",
+                sample::partition(vec![
+                    validators[..2].to_vec(),
+                    validators[2..].to_vec(),
+                    vec!["full-0".into()],
+                ]),
+                Targets::Nodes(validators.to_vec()),
+                FaultDuration::UntilHealed,
+            )),
         ),
         (
             None,

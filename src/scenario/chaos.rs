@@ -7,14 +7,15 @@
 
 use std::collections::BTreeSet;
 
-use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{Rng, SeedableRng};
-use sha2::{Digest, Sha256};
-use trialnet_model::effects::net_of;
+use trialnet_model::effects::{effects_of, linked_nodes, net_of};
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel, evaluate};
-use trialnet_model::{Fault, FaultDuration, FaultKind, Ms, Plan, ScheduledFault, Targets};
+use trialnet_model::{
+    Disruption, Fault, FaultDuration, Impairment, LinkSet, Ms, Plan, ProcessAction, ScheduledFault, Targets,
+};
 
-use super::quorum_analysis::effects_of;
+use crate::fault_text::write_duration;
+use crate::faults::{delay, packet_loss, partition};
+use crate::random::SeededRng;
 
 /// The resolution of start times.
 const TICK: Ms = Ms(10);
@@ -72,29 +73,32 @@ pub(super) enum Kind {
     OneWay,
 }
 
-/// The parameters of a link fault.
+/// The random choices for one fault, except for its targets.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct LinkParams {
+struct Drawn {
+    kind: Kind,
+    duration: Ms,
     /// The latency that a delay adds.
-    pub(super) latency: Ms,
+    latency: Ms,
     /// The percentage of packets that a loss drops.
-    pub(super) percent: u64,
+    percent: u64,
     /// Whether a one-way cut drops the targets' outbound traffic instead of their inbound traffic.
-    pub(super) outbound: bool,
+    outbound: bool,
 }
 
 /// A fault's claim on its nodes during schedule generation.
 struct Reservation {
     /// The reserved nodes.
     nodes: BTreeSet<usize>,
-    effect: Option<Effect>,
+    effects: Vec<Effect>,
     until: Ms,
 }
 
 /// Generates a schedule. A fault that does not fit the budget at its start time is skipped.
 pub(super) fn generate_schedule(plan: &Plan, consensus: ConsensusModel, draw: &ScheduleParams) -> Vec<ScheduledFault> {
     let net = net_of(plan, consensus);
-    let mut rng = ScheduleRng::new(plan.seed);
+    // A separate stream, so that the steps' `pick`s do not affect the schedule.
+    let mut rng = SeededRng::new(plan.seed, "[chaos]");
     let mut active: Vec<Reservation> = Vec::new();
     let mut schedule: Vec<ScheduledFault> = Vec::new();
     let mut at = Ms(0);
@@ -106,11 +110,13 @@ pub(super) fn generate_schedule(plan: &Plan, consensus: ConsensusModel, draw: &S
         active.retain(|active| active.until > at);
         // A skipped fault consumes as many random numbers as a scheduled one, so later faults depend less on earlier
         // ones.
-        let kind = rng.weighted(&draw.kinds);
+        let kind = rng.weighted(&draw.kinds).unwrap_or(Kind::Kill);
         let duration = Ms(rng.between(draw.fault_duration.0.0, draw.fault_duration.1.0) / TICK.0 * TICK.0).max(TICK);
         let latency = Ms(rng.between(draw.latency.0.0, draw.latency.1.0));
         // Only these kinds consume extra random numbers, so schedules without them stay the same for existing seeds.
-        let link_params = LinkParams {
+        let drawn = Drawn {
+            kind,
+            duration,
             latency,
             percent: match kind {
                 Kind::Loss => rng.between(draw.percent.0, draw.percent.1),
@@ -119,13 +125,17 @@ pub(super) fn generate_schedule(plan: &Plan, consensus: ConsensusModel, draw: &S
             outbound: kind == Kind::OneWay && rng.below(2) == 0,
         };
         let several = rng.below(MULTI_NODE_ODDS) == 0;
-        let target_count = if several { 2 + rng.below(len(&draw.nodes)) } else { 1 };
+        let target_count = if several {
+            2 + rng.below(draw.nodes.len() as u64)
+        } else {
+            1
+        };
         let order = rng.shuffled(&draw.nodes);
         let id = format!("chaos-{}", schedule.len() + 1);
-        let make = |nodes: &BTreeSet<usize>| build_fault(plan, &id, kind, nodes, (duration, link_params));
+        let make = |nodes: &BTreeSet<usize>| build_fault(plan, &id, nodes, drawn);
         let mut chosen = BTreeSet::new();
         for node in order {
-            if len(&chosen) >= target_count {
+            if chosen.len() as u64 >= target_count {
                 break;
             }
             if is_at_restart_limit(plan, &schedule, node) {
@@ -142,7 +152,7 @@ pub(super) fn generate_schedule(plan: &Plan, consensus: ConsensusModel, draw: &S
         }
         let fault = make(&chosen);
         active.push(Reservation {
-            effect: quorum_effect(plan, &fault),
+            effects: quorum_effects(plan, &fault),
             nodes: chosen,
             until: at + active_time(&fault) + draw.margin,
         });
@@ -159,7 +169,7 @@ pub(super) fn peak_effects(plan: &Plan, schedule: &[ScheduledFault], margin: Ms)
         let active =
             |timed: &&ScheduledFault| timed.at <= now.at && timed.at + active_time(&timed.fault) + margin > now.at;
         let active = schedule.iter().filter(active);
-        let effects: Vec<Effect> = active.filter_map(|timed| quorum_effect(plan, &timed.fault)).collect();
+        let effects: Vec<Effect> = active.flat_map(|timed| quorum_effects(plan, &timed.fault)).collect();
         if !effects.is_empty() && !moments.contains(&effects) {
             moments.push(effects);
         }
@@ -178,7 +188,7 @@ pub(super) fn first_quorum_risk(
         let now = schedule[last].at;
         let is_active = |timed: &&ScheduledFault| timed.at + active_time(&timed.fault) > now;
         let effects: Vec<Effect> = (schedule[..=last].iter().filter(is_active))
-            .filter_map(|timed| quorum_effect(plan, &timed.fault))
+            .flat_map(|timed| quorum_effects(plan, &timed.fault))
             .collect();
         let analysis = evaluate(&net, &effects);
         (!effects.is_empty() && analysis.liveness != ExpectedLiveness::MustProgress)
@@ -195,8 +205,8 @@ pub(super) fn active_time(fault: &Fault) -> Ms {
     }
 }
 
-fn quorum_effect(plan: &Plan, fault: &Fault) -> Option<Effect> {
-    effects_of(plan, fault, fault.targets.nodes())
+fn quorum_effects(plan: &Plan, fault: &Fault) -> Vec<Effect> {
+    effects_of(plan, fault, &plan.node_indices::<Vec<_>>(fault.targets.nodes()))
 }
 
 /// Whether the kubelet has restarted a node so often that its next back-off may be too long.
@@ -225,385 +235,102 @@ fn fits_budget(
         return false;
     }
     // A link fault that affects no link would have no effect.
-    let ineffective = match &fault.kind {
+    let has_links = |node: &usize| plan.network.links.iter().any(|(a, b)| a == node || b == node);
+    let is_effective = |(links, _): (&LinkSet, Impairment)| match links {
         // The chosen nodes must also be the side that is cut off, not the side that makes progress.
-        FaultKind::Partition { .. } => fault.targets.nodes().is_empty() || plan.affected_nodes(fault) != *nodes,
-        FaultKind::Isolate => !all_have_links(plan, nodes),
-        FaultKind::Delay { links, .. } | FaultKind::PacketLoss { links, .. } => links.is_empty(),
-        _ => false,
+        LinkSet::Between(_) => !fault.targets.nodes().is_empty() && plan.affected_nodes(fault) == *nodes,
+        LinkSet::OfTargets => nodes.iter().all(has_links),
+        LinkSet::Pairs(pairs) => !pairs.is_empty(),
     };
-    if ineffective {
+    if !fault.link_impairments().all(is_effective) {
         return false;
     }
-    let effects: Vec<Effect> = active.iter().filter_map(|active| active.effect.clone()).collect();
-    let effects: Vec<Effect> = effects.into_iter().chain(quorum_effect(plan, fault)).collect();
+    let effects = active.iter().flat_map(|active| active.effects.clone());
+    let effects: Vec<Effect> = effects.chain(quorum_effects(plan, fault)).collect();
     budget.allow_halt || effects.is_empty() || evaluate(net, &effects).liveness == ExpectedLiveness::MustProgress
 }
 
-fn all_have_links(plan: &Plan, nodes: &BTreeSet<usize>) -> bool {
-    let links = || plan.network.links.iter();
-    nodes.iter().all(|node| links().any(|(a, b)| a == node || b == node))
-}
-
-/// Builds a fault of the given kind that targets `nodes`.
-pub(super) fn build_fault(
-    plan: &Plan,
-    id: &str,
-    kind: Kind,
-    nodes: &BTreeSet<usize>,
-    params: (Ms, LinkParams),
-) -> Fault {
-    let (duration, link_params) = params;
-    let name = |node: &usize| plan.network.nodes[*node].name.clone();
-    let names = |nodes: &mut dyn Iterator<Item = usize>| nodes.map(|node| name(&node)).collect::<Vec<_>>();
-    let mut targets: Vec<String> = nodes.iter().map(name).collect();
-    let all = 0..plan.network.nodes.len();
-    let kind = match kind {
-        Kind::Kill => FaultKind::Kill,
-        Kind::Pause => FaultKind::Pause,
-        Kind::Stop => FaultKind::Stop,
-        Kind::Restart => FaultKind::Restart,
-        Kind::Isolate => FaultKind::Isolate,
-        Kind::Partition | Kind::OneWay => {
-            let links = plan.network.links.iter();
-            let cut = links.filter(|(a, b)| nodes.contains(a) != nodes.contains(b));
-            let ends: BTreeSet<usize> = cut.flat_map(|&(a, b)| [a, b]).collect();
-            let mut sides = vec![
-                names(&mut all.filter(|node| !nodes.contains(node))),
-                std::mem::take(&mut targets),
-            ];
-            targets = names(&mut ends.into_iter());
-            if link_params.outbound {
-                // A one-way cut drops traffic from the first side.
-                sides.reverse();
-            }
-            FaultKind::Partition {
-                sides,
-                one_way: kind == Kind::OneWay,
-            }
+/// Builds a fault that affects `nodes`.
+fn build_fault(plan: &Plan, id: &str, nodes: &BTreeSet<usize>, drawn: Drawn) -> Fault {
+    let fault = |keyword, disruption, duration| {
+        Fault::new(
+            id,
+            keyword,
+            vec![disruption],
+            Targets::Nodes(plan.node_names(nodes)),
+            duration,
+        )
+    };
+    let timed = FaultDuration::For(drawn.duration);
+    let mut ends = nodes.clone();
+    let (keyword, lowered, setting) = match drawn.kind {
+        // Trialnet cannot keep a process down in an attached pod.
+        Kind::Kill if plan.network.attach.is_some() => {
+            return Fault {
+                settings: [("restart".to_owned(), "kubelet".into())].into(),
+                ..fault(
+                    "kill",
+                    Disruption::Process(ProcessAction::Kill),
+                    FaultDuration::UntilKubeletRestart,
+                )
+            };
         }
-        Kind::Delay | Kind::Loss => {
-            let links = plan.fault_links().into_iter().map(|(a, b)| (a.min(b), a.max(b)));
-            let affected: BTreeSet<(usize, usize)> =
-                links.filter(|(a, b)| nodes.contains(a) || nodes.contains(b)).collect();
-            let links = affected.iter().map(|(a, b)| (name(a), name(b))).collect();
-            if kind == Kind::Loss {
-                FaultKind::PacketLoss {
-                    links,
-                    percent: f64::from(u32::try_from(link_params.percent).unwrap_or(u32::MAX)),
-                }
+        Kind::Kill => return fault("kill", Disruption::Process(ProcessAction::Kill), timed),
+        Kind::Pause => return fault("pause", Disruption::Process(ProcessAction::Pause), timed),
+        Kind::Stop => return fault("stop", Disruption::Process(ProcessAction::Stop), timed),
+        Kind::Restart => {
+            return fault(
+                "restart",
+                Disruption::Process(ProcessAction::Restart),
+                FaultDuration::Immediate,
+            );
+        }
+        Kind::Isolate => return fault("isolate", Disruption::Link(LinkSet::OfTargets, Impairment::Cut), timed),
+        Kind::Partition | Kind::OneWay => {
+            let others = &(0..plan.network.nodes.len()).collect::<BTreeSet<_>>() - nodes;
+            // A one-way cut drops traffic from the first side.
+            let sides = if drawn.outbound {
+                [nodes, &others]
             } else {
-                FaultKind::Delay {
-                    links,
-                    latency: link_params.latency,
-                    jitter: Ms(0),
-                    each: Vec::new(),
-                }
-            }
+                [&others, nodes]
+            };
+            let links = LinkSet::Between(sides.map(|side| plan.node_names(side)).into());
+            ends = linked_nodes(plan, &links);
+            let one_way = drawn.kind == Kind::OneWay;
+            (
+                "partition",
+                partition::lower(links, one_way),
+                one_way.then(|| ("direction", "one-way".into())),
+            )
+        }
+        Kind::Delay => {
+            let lowered = delay::lower(LinkSet::Pairs(plan.links_of(nodes)), drawn.latency, Ms(0));
+            (
+                "delay",
+                lowered,
+                Some(("latency", write_duration(drawn.latency).into())),
+            )
+        }
+        Kind::Loss => {
+            let lowered = packet_loss::lower(LinkSet::Pairs(plan.links_of(nodes)), drawn.percent as f64);
+            ("packet_loss", lowered, Some(("percent", drawn.percent.into())))
         }
     };
     Fault {
-        id: id.to_owned(),
-        duration: match kind {
-            FaultKind::Restart => FaultDuration::Immediate,
-            // Trialnet cannot keep a process down in an attached pod.
-            FaultKind::Kill if plan.network.attach.is_some() => FaultDuration::UntilKubeletRestart,
-            _ => FaultDuration::For(duration),
-        },
-        kind,
-        targets: Targets::Nodes(targets),
-        component: None,
-        wipe: false,
-        on_restart: trialnet_model::OnRestart::Reapply,
+        description: lowered.description,
+        settings: setting
+            .map(|(key, value)| (key.to_owned(), value))
+            .into_iter()
+            .collect(),
+        ..Fault::new(
+            id,
+            keyword,
+            lowered.disruptions,
+            Targets::Nodes(plan.node_names(&ends)),
+            timed,
+        )
     }
-}
-
-/// A separate random stream, so that the steps' `pick`s do not affect the schedule.
-struct ScheduleRng(ChaCha8Rng);
-
-impl ScheduleRng {
-    fn new(seed: u64) -> Self {
-        let key: [u8; 32] = Sha256::new()
-            .chain_update(seed.to_le_bytes())
-            .chain_update(b"[chaos]")
-            .finalize()
-            .into();
-        Self(ChaCha8Rng::from_seed(key))
-    }
-
-    /// Returns a number in `0..bound`. A bound of 0 is treated as 1.
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0.next_u64() % bound.max(1)
-    }
-
-    /// Returns a number in `min..=max`.
-    fn between(&mut self, min: u64, max: u64) -> u64 {
-        min + self.below(max.saturating_sub(min).saturating_add(1))
-    }
-
-    fn weighted(&mut self, kinds: &[(Kind, u64)]) -> Kind {
-        let total: u64 = kinds.iter().map(|(_, weight)| weight).sum();
-        let mut left = self.below(total);
-        for (kind, weight) in kinds {
-            if left < *weight {
-                return *kind;
-            }
-            left -= weight;
-        }
-        Kind::Kill
-    }
-
-    fn shuffled(&mut self, nodes: &[usize]) -> Vec<usize> {
-        let mut order = nodes.to_vec();
-        for last in (1..order.len()).rev() {
-            let other = self.below(u64::try_from(last + 1).unwrap_or(u64::MAX));
-            order.swap(last, usize::try_from(other).unwrap_or(last));
-        }
-        order
-    }
-}
-
-fn len<'a, T: 'a>(items: impl IntoIterator<Item = &'a T>) -> u64 {
-    u64::try_from(items.into_iter().count()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-    use trialnet_chain::sample::plan;
-
-    use super::*;
-
-    fn default_kinds() -> Vec<(Kind, u64)> {
-        [
-            Kind::Kill,
-            Kind::Pause,
-            Kind::Stop,
-            Kind::Restart,
-            Kind::Isolate,
-            Kind::Partition,
-            Kind::Delay,
-        ]
-        .map(|kind| (kind, 1))
-        .to_vec()
-    }
-
-    /// The default kinds plus the opt-in kinds.
-    fn all_kinds() -> Vec<(Kind, u64)> {
-        [default_kinds(), vec![(Kind::Loss, 2), (Kind::OneWay, 2)]].concat()
-    }
-
-    fn default_params(nodes: usize) -> ScheduleParams {
-        ScheduleParams {
-            duration: Ms::secs(60),
-            every: Ms(500),
-            fault_duration: (Ms(200), Ms(4_000)),
-            kinds: default_kinds(),
-            nodes: (0..nodes).collect(),
-            latency: (Ms(20), Ms(200)),
-            percent: (5, 20),
-            margin: Ms(2_000),
-            budget: Budget {
-                max_nodes: None,
-                allow_halt: false,
-            },
-        }
-    }
-
-    fn seeded_plan(seed: u64, powers: &[u64]) -> Plan {
-        let mut plan = plan("devnode", powers.len(), 2);
-        plan.seed = seed;
-        for (node, power) in plan.network.nodes.iter_mut().zip(powers) {
-            node.power = *power;
-        }
-        plan
-    }
-
-    #[test]
-    fn kills_of_attached_pods_rely_on_the_kubelet_and_are_limited() {
-        let mut plan = seeded_plan(7, &[10; 4]);
-        plan.network.attach = Some(trialnet_model::Attach {
-            namespace: "chain".to_owned(),
-            selector: String::new(),
-            rpc_port: None,
-            parts: Vec::new(),
-        });
-        let settings = ScheduleParams {
-            duration: Ms::secs(3_000),
-            kinds: vec![(Kind::Kill, 1)],
-            ..default_params(4)
-        };
-        let schedule = generate_schedule(&plan, ConsensusModel::Bft, &settings);
-        assert!(
-            schedule
-                .iter()
-                .all(|timed| timed.fault.duration == FaultDuration::UntilKubeletRestart)
-        );
-        assert_eq!(
-            schedule.len(),
-            4 * MAX_KUBELET_RESTARTS,
-            "each node should be killed up to the restart limit"
-        );
-        let apart = |pair: &[ScheduledFault]| pair[1].at >= pair[0].at + KUBELET_RESTART_TIME + settings.margin;
-        assert!(schedule.windows(2).all(apart));
-    }
-
-    /// Returns the faults active at a given time, recomputed from the schedule alone.
-    fn active_at(schedule: &[ScheduledFault], at: Ms, margin: Ms) -> Vec<&Fault> {
-        let is_active = |timed: &&ScheduledFault| timed.at <= at && at < timed.at + active_time(&timed.fault) + margin;
-        schedule.iter().filter(is_active).map(|timed| &timed.fault).collect()
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig::with_cases(64))]
-
-        /// The nodes that are down or cut off, margins included, never exceed the fault tolerance of the consensus.
-        #[test]
-        fn the_budget_is_never_exceeded(
-            seed in any::<u64>(),
-            powers in prop::collection::vec(1_u64..30, 1..9),
-            every in 100_u64..3_000,
-            longest in 200_u64..8_000,
-            margin in 0_u64..4_000,
-            most in prop::option::of(1_usize..5),
-        ) {
-            let plan = seeded_plan(seed, &powers);
-            let net = net_of(&plan, ConsensusModel::Bft);
-            let settings = ScheduleParams {
-                every: Ms(every),
-                fault_duration: (Ms(200), Ms(longest)),
-                margin: Ms(margin),
-                kinds: all_kinds(),
-                budget: Budget { max_nodes: most, allow_halt: false },
-                ..default_params(powers.len())
-            };
-            let schedule = generate_schedule(&plan, ConsensusModel::Bft, &settings);
-            prop_assert!(schedule.is_sorted_by_key(|timed| timed.at));
-            prop_assert!(schedule.iter().all(|timed| timed.at <= settings.duration));
-            // Check at and around the start and end of every fault.
-            let turns = schedule.iter().flat_map(|timed| {
-                let end = timed.at + active_time(&timed.fault) + settings.margin;
-                [timed.at, timed.at + Ms(1), Ms(end.0 - 1), end]
-            });
-            for at in turns {
-                let on = active_at(&schedule, at, settings.margin);
-                let effects: Vec<Effect> = on.iter().filter_map(|fault| quorum_effect(&plan, fault)).collect();
-                let analysis = evaluate(&net, &effects);
-                prop_assert!(
-                    effects.is_empty() || analysis.liveness == ExpectedLiveness::MustProgress,
-                    "at {at}: {}", analysis.explanation
-                );
-                let mut targeted = BTreeSet::new();
-                for fault in &on {
-                    for node in plan.affected_nodes(fault) {
-                        prop_assert!(targeted.insert(node), "node {node} is targeted twice at {at}");
-                    }
-                }
-                prop_assert!(most.is_none_or(|most| targeted.len() <= most), "at {at}: {targeted:?}");
-            }
-            prop_assert_eq!(first_quorum_risk(&plan, ConsensusModel::Bft, &schedule), None);
-        }
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig::with_cases(8))]
-
-        /// The same seed gives the same schedule.
-        #[test]
-        fn the_schedule_is_deterministic(seed in any::<u64>()) {
-            let plan = seeded_plan(seed, &[10; 7]);
-            prop_assert_eq!(generate_schedule(&plan, ConsensusModel::Bft, &default_params(7)), generate_schedule(&plan, ConsensusModel::Bft, &default_params(7)));
-        }
-    }
-
-    #[test]
-    fn the_schedule_of_a_seed_never_changes() {
-        // If this fails, previously printed seeds no longer reproduce their chaos runs.
-        let plan = seeded_plan(1, &[10; 7]);
-        let schedule = generate_schedule(
-            &plan,
-            ConsensusModel::Bft,
-            &ScheduleParams {
-                duration: Ms::secs(4),
-                ..default_params(7)
-            },
-        );
-        let lines: Vec<String> = schedule
-            .iter()
-            .map(|ScheduledFault { at, fault }| {
-                let nodes: Vec<String> = plan.affected_nodes(fault).iter().map(usize::to_string).collect();
-                format!(
-                    "{at} {} {} {}",
-                    fault.kind.keyword(),
-                    nodes.join("+"),
-                    active_time(fault)
-                )
-            })
-            .collect();
-        insta::assert_debug_snapshot!(lines);
-    }
-
-    #[test]
-    fn the_schedule_uses_the_full_budget_and_every_kind() {
-        let plan = seeded_plan(3, &[10; 7]);
-        let schedule = generate_schedule(&plan, ConsensusModel::Bft, &default_params(7));
-        let kinds: BTreeSet<&str> = schedule.iter().map(|timed| timed.fault.kind.keyword()).collect();
-        assert_eq!(kinds.len(), 7, "{kinds:?}");
-        let at_once = schedule.iter().map(|timed| active_at(&schedule, timed.at, Ms(0)).len());
-        assert!(at_once.max() >= Some(2), "seven validators tolerate two faults");
-    }
-
-    #[test]
-    fn loss_rates_vary_and_one_way_cuts_use_both_directions() {
-        let settings = ScheduleParams {
-            kinds: vec![(Kind::Loss, 1), (Kind::OneWay, 1)],
-            ..default_params(7)
-        };
-        let schedule = generate_schedule(&seeded_plan(3, &[10; 7]), ConsensusModel::Bft, &settings);
-        let (mut deaf, mut mute, mut shares) = (0, 0, BTreeSet::new());
-        for timed in &schedule {
-            match &timed.fault.kind {
-                FaultKind::PacketLoss { links, percent } => {
-                    assert!(!links.is_empty() && (5.0..=20.0).contains(percent), "{timed:?}");
-                    shares.insert(percent.to_string());
-                }
-                FaultKind::Partition { sides, one_way, .. } => {
-                    assert!(*one_way && sides.len() == 2, "{timed:?}");
-                    *(if sides[0].len() > sides[1].len() {
-                        &mut deaf
-                    } else {
-                        &mut mute
-                    }) += 1;
-                }
-                other => panic!("{other:?}"),
-            }
-        }
-        assert!(deaf > 0 && mute > 0 && shares.len() > 2, "{deaf} {mute} {shares:?}");
-    }
-
-    #[test]
-    fn a_halt_can_be_allowed() {
-        let plan = seeded_plan(3, &[10; 4]);
-        let settings = ScheduleParams {
-            kinds: vec![(Kind::Kill, 1)],
-            budget: Budget {
-                max_nodes: Some(3),
-                allow_halt: true,
-            },
-            ..default_params(4)
-        };
-        let schedule = generate_schedule(&plan, ConsensusModel::Bft, &settings);
-        assert!(first_quorum_risk(&plan, ConsensusModel::Bft, &schedule).is_some());
-        assert!(!peak_effects(&plan, &schedule, Ms(0)).is_empty());
-    }
-
-    #[test]
-    fn no_faults_are_scheduled_without_fault_tolerance() {
-        let plan = seeded_plan(3, &[10; 3]);
-        let settings = ScheduleParams {
-            kinds: vec![(Kind::Kill, 1), (Kind::Isolate, 1)],
-            ..default_params(3)
-        };
-        assert_eq!(generate_schedule(&plan, ConsensusModel::Bft, &settings), []);
-    }
-}
+mod tests;

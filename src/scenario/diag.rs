@@ -6,6 +6,9 @@ use std::ops::Range;
 
 use miette::{Diagnostic, GraphicalReportHandler, GraphicalTheme, LabeledSpan, NamedSource, SourceCode};
 
+/// A byte range in a scenario file.
+pub(crate) type Span = Range<usize>;
+
 /// All problems in a scenario file, sorted by position.
 #[derive(Clone, Debug, Default)]
 pub struct Diagnostics {
@@ -189,7 +192,7 @@ impl fmt::Display for Diagnostics {
 impl std::error::Error for Diagnostics {}
 
 impl Problem {
-    pub(super) fn new(code: &'static str, span: &Range<usize>, message: impl Into<String>) -> Self {
+    pub(super) fn new(code: &'static str, span: &Span, message: impl Into<String>) -> Self {
         Self {
             code,
             severity: Severity::Error,
@@ -211,7 +214,7 @@ impl Problem {
         self
     }
 
-    pub(super) fn related(mut self, span: &Range<usize>, label: impl Into<String>) -> Self {
+    pub(super) fn related(mut self, span: &Span, label: impl Into<String>) -> Self {
         self.related.push((span.clone(), label.into()));
         self
     }

@@ -4,24 +4,29 @@
 //! `quorum_analysis` checks the steps against the quorum. The first two continue after a problem, so that all problems
 //! are reported at once; the quorum analysis requires valid timeouts, network and steps.
 
+pub mod fault_text;
 pub mod quorum_analysis;
 
 mod chaos;
 mod diag;
-mod misbehave;
+
+mod fault_type;
+mod faults;
 mod paths;
+mod random;
 mod raw;
-mod schema;
+
 mod select;
 mod validate;
 
 use std::collections::BTreeSet;
-use std::io::Read;
+use std::io::{self, Read as _};
 use std::path::Path;
 
 pub use diag::{Diagnostics, Problem, RenderStyle, Severity};
-pub use schema::schema;
+
 use toml::de::DeValue;
+use trialnet_model::codes::scenario as code;
 use trialnet_model::spec::Capabilities;
 use trialnet_model::{BackendKind, Fault, NodeName, Plan, Step};
 
@@ -80,13 +85,9 @@ pub fn load_all(path: &Path, options: &Options<'_>) -> Result<Vec<LoadedScenario
             }
         }
         Err(reason) => {
-            let problem = Problem::new(
-                trialnet_model::codes::scenario::UNREADABLE,
-                &(0..0),
-                format!("cannot read the file: {reason}"),
-            )
-            .label("unreadable")
-            .help("check the path, or create a scenario with `trialnet init FILE`");
+            let problem = Problem::new(code::UNREADABLE, &(0..0), format!("cannot read the file: {reason}"))
+                .label("unreadable")
+                .help("check the path, or create a scenario with `trialnet init FILE`");
             Err(Diagnostics::new(&name, "", vec![problem]))
         }
     }
@@ -113,13 +114,9 @@ pub fn load_all_text(name: &str, text: &str, options: &Options<'_>) -> Result<Ve
         return Err(Diagnostics::new(name, text, problems));
     };
     if text.trim().is_empty() {
-        let empty = Problem::new(
-            trialnet_model::codes::scenario::MISSING_KEY,
-            &(0..0),
-            "the file is empty",
-        )
-        .label("empty file")
-        .help("create a scenario with `trialnet init FILE`");
+        let empty = Problem::new(code::MISSING_KEY, &(0..0), "the file is empty")
+            .label("empty file")
+            .help("create a scenario with `trialnet init FILE`");
         return Err(Diagnostics::new(name, text, vec![empty]));
     }
     let cases = raw::cases(root, text, options.seed, &mut problems);
@@ -176,7 +173,7 @@ pub fn text_of_run(text: &str, run: &Plan) -> Option<String> {
     let seed = (!run.matrix.contains_key("seed")).then_some(run.seed);
     let cases = raw::cases(root, text, seed, &mut problems);
     let case = cases.into_iter().find(|case| case.values == run.matrix)?;
-    let table = toml::Table::try_from(raw::json(&DeValue::Table(case.root))).ok()?;
+    let table = toml::Table::try_from(raw::to_json(&DeValue::Table(case.root))).ok()?;
     toml::to_string(&table).ok()
 }
 
@@ -249,7 +246,7 @@ fn single_run(name: &str, mut runs: Vec<LoadedScenario>) -> Result<LoadedScenari
         (run, more) => {
             let text = run.map(|run| run.text).unwrap_or_default();
             let message = format!("the file has {} runs, but exactly one is required here", more + 1);
-            let problem = Problem::new(trialnet_model::codes::scenario::MATRIX, &(0..0), message)
+            let problem = Problem::new(code::MATRIX, &(0..0), message)
                 .label("several runs")
                 .help("remove `[matrix]`");
             Err(Diagnostics::new(name, &text, vec![problem]))
@@ -304,20 +301,33 @@ pub fn load_step(
         .map_err(|problems| Diagnostics::new(name, text, problems))
 }
 
+/// Returns the JSON Schema that editors use to validate scenario files.
+#[must_use]
+pub fn schema() -> serde_json::Value {
+    let mut definitions = raw::Definitions::new();
+    <raw::Scenario as raw::Read>::schema(&mut definitions);
+    let mut schema = definitions.remove("Scenario").unwrap_or_default();
+    schema["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
+    schema["title"] = "Trialnet scenario".into();
+    schema["$defs"] = definitions.into();
+    schema
+}
+
 /// The maximum size of a scenario file, in bytes.
 const MAX_FILE_SIZE: u64 = 4 << 20;
 
-/// Reads a file as UTF-8 text. Returns the reason on failure.
-fn read_source(path: &Path) -> Result<String, String> {
+/// Reads a file as UTF-8 text.
+fn read_source(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
-    let file = std::fs::File::open(path).map_err(|error| error.to_string())?;
-    let read = file.take(MAX_FILE_SIZE + 1).read_to_end(&mut bytes);
-    read.map_err(|error| error.to_string())?;
+    std::fs::File::open(path)?
+        .take(MAX_FILE_SIZE + 1)
+        .read_to_end(&mut bytes)?;
     if bytes.len() as u64 > MAX_FILE_SIZE {
-        return Err(format!("it exceeds the size limit of {} MiB", MAX_FILE_SIZE >> 20));
+        return Err(io::Error::other(format!(
+            "it exceeds the size limit of {} MiB",
+            MAX_FILE_SIZE >> 20
+        )));
     }
-    String::from_utf8(bytes).map_err(|error| {
-        let at = error.utf8_error().valid_up_to();
-        format!("invalid UTF-8 at byte {at}")
-    })
+    String::from_utf8(bytes)
+        .map_err(|error| io::Error::other(format!("invalid UTF-8 at byte {}", error.utf8_error().valid_up_to())))
 }

@@ -2,18 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{Rng, SeedableRng};
-use sha2::{Digest, Sha256};
 use trialnet_model::codes::scenario as code;
-use trialnet_model::effects::net_of;
+use trialnet_model::effects::{cut_off_nodes, effects_of, net_of};
 use trialnet_model::quorum::{Effect, Pick};
-use trialnet_model::{Fault, FaultDuration, FaultKind, Ms, NodeName, Role, Targets, quorum};
+use trialnet_model::{Fault, FaultDuration, Ms, NodeName, Role, Targets, quorum};
 
-use super::diag::{Problem, did_you_mean, list};
-use super::quorum_analysis;
+use super::diag::{Span, did_you_mean, list};
+use super::fault_type::FaultStep;
+use super::random::SeededRng;
 use super::raw::{At, Selectors};
-use super::validate::{Checker, RefKind, StepContext};
+use super::validate::{Checker, RefKind};
 
 /// A set of node indices.
 pub(super) type Nodes = BTreeSet<usize>;
@@ -43,14 +41,14 @@ pub(super) struct TrackedFault {
     pub(super) repeat_span: Ms,
     /// Whether the fault has definitely ended.
     pub(super) ended: bool,
-    /// Time within which Kubernetes restarts the targets. `None` if it does not restart them.
+    /// Ms within which Kubernetes restarts the targets. `None` if it does not restart them.
     pub(super) restart_timeout: Option<Ms>,
 }
 
 impl TrackedFault {
     /// Returns whether a `start` step ends this fault for the nodes that it starts.
-    pub(super) const fn is_ended_by_start(&self) -> bool {
-        matches!(self.fault.kind, FaultKind::Kill | FaultKind::Stop) && self.restart_timeout.is_none()
+    pub(super) fn is_ended_by_start(&self) -> bool {
+        self.fault.impact().keeps_dead && self.restart_timeout.is_none()
     }
 
     fn may_be_active(&self, now: Ms) -> bool {
@@ -67,16 +65,14 @@ impl TrackedFault {
 
     /// Returns whether the fault keeps its targets down until another step ends it.
     fn keeps_down(&self) -> bool {
+        let impact = self.fault.impact();
         !self.ended
             && self.restart_timeout.is_none()
             && matches!(
                 self.fault.duration,
                 FaultDuration::UntilHealed | FaultDuration::UntilKubeletRestart
             )
-            && matches!(
-                self.fault.kind,
-                FaultKind::Kill | FaultKind::Stop | FaultKind::Pause | FaultKind::DiskReadOnly
-            )
+            && (impact.keeps_dead || impact.pauses || impact.terminates_processes && impact.blocks_writes)
             && matches!(self.fault.targets, Targets::Nodes(_))
     }
 }
@@ -89,11 +85,14 @@ impl Timeline {
 
     /// Returns the started nodes that no possibly active fault impairs.
     pub(super) fn healthy_nodes(&self) -> Nodes {
-        let touched: Nodes = self
-            .active_faults()
-            .flat_map(|tracked| tracked.impaired.iter().copied())
-            .collect();
-        self.started.difference(&touched).copied().collect()
+        let impaired = self.active_faults().flat_map(|tracked| &tracked.impaired);
+        &self.started - &impaired.copied().collect()
+    }
+
+    /// Returns the started nodes that are not waiting for another `start`.
+    pub(super) fn running_nodes(&self) -> Nodes {
+        let dead = self.active_faults().filter(|tracked| tracked.is_ended_by_start());
+        &self.started - &dead.flat_map(|tracked| &tracked.targets).copied().collect()
     }
 
     /// Returns whether a fault impairs the node until another step ends it.
@@ -109,12 +108,31 @@ impl Timeline {
     pub(super) fn fault_keeping_down(&self, node: usize, or_paused: bool) -> Option<&TrackedFault> {
         self.faults
             .iter()
-            .filter(|tracked| or_paused || tracked.fault.kind != FaultKind::Pause)
+            .filter(|tracked| or_paused || !tracked.fault.impact().pauses)
             .find(|tracked| tracked.keeps_down() && tracked.targets.contains(&node))
     }
 }
 
 impl Checker<'_> {
+    /// Adds a fault on these targets to the timeline.
+    pub(super) fn track_fault(&mut self, fault: &Fault, targets: &[NodeName], repeat_span: Ms) {
+        let (targets, impact): (Nodes, _) = (self.plan.node_indices(targets), fault.impact());
+        let impaired = match cut_off_nodes(&self.plan, fault, &self.powers) {
+            _ if impact.only_degrades() || impact.restarts => Nodes::new(),
+            Some(cut_off) => &targets & &cut_off,
+            None => targets.clone(),
+        };
+        self.timeline.faults.push(TrackedFault {
+            fault: fault.clone(),
+            targets,
+            impaired,
+            since: self.timeline.elapsed,
+            repeat_span,
+            ended: false,
+            restart_timeout: self.plan.auto_restarts(fault).then_some(self.plan.timeouts.start),
+        });
+    }
+
     /// Resolves a list of selectors to nodes. Returns `None` if a problem was reported or the node list is unknown.
     pub(super) fn select(&mut self, selectors: &At<Selectors>) -> Option<Nodes> {
         if !self.nodes_known {
@@ -141,32 +159,50 @@ impl Checker<'_> {
             return None;
         }
         if only_exclusions && !selectors.is_empty() {
-            included = (0..self.plan.network.nodes.len()).collect();
+            included = self.all_nodes();
         }
-        let selected: Nodes = included.difference(&excluded).copied().collect();
-        if selected.is_empty() {
-            let problem = if selectors.is_empty() {
-                Problem::new(code::EMPTY_SELECTION, &selectors.at, "an empty list selects no nodes")
-                    .help("omit the key to select all started nodes without an active fault, or write [\"all\"]")
-            } else {
-                Problem::new(code::EMPTY_SELECTION, &selectors.at, "this list selects no nodes")
-                    .help("the `!` selectors exclude every selected node")
-            };
-            self.problems.push(problem.label("empty selection"));
-            return None;
-        }
-        Some(selected)
+        let selected = &included - &excluded;
+        let (message, help) = if selectors.is_empty() {
+            let help = "omit the key to select all started nodes without an active fault, or write [\"all\"]";
+            ("an empty list selects no nodes", help)
+        } else if selected.is_empty() {
+            (
+                "this list selects no nodes",
+                "the `!` selectors exclude every selected node",
+            )
+        } else {
+            return Some(selected);
+        };
+        self.reject(code::EMPTY_SELECTION, &selectors.at, message, "empty selection", help)
+    }
+
+    /// Resolves selectors to nodes that must have been started.
+    pub(super) fn select_started(&mut self, selectors: &At<Selectors>) -> Option<Nodes> {
+        let nodes = self.select(selectors)?;
+        self.require_started(&nodes, &selectors.at).map(|()| nodes)
+    }
+
+    /// Resolves selectors to nodes that must have been started, and that no fault keeps down or paused.
+    pub(super) fn select_running(&mut self, selectors: &At<Selectors>) -> Option<Nodes> {
+        let nodes = self.select(selectors)?;
+        self.require_running(&nodes, &selectors.at).map(|()| nodes)
+    }
+
+    /// Checks that the nodes have been started, and that no fault keeps them down or paused.
+    pub(super) fn require_running(&mut self, nodes: &Nodes, at: &Span) -> Option<()> {
+        self.require_started(nodes, at)?;
+        self.require_up(nodes, at, true)
     }
 
     /// Resolves one selector, given without its `!` prefix.
-    fn resolve_selector(&mut self, place: &At<String>, text: &str) -> Option<Nodes> {
+    fn resolve_selector(&mut self, selector: &At<String>, text: &str) -> Option<Nodes> {
         let nodes = &self.plan.network.nodes;
         let all = || nodes.iter().enumerate();
         if text == "all" {
             return Some((0..nodes.len()).collect());
         }
         if let Some(id) = text.strip_prefix('@') {
-            return self.targets_of(place, id);
+            return self.targets_of(selector, id);
         }
         let groups: BTreeSet<&str> = nodes.iter().map(|node| node.group.as_str()).collect();
         if let Some(group) = text.strip_prefix("group:") {
@@ -174,7 +210,7 @@ impl Checker<'_> {
                 return Some(all().filter(|(_, node)| node.group == group).map(|(i, _)| i).collect());
             }
             let help = did_you_mean(group, groups.iter().copied());
-            return self.report_unknown_node(place, format!("unknown group `{group}`"), help);
+            return self.report_unknown_node(selector, format!("unknown group `{group}`"), help);
         }
         if let Some(keyword) = text.strip_prefix("role:") {
             let role = match keyword {
@@ -182,13 +218,13 @@ impl Checker<'_> {
                 "full" => Role::Full,
                 _ => {
                     let help = did_you_mean(keyword, ["validator", "full"]);
-                    return self.report_unknown_node(place, format!("unknown role `{keyword}`"), help);
+                    return self.report_unknown_node(selector, format!("unknown role `{keyword}`"), help);
                 }
             };
             let found: Nodes = all().filter(|(_, node)| node.role == role).map(|(i, _)| i).collect();
             if found.is_empty() {
                 let help = format!("groups: {}", list(&groups.into_iter().collect::<Vec<_>>(), 12));
-                return self.report_unknown_node(place, format!("no node has the role `{keyword}`"), help);
+                return self.report_unknown_node(selector, format!("no node has the role `{keyword}`"), help);
             }
             return Some(found);
         }
@@ -198,106 +234,67 @@ impl Checker<'_> {
             (Some(node), true) => Some([node].into()),
             (None, false) => Some(group),
             (Some(_), false) => {
-                let problem = Problem::new(
-                    code::UNKNOWN_NODE,
-                    &place.at,
-                    format!("`{text}` is both a node and a group"),
-                )
-                .label("ambiguous name")
-                .help(format!("write `group:{text}` to select the group, or rename the group"));
-                self.problems.push(problem);
-                None
+                let message = format!("`{text}` is both a node and a group");
+                let help = format!("write `group:{text}` to select the group, or rename the group");
+                self.reject(code::UNKNOWN_NODE, &selector.at, message, "ambiguous name", help)
             }
             (None, true) => {
                 let mut known: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
                 known.extend(groups);
                 let help = did_you_mean(text, known);
-                self.report_unknown_node(place, format!("unknown node or group `{text}`"), help)
+                self.report_unknown_node(selector, format!("unknown node or group `{text}`"), help)
             }
         }
     }
 
-    fn report_unknown_node(&mut self, place: &At<String>, message: String, help: String) -> Option<Nodes> {
-        self.problems.push(
-            Problem::new(code::UNKNOWN_NODE, &place.at, message)
-                .label("not found")
-                .help(help),
-        );
-        None
+    fn report_unknown_node(&mut self, selector: &At<String>, message: String, help: String) -> Option<Nodes> {
+        self.reject(code::UNKNOWN_NODE, &selector.at, message, "not found", help)
     }
 
     /// Returns the targets of an earlier fault.
-    fn targets_of(&mut self, place: &At<String>, id: &str) -> Option<Nodes> {
-        let place = At {
-            key: place.key.clone(),
-            at: place.at.clone(),
-            value: id.to_owned(),
-        };
-        self.resolve_ref(&place, RefKind::Fault)?;
+    fn targets_of(&mut self, selector: &At<String>, id: &str) -> Option<Nodes> {
+        let selector = selector.with(id.to_owned());
+        self.resolve_ref(&selector, RefKind::Fault)?;
         let tracked = self.timeline.faults.iter().find(|tracked| tracked.fault.id == id)?;
         if let Targets::Nodes(names) = &tracked.fault.targets {
-            return Some(names.iter().filter_map(|name| self.plan.node_index(name)).collect());
+            return Some(self.plan.node_indices(names));
         }
-        let problem = Problem::new(
-            code::PICK,
-            &place.at,
-            format!("the targets of `{id}` are not known until run time"),
-        )
-        .label("targets the current leader")
-        .help(
-            "`pick = \"leader\"` is resolved when the step starts; list the nodes explicitly in one of the two steps",
-        );
-        self.problems.push(problem);
-        None
+        let message = format!("the targets of `{id}` are not known until run time");
+        let help =
+            "`pick = \"leader\"` is resolved when the step starts; list the nodes explicitly in one of the two steps";
+        self.reject(code::PICK, &selector.at, message, "targets the current leader", help)
     }
 
-    /// Resolves a fault's `nodes` and `pick` to its targets.
-    pub(super) fn resolve_targets(
-        &mut self,
-        here: &StepContext,
-        nodes: Option<&At<Selectors>>,
-        pick: Option<&At<String>>,
-    ) -> Option<Targets> {
-        let free = self.timeline.healthy_nodes();
+    /// Resolves a fault's `nodes` and `pick` to its targets. With `not_paused`, they must also not be paused.
+    pub(super) fn resolve_targets(&mut self, step: &FaultStep<'_>, not_paused: bool) -> Option<Targets> {
+        let (nodes, pick) = (step.shared.nodes.as_ref(), step.shared.pick.as_ref());
+        let healthy = self.timeline.healthy_nodes();
         let candidates = match nodes {
             Some(selectors) => {
-                let selected = self.select(selectors)?;
-                if !self.require_started(&selected, selectors) {
-                    return None;
-                }
+                let selected = self.select_started(selectors)?;
                 if pick.is_some() {
-                    selected.intersection(&free).copied().collect()
+                    &selected & &healthy
                 } else {
-                    let or_paused = matches!(here.action, "pause" | "misbehave" | "restart");
-                    self.require_up(&selected, selectors, or_paused)?;
+                    self.require_up(&selected, &selectors.at, not_paused)?;
                     selected
                 }
             }
             None if !self.nodes_known || self.step_has_parse_error => return None,
-            None => free,
+            None => healthy,
         };
-        let span = pick.map_or(nodes.map_or(&here.key, |nodes| &nodes.at), |pick| &pick.at);
+        let span = pick.map_or(nodes.map_or(step.span(), |nodes| &nodes.at), |pick| &pick.at);
         if candidates.is_empty() {
-            let problem = Problem::new(
-                code::EMPTY_SELECTION,
-                span,
-                "no eligible targets: every candidate may have an active fault or has not been started",
-            )
-            .label("no eligible nodes")
-            .help(format!(
-                "heal a fault first; possibly active: {}",
-                list(&self.active_fault_ids(), 6)
-            ));
-            self.problems.push(problem);
-            return None;
+            let message = "no eligible targets: every candidate may have an active fault or has not been started";
+            let help = format!("heal a fault first; possibly active: {}", self.list_active_faults());
+            return self.reject(code::EMPTY_SELECTION, span, message, "no eligible nodes", help);
         }
         match pick {
             None => Some(Targets::Nodes(self.names(&candidates))),
-            Some(pick) => self.pick(here, pick, &candidates),
+            Some(pick) => self.pick(&step.here.id, pick, &candidates),
         }
     }
 
-    fn pick(&mut self, here: &StepContext, keyword: &At<String>, candidates: &Nodes) -> Option<Targets> {
+    fn pick(&mut self, id: &str, keyword: &At<String>, candidates: &Nodes) -> Option<Targets> {
         let pick = match keyword.as_str() {
             "leader" => return self.pick_leader(keyword, candidates),
             "half" => Pick::Half,
@@ -308,37 +305,25 @@ impl Checker<'_> {
                 Ok(count) if count > 0 => Pick::Count(count),
                 _ => {
                     let keywords = ["1", "half", "f", "f+1", "minority", "leader"];
-                    let problem = Problem::new(
-                        code::PICK,
-                        &keyword.at,
-                        format!("invalid value \"{number}\" for `pick`"),
-                    )
-                    .label("unknown value")
-                    .help(did_you_mean(number, keywords));
-                    self.problems.push(problem);
-                    return None;
+                    let message = format!("invalid value \"{number}\" for `pick`");
+                    let help = did_you_mean(number, keywords);
+                    return self.reject(code::PICK, &keyword.at, message, "unknown value", help);
                 }
             },
         };
-        let order = shuffled(self.plan.seed, &here.id, candidates);
+        let order = shuffled(self.plan.seed, id, candidates);
         let picked = match pick {
             // A count needs no quorum calculation.
             Pick::Count(count) if count <= order.len() => order[..count].to_vec(),
             Pick::Count(count) => {
                 let names = self.names(candidates);
-                let problem = Problem::new(
-                    code::PICK,
-                    &keyword.at,
-                    format!(
-                        "cannot pick {count} nodes from {} candidates: {}",
-                        names.len(),
-                        list(&names, 12)
-                    ),
-                )
-                .label("too many")
-                .help("only selected nodes that are started and cannot have an active fault are candidates");
-                self.problems.push(problem);
-                return None;
+                let message = format!(
+                    "cannot pick {count} nodes from {} candidates: {}",
+                    names.len(),
+                    list(&names, 12)
+                );
+                let help = "only selected nodes that are started and cannot have an active fault are candidates";
+                return self.reject(code::PICK, &keyword.at, message, "too many", help);
             }
             _ => {
                 let mut net = net_of(&self.plan, self.plan.network.consensus);
@@ -346,18 +331,10 @@ impl Checker<'_> {
                 match quorum::pick(&net, &self.quorum_effects(), &order, pick) {
                     Ok(picked) => picked,
                     Err(reason) => {
-                        let problem = Problem::new(
-                            code::QUORUM_PICK,
-                            &keyword.at,
-                            format!("cannot satisfy `pick = \"{}\"`: {reason}", keyword.value),
-                        )
-                        .label("rejected by quorum analysis")
-                        .help(format!(
-                            "faults that may be active: {}",
-                            list(&self.active_fault_ids(), 6)
-                        ));
-                        self.problems.push(problem);
-                        return None;
+                        let message = format!("cannot satisfy `pick = \"{keyword}\"`: {reason}");
+                        let help = format!("faults that may be active: {}", self.list_active_faults());
+                        let label = "rejected by quorum analysis";
+                        return self.reject(code::QUORUM_PICK, &keyword.at, message, label, help);
                     }
                 }
             }
@@ -367,25 +344,14 @@ impl Checker<'_> {
 
     fn pick_leader(&mut self, keyword: &At<String>, candidates: &Nodes) -> Option<Targets> {
         let help = "pick a number of nodes, or list them in `nodes`";
-        if self.reject_if_attached(
-            &keyword.at,
-            "cannot identify the leader: the keys of attached pods are unknown",
-            help,
-        ) {
-            return None;
-        }
+        let message = "cannot identify the leader: the keys of attached pods are unknown";
+        self.forbid_attached(&keyword.at, message, help)?;
         self.require_known_keys(&keyword.at)?;
         let among: Nodes = candidates.iter().copied().filter(|&i| self.powers[i] > 0).collect();
         if among.is_empty() {
-            let problem = Problem::new(
-                code::PICK,
-                &keyword.at,
-                "cannot pick the leader: none of the candidates is a validator",
-            )
-            .label("requires a validator")
-            .help(format!("candidates: {}", list(&self.names(candidates), 12)));
-            self.problems.push(problem);
-            return None;
+            let message = "cannot pick the leader: none of the candidates is a validator";
+            let help = format!("candidates: {}", list(&self.names(candidates), 12));
+            return self.reject(code::PICK, &keyword.at, message, "requires a validator", help);
         }
         Some(Targets::Leader {
             among: self.names(&among),
@@ -394,103 +360,79 @@ impl Checker<'_> {
 
     /// Returns the effects on the quorum of possibly active faults and of nodes that have not been started.
     fn quorum_effects(&self) -> Vec<Effect> {
-        let mut effects: Vec<Effect> = self
-            .timeline
+        let of_fault =
+            |tracked: &TrackedFault| effects_of(&self.plan, &tracked.fault, &Vec::from_iter(tracked.targets.clone()));
+        let missing = &self.all_nodes() - &self.timeline.started;
+        let missing = (!missing.is_empty()).then_some(Effect::Down(missing));
+        self.timeline
             .active_faults()
-            .filter_map(|tracked| {
-                quorum_analysis::effects_of(&self.plan, &tracked.fault, &self.names(&tracked.targets))
-            })
-            .collect();
-        let missing: Nodes = (0..self.plan.network.nodes.len())
-            .filter(|node| !self.timeline.started.contains(node))
-            .collect();
-        if !missing.is_empty() {
-            effects.push(Effect::Down(missing));
-        }
-        effects
+            .flat_map(of_fault)
+            .chain(missing)
+            .collect()
     }
 
-    fn active_fault_ids(&self) -> Vec<String> {
-        let on: Vec<String> = self
-            .timeline
-            .active_faults()
-            .map(|tracked| format!("`{}`", tracked.fault.id))
-            .collect();
-        if on.is_empty() { vec!["none".into()] } else { on }
+    pub(super) fn list_active_faults(&self) -> String {
+        let active = self.timeline.active_faults();
+        let ids: Vec<String> = active.map(|tracked| format!("`{}`", tracked.fault.id)).collect();
+        if ids.is_empty() { "none".into() } else { list(&ids, 6) }
     }
 
-    /// Reports a problem and returns `false` if any of the nodes has not been started yet.
-    pub(super) fn require_started(&mut self, nodes: &Nodes, place: &At<Selectors>) -> bool {
-        let late: Nodes = nodes.difference(&self.timeline.started).copied().collect();
+    /// Checks that all of the nodes have been started.
+    pub(super) fn require_started(&mut self, nodes: &Nodes, at: &Span) -> Option<()> {
+        let late = nodes - &self.timeline.started;
         if late.is_empty() {
-            return true;
+            return Some(());
         }
         self.used_before_start.extend(&late);
         if self.may_have_rejected(&["start"]) {
-            return false;
+            return None;
         }
-        let names = list(&self.names(&late), 6);
-        let problem = Problem::new(
-            code::NOT_STARTED,
-            &place.at,
-            format!("nodes not started before this step: {names}"),
-        )
-        .label("selects nodes that are not running yet")
-        .help(format!(
-            "add `start = {{ nodes = [\"{}\"] }}` before this step, or exclude these nodes",
-            names.replace(", ", "\", \"")
-        ));
-        self.problems.push(problem);
-        false
+        let names = self.list(&late);
+        let message = format!("nodes not started before this step: {names}");
+        let quoted = names.replace(", ", "\", \"");
+        let help = format!("add `start = {{ nodes = [\"{quoted}\"] }}` before this step, or exclude these nodes");
+        let label = "selects nodes that are not running yet";
+        self.reject(code::NOT_STARTED, at, message, label, help)
     }
 
-    /// Reports a problem if an earlier fault keeps any of the nodes down.
-    pub(super) fn require_up(&mut self, nodes: &Nodes, place: &At<Selectors>, or_paused: bool) -> Option<()> {
-        let Some((node, tracked)) = nodes
-            .iter()
-            .find_map(|&node| Some((node, self.timeline.fault_keeping_down(node, or_paused)?)))
-        else {
+    /// Checks that no earlier fault keeps any of the nodes down, or paused if `or_paused` is set.
+    pub(super) fn require_up(&mut self, nodes: &Nodes, at: &Span, or_paused: bool) -> Option<()> {
+        let down = |&node| {
+            Some((
+                self.name(node),
+                &self.timeline.fault_keeping_down(node, or_paused)?.fault,
+            ))
+        };
+        let Some((name, Fault { id, keyword, .. })) = nodes.iter().find_map(down) else {
             return Some(());
         };
-        let (name, id) = (&self.plan.network.nodes[node].name, &tracked.fault.id);
-        let problem = Problem::new(
-            code::ALREADY_DOWN,
-            &place.at,
-            format!(
-                "`{name}` is down: the {} fault `{id}` has not been healed",
-                tracked.fault.kind.keyword()
-            ),
-        )
-        .label(format!("`{name}` is down here"))
-        .help(format!(
-            "heal it first (`heal = [\"{id}\"]`), or exclude the node with \"!{name}\""
-        ));
-        self.problems.push(problem);
-        None
+        let message = format!("`{name}` is down: the {keyword} fault `{id}` has not been healed");
+        let help = format!("heal it first (`heal = [\"{id}\"]`), or exclude the node with \"!{name}\"");
+        self.reject(code::ALREADY_DOWN, at, message, &format!("`{name}` is down here"), help)
+    }
+
+    pub(super) fn all_nodes(&self) -> Nodes {
+        (0..self.plan.network.nodes.len()).collect()
+    }
+
+    pub(super) fn name(&self, node: usize) -> NodeName {
+        self.plan.network.nodes[node].name.clone()
     }
 
     pub(super) fn names(&self, nodes: &Nodes) -> Vec<NodeName> {
-        nodes.iter().map(|&i| self.plan.network.nodes[i].name.clone()).collect()
+        self.plan.node_names(nodes)
+    }
+
+    /// Lists the first few of these nodes, for a message.
+    pub(super) fn list(&self, nodes: &Nodes) -> String {
+        list(&self.names(nodes), 6)
     }
 }
 
 /// Shuffles the candidates. The order depends only on the seed and the step's ID, so editing other steps does not
 /// change it.
 fn shuffled(seed: u64, id: &str, candidates: &Nodes) -> Vec<usize> {
-    let key: [u8; 32] = Sha256::new()
-        .chain_update(seed.to_le_bytes())
-        .chain_update(id.as_bytes())
-        .finalize()
-        .into();
-    let mut random = ChaCha8Rng::from_seed(key);
-    let mut order: Vec<usize> = candidates.iter().copied().collect();
-    // Hand-written Fisher-Yates, so that a library update cannot change which nodes a seed picks.
-    for last in (1..order.len()).rev() {
-        let bound = u64::try_from(last + 1).expect("the node count fits in a u64");
-        let other = usize::try_from(random.next_u64() % bound).expect("the index fits in a usize");
-        order.swap(last, other);
-    }
-    order
+    SeededRng::new(seed, id).shuffled(candidates)
 }
 
 #[cfg(test)]

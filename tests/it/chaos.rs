@@ -120,7 +120,7 @@ fn begins_with_the_pair(seed: u64) -> bool {
         let name = format!("validator-{index}");
         let targets_node = |timed: &&ScheduledFault| timed.fault.targets.nodes().contains(&name);
         let timed = schedule.iter().find(targets_node)?;
-        (timed.fault.kind.keyword() == "kill" && timed.at.0 <= 1_000).then_some(timed.at.0)
+        (timed.fault.keyword == "kill" && timed.at.0 <= 1_000).then_some(timed.at.0)
     };
     matches!(PAIR.map(first), [Some(one), Some(other)] if one.abs_diff(other) <= 700)
 }
@@ -176,7 +176,7 @@ fn a_planted_bug_is_found_and_shrunk_to_its_two_crashes() {
     );
     let mut targets: Vec<String> = smallest
         .faults()
-        .inspect(|(_, fault)| assert_eq!(fault.kind.keyword(), "kill", "{text}"))
+        .inspect(|(_, fault)| assert_eq!(fault.keyword, "kill", "{text}"))
         .flat_map(|(_, fault)| fault.targets.nodes().to_vec())
         .collect();
     targets.sort_unstable();

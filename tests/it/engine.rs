@@ -112,25 +112,14 @@ fn progress(blocks: u64) -> Action {
     expect(Condition::Progress { blocks }, Window::Within(Ms::secs(10)))
 }
 
-fn fault(id: &str, kind: FaultKind, nodes: &[&str], duration: FaultDuration) -> Action {
+fn fault(id: &str, kind: Disruption, nodes: &[&str], duration: FaultDuration) -> Action {
     let targets = Targets::Nodes(nodes.iter().map(|&node| node.to_owned()).collect());
-    Action::Fault(Fault {
-        id: id.to_owned(),
-        kind,
-        targets,
-        duration,
-        component: None,
-        wipe: false,
-        on_restart: trialnet_model::OnRestart::Reapply,
-    })
+    Action::Fault(sample::fault(id, kind, targets, duration))
 }
 
 fn two_against_two(id: &str) -> Action {
     let side = |nodes: [usize; 2]| nodes.map(|index| format!("validator-{index}")).to_vec();
-    let kind = FaultKind::Partition {
-        sides: vec![side([0, 1]), side([2, 3])],
-        one_way: false,
-    };
+    let kind = sample::partition(vec![side([0, 1]), side([2, 3])]);
     fault(
         id,
         kind,
@@ -307,7 +296,7 @@ async fn a_timed_kill_passes_through_all_states_and_is_reverted() {
     let steps = vec![
         (
             "victim",
-            fault("victim", FaultKind::Kill, &["validator-1"], FaultDuration::For(Ms(300))),
+            fault("victim", sample::KILL, &["validator-1"], FaultDuration::For(Ms(300))),
         ),
         ("", progress(3)),
         (
@@ -333,7 +322,7 @@ async fn a_node_start_is_recorded_before_the_verified_revert() {
     let steps = vec![
         (
             "victim",
-            fault("victim", FaultKind::Kill, &["validator-1"], FaultDuration::For(Ms(100))),
+            fault("victim", sample::KILL, &["validator-1"], FaultDuration::For(Ms(100))),
         ),
         (
             "",
@@ -385,7 +374,7 @@ async fn an_unhealed_fault_is_reverted_after_the_last_step() {
     let steps = vec![
         (
             "victim",
-            fault("victim", FaultKind::Stop, &["validator-1"], FaultDuration::UntilHealed),
+            fault("victim", sample::STOP, &["validator-1"], FaultDuration::UntilHealed),
         ),
         ("", progress(2)),
     ];
@@ -425,8 +414,8 @@ fn one_way(id: &str) -> Action {
     let Action::Fault(mut fault) = two_against_two(id) else {
         unreachable!("a partition is a fault")
     };
-    if let FaultKind::Partition { one_way, .. } = &mut fault.kind {
-        *one_way = true;
+    if let Disruption::Link(_, impairment) = &mut fault.disruptions[0] {
+        *impairment = trialnet_model::Impairment::OneWayCut;
     }
     Action::Fault(fault)
 }
@@ -437,7 +426,7 @@ fn loss(id: &str, percent: f64) -> Action {
     let links = [(0, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 3)].map(pair).to_vec();
     fault(
         id,
-        FaultKind::PacketLoss { links, percent },
+        sample::packet_loss(links, percent),
         &names,
         FaultDuration::UntilHealed,
     )
@@ -488,12 +477,7 @@ fn bandwidth(id: &str, rate: u64, links: &[(usize, usize)]) -> Action {
         .iter()
         .map(|&(a, b)| (names[a].to_owned(), names[b].to_owned()))
         .collect();
-    fault(
-        id,
-        FaultKind::Bandwidth { links, rate },
-        &names,
-        FaultDuration::UntilHealed,
-    )
+    fault(id, sample::bandwidth(links, rate), &names, FaultDuration::UntilHealed)
 }
 
 #[tokio::test(start_paused = true)]
@@ -580,12 +564,7 @@ async fn healing_an_expired_fault_is_a_recorded_no_op() {
     let steps = vec![
         (
             "frozen",
-            fault(
-                "frozen",
-                FaultKind::Pause,
-                &["validator-1"],
-                FaultDuration::For(Ms(200)),
-            ),
+            fault("frozen", sample::PAUSE, &["validator-1"], FaultDuration::For(Ms(200))),
         ),
         (
             "",
@@ -613,11 +592,11 @@ async fn overlapping_faults_on_a_node_keep_it_down_until_the_last_ends() {
     let steps = vec![
         (
             "first",
-            fault("first", FaultKind::Kill, &["validator-1"], FaultDuration::UntilHealed),
+            fault("first", sample::KILL, &["validator-1"], FaultDuration::UntilHealed),
         ),
         (
             "second",
-            fault("second", FaultKind::Kill, &["validator-1"], FaultDuration::UntilHealed),
+            fault("second", sample::KILL, &["validator-1"], FaultDuration::UntilHealed),
         ),
         (
             "",
@@ -657,7 +636,7 @@ async fn a_start_step_reverts_a_kill() {
     let steps = vec![
         (
             "victim",
-            fault("victim", FaultKind::Kill, &["validator-1"], FaultDuration::UntilHealed),
+            fault("victim", sample::KILL, &["validator-1"], FaultDuration::UntilHealed),
         ),
         (
             "",
@@ -685,7 +664,7 @@ async fn a_restart_completes_without_a_heal() {
     let steps = vec![
         (
             "again",
-            fault("again", FaultKind::Restart, &["validator-2"], FaultDuration::Immediate),
+            fault("again", sample::RESTART, &["validator-2"], FaultDuration::Immediate),
         ),
         ("", progress(2)),
     ];
@@ -735,14 +714,14 @@ async fn a_join_fails_on_timeout() {
 /// the first region.
 fn regions(id: &str, duration: FaultDuration) -> Action {
     let pair = |a: usize, b: usize| (format!("validator-{a}"), format!("validator-{b}"));
-    let kind = FaultKind::Delay {
-        links: vec![pair(0, 2), pair(0, 3), pair(1, 2), pair(1, 3), pair(2, 3)],
-        latency: Ms(60),
-        jitter: Ms(0),
-        each: vec![Ms(20), Ms(60), Ms(20), Ms(60), Ms(60)],
-    };
+    let near = sample::delay(vec![pair(0, 2), pair(1, 2)], Ms(20), Ms(0));
+    let far = sample::delay(vec![pair(0, 3), pair(1, 3), pair(2, 3)], Ms(60), Ms(0));
     let all = ["validator-0", "validator-1", "validator-2", "validator-3"];
-    fault(id, kind, &all, duration)
+    let Action::Fault(mut fault) = fault(id, near, &all, duration) else {
+        unreachable!("a delay is a fault")
+    };
+    fault.disruptions.push(far);
+    Action::Fault(fault)
 }
 
 #[tokio::test(start_paused = true)]
@@ -798,7 +777,7 @@ async fn an_ineffective_partition_is_an_infra_error() {
 async fn an_ineffective_kill_is_an_infra_error() {
     let steps = vec![(
         "victim",
-        fault("victim", FaultKind::Kill, &["validator-1"], FaultDuration::UntilHealed),
+        fault("victim", sample::KILL, &["validator-1"], FaultDuration::UntilHealed),
     )];
     let ended = run(plan(steps), Tamper::KillNothing).await;
     ended.assert_verdict(Verdict::Infrastructure);
@@ -814,7 +793,7 @@ async fn a_kill_that_also_hits_a_non_target_is_reported_on_that_node() {
     let steps = vec![
         (
             "victim",
-            fault("victim", FaultKind::Kill, &["validator-1"], FaultDuration::For(Ms(500))),
+            fault("victim", sample::KILL, &["validator-1"], FaultDuration::For(Ms(500))),
         ),
         ("", progress(2)),
     ];
@@ -832,7 +811,7 @@ async fn a_failed_kill_revert_is_an_infra_error() {
     let steps = vec![
         (
             "victim",
-            fault("victim", FaultKind::Kill, &["validator-1"], FaultDuration::UntilHealed),
+            fault("victim", sample::KILL, &["validator-1"], FaultDuration::UntilHealed),
         ),
         (
             "",
@@ -852,7 +831,7 @@ async fn a_node_that_crashes_on_restart_is_a_liveness_failure() {
     let steps = vec![
         (
             "victim",
-            fault("victim", FaultKind::Kill, &["validator-1"], FaultDuration::For(Ms(300))),
+            fault("victim", sample::KILL, &["validator-1"], FaultDuration::For(Ms(300))),
         ),
         ("", recovery("victim")),
     ];
@@ -883,7 +862,7 @@ async fn a_paused_node_does_not_delay_the_commits_of_the_others() {
     };
     let pause = fault(
         "pause",
-        FaultKind::Pause,
+        sample::PAUSE,
         &["validator-3"],
         FaultDuration::For(Ms::secs(2)),
     );
@@ -927,7 +906,7 @@ async fn a_fault_masked_for_its_whole_duration_is_an_infra_error() {
     let first = || {
         (
             "first",
-            fault("first", FaultKind::Kill, &["validator-1"], FaultDuration::UntilHealed),
+            fault("first", sample::KILL, &["validator-1"], FaultDuration::UntilHealed),
         )
     };
     let heal = |id: &str| {
@@ -938,14 +917,13 @@ async fn a_fault_masked_for_its_whole_duration_is_an_infra_error() {
             },
         )
     };
-    let delay = FaultKind::Delay {
-        links: vec![("validator-0".to_owned(), "validator-1".to_owned())],
-        latency: Ms(50),
-        jitter: Ms(0),
-        each: Vec::new(),
-    };
+    let delay = sample::delay(
+        vec![("validator-0".to_owned(), "validator-1".to_owned())],
+        Ms(50),
+        Ms(0),
+    );
     for (kind, targets) in [
-        (FaultKind::Kill, vec!["validator-1"]),
+        (sample::KILL, vec!["validator-1"]),
         (delay, vec!["validator-0", "validator-1"]),
     ] {
         let second = || {
@@ -1134,7 +1112,7 @@ async fn a_fully_rejected_load_skips_later_steps_unless_continue_is_set() {
             call: None,
             nodes: vec![to.to_owned()],
         });
-        let kill = fault("victim", FaultKind::Kill, &["validator-1"], FaultDuration::UntilHealed);
+        let kill = fault("victim", sample::KILL, &["validator-1"], FaultDuration::UntilHealed);
         vec![("victim", kill), ("load", load), ("", progress(1))]
     };
     let ended = run(plan(steps("validator-0")), Tamper::None).await;
@@ -1227,15 +1205,15 @@ fn recovery(of: &str) -> Action {
     expect(Condition::Recovery { of: of.to_owned() }, Window::Within(Ms::secs(10)))
 }
 
-const DELETE_POD: FaultKind = FaultKind::Remove(Removal::Delete { grace: Some(Ms(1000)) });
+const DELETE_POD: Disruption = sample::remove_pod(Removal::Delete { grace: Some(Ms(1000)) });
 
 #[tokio::test(start_paused = true)]
 async fn a_fault_ends_when_kubernetes_restarts_the_node() {
     for (kind, evidence) in [
-        (FaultKind::Kill, "its container restarted (restart 1)"),
+        (sample::KILL, "its container restarted (restart 1)"),
         (DELETE_POD, "pod validator-1-2 replaced validator-1-1"),
         (
-            FaultKind::Remove(Removal::Force),
+            sample::remove_pod(Removal::Force),
             "pod validator-1-2 replaced validator-1-1",
         ),
     ] {
@@ -1315,7 +1293,7 @@ async fn an_ineffective_pod_kill_is_an_infra_error() {
         "victim",
         fault(
             "victim",
-            FaultKind::Kill,
+            sample::KILL,
             &["validator-1"],
             FaultDuration::UntilKubeletRestart,
         ),
@@ -1340,7 +1318,7 @@ async fn eviction_refusal_must_match_the_expectation() {
         "victim",
         fault(
             "victim",
-            FaultKind::Remove(Removal::Evict),
+            sample::remove_pod(Removal::Evict),
             &["validator-1"],
             FaultDuration::UntilKubeletRestart,
         ),
@@ -1355,7 +1333,7 @@ async fn a_cluster_node_is_drained_and_uncordoned() {
     let heal = || Action::Heal {
         faults: vec!["away".to_owned()],
     };
-    let drain = |duration| fault("away", FaultKind::Drain, &["validator-1"], duration);
+    let drain = |duration| fault("away", sample::DRAIN, &["validator-1"], duration);
     let healed = vec![
         ("away", drain(FaultDuration::UntilHealed)),
         ("", progress(2)),
@@ -1375,7 +1353,7 @@ async fn a_cluster_node_is_drained_and_uncordoned() {
 #[tokio::test(start_paused = true)]
 async fn an_ineffective_or_refused_drain_is_an_infra_error() {
     let steps = || {
-        let drain = fault("away", FaultKind::Drain, &["validator-1"], FaultDuration::UntilHealed);
+        let drain = fault("away", sample::DRAIN, &["validator-1"], FaultDuration::UntilHealed);
         vec![("away", drain), ("", progress(2))]
     };
     let ended = run(kubernetes_plan(steps()), Tamper::RemoveNothing).await;
@@ -1389,12 +1367,7 @@ async fn an_ineffective_or_refused_drain_is_an_infra_error() {
 #[tokio::test(start_paused = true)]
 async fn cordoning_a_cluster_node_leaves_its_pod_running() {
     let steps = || {
-        let closed = fault(
-            "closed",
-            FaultKind::Cordon,
-            &["validator-1"],
-            FaultDuration::UntilHealed,
-        );
+        let closed = fault("closed", sample::CORDON, &["validator-1"], FaultDuration::UntilHealed);
         let faults = vec!["closed".to_owned()];
         vec![("closed", closed), ("", progress(2)), ("", Action::Heal { faults })]
     };
@@ -1410,7 +1383,7 @@ async fn cordoning_a_cluster_node_leaves_its_pod_running() {
 async fn a_cluster_node_fails_and_recovers() {
     let steps = |method| {
         let duration = FaultDuration::For(Ms::secs(1));
-        let off = fault("off", FaultKind::NodeFailure(method), &["validator-1"], duration);
+        let off = fault("off", sample::node_failure(method), &["validator-1"], duration);
         vec![("off", off), ("", progress(2)), ("", recovery("off"))]
     };
     for method in [Outage::Stop, Outage::Pause] {
@@ -1455,9 +1428,9 @@ async fn a_declared_wipe_allows_the_height_to_reset() {
         ended.records.iter().filter(wiped).count()
     };
     for (kind, duration) in [
-        (FaultKind::Kill, FaultDuration::For(Ms(700))),
-        (FaultKind::Stop, FaultDuration::For(Ms(700))),
-        (FaultKind::Restart, FaultDuration::Immediate),
+        (sample::KILL, FaultDuration::For(Ms(700))),
+        (sample::STOP, FaultDuration::For(Ms(700))),
+        (sample::RESTART, FaultDuration::Immediate),
     ] {
         let steps = vec![("victim", lost(kind, duration)), ("", recovery("victim"))];
         let ended = run(plan(steps), Tamper::None).await;
@@ -1477,7 +1450,7 @@ async fn a_declared_wipe_allows_the_height_to_reset() {
 
 #[tokio::test(start_paused = true)]
 async fn chaos_runs_alongside_the_steps_and_skips_faults_over_budget() {
-    let timed = |at: u64, id: &str, kind: FaultKind, node: &str, duration: FaultDuration| {
+    let timed = |at: u64, id: &str, kind: Disruption, node: &str, duration: FaultDuration| {
         let Action::Fault(fault) = fault(id, kind, &[node], duration) else {
             unreachable!("it is a fault")
         };
@@ -1488,13 +1461,13 @@ async fn chaos_runs_alongside_the_steps_and_skips_faults_over_budget() {
     let on = FaultDuration::For(Ms(1_500));
     plan.chaos = Some(Chaos {
         schedule: vec![
-            timed(100, "chaos-1", FaultKind::Kill, "validator-1", on),
-            timed(300, "chaos-2", FaultKind::Pause, "validator-2", on),
-            timed(6_000, "chaos-3", FaultKind::Pause, "validator-2", on),
+            timed(100, "chaos-1", sample::KILL, "validator-1", on),
+            timed(300, "chaos-2", sample::PAUSE, "validator-2", on),
+            timed(6_000, "chaos-3", sample::PAUSE, "validator-2", on),
             timed(
                 11_000,
                 "chaos-4",
-                FaultKind::Restart,
+                sample::RESTART,
                 "validator-3",
                 FaultDuration::Immediate,
             ),

@@ -414,11 +414,7 @@ impl FinishedRun {
                 .map(|record| record.at)
         };
         if row.behavior.starts_with("step:") {
-            let misbehaves = |id: &str| {
-                self.plan
-                    .fault(id)
-                    .is_some_and(|fault| fault.kind.keyword() == "misbehave")
-            };
+            let misbehaves = |id: &str| self.plan.fault(id).is_some_and(|fault| fault.keyword == "misbehave");
             return at(
                 &|record| matches!(record, Record::Fault { id, state: FaultState::Injected, .. } if misbehaves(id)),
             );

@@ -5,9 +5,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use trialnet_model::{
-    Action, BackendKind, FaultKind, Keys, Kubernetes, Plan, Repeat, Resources, ScheduledFault, Targets,
-};
+use trialnet_model::{Action, BackendKind, Keys, Kubernetes, Plan, Repeat, Resources, ScheduledFault, Targets, sample};
 use trialnet_scenario::{Diagnostics, LoadedScenario, Options, RenderStyle, Severity};
 
 use crate::support::{is_full_suite, seed};
@@ -168,7 +166,6 @@ fn every_code_is_covered_by_an_invalid_file() {
         .collect();
     let uncovered: Vec<&str> = trialnet_model::codes::scenario::CODES
         .iter()
-        .chain(trialnet_model::codes::scenario::QUORUM_CODES)
         .map(|(code, _, _)| *code)
         .filter(|code| !shown.contains(code))
         .collect();
@@ -496,8 +493,8 @@ fn describe_action(action: &Action) -> String {
         Targets::Nodes(nodes) => nodes.join(" "),
         Targets::Leader { among } => format!("the leader among {}", among.join(" ")),
     };
-    let more = match &fault.kind {
-        FaultKind::Kill | FaultKind::Pause | FaultKind::Stop | FaultKind::Restart | FaultKind::Upgrade => String::new(),
+    let more = match &fault.disruptions[..] {
+        [sample::KILL | sample::PAUSE | sample::STOP | sample::RESTART | sample::UPGRADE] => String::new(),
         other => format!(" {other:?}"),
     };
     let component = fault.component.as_ref().map(|name| format!("{name} of "));
@@ -505,8 +502,7 @@ fn describe_action(action: &Action) -> String {
     let wipe = if fault.wipe { ", wiped" } else { "" };
     format!(
         "{} {component}{targets}, {:?}{more}{wipe}",
-        fault.kind.keyword(),
-        fault.duration
+        fault.keyword, fault.duration
     )
 }
 

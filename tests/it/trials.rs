@@ -20,7 +20,9 @@ use trialnet_engine::{Cancel, Keep, Setup};
 use trialnet_model::exhaustion::Resource;
 use trialnet_model::record::{Event, Phase, Record, TimedRecord};
 use trialnet_model::verdict::{Class, Finding, Report, StepEnd, Verdict};
-use trialnet_model::{Action, BackendKind, Condition, Fault, FaultDuration, FaultKind, Ms, Plan, Start, Step, Targets};
+use trialnet_model::{
+    Action, BackendKind, Condition, Disruption, Fault, FaultDuration, Ms, Plan, Start, Step, Targets, sample,
+};
 use trialnet_testkit::{Flaw, Memory, NodeDefect, Tamper};
 
 use crate::support;
@@ -106,8 +108,9 @@ fn pick_defect(plan: &Plan, rng: &mut SeededRng) -> Defect {
         Action::Expect(expect) => matches!(expect.condition, Condition::Halt { .. }),
         _ => false,
     });
-    let has = |of: &dyn Fn(&FaultKind) -> bool| {
-        let own = |fault: &Fault| fault.duration != FaultDuration::UntilKubeletRestart && of(&fault.kind);
+    let has = |of: &dyn Fn(&Disruption) -> bool| {
+        let own =
+            |fault: &Fault| fault.duration != FaultDuration::UntilKubeletRestart && fault.disruptions.iter().any(of);
         plan.faults().any(|(_, fault)| own(fault))
     };
     let mut candidates = vec![Defect::Nothing; 6];
@@ -141,11 +144,11 @@ fn pick_defect(plan: &Plan, rng: &mut SeededRng) -> Defect {
     if halts {
         candidates.push(Defect::GrowsWithoutQuorum);
     }
-    if has(&|kind| matches!(kind, FaultKind::Kill)) {
+    if has(&|kind| *kind == sample::KILL) {
         candidates.push(Defect::Tampered(Tamper::KillNothing));
         candidates.push(Defect::Tampered(Tamper::StartNothing));
     }
-    if has(&|kind| matches!(kind, FaultKind::Partition { .. } | FaultKind::Isolate)) {
+    if has(&|kind| kind.impact().cuts_links) {
         candidates.push(Defect::Tampered(Tamper::CutNothing));
     }
     if let Some(bypass) = Bypass::draw(plan, rng) {

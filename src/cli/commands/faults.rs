@@ -1,13 +1,16 @@
 //! `trialnet faults`: the faults that a backend supports, and how each is injected and verified. If a cluster is
 //! reachable, also its support for each.
 
+use std::sync::LazyLock;
+
 use clap::Args;
 use serde::Serialize;
 use trialnet_kubernetes::capabilities::ClusterCapabilities;
 use trialnet_kubernetes::{capabilities, provider};
-use trialnet_model::BackendKind;
 use trialnet_model::error::InfraError;
+use trialnet_model::{BackendKind, Disruption, Impairment, KubeNodeAction, ProcessAction, VolumeCondition};
 use trialnet_report::ui::{Ui, paint};
+use trialnet_scenario::fault_text;
 
 use super::options::{Backend, ReadClusterArgs};
 use crate::error::CommandError;
@@ -80,108 +83,147 @@ const SUPERVISOR: [&str; 2] = [
     "signals from the local supervisor, which owns the processes",
     "signals from the supervisor, PID 1 of each container",
 ];
-
+const STRESSOR: [&str; 2] = [
+    "",
+    "a stressor process that the supervisor starts in each container, under the container's limits; it \
+     exits with the supervisor",
+];
+const FILLER: [&str; 2] = [
+    "",
+    "an unnamed file in a memory-backed volume, held by a process that the supervisor starts in each \
+     container; it exits with the supervisor",
+];
+const REMOUNT: [&str; 2] = [
+    "",
+    "a privileged node agent remounts the first volume in the node's containers while the node is stopped; \
+     the supervisor terminates its container if the lease expires",
+];
+const DRAIN: [&str; 2] = [
+    "",
+    "the API server cordons the cluster node and evicts pods as the disruption budget allows; a process on \
+     this host uncordons it if the lease expires",
+];
+const CORDON: [&str; 2] = [
+    "",
+    "the API server cordons the cluster node; a process on this host uncordons it if the lease expires",
+];
+const OUTAGE: [&str; 2] = [
+    "",
+    "docker kills or pauses the container of a kind cluster node; a process on this host restores it if \
+     the lease expires",
+];
 const REPEATED: [&str; 2] = ["the same as for a single fault, at fixed intervals from the first effect"; 2];
 
-const CATALOG: [FaultEntry; 22] = [
+/// Returns the entries for the examples of all faults, one for each primitive, followed by [`OTHER_ENTRIES`].
+fn catalog() -> Vec<FaultEntry> {
+    static EXAMPLES: LazyLock<Vec<(String, Vec<Disruption>)>> = LazyLock::new(fault_text::examples);
+    let faults = (EXAMPLES.iter()).flat_map(|(step, disruptions)| disruptions.iter().map(|one| entry_for(step, one)));
+    faults.chain(OTHER_ENTRIES).collect()
+}
+
+/// Describes how a primitive is injected and verified.
+#[warn(clippy::wildcard_enum_match_arm)]
+fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
+    let (requires, mechanism, verification) = match disruption {
+        Disruption::Process(ProcessAction::Kill) => (
+            ClusterFeature::Nothing,
+            SUPERVISOR,
+            "the process is gone and RPC connections are refused",
+        ),
+        Disruption::Process(ProcessAction::RemovePod(_)) => (
+            ClusterFeature::Nothing,
+            ["", "the API server; the StatefulSet creates a new pod"],
+            "the pod UID changes",
+        ),
+        Disruption::Process(ProcessAction::Pause) => (
+            ClusterFeature::Nothing,
+            SUPERVISOR,
+            "the process is stopped and RPC does not respond",
+        ),
+        Disruption::Process(ProcessAction::Stop | ProcessAction::Restart | ProcessAction::Upgrade) => (
+            ClusterFeature::Nothing,
+            SUPERVISOR,
+            "the process is gone, or its generation changes",
+        ),
+        Disruption::Link(_, Impairment::Cut) => (
+            ClusterFeature::Nothing,
+            PROXIES,
+            "new and open connections on cut links carry no data, while other links still do",
+        ),
+        Disruption::Link(_, Impairment::OneWayCut) => (
+            ClusterFeature::Agents,
+            AGENTS,
+            "as for a partition, plus datagram counts in each direction",
+        ),
+        Disruption::Link(_, Impairment::Delay { .. }) => (
+            ClusterFeature::Nothing,
+            PROXIES,
+            "time to first byte on new connections, compared with connections that bypass the link",
+        ),
+        Disruption::Link(_, Impairment::Loss { .. }) => (
+            ClusterFeature::Agents,
+            AGENTS,
+            "datagram counts in each direction, with enough samples to distinguish the rate from no loss",
+        ),
+        Disruption::Link(_, Impairment::Rate(_)) => (
+            ClusterFeature::Agents,
+            RATE_LIMIT,
+            "throughput between nodes, measured while sending several times the limit",
+        ),
+        Disruption::Stress { .. } => (
+            ClusterFeature::Nothing,
+            STRESSOR,
+            "the stressor's thread states, CPU time and memory use",
+        ),
+        Disruption::Volume(VolumeCondition::Fill(_)) => (
+            ClusterFeature::Nothing,
+            FILLER,
+            "file system usage, read by a separate process",
+        ),
+        Disruption::Volume(VolumeCondition::ReadOnly) => (
+            ClusterFeature::Agents,
+            REMOUNT,
+            "the mount flags and a failed file creation, checked by a separate process in the container",
+        ),
+        Disruption::KubeNode(KubeNodeAction::Drain) => (
+            ClusterFeature::Drains,
+            DRAIN,
+            "the pod is replaced or gone; the cluster node is unschedulable and runs none of the network's pods",
+        ),
+        Disruption::KubeNode(KubeNodeAction::Cordon) => (
+            ClusterFeature::Drains,
+            CORDON,
+            "the cluster node is unschedulable, and schedulable again after the revert",
+        ),
+        Disruption::KubeNode(KubeNodeAction::Fail(_)) => (
+            ClusterFeature::Outages,
+            OUTAGE,
+            "the container's state, and RPC does not respond",
+        ),
+        Disruption::Misbehave { .. } => (
+            ClusterFeature::Nothing,
+            ["the devnode itself, on an RPC request"; 2],
+            "a crash or a hang; the judge has to detect other misbehavior",
+        ),
+        Disruption::Halt(_) => (
+            ClusterFeature::Nothing,
+            ["a governance proposal"; 2],
+            "the nodes halt at its height",
+        ),
+    };
     FaultEntry {
-        step: "kill",
-        capability: None,
-        requires: ClusterFeature::Nothing,
-        mechanism: SUPERVISOR,
-        verification: "the process is gone and RPC connections are refused",
-    },
+        step,
+        capability: disruption.capability(),
+        requires,
+        mechanism,
+        verification,
+    }
+}
+
+/// The options of faults, and the disruptive actions that are not faults.
+const OTHER_ENTRIES: [FaultEntry; 6] = [
     FaultEntry {
-        step: "kill, method = \"delete\", \"force-delete\", \"evict\"",
-        capability: Some("pods"),
-        requires: ClusterFeature::Nothing,
-        mechanism: ["", "the API server; the StatefulSet creates a new pod"],
-        verification: "the pod UID changes",
-    },
-    FaultEntry {
-        step: "pause",
-        capability: None,
-        requires: ClusterFeature::Nothing,
-        mechanism: SUPERVISOR,
-        verification: "the process is stopped and RPC does not respond",
-    },
-    FaultEntry {
-        step: "stop, restart",
-        capability: None,
-        requires: ClusterFeature::Nothing,
-        mechanism: SUPERVISOR,
-        verification: "the process is gone, or its generation changes",
-    },
-    FaultEntry {
-        step: "partition, isolate",
-        capability: None,
-        requires: ClusterFeature::Nothing,
-        mechanism: PROXIES,
-        verification: "new and open connections on cut links carry no data, while other links still do",
-    },
-    FaultEntry {
-        step: "partition, direction = \"one-way\"",
-        capability: Some("one-way"),
-        requires: ClusterFeature::Agents,
-        mechanism: AGENTS,
-        verification: "as for a partition, plus datagram counts in each direction",
-    },
-    FaultEntry {
-        step: "delay, also between regions with a latency table",
-        capability: None,
-        requires: ClusterFeature::Nothing,
-        mechanism: PROXIES,
-        verification: "time to first byte on new connections, compared with connections that bypass the link",
-    },
-    FaultEntry {
-        step: "packet_loss",
-        capability: Some("loss"),
-        requires: ClusterFeature::Agents,
-        mechanism: AGENTS,
-        verification: "datagram counts in each direction, with enough samples to distinguish the rate from no loss",
-    },
-    FaultEntry {
-        step: "bandwidth",
-        capability: Some("bandwidth"),
-        requires: ClusterFeature::Agents,
-        mechanism: RATE_LIMIT,
-        verification: "throughput between nodes, measured while sending several times the limit",
-    },
-    FaultEntry {
-        step: "stress, cpu, memory",
-        capability: Some("stress"),
-        requires: ClusterFeature::Nothing,
-        mechanism: [
-            "",
-            "a stressor process that the supervisor starts in each container, under the container's limits; it exits \
-             with the supervisor",
-        ],
-        verification: "the stressor's thread states, CPU time and memory use",
-    },
-    FaultEntry {
-        step: "disk_fill",
-        capability: Some("fill"),
-        requires: ClusterFeature::Nothing,
-        mechanism: [
-            "",
-            "an unnamed file in a memory-backed volume, held by a process that the supervisor starts in each \
-             container; it exits with the supervisor",
-        ],
-        verification: "file system usage, read by a separate process",
-    },
-    FaultEntry {
-        step: "disk_read_only",
-        capability: Some("read-only"),
-        requires: ClusterFeature::Agents,
-        mechanism: [
-            "",
-            "a privileged node agent remounts the first volume in the node's containers while the node is stopped; \
-             the supervisor terminates its container if the lease expires",
-        ],
-        verification: "the mount flags and a failed file creation, checked by a separate process in the container",
-    },
-    FaultEntry {
-        step: "any of the above except restart, with every = \"6s\", times = 4: a flapping link, a crash loop",
+        step: "most of the above, with every = \"6s\", times = 4: a flapping link, a crash loop",
         capability: None,
         requires: ClusterFeature::Nothing,
         mechanism: REPEATED,
@@ -216,49 +258,6 @@ const CATALOG: [FaultEntry; 22] = [
             "the supervisor copies a stopped node's data within the pod's volume",
         ],
         verification: "the node's signing state file is back to its earlier content",
-    },
-    FaultEntry {
-        step: "misbehave",
-        capability: None,
-        requires: ClusterFeature::Nothing,
-        mechanism: [
-            "the devnode itself, on an RPC request",
-            "the devnode itself, on an RPC request",
-        ],
-        verification: "a crash or a hang; the judge has to detect other misbehavior",
-    },
-    FaultEntry {
-        step: "drain",
-        capability: Some("kube-nodes"),
-        requires: ClusterFeature::Drains,
-        mechanism: [
-            "",
-            "the API server cordons the cluster node and evicts pods as the disruption budget allows; a process on \
-             this host uncordons it if the lease expires",
-        ],
-        verification: "the pod is replaced or gone; the cluster node is unschedulable and runs none of the network's \
-                       pods",
-    },
-    FaultEntry {
-        step: "cordon",
-        capability: Some("kube-nodes"),
-        requires: ClusterFeature::Drains,
-        mechanism: [
-            "",
-            "the API server cordons the cluster node; a process on this host uncordons it if the lease expires",
-        ],
-        verification: "the cluster node is unschedulable, and schedulable again after the revert",
-    },
-    FaultEntry {
-        step: "node_failure, method = \"stop\", \"pause\"",
-        capability: Some("kube-nodes"),
-        requires: ClusterFeature::Outages,
-        mechanism: [
-            "",
-            "docker kills or pauses the container of a kind cluster node; a process on this host restores it if the \
-             lease expires",
-        ],
-        verification: "the container's state, and RPC does not respond",
     },
     FaultEntry {
         step: "kill, method = \"evict\", or drain, with expect_blocked = true",
@@ -322,7 +321,7 @@ pub(super) async fn run(args: &FaultsArgs, ui: &Ui) -> Result<u8, CommandError> 
 /// Returns the backend's support for each fault, refined by `cluster` if given.
 fn fault_support(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> impl Iterator<Item = FaultSupport> {
     let capabilities = run::capabilities(backend);
-    CATALOG.iter().map(move |entry| {
+    catalog().into_iter().map(move |entry| {
         let unsupported = entry
             .capability
             .and_then(|capability| capabilities.unsupported.get(capability));
@@ -407,7 +406,7 @@ mod tests {
         for backend in [BackendKind::Local, BackendKind::Kubernetes] {
             let (text, supported) = (render(backend, None), json(backend, None));
             let supported: Vec<serde_json::Value> = serde_json::from_str(&supported).unwrap();
-            assert_eq!(supported.len(), CATALOG.len());
+            assert_eq!(supported.len(), catalog().len());
             for entry in &supported {
                 let field = |key: &str| entry[key].as_str();
                 assert!(text.contains(field("step").unwrap()), "{entry}");
@@ -478,12 +477,11 @@ mod tests {
 
     #[test]
     fn every_fault_of_the_language_is_listed() {
-        let schema: serde_json::Value =
-            serde_json::from_str(include_str!("../../../fixtures/scenario.schema.json")).unwrap();
+        let schema = trialnet_scenario::schema();
         let steps = schema["$defs"]["Step"]["properties"].as_object().unwrap();
         let is_fault = |key: &&String| !NON_FAULT_KEYS.contains(&key.as_str());
         for key in steps.keys().filter(is_fault) {
-            let listed = CATALOG
+            let listed = catalog()
                 .iter()
                 .any(|entry| entry.step.split([',', ' ']).any(|part| part == key));
             assert!(listed, "{key}");
@@ -499,7 +497,7 @@ mod tests {
                 capability,
                 mechanism,
                 ..
-            } in &CATALOG
+            } in catalog()
             {
                 let unsupported = capability.is_some_and(|capability| supported.unsupported.contains_key(capability));
                 let mechanism = mechanism[usize::from(backend == BackendKind::Kubernetes)];

@@ -1,9 +1,8 @@
 //! Generates progressively smaller schedules: fewer faults, then shorter faults, then fewer targets. Pure, except for
 //! the callback that tests whether a candidate fails.
 
-use std::collections::BTreeSet;
-
-use trialnet_model::{FaultDuration, FaultKind, Ms, NodeName, Plan, ScheduledFault, Targets};
+use trialnet_model::{FaultDuration, Ms, Plan, ScheduledFault};
+use trialnet_scenario::fault_text::smaller_faults;
 
 /// The minimum duration of a fault, so that its effect can still be verified.
 const MIN_DURATION: Ms = Ms(200);
@@ -124,15 +123,15 @@ async fn remove_targets(
     let mut list = case.schedule.clone();
     for at in 0..list.len() {
         loop {
-            let targets = plan.affected_nodes(&list[at].fault);
-            if targets.len() < 2 {
+            let smaller = smaller_faults(plan, &list[at].fault);
+            if smaller.is_empty() {
                 break;
             }
-            let smaller = targets.iter().filter_map(|node| without_target(plan, &list[at], *node));
             let schedules: Vec<Vec<ScheduledFault>> = smaller
-                .map(|timed| {
+                .into_iter()
+                .map(|fault| {
                     let mut schedule = list.clone();
-                    schedule[at] = timed;
+                    schedule[at].fault = fault;
                     schedule
                 })
                 .collect();
@@ -175,67 +174,22 @@ fn shift_earlier(schedule: &[ScheduledFault]) -> Option<Vec<ScheduledFault>> {
     })
 }
 
-/// Returns the fault without one of its targets; `None` if no target would remain.
-fn without_target(plan: &Plan, timed: &ScheduledFault, node: usize) -> Option<ScheduledFault> {
-    let name = &plan.network.nodes[node].name;
-    let mut timed = timed.clone();
-    let left: BTreeSet<usize> = plan
-        .affected_nodes(&timed.fault)
-        .into_iter()
-        .filter(|other| *other != node)
-        .collect();
-    if left.is_empty() {
-        return None;
-    }
-    let names: Vec<NodeName> = left.iter().map(|node| plan.network.nodes[*node].name.clone()).collect();
-    match &mut timed.fault.kind {
-        FaultKind::Partition { sides, .. } => {
-            for side in sides.iter_mut() {
-                side.retain(|other| other != name);
-            }
-            // The node joins the side that makes progress: the one without targets.
-            let on = sides
-                .iter_mut()
-                .find(|side| !side.is_empty() && !side.iter().any(|other| names.contains(other)))?;
-            on.push(name.clone());
-            sides.retain(|side| !side.is_empty());
-            let side_of = |node: usize| {
-                let name = &plan.network.nodes[node].name;
-                sides.iter().position(|side| side.contains(name))
-            };
-            let cut = plan.network.links.iter().filter(|(a, b)| side_of(*a) != side_of(*b));
-            let ends: BTreeSet<usize> = cut.flat_map(|&(a, b)| [a, b]).collect();
-            let ends = ends.into_iter().map(|node| plan.network.nodes[node].name.clone());
-            timed.fault.targets = Targets::Nodes(ends.collect());
-        }
-        FaultKind::Delay { links, .. } | FaultKind::PacketLoss { links, .. } | FaultKind::Bandwidth { links, .. } => {
-            links.retain(|(a, b)| names.contains(a) || names.contains(b));
-            timed.fault.targets = Targets::Nodes(names);
-        }
-        _ => timed.fault.targets = Targets::Nodes(names),
-    }
-    Some(timed)
-}
-
 #[cfg(test)]
 mod tests {
     use trialnet_chain::sample::plan;
-    use trialnet_model::Fault;
+    use trialnet_model::{Targets, sample};
 
     use super::*;
 
     fn kill(at: u64, nodes: &[usize]) -> ScheduledFault {
         ScheduledFault {
             at: Ms(at),
-            fault: Fault {
-                id: format!("chaos-{at}"),
-                kind: FaultKind::Kill,
-                targets: Targets::Nodes(nodes.iter().map(|node| format!("validator-{node}")).collect()),
-                duration: FaultDuration::For(Ms(1_600)),
-                component: None,
-                wipe: false,
-                on_restart: trialnet_model::OnRestart::Reapply,
-            },
+            fault: sample::fault(
+                &format!("chaos-{at}"),
+                sample::KILL,
+                Targets::Nodes(nodes.iter().map(|node| format!("validator-{node}")).collect()),
+                FaultDuration::For(Ms(1_600)),
+            ),
         }
     }
 
@@ -297,19 +251,5 @@ mod tests {
         let never = |_: &Case| false;
         let (case, _) = shrunk(schedule.clone(), never).await;
         assert_eq!(case.schedule, schedule);
-    }
-
-    #[test]
-    fn a_side_of_a_partition_gets_smaller() {
-        let plan = seven_node_plan();
-        let name = |node: usize| format!("validator-{node}");
-        let mut timed = kill(1, &[0, 1, 2, 3, 4, 5, 6]);
-        timed.fault.kind = FaultKind::Partition {
-            sides: vec![(2..7).map(name).collect(), vec![name(0), name(1)]],
-            one_way: false,
-        };
-        let smaller = without_target(&plan, &timed, 0).unwrap();
-        assert_eq!(plan.affected_nodes(&smaller.fault), BTreeSet::from([1]));
-        assert_eq!(without_target(&plan, &smaller, 1), None);
     }
 }

@@ -3,9 +3,21 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::verdict::Class;
-use trialnet_model::{
-    Fault, FaultDuration, FaultKind, Ms, NodeName, OnRestart, Plan, ScheduledFault, Stress, format_rate,
-};
+use trialnet_model::{FaultDuration, Ms, Plan, ScheduledFault};
+use trialnet_scenario::fault_text::{write_duration, write_fault};
+
+/// The reason why a shrunk scenario cannot be written.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RenderError {
+    #[error("the links of a fault cannot be expressed in a scenario")]
+    Fault,
+    #[error("the scenario has no [chaos]")]
+    NoChaos,
+    #[error(transparent)]
+    Parse(#[from] toml::de::Error),
+    #[error(transparent)]
+    Write(#[from] toml::ser::Error),
+}
 
 /// The metadata of the generated scenario.
 #[derive(Clone, Debug)]
@@ -28,7 +40,7 @@ pub(super) fn as_steps(
     plan: &Plan,
     schedule: &[ScheduledFault],
     verified: &BTreeMap<String, Ms>,
-) -> Result<String, String> {
+) -> Result<String, RenderError> {
     let mut steps = Vec::new();
     let (mut now, mut end) = (Ms(0), Ms(0));
     for ScheduledFault { at, fault } in schedule {
@@ -37,13 +49,13 @@ pub(super) fn as_steps(
         if wait > Ms(0) {
             lines.push(format!("when = {{ after = {} }}", duration(wait)));
         }
-        lines.push(action(plan, fault).ok_or("a fault cannot be expressed as a step")?);
-        if fault.kind == FaultKind::Restart {
+        lines.push(write_fault(plan, fault).ok_or(RenderError::Fault)?);
+        if fault.duration == FaultDuration::Immediate {
             lines.push("background = true".to_owned());
         }
         steps.push(lines.join("\n"));
         now = now.max(*at);
-        if fault.kind != FaultKind::Restart {
+        if fault.duration != FaultDuration::Immediate {
             now = now + verified.get(&fault.id).copied().unwrap_or_default();
         }
         if let FaultDuration::For(length) = fault.duration {
@@ -66,8 +78,8 @@ pub(super) fn as_schedule(
     plan: &Plan,
     schedule: &[ScheduledFault],
     steps: bool,
-) -> Result<String, String> {
-    let chaos = plan.chaos.as_ref().ok_or("the scenario has no [chaos]")?;
+) -> Result<String, RenderError> {
+    let chaos = plan.chaos.as_ref().ok_or(RenderError::NoChaos)?;
     let mut lines = vec!["[chaos]".to_owned(), format!("recovery = {}", duration(chaos.recovery))];
     if chaos.allow_halt {
         lines.push("allow_halt = true".to_owned());
@@ -77,14 +89,14 @@ pub(super) fn as_schedule(
     }
     let mut parts = vec![lines.join("\n")];
     for ScheduledFault { at, fault } in schedule {
-        let action = action(plan, fault).ok_or("a fault cannot be expressed in a chaos schedule")?;
+        let action = write_fault(plan, fault).ok_or(RenderError::Fault)?;
         let (at, id) = (duration(*at), quoted(&fault.id));
         parts.push(format!("[[chaos.schedule]]\nat = {at}\nid = {id}\n{action}"));
     }
     if steps {
-        let mut table = parse_toml(original)?;
+        let mut table = original.parse::<toml::Table>()?;
         table.retain(|key, _| key == "steps");
-        parts.push(toml::to_string(&table).map_err(|error| error.to_string())?);
+        parts.push(toml::to_string(&table)?);
     } else {
         parts.push("[[steps]]\nwait = \"1s\"\n".to_owned());
     }
@@ -92,7 +104,7 @@ pub(super) fn as_schedule(
 }
 
 /// Renders everything before the steps: the header and the unchanged tables of the original.
-fn preamble(head: &ScenarioHeader<'_>, original: &str) -> Result<String, String> {
+fn preamble(head: &ScenarioHeader<'_>, original: &str) -> Result<String, RenderError> {
     let ScenarioHeader {
         name,
         description,
@@ -100,11 +112,11 @@ fn preamble(head: &ScenarioHeader<'_>, original: &str) -> Result<String, String>
         class,
         code,
     } = head;
-    let mut table = parse_toml(original)?;
+    let mut table = original.parse::<toml::Table>()?;
     for key in ["format", "name", "description", "seed", "outcome", "chaos", "steps"] {
         table.remove(key);
     }
-    let rest = toml::to_string(&table).map_err(|error| error.to_string())?;
+    let rest = toml::to_string(&table)?;
     let verdict = class.to_string().replace(' ', "-");
     Ok(format!(
         "format = 2\nname = {}\ndescription = {}\nseed = {seed}\noutcome = {{ verdict = {}, code = {} }}\n\n{rest}",
@@ -115,131 +127,10 @@ fn preamble(head: &ScenarioHeader<'_>, original: &str) -> Result<String, String>
     ))
 }
 
-fn parse_toml(text: &str) -> Result<toml::Table, String> {
-    text.parse().map_err(|error: toml::de::Error| error.to_string())
-}
-
-/// Renders a fault as the action line of a step.
-fn action(plan: &Plan, fault: &Fault) -> Option<String> {
-    let nodes = list(fault.targets.nodes());
-    let dropped = match fault.on_restart {
-        OnRestart::Reapply => "",
-        OnRestart::Drop => ", on_restart = \"drop\"",
-    };
-    let duration_field = |key: &str| match fault.duration {
-        FaultDuration::For(time) => format!(", {key} = {}{dropped}", duration(time)),
-        _ => dropped.to_owned(),
-    };
-    let mut wipe = String::new();
-    if fault.wipe {
-        wipe.push_str(", wipe = true, unsafe_double_sign = true");
-    }
-    Some(match &fault.kind {
-        FaultKind::Kill => {
-            let component = fault.component.as_ref();
-            let component = component.map(|name| format!(", component = {}", quoted(name)));
-            let component = component.unwrap_or_default();
-            format!(
-                "kill = {{ nodes = {nodes}{}{component}{wipe} }}",
-                duration_field("down")
-            )
-        }
-        FaultKind::Pause => format!("pause = {{ nodes = {nodes}{} }}", duration_field("for")),
-        FaultKind::Stop => format!("stop = {{ nodes = {nodes}{}{wipe} }}", duration_field("for")),
-        FaultKind::Restart => format!("restart = {{ nodes = {nodes}{wipe} }}"),
-        FaultKind::Isolate => format!("isolate = {{ nodes = {nodes}{} }}", duration_field("for")),
-        FaultKind::Partition { sides, one_way } => {
-            let sides: Vec<String> = sides.iter().map(|side| list(side)).collect();
-            let sides = sides.join(", ");
-            let direction = if *one_way { ", direction = \"one-way\"" } else { "" };
-            format!(
-                "partition = {{ sides = [{sides}]{}{direction} }}",
-                duration_field("for")
-            )
-        }
-        FaultKind::PacketLoss { links, percent } => {
-            let selection = link_selection(plan, fault.targets.nodes(), links)?;
-            format!(
-                "packet_loss = {{ {selection}, percent = {percent}{} }}",
-                duration_field("for")
-            )
-        }
-        FaultKind::Bandwidth { links, rate } => {
-            let (selection, rate) = (link_selection(plan, fault.targets.nodes(), links)?, format_rate(*rate));
-            format!(
-                "bandwidth = {{ {selection}, rate = \"{rate}\"{} }}",
-                duration_field("for")
-            )
-        }
-        FaultKind::DiskReadOnly => format!("disk_read_only = {{ nodes = {nodes}{} }}", duration_field("for")),
-        FaultKind::DiskFill(fill) => format!(
-            "disk_fill = {{ nodes = {nodes}, percent = {}{} }}",
-            fill.percent,
-            duration_field("for")
-        ),
-        FaultKind::Stress(Stress { cpu, memory, .. }) => {
-            let field = |name: &str, value: u64, quote: &str| match value {
-                0 => String::new(),
-                _ => format!(", {name} = {quote}{value}{quote}"),
-            };
-            let (cpu, memory) = (field("cpu", u64::from(*cpu), ""), field("memory", *memory, "\""));
-            format!("stress = {{ nodes = {nodes}{cpu}{memory}{} }}", duration_field("for"))
-        }
-        // A schedule has no regions.
-        FaultKind::Delay {
-            links,
-            latency,
-            jitter,
-            each: _,
-        } => {
-            let selection = link_selection(plan, fault.targets.nodes(), links)?;
-            let jitter = if *jitter == Ms(0) {
-                String::new()
-            } else {
-                format!(", jitter = {}", duration(*jitter))
-            };
-            format!(
-                "delay = {{ {selection}, latency = {}{jitter}{} }}",
-                duration(*latency),
-                duration_field("for")
-            )
-        }
-        FaultKind::Remove(_)
-        | FaultKind::Drain
-        | FaultKind::Cordon
-        | FaultKind::NodeFailure(_)
-        | FaultKind::Upgrade
-        | FaultKind::Halt(_)
-        | FaultKind::Misbehave { .. } => return None,
-    })
-}
-
-/// Renders the link selection of a fault: all links of some nodes, or the link between one pair.
-fn link_selection(plan: &Plan, targets: &[NodeName], links: &[(NodeName, NodeName)]) -> Option<String> {
-    let name = |node: usize| &plan.network.nodes[node].name;
-    let of_targets = |(a, b): &&(usize, usize)| targets.contains(name(*a)) || targets.contains(name(*b));
-    let all = plan.network.links.iter().filter(of_targets).count();
-    match links {
-        _ if links.len() == all => Some(format!("nodes = {}", list(targets))),
-        [(a, b)] => Some(format!("between = [[{}], [{}]]", quoted(a), quoted(b))),
-        _ => None,
-    }
-}
-
-fn list(names: &[NodeName]) -> String {
-    let names: Vec<String> = names.iter().map(|name| quoted(name)).collect();
-    format!("[{}]", names.join(", "))
+fn duration(time: Ms) -> String {
+    quoted(&write_duration(time))
 }
 
 fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
-}
-
-/// Renders a duration in the scenario syntax.
-fn duration(time: Ms) -> String {
-    if time.0.is_multiple_of(1000) {
-        format!("\"{}s\"", time.0 / 1000)
-    } else {
-        format!("\"{}ms\"", time.0)
-    }
 }

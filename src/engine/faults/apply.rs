@@ -37,7 +37,7 @@ impl FaultController {
     pub(super) async fn apply(&self, fault: &ActiveFault, desired: &DesiredState) -> Result<(), InfraError> {
         let (ops, targets, component) = (&self.prober.ops, &fault.targets, fault.fault.component.as_deref());
         self.apply_shared(fault, targets, desired).await?;
-        for disruption in fault.fault.disruptions().iter() {
+        for disruption in fault.fault.disruptions() {
             match disruption {
                 Disruption::Process(ProcessAction::Kill) if fault.auto_restarts => {
                     self.control(targets, ProcessOp::Crash(component)).await?
@@ -88,7 +88,7 @@ impl FaultController {
     ) -> Result<(), InfraError> {
         let ops = &self.prober.ops;
         self.apply_shared(fault, nodes, desired).await?;
-        for disruption in fault.fault.disruptions().iter() {
+        for disruption in fault.fault.disruptions() {
             match disruption {
                 _ if fault.auto_restarts => {}
                 Disruption::Process(ProcessAction::Kill | ProcessAction::Stop | ProcessAction::RemovePod(_)) => {

@@ -97,7 +97,7 @@ impl<'a> Checks<'a> {
             fault,
         };
         let mut checks = this.link_effect(occasion);
-        for disruption in fault.fault.disruptions().iter() {
+        for disruption in fault.fault.disruptions() {
             checks.extend(this.node_effect(disruption, occasion));
         }
         checks
@@ -113,7 +113,7 @@ impl<'a> Checks<'a> {
             fault: &fault,
         };
         let mut checks = this.link_revert();
-        for disruption in fault.fault.disruptions().iter() {
+        for disruption in fault.fault.disruptions() {
             checks.extend(this.node_revert(disruption));
         }
         checks

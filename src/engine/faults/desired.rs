@@ -79,7 +79,7 @@ impl DesiredNode {
     }
 
     fn add(&mut self, name: &str, fault: &ActiveFault) {
-        for disruption in fault.fault.disruptions().iter() {
+        for disruption in fault.fault.disruptions() {
             let run = match disruption {
                 _ if fault.auto_restarts => DesiredRunState::Restarting,
                 Disruption::Process(ProcessAction::Kill | ProcessAction::Stop) if fault.started.contains(name) => {

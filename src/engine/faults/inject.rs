@@ -145,7 +145,7 @@ impl FaultController {
     async fn verify_replaced(&self, fault: &ActiveFault, before: &[NodeState]) -> Probed {
         // A container restart is also visible only after the kubelet reports it.
         let mut timeout = REMOVAL_TIMEOUT;
-        for disruption in fault.fault.disruptions().iter() {
+        for disruption in fault.fault.disruptions() {
             if let Disruption::Process(ProcessAction::RemovePod(Removal::Delete { grace: Some(grace) })) = disruption {
                 timeout = timeout + *grace;
             }

@@ -9,15 +9,12 @@ pub(super) fn chaos_plan(nodes: &[usize]) -> Plan {
     let mut plan = plan(4);
     let timed = |(index, node): (usize, &usize)| ScheduledFault {
         at: Ms(500 * u64::try_from(index).unwrap()),
-        fault: Fault {
-            id: format!("chaos-{}", index + 1),
-            kind: FaultKind::Kill,
-            targets: Targets::Nodes(names(&[*node])),
-            duration: FaultDuration::For(Ms::secs(1)),
-            component: None,
-            wipe: false,
-            on_restart: trialnet_model::OnRestart::Reapply,
-        },
+        fault: sample::fault(
+            &format!("chaos-{}", index + 1),
+            sample::KILL,
+            Targets::Nodes(names(&[*node])),
+            FaultDuration::For(Ms::secs(1)),
+        ),
     };
     plan.chaos = Some(Chaos {
         schedule: nodes.iter().enumerate().map(timed).collect(),
@@ -102,7 +99,7 @@ fn only_recovered_nodes_free_the_budget() {
 #[test]
 fn a_step_fault_counts_against_the_budget() {
     let mut plan = chaos_plan(&[1]);
-    let step = plan.with_fault("victim", FaultKind::Kill, &[2], FaultDuration::UntilHealed);
+    let step = plan.with_fault("victim", sample::KILL, &[2], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.kill(step, 2);

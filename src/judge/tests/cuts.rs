@@ -11,7 +11,9 @@ fn link_delay_extends_the_grace_period_after_a_cut() {
     for (grows, found) in [(1200, false), (1400, true)] {
         let mut plan = plan(4);
         let slow = plan.with_delay("slow", 300);
-        let FaultKind::Delay { jitter, .. } = &mut plan.fault_mut(slow).kind else {
+        let Disruption::Link(_, trialnet_model::Impairment::Delay { jitter, .. }) =
+            &mut plan.fault_mut(slow).disruptions[0]
+        else {
             unreachable!("it is a delay");
         };
         *jitter = Ms(100);
@@ -39,7 +41,7 @@ fn a_side_may_grow_once_its_cut_may_have_ended() {
         let mut plan = plan(4);
         let split = plan.with_split("split", &[&[0, 1, 2], &[3]]);
         plan.fault_mut(split).duration = duration;
-        let other = plan.with_fault("other", FaultKind::Pause, &[3], FaultDuration::UntilHealed);
+        let other = plan.with_fault("other", sample::PAUSE, &[3], FaultDuration::UntilHealed);
         let heal = plan.with_heal(healed);
         let mut sim = Sim::up(&plan);
         sim.inject(other);
@@ -63,7 +65,7 @@ fn a_late_validator_restores_the_quorum() {
     for starts in [true, false] {
         let mut plan = plan(5);
         plan.network.nodes[4].start = Start::Manual;
-        let kill = plan.with_fault("k", FaultKind::Kill, &[3], FaultDuration::UntilHealed);
+        let kill = plan.with_fault("k", sample::KILL, &[3], FaultDuration::UntilHealed);
         let start = plan.step(None, Action::Start { nodes: names(&[4]) });
         let mut sim = Sim::up(&plan);
         sim.run(1000);
@@ -95,7 +97,7 @@ fn a_late_validator_restores_the_quorum() {
 #[test]
 fn a_stall_counts_from_the_last_change_of_the_faults() {
     let mut plan = plan(4);
-    let step = plan.with_fault("f", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
+    let step = plan.with_fault("f", sample::ISOLATE, &[3], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.live = false;
@@ -122,14 +124,7 @@ fn link_delay_extends_the_stall_limit_across_fault_changes() {
         let mut plan = plan(4);
         let slow = plan.with_delay("slow", 500);
         let cuts: Vec<usize> = (0..7)
-            .map(|at| {
-                plan.with_fault(
-                    &format!("f{at}"),
-                    FaultKind::Isolate,
-                    &[3],
-                    FaultDuration::For(Ms(1000)),
-                )
-            })
+            .map(|at| plan.with_fault(&format!("f{at}"), sample::ISOLATE, &[3], FaultDuration::For(Ms(1000))))
             .collect();
         let mut sim = Sim::up(&plan);
         sim.inject(slow);
@@ -167,7 +162,7 @@ fn growth_after_a_timed_fault_does_not_fail_the_halt() {
         (2200, true, "inconclusive"),
     ] {
         let mut plan = plan(4);
-        let pause = plan.with_fault("f", FaultKind::Pause, &[2, 3], FaultDuration::For(Ms(2000)));
+        let pause = plan.with_fault("f", sample::PAUSE, &[2, 3], FaultDuration::For(Ms(2000)));
         let halt = plan.with_expect(Condition::Halt { of: "f".to_owned() }, None, Window::For(Ms(4000)));
         let mut sim = Sim::up(&plan);
         sim.run(1000);

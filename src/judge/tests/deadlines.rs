@@ -1,7 +1,5 @@
 //! When deadline-based findings are reported, and which failures are excused.
 
-use trialnet_model::Stress;
-
 use super::chaos::chaos_plan;
 use super::*;
 
@@ -233,7 +231,7 @@ fn persistent_lag_is_reported_after_late_polls() {
 fn a_corrupted_node_must_restart() {
     for (damaged, height, found) in [(false, 7, false), (true, 0, true), (true, 1, false)] {
         let mut plan = plan(4);
-        let stop = plan.with_fault("s", FaultKind::DiskReadOnly, &[1], FaultDuration::UntilHealed);
+        let stop = plan.with_fault("s", sample::READ_ONLY, &[1], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.run(1000);
         sim.kill(stop, 1);
@@ -283,22 +281,15 @@ fn a_start_step_explains_the_start_of_its_nodes() {
 /// no others.
 #[test]
 fn an_expectation_checks_the_nodes_that_no_fault_excuses() {
-    let stress = |cpu| {
-        FaultKind::Stress(Stress {
-            cpu,
-            memory: 0,
-            fill: None,
-            drops: false,
-        })
-    };
+    let stress = |cpu| Disruption::Stress { cpu, memory: 0 };
     for (kind, slow, met) in [
         (None, false, false),
-        (Some(FaultKind::Pause), false, true),
-        (Some(FaultKind::Isolate), false, true),
+        (Some(sample::PAUSE), false, true),
+        (Some(sample::ISOLATE), false, true),
         (Some(stress(2)), false, true),
         // All nodes are slowed.
         (None, true, false),
-        (Some(FaultKind::Pause), true, true),
+        (Some(sample::PAUSE), true, true),
     ] {
         let mut plan = plan(4);
         plan.invariants.disabled.insert(Invariant::MaxLag);
@@ -325,7 +316,7 @@ fn an_expectation_checks_the_nodes_that_no_fault_excuses() {
 fn a_paused_receiver_excuses_a_short_load() {
     for (node, before, short) in [(0, false, false), (0, true, true), (3, false, true)] {
         let mut plan = plan(4);
-        let pause = plan.with_fault("p", FaultKind::Pause, &[node], FaultDuration::UntilHealed);
+        let pause = plan.with_fault("p", sample::PAUSE, &[node], FaultDuration::UntilHealed);
         let load = plan.with_load(100.0, &[0, 1], 1000);
         let mut sim = Sim::up(&plan);
         sim.inject(pause);
@@ -458,7 +449,7 @@ fn settling_does_not_wait_for_headers_of_a_lost_node() {
     for (happens, awaited) in cases {
         let mut plan = plan(2);
         plan.network.nodes[0].power = 30;
-        plan.with_fault("k", FaultKind::Kill, &[1], FaultDuration::UntilHealed);
+        plan.with_fault("k", sample::KILL, &[1], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.mode[1] = Mode::Unpolled;
         sim.run(1000);
@@ -509,7 +500,7 @@ fn repeated_findings_are_counted() {
 #[test]
 fn a_kill_explains_only_the_exit_of_the_first_process() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[1], FaultDuration::UntilHealed);
+    let kill = plan.with_fault("k", sample::KILL, &[1], FaultDuration::UntilHealed);
     for (generation, accused) in [(1, false), (2, true)] {
         let mut sim = Sim::up(&plan);
         sim.inject(kill);

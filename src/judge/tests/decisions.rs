@@ -62,7 +62,7 @@ fn expectations_are_decided_on_time_without_records() {
         (recovery(), Window::Within(Ms(2000)), &[0], true, 2001, "inconclusive"),
     ] {
         let mut plan = plan_expecting(condition, None, window);
-        let fault = plan.with_fault("f", FaultKind::Kill, faulted, FaultDuration::UntilHealed);
+        let fault = plan.with_fault("f", sample::KILL, faulted, FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         if !faulted.is_empty() {
             sim.inject(fault);
@@ -107,7 +107,7 @@ fn the_settle_timeout_expires_without_records() {
 fn the_recovery_timeout_expires_without_records() {
     let mut plan = plan(4);
     plan.invariants.disabled.insert(Invariant::MaxStall);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::UntilHealed);
+    let kill = plan.with_fault("k", sample::KILL, &[0], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.inject(kill);
     sim.revert("k");
@@ -236,7 +236,7 @@ fn an_expectation_waits_for_missing_observations() {
     sim.run(200);
     assert_eq!(outcome_name(&sim.expect(0, 2400)), "met");
     let mut plan = plan_expecting(height(), None, Window::For(Ms(2000)));
-    let kill = plan.with_fault("k", FaultKind::Kill, &[3], FaultDuration::UntilHealed);
+    let kill = plan.with_fault("k", sample::KILL, &[3], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 3);
     assert_eq!(outcome_name(&sim.expect(0, 2400)), "met");
@@ -361,7 +361,7 @@ fn the_finding_names_the_failing_node() {
 fn growth_is_detected_under_a_short_fault() {
     let mut plan = plan(4);
     let halt = plan.with_expect(Condition::Halt { of: "p".to_owned() }, None, Window::For(Ms(4000)));
-    let pause = plan.with_fault("p", FaultKind::Pause, &[2, 3], FaultDuration::For(Ms(3000)));
+    let pause = plan.with_fault("p", sample::PAUSE, &[2, 3], FaultDuration::For(Ms(3000)));
     let mut sim = Sim::up(&plan);
     sim.at += 1;
     sim.sample(0, 1);
@@ -385,7 +385,7 @@ fn growth_is_detected_under_a_short_fault() {
 fn growth_is_detected_after_another_node_starts() {
     let mut plan = plan(5);
     plan.network.nodes[4].start = Start::Manual;
-    let kill = plan.with_fault("k", FaultKind::Kill, &[0, 1, 2], FaultDuration::UntilHealed);
+    let kill = plan.with_fault("k", sample::KILL, &[0, 1, 2], FaultDuration::UntilHealed);
     let start = plan.step(None, Action::Start { nodes: names(&[4]) });
     let mut sim = Sim::up(&plan);
     sim.inject(kill);

@@ -202,7 +202,7 @@ fn a_cut_off_file_is_interrupted() {
 fn probe_failures_during_the_teardown_are_ignored() {
     let verdict = |removing: bool| {
         let mut plan = plan(4);
-        let kill = plan.with_fault("k", FaultKind::Kill, &[3], FaultDuration::UntilHealed);
+        let kill = plan.with_fault("k", sample::KILL, &[3], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.run(1000);
         sim.began(kill);
@@ -277,7 +277,7 @@ fn an_infra_error_gives_an_infrastructure_verdict() {
 fn growth_after_a_lost_lease_is_not_a_violation() {
     for lost in [false, true] {
         let mut plan = plan(4);
-        let step = plan.with_fault("f", FaultKind::Isolate, &[2, 3], FaultDuration::UntilHealed);
+        let step = plan.with_fault("f", sample::ISOLATE, &[2, 3], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.run(1000);
         sim.inject(step);
@@ -342,7 +342,7 @@ fn a_failed_step_keeps_its_class() {
 #[test]
 fn an_unverified_fault_is_inconclusive() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Pause, &[0], FaultDuration::For(Ms(500)));
+    let kill = plan.with_fault("k", sample::PAUSE, &[0], FaultDuration::For(Ms(500)));
     let mut sim = Sim::up(&plan);
     sim.began(kill);
     sim.fault("k", FaultState::Planned);
@@ -357,7 +357,7 @@ fn an_unverified_fault_is_inconclusive() {
 #[test]
 fn an_unverified_revert_is_inconclusive() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Pause, &[0], FaultDuration::For(Ms(500)));
+    let kill = plan.with_fault("k", sample::PAUSE, &[0], FaultDuration::For(Ms(500)));
     let mut sim = Sim::up(&plan);
     sim.inject(kill);
     sim.run(600);
@@ -411,7 +411,7 @@ fn an_unreverted_fault_is_inconclusive() {
     let mut plan = plan(4);
     let pause = plan.with_fault(
         "k",
-        FaultKind::Misbehave {
+        Disruption::Misbehave {
             behavior: "h".to_owned(),
             byzantine: false,
         },

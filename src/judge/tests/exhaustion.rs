@@ -69,7 +69,7 @@ fn an_error_that_the_node_has_recovered_from_excuses_nothing() {
 #[test]
 fn a_disk_that_a_step_filled_excuses_nothing() {
     let mut plan = plan(4);
-    let fill = FaultKind::DiskFill(Fill { percent: 100, size: 1 });
+    let fill = sample::disk_fill(Fill { percent: 100, size: 1 });
     let step = plan.with_fault("full", fill, &[1], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.inject(step);

@@ -130,7 +130,7 @@ fn a_for_window_needs_responses_throughout() {
         } else {
             plan.with_expect(Condition::Lag(at_most(60)), None, Window::For(Ms(10_000)))
         };
-        let kill = plan.with_fault("k", FaultKind::Kill, &nodes, FaultDuration::For(Ms(silent)));
+        let kill = plan.with_fault("k", sample::KILL, &nodes, FaultDuration::For(Ms(silent)));
         let mut sim = Sim::up(&plan);
         sim.began(step);
         sim.run(2000);
@@ -256,9 +256,9 @@ fn a_halt_is_no_growth_anywhere() {
 fn a_node_that_was_dropped_recovers() {
     for dropped in [false, true] {
         let mut plan = plan(4);
-        let isolate = FaultKind::Isolate;
+        let isolate = sample::ISOLATE;
         let alone = plan.with_fault("alone", isolate, &[3], FaultDuration::UntilHealed);
-        let dead = plan.with_fault("dead", FaultKind::Kill, &[3], FaultDuration::For(Ms(1000)));
+        let dead = plan.with_fault("dead", sample::KILL, &[3], FaultDuration::For(Ms(1000)));
         let of = "dead".to_owned();
         let recovery = plan.with_expect(Condition::Recovery { of }, None, Window::Within(Ms(4000)));
         let mut sim = Sim::up(&plan);
@@ -285,11 +285,11 @@ fn a_node_that_was_dropped_recovers() {
 #[test]
 fn a_halt_of_all_nodes_is_shown_by_their_process_states() {
     for (kind, duration, met) in [
-        (FaultKind::Kill, FaultDuration::UntilHealed, true),
-        (FaultKind::Pause, FaultDuration::For(Ms::secs(9)), true),
+        (sample::KILL, FaultDuration::UntilHealed, true),
+        (sample::PAUSE, FaultDuration::For(Ms::secs(9)), true),
         // The nodes do not respond, and their state is unknown.
         (
-            FaultKind::Misbehave {
+            Disruption::Misbehave {
                 behavior: "hang".to_owned(),
                 byzantine: false,
             },
@@ -351,7 +351,7 @@ fn a_halt_where_a_quorum_is_left_is_a_wrong_expectation() {
 #[test]
 fn a_fault_that_ends_too_early_leaves_a_halt_undecided() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Pause, &[2, 3], FaultDuration::For(Ms(2000)));
+    let kill = plan.with_fault("k", sample::PAUSE, &[2, 3], FaultDuration::For(Ms(2000)));
     let halt = plan.with_expect(Condition::Halt { of: "k".to_owned() }, None, Window::For(Ms(4000)));
     let mut sim = Sim::up(&plan);
     sim.inject(kill);
@@ -366,7 +366,7 @@ fn a_fault_that_ends_too_early_leaves_a_halt_undecided() {
 fn recovery_needs_all_targets_to_catch_up() {
     for (returns, within) in [(true, 4000), (false, 4000)] {
         let mut plan = plan(4);
-        let kill = plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::For(Ms(2000)));
+        let kill = plan.with_fault("k", sample::KILL, &[0], FaultDuration::For(Ms(2000)));
         let recovery = plan.with_expect(
             Condition::Recovery { of: "k".to_owned() },
             None,
@@ -395,7 +395,7 @@ fn recovery_needs_all_targets_to_catch_up() {
 #[test]
 fn recovery_times_out_if_nothing_reverts_the_fault() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::UntilHealed);
+    let kill = plan.with_fault("k", sample::KILL, &[0], FaultDuration::UntilHealed);
     let recovery = plan.with_expect(
         Condition::Recovery { of: "k".to_owned() },
         None,
@@ -411,7 +411,7 @@ fn recovery_times_out_if_nothing_reverts_the_fault() {
 #[test]
 fn recovery_of_a_timed_fault_counts_from_its_end() {
     let mut plan = plan(4);
-    let isolate = FaultKind::Isolate;
+    let isolate = sample::ISOLATE;
     let cut = plan.with_fault("c", isolate, &[0], FaultDuration::For(Ms(4000)));
     let recovery = plan.with_expect(
         Condition::Recovery { of: "c".to_owned() },
@@ -439,7 +439,7 @@ fn recovery_of_a_timed_fault_counts_from_its_end() {
 #[test]
 fn a_step_that_fails_for_its_fault_is_one_finding() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::UntilHealed);
+    let kill = plan.with_fault("k", sample::KILL, &[0], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.run(500);
     sim.began(kill);
@@ -466,7 +466,7 @@ fn a_step_that_fails_for_its_fault_is_one_finding() {
 #[test]
 fn results_after_a_failed_revert_are_inconclusive() {
     let mut plan = plan(4);
-    let cut = plan.with_fault("c", FaultKind::Isolate, &[0], FaultDuration::UntilHealed);
+    let cut = plan.with_fault("c", sample::ISOLATE, &[0], FaultDuration::UntilHealed);
     let heal = plan.with_heal("c");
     let recovery = plan.with_expect(
         Condition::Recovery { of: "c".to_owned() },
@@ -640,7 +640,7 @@ fn a_plan_halts_the_chain_at_its_height() {
     let mut plan = plan(4);
     let stop = plan.with_fault(
         "v2",
-        FaultKind::Halt(proposal),
+        Disruption::Halt(proposal),
         &[0, 1, 2, 3],
         FaultDuration::UntilHealed,
     );
@@ -833,7 +833,7 @@ fn nodes_that_are_only_slowed_are_checked() {
     let mut plan = plan(4);
     let slow = plan.with_delay("world", 50);
     let tx = plan.with_expect(Condition::Tx { of: "t".to_owned() }, None, Window::Within(Ms(1000)));
-    let kill = plan.with_fault("k", FaultKind::Kill, &[3], FaultDuration::For(Ms(1000)));
+    let kill = plan.with_fault("k", sample::KILL, &[3], FaultDuration::For(Ms(1000)));
     let recovery = plan.with_expect(
         Condition::Recovery { of: "k".to_owned() },
         None,
@@ -872,7 +872,7 @@ fn nodes_that_are_only_slowed_are_checked() {
 #[test]
 fn nodes_under_a_declared_fault_are_left_out_by_default() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::UntilHealed);
+    let kill = plan.with_fault("k", sample::KILL, &[0], FaultDuration::UntilHealed);
     let lag = plan.with_expect(Condition::Lag(at_most(2)), None, Window::For(Ms(3000)));
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 0);
@@ -886,7 +886,7 @@ fn nodes_under_a_declared_fault_are_left_out_by_default() {
 /// Returns a plan that kills node 0 for a second and immediately expects recovery within two.
 fn kill_and_recover_plan() -> (Plan, usize, usize) {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::For(Ms(1000)));
+    let kill = plan.with_fault("k", sample::KILL, &[0], FaultDuration::For(Ms(1000)));
     let recovery = plan.with_expect(
         Condition::Recovery { of: "k".to_owned() },
         None,
@@ -944,7 +944,7 @@ fn a_revert_that_fails_late_is_not_the_chains_fault() {
 #[test]
 fn recovery_waits_while_a_step_ends_the_fault() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::UntilHealed);
+    let kill = plan.with_fault("k", sample::KILL, &[0], FaultDuration::UntilHealed);
     let heal = plan.with_heal("k");
     let recovery = plan.with_expect(
         Condition::Recovery { of: "k".to_owned() },
@@ -1063,7 +1063,7 @@ fn a_load_of_which_nothing_was_committed_is_a_failure() {
 #[test]
 fn a_commit_reported_before_a_restart_does_not_count() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[1], FaultDuration::UntilHealed);
+    let kill = plan.with_fault("k", sample::KILL, &[1], FaultDuration::UntilHealed);
     let step = plan.with_expect(Condition::Tx { of: "t".to_owned() }, None, Window::Within(Ms(1000)));
     let tx = |event| Record::Tx {
         id: "t".to_owned(),
@@ -1108,7 +1108,7 @@ fn a_commit_reported_before_a_restart_does_not_count() {
 fn a_load_that_was_not_sent_is_no_evidence() {
     for (sent, killed, short) in [(99, false, true), (101, false, false), (99, true, false)] {
         let mut plan = plan(4);
-        let kill = killed.then(|| plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::UntilHealed));
+        let kill = killed.then(|| plan.with_fault("k", sample::KILL, &[0], FaultDuration::UntilHealed));
         let load = plan.with_load(100.0, &[0, 1], 2000);
         let mut sim = Sim::up(&plan);
         if let Some(kill) = kill {
@@ -1212,7 +1212,7 @@ fn an_unobservable_recovery_does_not_fail() {
         (RpcFailure::Refused, "expect/recovery", Class::LivenessFailed),
     ] {
         let mut plan = plan(4);
-        let kill = plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::For(Ms(2000)));
+        let kill = plan.with_fault("k", sample::KILL, &[0], FaultDuration::For(Ms(2000)));
         let recovery = plan.with_expect(
             Condition::Recovery { of: "k".to_owned() },
             None,
@@ -1276,7 +1276,7 @@ fn a_state_synced_node_need_not_have_earlier_transactions() {
         let late = &mut plan.network.nodes[4];
         (late.sync, late.start, late.power) = (sync, start, 0);
         let kill = lost.map(|(wipe, target)| {
-            let kill = plan.with_fault("kill", FaultKind::Kill, &[target], FaultDuration::UntilHealed);
+            let kill = plan.with_fault("kill", sample::KILL, &[target], FaultDuration::UntilHealed);
             if let Action::Fault(fault) = &mut plan.steps[kill].action {
                 fault.wipe = wipe;
             }

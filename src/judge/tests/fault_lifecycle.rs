@@ -1,6 +1,6 @@
 //! Which behavior each fault explains, on which nodes, and for how long.
 
-use trialnet_model::{Attach, Fill, Outage, Removal, Repeat, Stress};
+use trialnet_model::{Attach, Fill, Outage, Removal, Repeat};
 
 use super::chaos::chaos_plan;
 use super::*;
@@ -29,44 +29,39 @@ impl Sim {
     }
 }
 
-fn misbehaves(behavior: &str) -> FaultKind {
-    FaultKind::Misbehave {
+fn misbehaves(behavior: &str) -> Disruption {
+    Disruption::Misbehave {
         behavior: behavior.to_owned(),
         byzantine: false,
     }
 }
 
-const fn fill(percent: u8) -> FaultKind {
-    FaultKind::DiskFill(Fill { percent, size: 1 })
+const fn fill(percent: u8) -> Disruption {
+    sample::disk_fill(Fill { percent, size: 1 })
 }
 
-const fn stress(cpu: u32) -> FaultKind {
-    FaultKind::Stress(Stress {
-        cpu,
-        memory: 1,
-        fill: None,
-        drops: false,
-    })
+const fn stress(cpu: u32) -> Disruption {
+    Disruption::Stress { cpu, memory: 1 }
 }
 
 /// RPC failures, unrequested exits and requested exits are reported unless the kind of fault explains them.
 #[test]
 fn a_fault_explains_only_the_effects_of_its_kind() {
     for (kind, silence, exit, end) in [
-        (FaultKind::Kill, true, true, true),
-        (FaultKind::Stop, true, true, true),
-        (FaultKind::Restart, true, true, true),
-        (FaultKind::Remove(Removal::Force), true, true, true),
-        (FaultKind::Drain, true, true, true),
-        (FaultKind::NodeFailure(Outage::Pause), true, true, true),
-        (FaultKind::Cordon, false, false, false),
-        (FaultKind::Pause, true, false, false),
-        (FaultKind::DiskReadOnly, true, true, true),
+        (sample::KILL, true, true, true),
+        (sample::STOP, true, true, true),
+        (sample::RESTART, true, true, true),
+        (sample::remove_pod(Removal::Force), true, true, true),
+        (sample::DRAIN, true, true, true),
+        (sample::node_failure(Outage::Pause), true, true, true),
+        (sample::CORDON, false, false, false),
+        (sample::PAUSE, true, false, false),
+        (sample::READ_ONLY, true, true, true),
         (fill(100), true, true, true),
         (fill(99), false, false, false),
         (stress(1), true, false, false),
         (stress(0), false, false, false),
-        (FaultKind::Isolate, false, false, false),
+        (sample::ISOLATE, false, false, false),
         (misbehaves("hang"), true, false, true),
         (misbehaves("crash"), true, true, true),
     ] {
@@ -98,11 +93,11 @@ fn a_fault_explains_only_the_effects_of_its_kind() {
 #[test]
 fn an_exit_after_a_restart_is_not_excused_by_the_kill() {
     for (kind, component, found) in [
-        (FaultKind::Kill, None, true),
-        (FaultKind::Stop, None, true),
+        (sample::KILL, None, true),
+        (sample::STOP, None, true),
         // Other components may exit because of the killed one.
-        (FaultKind::Kill, Some("app"), false),
-        (FaultKind::DiskReadOnly, None, false),
+        (sample::KILL, Some("app"), false),
+        (sample::READ_ONLY, None, false),
         (misbehaves("crash"), None, false),
     ] {
         let mut plan = plan(4);
@@ -126,8 +121,8 @@ fn an_exit_after_a_restart_is_not_excused_by_the_kill() {
 #[test]
 fn a_second_kill_excuses_an_exit_again() {
     let mut plan = plan(4);
-    let first = plan.with_fault("first", FaultKind::Kill, &[1], FaultDuration::UntilHealed);
-    plan.with_fault("second", FaultKind::Kill, &[1], FaultDuration::UntilHealed);
+    let first = plan.with_fault("first", sample::KILL, &[1], FaultDuration::UntilHealed);
+    plan.with_fault("second", sample::KILL, &[1], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.kill(first, 1);
     sim.restart("first", 1);
@@ -146,25 +141,25 @@ fn a_second_kill_excuses_an_exit_again() {
 fn a_start_step_ends_the_fault_that_held_a_node_down() {
     use BackendKind::{Kubernetes, Memory};
     for (kind, duration, backend, before, over) in [
-        (FaultKind::Kill, FaultDuration::UntilHealed, Memory, true, true),
-        (FaultKind::Kill, FaultDuration::UntilHealed, Memory, false, false),
-        (FaultKind::Kill, FaultDuration::UntilKubeletRestart, Memory, true, true),
+        (sample::KILL, FaultDuration::UntilHealed, Memory, true, true),
+        (sample::KILL, FaultDuration::UntilHealed, Memory, false, false),
+        (sample::KILL, FaultDuration::UntilKubeletRestart, Memory, true, true),
         (
-            FaultKind::Kill,
+            sample::KILL,
             FaultDuration::UntilKubeletRestart,
             Kubernetes,
             true,
             false,
         ),
-        (FaultKind::DiskReadOnly, FaultDuration::UntilHealed, Memory, true, false),
+        (sample::READ_ONLY, FaultDuration::UntilHealed, Memory, true, false),
         (
-            FaultKind::NodeFailure(Outage::Stop),
+            sample::node_failure(Outage::Stop),
             FaultDuration::UntilHealed,
             Memory,
             true,
             false,
         ),
-        (FaultKind::Pause, FaultDuration::UntilHealed, Memory, true, false),
+        (sample::PAUSE, FaultDuration::UntilHealed, Memory, true, false),
         (misbehaves("crash"), FaultDuration::UntilHealed, Memory, true, true),
         (misbehaves("hang"), FaultDuration::UntilHealed, Memory, true, false),
     ] {
@@ -196,7 +191,7 @@ fn a_start_step_ends_the_fault_that_held_a_node_down() {
 #[test]
 fn a_replaced_target_is_judged_after_the_recovery_timeout() {
     let mut plan = plan(7);
-    let step = plan.with_fault("f", FaultKind::Pause, &[5, 6], FaultDuration::UntilHealed);
+    let step = plan.with_fault("f", sample::PAUSE, &[5, 6], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.run(600);
     sim.inject(step);
@@ -225,8 +220,8 @@ fn a_replaced_target_is_judged_after_the_recovery_timeout() {
 fn a_fault_uses_the_timeout_of_its_own_recovery_expectation() {
     for (of, timeout) in [("f", 1000), ("other", SETTLE)] {
         let mut plan = plan(4);
-        let step = plan.with_fault("f", FaultKind::Pause, &[1], FaultDuration::For(Ms(2000)));
-        plan.with_fault("other", FaultKind::Pause, &[1], FaultDuration::For(Ms(2000)));
+        let step = plan.with_fault("f", sample::PAUSE, &[1], FaultDuration::For(Ms(2000)));
+        plan.with_fault("other", sample::PAUSE, &[1], FaultDuration::For(Ms(2000)));
         plan.with_expect(
             Condition::Recovery { of: of.to_owned() },
             None,
@@ -248,7 +243,7 @@ fn a_fault_uses_the_timeout_of_its_own_recovery_expectation() {
 #[test]
 fn a_leader_fault_applies_to_the_resolved_target() {
     let mut plan = plan(4);
-    let step = plan.with_fault("f", FaultKind::Pause, &[], FaultDuration::UntilHealed);
+    let step = plan.with_fault("f", sample::PAUSE, &[], FaultDuration::UntilHealed);
     plan.fault_mut(step).targets = Targets::Leader {
         among: names(&[0, 1, 2, 3]),
     };
@@ -288,7 +283,7 @@ fn three_consecutive_caught_up_samples_are_a_recovery() {
     ] {
         for last in [false, true] {
             let mut plan = plan(4);
-            let step = plan.with_fault("f", FaultKind::Pause, &[1], FaultDuration::For(Ms(1000)));
+            let step = plan.with_fault("f", sample::PAUSE, &[1], FaultDuration::For(Ms(1000)));
             let mut sim = Sim::up(&plan);
             sim.inject(step);
             sim.mode[1] = Mode::Unpolled;
@@ -315,7 +310,7 @@ fn three_consecutive_caught_up_samples_are_a_recovery() {
 #[test]
 fn a_recovered_target_stays_recovered() {
     let mut plan = plan(7);
-    let step = plan.with_fault("f", FaultKind::Pause, &[1, 2], FaultDuration::For(Ms(1000)));
+    let step = plan.with_fault("f", sample::PAUSE, &[1, 2], FaultDuration::For(Ms(1000)));
     let mut sim = Sim::up(&plan);
     sim.inject(step);
     sim.mode[1] = Mode::Unpolled;
@@ -336,52 +331,52 @@ fn a_recovery_waits_for_a_pending_revert() {
     use FaultState::{NoEffect, Reverted};
     let timed = FaultDuration::For(Ms(1000));
     for (kind, duration, backend, state, waits) in [
-        (FaultKind::Isolate, timed, BackendKind::Memory, None, true),
+        (sample::ISOLATE, timed, BackendKind::Memory, None, true),
         (
-            FaultKind::Isolate,
+            sample::ISOLATE,
             FaultDuration::UntilHealed,
             BackendKind::Memory,
             None,
             false,
         ),
         (
-            FaultKind::Isolate,
+            sample::ISOLATE,
             FaultDuration::UntilHealed,
             BackendKind::Memory,
             Some(Reverted),
             true,
         ),
         (
-            FaultKind::Isolate,
+            sample::ISOLATE,
             FaultDuration::UntilHealed,
             BackendKind::Memory,
             Some(NoEffect),
             false,
         ),
         (
-            FaultKind::Pause,
+            sample::PAUSE,
             FaultDuration::UntilHealed,
             BackendKind::Memory,
             Some(Reverted),
             true,
         ),
-        (FaultKind::Kill, timed, BackendKind::Memory, None, true),
+        (sample::KILL, timed, BackendKind::Memory, None, true),
         (
-            FaultKind::Kill,
+            sample::KILL,
             FaultDuration::UntilHealed,
             BackendKind::Memory,
             None,
             false,
         ),
         (
-            FaultKind::Kill,
+            sample::KILL,
             FaultDuration::UntilKubeletRestart,
             BackendKind::Memory,
             None,
             false,
         ),
         (
-            FaultKind::Kill,
+            sample::KILL,
             FaultDuration::UntilKubeletRestart,
             BackendKind::Kubernetes,
             None,
@@ -414,9 +409,9 @@ fn a_recovery_waits_for_a_pending_revert() {
 #[test]
 fn a_recovery_waits_for_the_start_of_its_target() {
     for (kind, node, waits) in [
-        (FaultKind::Kill, 1, true),
-        (FaultKind::Kill, 2, false),
-        (FaultKind::Pause, 1, false),
+        (sample::KILL, 1, true),
+        (sample::KILL, 2, false),
+        (sample::PAUSE, 1, false),
     ] {
         let mut plan = plan(4);
         let fault = plan.with_fault("f", kind.clone(), &[1], FaultDuration::UntilHealed);
@@ -440,26 +435,21 @@ fn a_recovery_waits_for_the_start_of_its_target() {
 #[test]
 fn only_stopped_processes_may_persist_at_the_end() {
     for (kind, duration, backend, settles) in [
-        (FaultKind::Kill, FaultDuration::UntilHealed, BackendKind::Memory, true),
+        (sample::KILL, FaultDuration::UntilHealed, BackendKind::Memory, true),
         (
-            FaultKind::Kill,
+            sample::KILL,
             FaultDuration::UntilKubeletRestart,
             BackendKind::Memory,
             true,
         ),
         (
-            FaultKind::Kill,
+            sample::KILL,
             FaultDuration::UntilKubeletRestart,
             BackendKind::Kubernetes,
             false,
         ),
-        (
-            FaultKind::Kill,
-            FaultDuration::For(Ms(1000)),
-            BackendKind::Memory,
-            false,
-        ),
-        (FaultKind::Pause, FaultDuration::UntilHealed, BackendKind::Memory, false),
+        (sample::KILL, FaultDuration::For(Ms(1000)), BackendKind::Memory, false),
+        (sample::PAUSE, FaultDuration::UntilHealed, BackendKind::Memory, false),
     ] {
         let mut plan = plan(4);
         plan.backend = backend;
@@ -527,7 +517,7 @@ fn an_ineffective_fault_invalidates_results_in_its_window() {
         (true, false, false, true),
     ] {
         let mut plan = plan(4);
-        let fault = plan.with_fault("f", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
+        let fault = plan.with_fault("f", sample::ISOLATE, &[3], FaultDuration::UntilHealed);
         let peers = plan.with_expect(Condition::Peers(at_least(1)), Some(&[0]), Window::Now);
         let mut sim = Sim::up(&plan);
         let inject = |sim: &mut Sim| {
@@ -582,7 +572,7 @@ fn a_fault_step_reports_its_verification() {
         ),
     ] {
         let mut plan = plan(4);
-        let step = plan.with_fault("f", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
+        let step = plan.with_fault("f", sample::ISOLATE, &[3], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.inject(step);
         if let Some(state) = state {
@@ -598,8 +588,8 @@ fn a_fault_step_reports_its_verification() {
 fn a_repeated_fault_ends_with_its_last_repetition() {
     for comes in [true, false] {
         let mut plan = plan(4);
-        let first = plan.with_fault("first", FaultKind::Isolate, &[3], FaultDuration::For(Ms(1000)));
-        let flap = plan.with_fault("flap", FaultKind::Isolate, &[3], FaultDuration::For(Ms(1000)));
+        let first = plan.with_fault("first", sample::ISOLATE, &[3], FaultDuration::For(Ms(1000)));
+        let flap = plan.with_fault("flap", sample::ISOLATE, &[3], FaultDuration::For(Ms(1000)));
         let again = Fault {
             id: "flap.2".to_owned(),
             ..plan.fault_mut(flap).clone()
@@ -657,8 +647,8 @@ fn a_fault_is_over_in_a_terminal_state() {
         (&[Skipped], true),
     ] {
         let mut plan = plan(4);
-        plan.with_fault("f", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
-        plan.with_fault("other", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
+        plan.with_fault("f", sample::ISOLATE, &[3], FaultDuration::UntilHealed);
+        plan.with_fault("other", sample::ISOLATE, &[3], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         states.iter().for_each(|state| sim.fault("f", *state));
         assert_eq!(sim.judge.is_fault_over("f"), over, "{states:?}");
@@ -670,7 +660,7 @@ fn a_fault_is_over_in_a_terminal_state() {
 fn a_step_failure_caused_by_an_infra_error_adds_no_finding() {
     for (node, codes) in [(3, &["infra/image"][..]), (2, &["infra/image", "infra/fault-failed"])] {
         let mut plan = plan(4);
-        plan.with_fault("f", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
+        plan.with_fault("f", sample::ISOLATE, &[3], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.inject(0);
         sim.push(infra_record("infra/image", Some(node), "it failed"));
@@ -716,7 +706,7 @@ fn a_failed_step_is_reported_once() {
         ),
     ] {
         let mut plan = plan(4);
-        plan.with_fault("f", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
+        plan.with_fault("f", sample::ISOLATE, &[3], FaultDuration::UntilHealed);
         plan.with_heal("f");
         plan.with_heal("other");
         let mut sim = Sim::up(&plan);
@@ -747,17 +737,17 @@ fn a_failed_step_is_reported_once() {
 fn a_failed_revert_of_a_crashed_node_is_reported_once() {
     let (exit, revert) = ("liveness/exit", "infra/revert-failed");
     for (kind, requested, off, state, found) in [
-        (FaultKind::Kill, false, false, FaultState::RevertFailed, &[exit][..]),
-        (FaultKind::Kill, false, true, FaultState::RevertFailed, &[revert]),
+        (sample::KILL, false, false, FaultState::RevertFailed, &[exit][..]),
+        (sample::KILL, false, true, FaultState::RevertFailed, &[revert]),
         (
-            FaultKind::Kill,
+            sample::KILL,
             false,
             false,
             FaultState::NoEffect,
             &[exit, "infra/fault-no-effect"],
         ),
         (
-            FaultKind::Pause,
+            sample::PAUSE,
             true,
             false,
             FaultState::RevertFailed,
@@ -785,10 +775,10 @@ fn a_failed_revert_of_a_crashed_node_is_reported_once() {
 #[test]
 fn a_height_may_decrease_when_a_pod_loses_its_data() {
     for (kind, wipe, reverted, violated) in [
-        (FaultKind::Remove(Removal::Force), true, false, false),
-        (FaultKind::Remove(Removal::Force), true, true, true),
-        (FaultKind::Remove(Removal::Force), false, false, true),
-        (FaultKind::Kill, true, false, true),
+        (sample::remove_pod(Removal::Force), true, false, false),
+        (sample::remove_pod(Removal::Force), true, true, true),
+        (sample::remove_pod(Removal::Force), false, false, true),
+        (sample::KILL, true, false, true),
     ] {
         let mut plan = plan(4);
         let step = plan.with_fault("f", kind.clone(), &[1], FaultDuration::UntilHealed);
@@ -815,10 +805,10 @@ fn a_height_may_decrease_when_a_pod_loses_its_data() {
 #[test]
 fn a_pause_may_fail_an_attached_pods_liveness_probe() {
     for (found, kind, target, explained) in [
-        (true, FaultKind::Pause, 1, true),
-        (true, FaultKind::Pause, 2, false),
-        (true, FaultKind::Isolate, 1, false),
-        (false, FaultKind::Pause, 1, false),
+        (true, sample::PAUSE, 1, true),
+        (true, sample::PAUSE, 2, false),
+        (true, sample::ISOLATE, 1, false),
+        (false, sample::PAUSE, 1, false),
     ] {
         for requested in [true, false] {
             let mut plan = plan(4);
@@ -876,7 +866,7 @@ fn an_eviction_explains_an_exit_unless_it_was_blocked() {
 fn a_restarted_node_frees_the_fault_budget() {
     let mut plan = chaos_plan(&[1, 2]);
     plan.chaos.as_mut().expect("the plan has a chaos schedule").allow_halt = true;
-    let kill = plan.with_fault("k", FaultKind::Kill, &[1, 2], FaultDuration::UntilHealed);
+    let kill = plan.with_fault("k", sample::KILL, &[1, 2], FaultDuration::UntilHealed);
     let start = plan.step(None, Action::Start { nodes: names(&[1]) });
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 1);
@@ -896,7 +886,7 @@ fn a_restarted_node_frees_the_fault_budget() {
 #[test]
 fn before_the_first_block_a_finding_has_no_height() {
     let mut plan = plan(4);
-    plan.with_fault("f", FaultKind::Isolate, &[1], FaultDuration::UntilHealed);
+    plan.with_fault("f", sample::ISOLATE, &[1], FaultDuration::UntilHealed);
     let mut sim = Sim::begin(&plan);
     sim.fault("f", FaultState::NoEffect);
     assert_eq!(

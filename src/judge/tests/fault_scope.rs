@@ -8,7 +8,7 @@ const WITHIN: Window = Window::Within(Ms(30_000));
 /// expectation.
 fn killed_for(down: u64, condition: Condition, nodes: Option<&[usize]>) -> Sim {
     let mut plan = plan(4);
-    let kill = plan.with_fault("victim", FaultKind::Kill, &[3], FaultDuration::For(Ms(down)));
+    let kill = plan.with_fault("victim", sample::KILL, &[3], FaultDuration::For(Ms(down)));
     plan.with_expect(condition, nodes, WITHIN);
     let mut sim = Sim::up(&plan);
     sim.run(1000);
@@ -147,7 +147,7 @@ fn an_expectation_that_starts_after_the_fault_is_not_limited() {
 fn a_fault_left_to_kubernetes_ends_when_its_target_is_restarted() {
     let mut plan = plan(4);
     plan.backend = BackendKind::Kubernetes;
-    let kill = plan.with_fault("victim", FaultKind::Kill, &[3], FaultDuration::UntilKubeletRestart);
+    let kill = plan.with_fault("victim", sample::KILL, &[3], FaultDuration::UntilKubeletRestart);
     let progress = plan.with_expect(Condition::Progress { blocks: 3 }, None, WITHIN);
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 3);
@@ -164,7 +164,7 @@ fn a_fault_left_to_kubernetes_ends_when_its_target_is_restarted() {
 /// started.
 fn flapping(condition: Condition) -> Sim {
     let mut plan = plan(4);
-    let step = plan.with_fault("flap", FaultKind::Pause, &[3], FaultDuration::For(Ms(1000)));
+    let step = plan.with_fault("flap", sample::PAUSE, &[3], FaultDuration::For(Ms(1000)));
     plan.with_expect(condition, None, WITHIN);
     let mut fault = plan.fault("flap").unwrap().clone();
     fault.id = "flap-2".to_owned();

@@ -65,7 +65,7 @@ fn a_fork_is_reported_although_a_node_is_not_observed() {
 #[test]
 fn a_fork_is_detected_after_the_node_exits() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[3], FaultDuration::UntilHealed);
+    let kill = plan.with_fault("k", sample::KILL, &[3], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     // The others show height 20 only after node 3 has shown it and died.
     sim.wrong_hashes.insert((3, 20), "OTHER".to_owned());
@@ -138,7 +138,7 @@ fn a_hash_never_changes_on_a_node() {
 fn a_height_may_decrease_only_after_a_wipe() {
     for (wiped, violated) in [(false, true), (true, false)] {
         let mut plan = plan(4);
-        let stop = plan.with_fault("s", FaultKind::Stop, &[2], FaultDuration::For(Ms(1000)));
+        let stop = plan.with_fault("s", sample::STOP, &[2], FaultDuration::For(Ms(1000)));
         let mut sim = Sim::up(&plan);
         sim.run(2000);
         sim.kill(stop, 2);
@@ -162,8 +162,8 @@ fn a_height_may_decrease_only_after_a_wipe() {
 /// A node keeps the blocks that it wrote before losing write access, but may lose those that it reported since.
 #[test]
 fn a_node_that_cannot_write_may_lose_only_later_blocks() {
-    let full = FaultKind::DiskFill(trialnet_model::Fill { percent: 100, size: 1 });
-    for kind in [full, FaultKind::DiskReadOnly] {
+    let full = sample::disk_fill(trialnet_model::Fill { percent: 100, size: 1 });
+    for kind in [full, sample::READ_ONLY] {
         for (back, violated) in [(0, false), (1, true)] {
             let mut plan = plan(4);
             let step = plan.with_fault("s", kind.clone(), &[2], FaultDuration::For(Ms(1000)));
@@ -370,7 +370,7 @@ fn growth_under_a_cut_that_had_no_effect_proves_nothing() {
 #[test]
 fn a_stall_is_attributed_to_a_fault_that_exceeded_its_scope() {
     let mut plan = plan(4);
-    let cut = plan.with_fault("cut", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
+    let cut = plan.with_fault("cut", sample::ISOLATE, &[3], FaultDuration::UntilHealed);
     for (state, exceeded_scope) in [
         (None, false),
         (Some(FaultState::NoEffect), false),
@@ -443,7 +443,7 @@ fn an_ongoing_stall_is_reported() {
 #[test]
 fn a_network_that_must_halt_does_not_stall() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[2, 3], FaultDuration::For(Ms::secs(8)));
+    let kill = plan.with_fault("k", sample::KILL, &[2, 3], FaultDuration::For(Ms::secs(8)));
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.began(kill);
@@ -472,7 +472,7 @@ fn a_network_that_must_halt_does_not_stall() {
 fn a_stall_across_fault_changes_is_reported() {
     for (still, stalls) in [(8000, false), (10_000, true)] {
         let mut plan = plan(4);
-        let isolate = || FaultKind::Isolate;
+        let isolate = || sample::ISOLATE;
         let cuts: Vec<usize> = (0..8)
             .map(|at| plan.with_fault(&format!("f{at}"), isolate(), &[3], FaultDuration::For(Ms(1000))))
             .collect();
@@ -503,7 +503,7 @@ fn a_stall_across_fault_changes_is_reported() {
 #[test]
 fn a_stall_under_a_tolerable_fault_is_reported() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[3], FaultDuration::UntilHealed);
+    let kill = plan.with_fault("k", sample::KILL, &[3], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.kill(kill, 3);
@@ -518,8 +518,8 @@ fn a_stall_under_a_tolerable_fault_is_reported() {
 fn a_node_that_exits_while_its_rpc_hangs_proves_no_earlier_stall() {
     for (down, stalls) in [(400, false), (8000, true)] {
         let mut plan = plan(4);
-        let kill = plan.with_fault("victim", FaultKind::Kill, &[3], FaultDuration::UntilHealed);
-        let kind = FaultKind::Misbehave {
+        let kill = plan.with_fault("victim", sample::KILL, &[3], FaultDuration::UntilHealed);
+        let kind = Disruption::Misbehave {
             behavior: "hang".to_owned(),
             byzantine: false,
         };
@@ -635,7 +635,7 @@ fn lag_is_reported_unless_a_fault_explains_it() {
     );
 
     let mut plan = plan(4);
-    let kind = FaultKind::Isolate;
+    let kind = sample::ISOLATE;
     let cut = plan.with_fault("cut", kind, &[1], FaultDuration::For(Ms::secs(5)));
     let mut sim = Sim::up(&plan);
     sim.run(1000);
@@ -764,7 +764,7 @@ fn port_forward_failures_are_timed_separately_from_node_failures() {
 #[test]
 fn a_declared_kill_explains_rpc_failures_exit_and_restart() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::For(Ms::secs(6)));
+    let kill = plan.with_fault("k", sample::KILL, &[0], FaultDuration::For(Ms::secs(6)));
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.kill(kill, 0);
@@ -799,7 +799,7 @@ fn an_external_deletion_is_the_only_finding_with_or_without_a_fault() {
     for code in ["infra/pod-deleted", "infra/pod-evicted", "infra/namespace-gone"] {
         for (has_fault, requested) in [(false, true), (false, false), (true, true), (true, false)] {
             let mut plan = plan(4);
-            let kill = has_fault.then(|| plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::UntilHealed));
+            let kill = has_fault.then(|| plan.with_fault("k", sample::KILL, &[0], FaultDuration::UntilHealed));
             let mut sim = Sim::up(&plan);
             if let Some(kill) = kill {
                 sim.kill(kill, 0);
@@ -818,7 +818,7 @@ fn an_external_deletion_is_the_only_finding_with_or_without_a_fault() {
 #[test]
 fn a_fault_that_affects_another_node_is_reported() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::UntilHealed);
+    let kill = plan.with_fault("k", sample::KILL, &[0], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 0);
     sim.exited(1, true);
@@ -888,7 +888,7 @@ fn a_late_node_is_judged_once_it_has_caught_up() {
 #[test]
 fn a_node_that_a_step_restarted_is_judged_again() {
     let mut plan = plan(7);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[5, 6], FaultDuration::UntilHealed);
+    let kill = plan.with_fault("k", sample::KILL, &[5, 6], FaultDuration::UntilHealed);
     let start = plan.step(None, Action::Start { nodes: names(&[5]) });
     let played = |mode: Mode| {
         let mut sim = Sim::up(&plan);
@@ -919,8 +919,8 @@ fn a_node_that_a_step_restarted_is_judged_again() {
 #[test]
 fn growth_after_a_start_is_no_violation() {
     let mut plan = plan(4);
-    let one = plan.with_fault("one", FaultKind::Kill, &[2], FaultDuration::UntilHealed);
-    let other = plan.with_fault("other", FaultKind::Kill, &[3], FaultDuration::UntilHealed);
+    let one = plan.with_fault("one", sample::KILL, &[2], FaultDuration::UntilHealed);
+    let other = plan.with_fault("other", sample::KILL, &[3], FaultDuration::UntilHealed);
     let start = plan.step(None, Action::Start { nodes: names(&[2]) });
     let mut sim = Sim::up(&plan);
     sim.run(1000);
@@ -945,7 +945,7 @@ fn growth_after_a_start_is_no_violation() {
 #[test]
 fn a_run_must_recover_after_the_last_step() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[1], FaultDuration::For(Ms::secs(1)));
+    let kill = plan.with_fault("k", sample::KILL, &[1], FaultDuration::For(Ms::secs(1)));
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 1);
     sim.run(1000);
@@ -1107,7 +1107,7 @@ fn an_earlier_minority_breaks_a_fork_tie() {
 #[test]
 fn a_declared_restart_is_no_finding() {
     let mut plan = plan(4);
-    let step = plan.with_fault("r", FaultKind::Restart, &[2], FaultDuration::Immediate);
+    let step = plan.with_fault("r", sample::RESTART, &[2], FaultDuration::Immediate);
     let mut sim = Sim::up(&plan);
     sim.began(step);
     sim.fault("r", FaultState::Planned);
@@ -1126,12 +1126,11 @@ fn a_declared_restart_is_no_finding() {
 fn link_delay_extends_the_stall_limit() {
     for (latency, stalls) in [(100, true), (500, false)] {
         let mut plan = plan(4);
-        let kind = FaultKind::Delay {
-            links: vec![("validator-0".to_owned(), "validator-1".to_owned())],
-            latency: Ms(latency),
-            jitter: Ms(0),
-            each: Vec::new(),
-        };
+        let kind = sample::delay(
+            vec![("validator-0".to_owned(), "validator-1".to_owned())],
+            Ms(latency),
+            Ms(0),
+        );
         let slow = plan.with_fault("slow", kind, &[0, 1], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.inject(slow);
@@ -1199,7 +1198,7 @@ fn rpc_failures_have_their_own_timeout() {
 /// Runs a network in which node 1 misbehaves, one of its processes exits, and it restarts.
 fn run_misbehavior(behavior: &str, requested: bool) -> Report {
     let mut plan = plan(4);
-    let kind = FaultKind::Misbehave {
+    let kind = Disruption::Misbehave {
         behavior: behavior.to_owned(),
         byzantine: false,
     };
@@ -1231,7 +1230,7 @@ fn only_a_crash_excuses_a_node_that_dies() {
 /// Runs a network in which a node reports this validator set for `time` milliseconds, then the correct one.
 fn validator_set(powers: &[(&str, u64)], time: u64, killed: bool) -> (u64, Report) {
     let mut plan = plan(4);
-    let step = plan.with_fault("k", FaultKind::Pause, &[2], FaultDuration::UntilHealed);
+    let step = plan.with_fault("k", sample::PAUSE, &[2], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     if killed {

@@ -39,7 +39,7 @@ fn any_event() -> impl Strategy<Value = AnyEvent> {
 /// Returns a four-node plan with one step of each kind.
 fn any_plan() -> Plan {
     let mut plan = plan(4);
-    plan.with_fault("k", FaultKind::Kill, &[1], FaultDuration::For(Ms(1000)));
+    plan.with_fault("k", sample::KILL, &[1], FaultDuration::For(Ms(1000)));
     plan.with_split("p", &[&[0, 1], &[2, 3]]);
     plan.with_expect(Condition::Halt { of: "p".to_owned() }, None, Window::For(Ms(500)));
     plan.with_heal("p");
@@ -124,14 +124,14 @@ fn healthy(events: &[BenignEvent]) -> Report {
         let id = format!("f{at}");
         match *happens {
             BenignEvent::Kill(i, time) => {
-                plan.with_fault(&id, FaultKind::Kill, &[i], FaultDuration::For(Ms(time)));
+                plan.with_fault(&id, sample::KILL, &[i], FaultDuration::For(Ms(time)));
             }
             BenignEvent::Split(i, _) => {
                 let rest: Vec<usize> = (0..4).filter(|other| *other != i).collect();
                 plan.with_split(&id, &[&rest, &[i]]);
             }
             BenignEvent::TwoDown(time) => {
-                plan.with_fault(&id, FaultKind::Pause, &[0, 1], FaultDuration::For(Ms(time)));
+                plan.with_fault(&id, sample::PAUSE, &[0, 1], FaultDuration::For(Ms(time)));
             }
             BenignEvent::Run(_) | BenignEvent::LateResponse(_) => {}
         }

@@ -7,14 +7,13 @@ use super::*;
 use crate::GateStatus;
 
 fn upgrade(batches: &[&[usize]]) -> Upgrade {
-    let fault = |id: String, nodes: &[usize]| Fault {
-        id,
-        kind: FaultKind::Upgrade,
-        targets: Targets::Nodes(names(nodes)),
-        duration: FaultDuration::Immediate,
-        component: None,
-        wipe: false,
-        on_restart: OnRestart::default(),
+    let fault = |id: String, nodes: &[usize]| {
+        sample::fault(
+            &id,
+            sample::UPGRADE,
+            Targets::Nodes(names(nodes)),
+            FaultDuration::Immediate,
+        )
     };
     let batch = |(at, nodes): (usize, &&[usize])| Batch {
         forward: fault(format!("roll.{}", at + 1), nodes),
@@ -314,12 +313,12 @@ fn a_failed_batch_is_rolled_back() {
 #[test]
 fn a_gate_waits_for_a_node_that_another_fault_holds_down() {
     for (kind, target, over, observed) in [
-        (FaultKind::Kill, 1, false, "waits for validator-1"),
-        (FaultKind::Pause, 1, false, "waits for validator-1"),
-        (FaultKind::Kill, 1, true, "validator-1 ended"),
-        (FaultKind::Kill, 2, false, "validator-1 ended"),
-        (FaultKind::Pause, 2, false, "validator-1 ended"),
-        (FaultKind::Isolate, 1, false, "validator-1 ended"),
+        (sample::KILL, 1, false, "waits for validator-1"),
+        (sample::PAUSE, 1, false, "waits for validator-1"),
+        (sample::KILL, 1, true, "validator-1 ended"),
+        (sample::KILL, 2, false, "validator-1 ended"),
+        (sample::PAUSE, 2, false, "validator-1 ended"),
+        (sample::ISOLATE, 1, false, "validator-1 ended"),
     ] {
         let mut plan = rolling(&[&[1]]);
         let other = plan.with_fault("other", kind.clone(), &[target], FaultDuration::UntilHealed);
@@ -329,7 +328,7 @@ fn a_gate_waits_for_a_node_that_another_fault_holds_down() {
         sim.start_batch("roll.1", &[1], false);
         assert_eq!(sim.judge.are_free(&names(&[target])), target != 1);
         sim.inject(other);
-        let holds = kind != FaultKind::Isolate;
+        let holds = kind != sample::ISOLATE;
         assert_eq!(sim.judge.are_free(&names(&[2])), !(holds && target == 2), "{kind:?}");
         if over {
             sim.revert("other");
@@ -344,7 +343,7 @@ fn a_gate_waits_for_a_node_that_another_fault_holds_down() {
 fn a_gate_applies_to_one_batch() {
     for fails in [false, true] {
         let mut plan = rolling(&[&[0], &[1]]);
-        let cut = plan.with_fault("cut", FaultKind::Isolate, &[0], FaultDuration::UntilHealed);
+        let cut = plan.with_fault("cut", sample::ISOLATE, &[0], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.began(0);
         sim.inject(cut);
@@ -370,11 +369,11 @@ fn a_gate_applies_to_one_batch() {
 #[test]
 fn a_batch_waits_for_slowed_nodes() {
     for (kind, waits) in [
-        (FaultKind::Pause, false),
-        (FaultKind::Kill, false),
-        (FaultKind::Isolate, false),
+        (sample::PAUSE, false),
+        (sample::KILL, false),
+        (sample::ISOLATE, false),
         (
-            FaultKind::Misbehave {
+            Disruption::Misbehave {
                 behavior: "wrong-hash".to_owned(),
                 byzantine: false,
             },
@@ -471,7 +470,7 @@ fn an_exit_at_the_halt_height_is_expected() {
 fn a_node_stopped_by_a_fault_may_still_reach_the_halt_height() {
     for (target, waits) in [(1, true), (2, false)] {
         let mut plan = rolling(&[&[0, 1, 2, 3]]);
-        let other = plan.with_fault("other", FaultKind::Kill, &[target], FaultDuration::UntilHealed);
+        let other = plan.with_fault("other", sample::KILL, &[target], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.inject(other);
         sim.exited(1, true);
@@ -491,7 +490,7 @@ fn a_node_stopped_by_a_fault_may_still_reach_the_halt_height() {
 fn a_stall_is_counted_through_the_batches() {
     for (by_upgrade, codes) in [(true, vec!["liveness/stall"]), (false, vec![])] {
         let mut plan = rolling(&[&[0]]);
-        let other = plan.with_fault("other", FaultKind::Isolate, &[0], FaultDuration::UntilHealed);
+        let other = plan.with_fault("other", sample::ISOLATE, &[0], FaultDuration::UntilHealed);
         let time = plan.invariants.max_stall.0 * 2 / 3;
         let mut sim = Sim::up(&plan);
         sim.live = false;

@@ -36,6 +36,34 @@ pub enum Disruption {
     Halt(Proposal),
 }
 
+impl Disruption {
+    /// Returns the key under which a backend that cannot apply this primitive lists it in
+    /// [`Capabilities::unsupported`](crate::spec::Capabilities::unsupported); `None` if every backend can.
+    #[must_use]
+    pub const fn capability(&self) -> Option<&'static str> {
+        match self {
+            Self::Process(ProcessAction::RemovePod(_)) => Some("pods"),
+            Self::Link(_, Impairment::OneWayCut) => Some("one-way"),
+            Self::Link(_, Impairment::Loss { .. }) => Some("loss"),
+            Self::Link(_, Impairment::Rate(_)) => Some("bandwidth"),
+            Self::Stress { .. } => Some("stress"),
+            Self::Volume(VolumeCondition::Fill(_)) => Some("fill"),
+            Self::Volume(VolumeCondition::ReadOnly) => Some("read-only"),
+            Self::KubeNode(_) => Some("kube-nodes"),
+            Self::Process(
+                ProcessAction::Kill
+                | ProcessAction::Stop
+                | ProcessAction::Pause
+                | ProcessAction::Restart
+                | ProcessAction::Upgrade,
+            )
+            | Self::Link(_, Impairment::Cut | Impairment::Delay { .. })
+            | Self::Misbehave { .. }
+            | Self::Halt(_) => None,
+        }
+    }
+}
+
 /// An action on the processes of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -87,6 +87,12 @@ impl Impact {
         !(self.offline || self.cuts_links || self.misbehaves)
     }
 
+    /// Returns whether the targets must be running, and not paused, when the fault is injected.
+    #[must_use]
+    pub const fn needs_running_targets(&self) -> bool {
+        self.pauses || self.misbehaves || self.restarts
+    }
+
     fn add(&mut self, disruption: &Disruption) {
         match disruption {
             Disruption::Process(action) => self.add_process_action(*action),

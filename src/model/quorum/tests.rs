@@ -268,7 +268,9 @@ fn non_bft_models_give_each_node_one_vote() {
 #[test]
 fn picks_by_power() {
     let net = bft(&[40, 30, 20, 10]);
-    let choose = |effects: &[Effect], order: &[usize], choice| pick(&net, effects, order, choice);
+    let choose = |effects: &[Effect], order: &[usize], choice| {
+        pick(&net, effects, order, choice).map_err(|error| error.to_string())
+    };
     assert_eq!(choose(&[], &[0, 1, 2, 3], Pick::F), Ok(vec![1]));
     assert_eq!(choose(&[], &[3, 0, 2, 1], Pick::F), Ok(vec![3, 2]));
     assert_eq!(
@@ -291,7 +293,7 @@ fn picks_by_power() {
     assert_eq!(choose(&[], &[2, 0, 3], Pick::Count(2)), Ok(vec![2, 0]));
     assert_eq!(
         choose(&[], &[2, 0, 3], Pick::Count(4)).unwrap_err(),
-        "4 nodes were requested, but there are 3 candidates"
+        "4 nodes were requested from 3 candidates"
     );
     assert_eq!(choose(&[], &[2, 0], Pick::Count(2)), Ok(vec![2, 0]), "all candidates");
     assert_eq!(choose(&[], &[2, 0, 3], Pick::Half), Ok(vec![2]));

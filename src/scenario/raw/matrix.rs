@@ -8,13 +8,12 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use indexmap::IndexMap;
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde_json::json;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use trialnet_model::codes::scenario as code;
 
-use super::read::{Input, Read};
-use super::value::json;
+use super::{Definitions, Input, Read, to_json};
 use crate::diag::{Problem, did_you_mean};
 
 /// Maximum number of runs per file.
@@ -90,7 +89,7 @@ impl<'i> Case<'i> {
         let part = name_part(&axis.key, source.get(value.span()).unwrap_or_default());
         let dash = if self.suffix.is_empty() { "" } else { "-" };
         case.suffix = format!("{}{dash}{part}", self.suffix);
-        case.values.insert(axis.key.clone(), json(value.get_ref()));
+        case.values.insert(axis.key.clone(), to_json(value.get_ref()));
         if axis.key == "seed" {
             insert_dotted(&mut case.root, "seed", &axis.at, value);
         } else if let Some(DeValue::Table(network)) = case.root.get_mut("network").map(Spanned::get_mut) {
@@ -140,7 +139,7 @@ fn check(root: &DeTable<'_>, key: &Range<usize>, axes: &[Axis<'_>], out: &mut Ve
             let help = "a quoted \"a.b\" and a nested a.b are the same key";
             out.push(problem(at, format!("duplicate matrix key `{key}`"), help.into()));
         }
-        let json_values: Vec<serde_json::Value> = values.iter().map(|value| json(value.get_ref())).collect();
+        let json_values: Vec<serde_json::Value> = values.iter().map(|value| to_json(value.get_ref())).collect();
         if let Some(duplicate) = (1..json_values.len()).find(|at| json_values[..*at].contains(&json_values[*at])) {
             let help = "to run the same case several times, use `trialnet run --repeat N`";
             out.push(problem(
@@ -231,16 +230,11 @@ impl Read for Matrix {
     fn read(_: &Input<'_, '_>, _: &mut Vec<Problem>) -> Option<Self> {
         Some(Self)
     }
-}
 
-impl JsonSchema for Matrix {
-    fn schema_name() -> Cow<'static, str> {
-        "Matrix".into()
-    }
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        let list = |kind: &str| json_schema!({ "type": "array", "items": { "type": kind }, "minItems": 1 });
-        json_schema!({
-            "description": "Lists of values for `seed` and for dotted keys of `network`.",
+    fn schema(_: &mut Definitions) -> serde_json::Value {
+        let list = |kind: &str| json!({ "type": "array", "items": { "type": kind }, "minItems": 1 });
+        json!({
+
             "type": "object",
             "properties": { "version": list("string"), "seed": list("integer") },
             "additionalProperties": { "anyOf": [{ "type": "array", "minItems": 1 }, { "type": "object" }] }
@@ -258,7 +252,7 @@ mod tests {
         let root = raw::parse_document(text, &mut problems).unwrap();
         let cases = cases(root, text, seed, &mut problems);
         assert_eq!(problems, []);
-        let run = |case: Case<'_>| (case.suffix, json(&DeValue::Table(case.root)));
+        let run = |case: Case<'_>| (case.suffix, to_json(&DeValue::Table(case.root)));
         cases.into_iter().map(run).collect()
     }
 

@@ -1,23 +1,60 @@
 //! Parses tables and keywords, keeping the span of every value and reporting every error.
 
-use std::borrow::Cow;
-use std::ops::{Deref, Range};
+use std::fmt;
+use std::ops::Deref;
 
-use schemars::{JsonSchema, Schema, SchemaGenerator};
 use toml::Spanned;
 use toml::de::{DeString, DeTable, DeValue};
 use trialnet_model::codes::scenario as code;
 
-use crate::diag::{Problem, did_you_mean};
+use super::Definitions;
+use crate::diag::{Problem, Span, did_you_mean};
 
 /// A value with its source spans.
 #[derive(Clone, Debug)]
 pub(crate) struct At<T> {
     /// Span of the key. For a list element, the span of the value.
-    pub(crate) key: Range<usize>,
+    pub(crate) key: Span,
     /// Span of the value.
-    pub(crate) at: Range<usize>,
+    pub(crate) at: Span,
     pub(crate) value: T,
+}
+
+impl<T> At<T> {
+    /// Returns another value with the same spans.
+    pub(crate) fn with<U>(&self, value: U) -> At<U> {
+        let (key, at) = (self.key.clone(), self.at.clone());
+        At { key, at, value }
+    }
+}
+
+/// Accessors for the field of a table, which is empty if the key is absent or its value is invalid.
+pub(crate) trait OptionalKey<T> {
+    /// Returns the value without its spans.
+    fn value(&self) -> Option<T>
+    where
+        T: Clone;
+    /// Returns the span of the key.
+    fn key_span(&self) -> Option<&Span>;
+}
+
+impl<T> OptionalKey<T> for Option<At<T>> {
+    fn value(&self) -> Option<T>
+    where
+        T: Clone,
+    {
+        self.as_ref().map(|given| given.value.clone())
+    }
+
+    fn key_span(&self) -> Option<&Span> {
+        self.as_ref().map(|given| &given.key)
+    }
+}
+
+impl<T: fmt::Display> fmt::Display for At<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.value.fmt(f)
+    }
 }
 
 impl<T> Deref for At<T> {
@@ -27,40 +64,28 @@ impl<T> Deref for At<T> {
     }
 }
 
-impl<T: JsonSchema> JsonSchema for At<T> {
-    fn inline_schema() -> bool {
-        T::inline_schema()
-    }
-    fn schema_name() -> Cow<'static, str> {
-        T::schema_name()
-    }
-    fn schema_id() -> Cow<'static, str> {
-        T::schema_id()
-    }
-    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        T::json_schema(generator)
-    }
-}
-
-/// A type that can be parsed from a TOML value. `read` always reports a problem when it returns `None`.
+/// A type that can be parsed from a TOML value.
 pub(crate) trait Read: Sized {
+    /// Parses the value. Always reports a problem when it returns `None`.
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self>;
+    /// Returns the JSON schema of the value, and adds the tables that it refers to.
+    fn schema(definitions: &mut Definitions) -> serde_json::Value;
 }
 
 /// A TOML value to parse, with its key and spans.
 #[derive(Clone, Debug)]
 pub(crate) struct Input<'a, 'i> {
     /// The key, for messages.
-    pub(super) name: &'a str,
+    pub(crate) name: &'a str,
     /// Span of the key.
-    pub(super) key: Range<usize>,
+    pub(crate) key: Span,
     /// Span of the value.
-    pub(super) at: Range<usize>,
-    pub(super) value: &'a DeValue<'i>,
+    pub(crate) at: Span,
+    pub(crate) value: &'a DeValue<'i>,
 }
 
 impl<'a, 'i> Input<'a, 'i> {
-    pub(super) fn entry(key: &'a Spanned<DeString<'i>>, value: &'a Spanned<DeValue<'i>>) -> Self {
+    pub(crate) fn entry(key: &'a Spanned<DeString<'i>>, value: &'a Spanned<DeValue<'i>>) -> Self {
         Self {
             name: key.get_ref().as_ref(),
             key: key.span(),
@@ -69,7 +94,7 @@ impl<'a, 'i> Input<'a, 'i> {
         }
     }
 
-    pub(super) fn read<T: Read>(&self, out: &mut Vec<Problem>) -> Option<At<T>> {
+    pub(crate) fn read<T: Read>(&self, out: &mut Vec<Problem>) -> Option<At<T>> {
         Some(At {
             key: self.key.clone(),
             at: self.at.clone(),
@@ -78,7 +103,7 @@ impl<'a, 'i> Input<'a, 'i> {
     }
 
     /// Reports that the value does not have the type `expected`.
-    pub(super) fn wrong_type(&self, expected: &str, help: &str, out: &mut Vec<Problem>) {
+    pub(crate) fn wrong_type(&self, expected: &str, help: &str, out: &mut Vec<Problem>) {
         let actual = describe(self.value);
         let mut problem = Problem::new(
             code::WRONG_TYPE,
@@ -93,7 +118,7 @@ impl<'a, 'i> Input<'a, 'i> {
     }
 
     /// Returns the entries of a table in file order.
-    pub(super) fn table(&self, title: &str, out: &mut Vec<Problem>) -> Option<Entries<'a, 'i>> {
+    pub(crate) fn table(&self, title: &str, out: &mut Vec<Problem>) -> Option<Entries<'a, 'i>> {
         let DeValue::Table(table) = self.value else {
             self.wrong_type(
                 "a table",
@@ -152,7 +177,7 @@ pub(crate) fn read<T: Read>(root: DeTable<'_>, out: &mut Vec<Problem>) -> Option
 /// Reports at most one syntax error per line and five in total. If a delimiter is unclosed, reports only the first,
 /// because the others are follow-on errors.
 fn report_syntax_errors(source: &str, errors: &[toml::de::Error], out: &mut Vec<Problem>) {
-    let mut found: Vec<(Range<usize>, &str)> = errors
+    let mut found: Vec<(Span, &str)> = errors
         .iter()
         .map(|error| (error.span().unwrap_or(0..0), error.message()))
         .collect();
@@ -207,12 +232,7 @@ fn renamed(name: &str, known: &[&str]) -> Option<&'static str> {
     found.map(|(_, new)| *new)
 }
 
-/// Returns the TOML key for a Rust field name.
-pub(super) fn toml_key(field: &'static str) -> &'static str {
-    field.strip_prefix("r#").unwrap_or(field)
-}
-
-pub(super) fn unknown_key(key: &Spanned<DeString<'_>>, title: &str, known: &[&str]) -> Problem {
+pub(crate) fn unknown_key(key: &Spanned<DeString<'_>>, title: &str, known: &[&str]) -> Problem {
     let name = key.get_ref().as_ref();
     if let Some(new) = renamed(name, known) {
         return Problem::new(
@@ -263,13 +283,13 @@ const RESERVED_KEYS: &[(&str, &str)] = &[
     ("disk", "it will fill or slow a node's disk"),
 ];
 
-pub(super) fn missing_key(from: &Input<'_, '_>, title: &str, key: &str, known: &[&str]) -> Problem {
+pub(crate) fn missing_key(from: &Input<'_, '_>, title: &str, key: &str, known: &[&str]) -> Problem {
     Problem::new(code::MISSING_KEY, &from.key, format!("missing key `{key}` in {title}"))
         .label(format!("`{key}` is missing"))
         .help(format!("valid keys in {title}: {}", known.join(", ")))
 }
 
-pub(super) fn unknown_value(from: &Input<'_, '_>, value: &str, known: &[&str], later: &[&str]) -> Problem {
+pub(crate) fn unknown_value(from: &Input<'_, '_>, value: &str, known: &[&str], later: &[&str]) -> Problem {
     let name = from.name;
     let replacement = match (name, value) {
         ("down", "platform") => Some("restart = \"kubelet\"".to_owned()),
@@ -301,91 +321,3 @@ pub(super) fn unknown_value(from: &Input<'_, '_>, value: &str, known: &[&str], l
     .label("unknown value")
     .help(did_you_mean(value, known.iter().copied()))
 }
-
-/// Defines a scenario table with required (`needs`) and optional (`may`) keys, and a parser that reports every error.
-macro_rules! table {
-    ($(#[$meta:meta])* $name:ident $title:literal {
-        needs { $($(#[$need_meta:meta])* $need:ident: $need_type:ty,)* }
-        may { $($(#[$may_meta:meta])* $may:ident: $may_type:ty,)* }
-    }) => {
-        $(#[$meta])*
-        #[derive(Clone, Debug, Default, JsonSchema)]
-        #[schemars(deny_unknown_fields)]
-        pub(super) struct $name {
-            $($(#[$need_meta])* #[schemars(required)] pub(super) $need: Option<At<$need_type>>,)*
-            $($(#[$may_meta])* pub(super) $may: Option<At<$may_type>>,)*
-            /// All keys present in the table, including unknown ones.
-            #[schemars(skip)]
-            pub(super) table: Vec<(String, std::ops::Range<usize>)>,
-        }
-
-        impl $crate::raw::read::Read for $name {
-            fn read(
-                from: &$crate::raw::read::Input<'_, '_>,
-                out: &mut Vec<$crate::diag::Problem>,
-            ) -> Option<Self> {
-                use $crate::raw::read::{Input, toml_key, unknown_key};
-                let known: &[&str] = &[$(toml_key(stringify!($need)),)* $(toml_key(stringify!($may)),)*];
-                let mut read = Self::default();
-                for (key, value) in from.table($title, out)? {
-                    let entry = Input::entry(key, value);
-                    read.table.push((entry.name.to_owned(), key.span()));
-                    match entry.name {
-                        $(name if name == toml_key(stringify!($need)) => read.$need = entry.read(out),)*
-                        $(name if name == toml_key(stringify!($may)) => read.$may = entry.read(out),)*
-                        _ => out.push(unknown_key(key, $title, known)),
-                    }
-                }
-                $(
-                    if !read.table.iter().any(|(key, _)| key == toml_key(stringify!($need))) {
-                        out.push($crate::raw::read::missing_key(from, $title, toml_key(stringify!($need)), known));
-                    }
-                )*
-                Some(read)
-            }
-        }
-    };
-}
-pub(super) use table;
-
-/// Defines a choice of keywords, each mapped to a model value. Keywords in `later` are reserved and rejected.
-macro_rules! keywords {
-    ($(#[$meta:meta])* $name:ident $key:literal -> $model:ty {
-        $($(#[doc = $doc:literal])* $keyword:literal => $value:expr,)*
-    } later { $($later:literal,)* }) => {
-        $(#[$meta])*
-        #[derive(Clone, Copy, Debug)]
-        pub(super) struct $name(pub(super) $model);
-
-        impl $crate::raw::read::Read for $name {
-            fn read(
-                from: &$crate::raw::read::Input<'_, '_>,
-                out: &mut Vec<$crate::diag::Problem>,
-            ) -> Option<Self> {
-                let text = <String as $crate::raw::read::Read>::read(from, out)?;
-                match text.as_str() {
-                    $($keyword => Some(Self($value)),)*
-                    other => {
-                        out.push($crate::raw::read::unknown_value(from, other, &[$($keyword),*], &[$($later),*]));
-                        None
-                    }
-                }
-            }
-        }
-
-        impl JsonSchema for $name {
-            fn inline_schema() -> bool {
-                true
-            }
-            fn schema_name() -> std::borrow::Cow<'static, str> {
-                $key.into()
-            }
-            fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
-                schemars::json_schema!({
-                    "oneOf": [$({ "const": $keyword, "description": concat!($($doc),*).trim() }),*],
-                })
-            }
-        }
-    };
-}
-pub(super) use keywords;

@@ -1,16 +1,12 @@
 //! Parses individual values: strings, numbers, durations, lists, maps, and values with several possible types.
 
-use std::borrow::Cow;
-use std::ops::Range;
-
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde_json::{Value, json};
 use toml::de::{DeInteger, DeValue};
 use trialnet_model::Ms;
 use trialnet_model::codes::scenario as code;
 
-use super::RpcRequest;
-use super::read::{At, Input, Read, unknown_value};
-use crate::diag::Problem;
+use super::{At, Definitions, Input, Read, RpcRequest};
+use crate::diag::{Problem, Span};
 
 impl Read for String {
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
@@ -25,6 +21,10 @@ impl Read for String {
         from.wrong_type("a string", &help, out);
         None
     }
+
+    fn schema(_: &mut Definitions) -> Value {
+        json!({ "type": "string" })
+    }
 }
 
 impl Read for bool {
@@ -34,6 +34,10 @@ impl Read for bool {
         }
         from.wrong_type("a boolean", "write `true` or `false`, without quotes", out);
         None
+    }
+
+    fn schema(_: &mut Definitions) -> Value {
+        json!({ "type": "boolean" })
     }
 }
 
@@ -60,6 +64,10 @@ impl Read for u64 {
         }
         read
     }
+
+    fn schema(_: &mut Definitions) -> Value {
+        json!({ "type": "integer", "minimum": 0 })
+    }
 }
 
 fn parse_u64(number: &DeInteger<'_>) -> Option<u64> {
@@ -77,6 +85,10 @@ impl Read for f64 {
             from.wrong_type("a number", "", out);
         }
         read
+    }
+
+    fn schema(_: &mut Definitions) -> Value {
+        json!({ "type": "number" })
     }
 }
 
@@ -112,13 +124,13 @@ impl<T: Read> Read for Vec<At<T>> {
         }
         read.into_iter().collect()
     }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "type": "array", "items": T::schema(definitions) })
+    }
 }
 
-/// A duration, written as a string with a unit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Time(pub(crate) Ms);
-
-impl Read for Time {
+impl Read for Ms {
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         let bad = |message: String, help: String| {
             Problem::new(code::BAD_DURATION, &from.at, message)
@@ -154,7 +166,7 @@ impl Read for Time {
             }
         };
         match parse_duration(text) {
-            Ok(time) => Some(Self(time)),
+            Ok(time) => Some(time),
             Err(reason) => {
                 let help = match text.trim().parse::<u64>() {
                     Ok(number) => format!("write \"{number}s\" for seconds, or \"{number}ms\" for milliseconds"),
@@ -165,144 +177,27 @@ impl Read for Time {
             }
         }
     }
+
+    fn schema(_: &mut Definitions) -> Value {
+        json!({ "type": "string", "pattern": "^\\s*[0-9]+\\s*[a-zA-Zµ]", "examples": ["500ms", "5s", "1m30s"] })
+    }
 }
 
-fn parse_duration(text: &str) -> Result<Ms, String> {
-    let duration = trialnet_model::duration::parse(text).map_err(|error| error.to_string())?;
+/// The reason why a text is not a duration.
+#[derive(Debug, PartialEq, thiserror::Error)]
+enum DurationError {
+    #[error(transparent)]
+    Syntax(#[from] humantime::DurationError),
+    #[error("must be a whole number of milliseconds")]
+    Fraction,
+}
+
+fn parse_duration(text: &str) -> Result<Ms, DurationError> {
+    let duration = trialnet_model::duration::parse(text)?;
     if duration.subsec_nanos() % 1_000_000 != 0 {
-        return Err("must be a whole number of milliseconds".into());
+        return Err(DurationError::Fraction);
     }
     Ok(duration.into())
-}
-
-impl JsonSchema for Time {
-    fn inline_schema() -> bool {
-        true
-    }
-    fn schema_name() -> Cow<'static, str> {
-        "duration".into()
-    }
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "type": "string", "pattern": "^\\s*[0-9]+\\s*[a-zA-Zµ]", "examples": ["500ms", "5s", "1m30s"] })
-    }
-}
-
-/// A rate in bits per second, written as an integer with a `tc` unit. One kbit is 1000 bits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Rate(pub(crate) u64);
-
-impl Read for Rate {
-    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
-        let DeValue::String(text) = from.value else {
-            from.wrong_type(
-                "a rate",
-                "a rate is a string with a unit, such as \"500kbit\" or \"10mbit\"",
-                out,
-            );
-            return None;
-        };
-        let rate = parse_rate(text.trim()).filter(|rate| MIN_RATE <= *rate && *rate <= MAX_RATE);
-        if rate.is_none() {
-            let message = format!(
-                "`{}` must be a rate between \"100kbit\" and \"100mbit\", found \"{text}\"",
-                from.name
-            );
-            let problem = Problem::new(code::OUT_OF_RANGE, &from.at, message)
-                .label("invalid rate")
-                .help(
-                    "use kbit (1000 bits per second) or mbit (1000000), for example \"500kbit\"; to block all \
-                     traffic, use `partition` or `isolate`",
-                );
-            out.push(problem);
-        }
-        rate.map(Self)
-    }
-}
-
-/// The range that probes can verify. Below it, the initial burst dominates the measurement. Above it, a small host
-/// cannot send enough datagrams.
-const MIN_RATE: u64 = 100_000;
-const MAX_RATE: u64 = 100_000_000;
-
-fn parse_rate(text: &str) -> Option<u64> {
-    let units = [("kbit", 1000), ("mbit", 1_000_000)];
-    let (number, unit) = units
-        .into_iter()
-        .find_map(|(name, unit)| Some((text.strip_suffix(name)?, unit)))?;
-    number.trim_end().parse::<u64>().ok()?.checked_mul(unit)
-}
-
-impl JsonSchema for Rate {
-    fn inline_schema() -> bool {
-        true
-    }
-    fn schema_name() -> Cow<'static, str> {
-        "rate".into()
-    }
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "type": "string", "pattern": "^\\s*[0-9]+\\s*(kbit|mbit)\\s*$", "examples": ["500kbit", "10mbit"] })
-    }
-}
-
-/// How long a killed node stays down.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Down {
-    For(Ms),
-    UntilStart,
-}
-
-impl Read for Down {
-    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
-        match from.value {
-            DeValue::String(text) if text == "until-start" => Some(Self::UntilStart),
-            DeValue::String(text) if !text.trim_start().starts_with(|first: char| first.is_ascii_digit()) => {
-                let known = ["until-start", "a duration such as 5s"];
-                out.push(unknown_value(from, text, &known, &[]));
-                None
-            }
-            _ => Time::read(from, out).map(|time| Self::For(time.0)),
-        }
-    }
-}
-
-impl JsonSchema for Down {
-    fn inline_schema() -> bool {
-        true
-    }
-    fn schema_name() -> Cow<'static, str> {
-        "down".into()
-    }
-    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "anyOf": [{ "enum": ["until-start"] }, Time::json_schema(generator)] })
-    }
-}
-
-/// Link latency: one value for all links, or one per pair of regions (keyed like `eu-us`).
-#[derive(Clone, Debug)]
-pub(crate) enum Latency {
-    Uniform(Time),
-    ByRegion(Named<Time>),
-}
-
-impl Read for Latency {
-    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
-        match from.value {
-            DeValue::Table(_) => Named::read(from, out).map(Self::ByRegion),
-            _ => Time::read(from, out).map(Self::Uniform),
-        }
-    }
-}
-
-impl JsonSchema for Latency {
-    fn inline_schema() -> bool {
-        true
-    }
-    fn schema_name() -> Cow<'static, str> {
-        "latency".into()
-    }
-    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "anyOf": [Time::json_schema(generator), Named::<Time>::json_schema(generator)] })
-    }
 }
 
 /// One voting power for all nodes of a group, or one for each.
@@ -324,24 +219,33 @@ impl Read for Power {
             }
         }
     }
-}
 
-impl JsonSchema for Power {
-    fn inline_schema() -> bool {
-        true
-    }
-    fn schema_name() -> Cow<'static, str> {
-        "power".into()
-    }
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        let number = json_schema!({ "type": "integer", "minimum": 0 });
-        json_schema!({ "anyOf": [number, { "type": "array", "items": number }] })
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "anyOf": [u64::schema(definitions), Vec::<At<u64>>::schema(definitions)] })
     }
 }
 
 /// A table with user-defined keys, in file order.
 #[derive(Clone, Debug)]
 pub(crate) struct Named<T>(pub(crate) Vec<(At<String>, At<T>)>);
+
+impl Named<String> {
+    /// Returns the entries of an optional table without their spans.
+    pub(crate) fn to_map(table: Option<&At<Self>>) -> std::collections::BTreeMap<String, String> {
+        let entries = table.into_iter().flat_map(|table| &table.0);
+        entries
+            .map(|(name, text)| (name.value.clone(), text.value.clone()))
+            .collect()
+    }
+}
+
+/// Returns the elements of an optional list without their spans.
+pub(crate) fn values<T: Clone>(list: Option<&At<Vec<At<T>>>>) -> Vec<T> {
+    list.into_iter()
+        .flat_map(|list| &list.value)
+        .map(|element| element.value.clone())
+        .collect()
+}
 
 impl<T: Read> Read for Named<T> {
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
@@ -358,9 +262,13 @@ impl<T: Read> Read for Named<T> {
         // Reject a partial table, because every reference to a dropped name would cause a follow-on error.
         (read.len() == expected || out.len() == before).then_some(Self(read))
     }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "type": "object", "additionalProperties": T::schema(definitions) })
+    }
 }
 
-fn spanned_name(span: Range<usize>, name: &str) -> At<String> {
+fn spanned_name(span: Span, name: &str) -> At<String> {
     At {
         key: span.clone(),
         at: span,
@@ -368,42 +276,21 @@ fn spanned_name(span: Range<usize>, name: &str) -> At<String> {
     }
 }
 
-impl<T: JsonSchema> JsonSchema for Named<T> {
-    fn inline_schema() -> bool {
-        true
-    }
-    fn schema_name() -> Cow<'static, str> {
-        format!("named-{}", T::schema_name()).into()
-    }
-    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "type": "object", "additionalProperties": generator.subschema_for::<T>() })
-    }
-}
-
 /// An arbitrary value, converted to JSON.
 #[derive(Clone, Debug)]
-pub(crate) struct Json(pub(crate) serde_json::Value);
+pub(crate) struct Json(pub(crate) Value);
 
 impl Read for Json {
     fn read(from: &Input<'_, '_>, _out: &mut Vec<Problem>) -> Option<Self> {
-        Some(Self(json(from.value)))
+        Some(Self(to_json(from.value)))
     }
-}
 
-impl JsonSchema for Json {
-    fn inline_schema() -> bool {
-        true
-    }
-    fn schema_name() -> Cow<'static, str> {
-        "json".into()
-    }
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        Schema::default()
+    fn schema(_: &mut Definitions) -> Value {
+        json!({})
     }
 }
 
 /// An RPC query: a string, or a table with parameters.
-#[derive(Clone, Debug)]
 pub(crate) enum RpcQuery {
     Text(String),
     Table(RpcRequest),
@@ -416,23 +303,15 @@ impl Read for RpcQuery {
             _ => String::read(from, out).map(Self::Text),
         }
     }
-}
 
-impl JsonSchema for RpcQuery {
-    fn inline_schema() -> bool {
-        true
-    }
-    fn schema_name() -> Cow<'static, str> {
-        "question".into()
-    }
-    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "anyOf": [{ "type": "string" }, generator.subschema_for::<RpcRequest>()] })
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "anyOf": [{ "type": "string" }, RpcRequest::schema(definitions)] })
     }
 }
 
 /// Chain-specific configuration by dotted key, whether the keys are quoted or nested.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Config(pub(crate) Vec<(At<String>, At<serde_json::Value>)>);
+pub(crate) struct Config(pub(crate) Vec<(At<String>, At<Value>)>);
 
 impl Read for Config {
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
@@ -440,12 +319,16 @@ impl Read for Config {
         collect("", from, &mut found, out)?;
         Some(Self(found))
     }
+
+    fn schema(_: &mut Definitions) -> Value {
+        json!({ "type": "object" })
+    }
 }
 
 fn collect(
     prefix: &str,
     from: &Input<'_, '_>,
-    found: &mut Vec<(At<String>, At<serde_json::Value>)>,
+    found: &mut Vec<(At<String>, At<Value>)>,
     out: &mut Vec<Problem>,
 ) -> Option<()> {
     for (key, value) in from.table("`config`", out)? {
@@ -455,46 +338,29 @@ fn collect(
             collect(&format!("{name}."), &entry, found, out)?;
             continue;
         }
-        let value = At {
-            key: entry.key.clone(),
-            at: entry.at.clone(),
-            value: json(entry.value),
-        };
+        let value = entry.read::<Json>(out)?;
+        let value = value.with(value.0.clone());
         found.push((spanned_name(key.span(), &name), value));
     }
     Some(())
 }
 
-pub(crate) fn json(value: &DeValue<'_>) -> serde_json::Value {
+/// Converts a TOML value to JSON.
+pub(crate) fn to_json(value: &DeValue<'_>) -> Value {
     match value {
         DeValue::String(text) => text.as_ref().into(),
         DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix()).map_or_else(
             |_| parse_u64(number).map_or_else(|| number.to_string().into(), Into::into),
             Into::into,
         ),
-        DeValue::Float(number) => number
-            .as_str()
-            .parse::<f64>()
-            .map_or(serde_json::Value::Null, Into::into),
+        DeValue::Float(number) => number.as_str().parse::<f64>().map_or(Value::Null, Into::into),
         DeValue::Boolean(value) => (*value).into(),
         DeValue::Datetime(when) => when.to_string().into(),
-        DeValue::Array(array) => array.iter().map(|element| json(element.get_ref())).collect(),
+        DeValue::Array(array) => array.iter().map(|element| to_json(element.get_ref())).collect(),
         DeValue::Table(table) => table
             .iter()
-            .map(|(key, value)| (key.get_ref().as_ref().to_owned(), json(value.get_ref())))
+            .map(|(key, value)| (key.get_ref().as_ref().to_owned(), to_json(value.get_ref())))
             .collect(),
-    }
-}
-
-impl JsonSchema for Config {
-    fn inline_schema() -> bool {
-        true
-    }
-    fn schema_name() -> Cow<'static, str> {
-        "config".into()
-    }
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "type": "object" })
     }
 }
 

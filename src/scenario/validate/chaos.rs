@@ -1,14 +1,13 @@
 //! Validates `[chaos]`: either the parameters of a generated schedule, or an explicit schedule.
 
-use std::ops::Range;
-
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Chaos, Fault, FaultDuration, FaultKind, Ms, ScheduledFault, Targets};
+use trialnet_model::{Action, Chaos, Fault, FaultDuration, Ms, ScheduledFault, Targets};
 
 use super::{Checker, MAX_DURATION, StepContext};
 use crate::chaos::{Budget, Kind, ScheduleParams};
-use crate::diag::Problem;
-use crate::raw::{At, Time};
+use crate::diag::{Problem, Span};
+use crate::fault_type::{AnyFault, ParsedFault};
+use crate::raw::{At, OptionalKey as _};
 use crate::select::Timeline;
 use crate::{chaos, raw};
 
@@ -19,65 +18,37 @@ const DEFAULT_PERCENT: (u64, u64) = (5, 20);
 /// Default time after a fault ends during which it still counts against the budget.
 const DEFAULT_MARGIN: Ms = Ms(3_000);
 
-/// Keys that configure a generated schedule.
-const GENERATOR_KEYS: [&str; 9] = [
-    "duration", "every", "for", "kinds", "nodes", "budget", "latency", "percent", "margin",
-];
-
-/// Faults that an explicit schedule can contain.
-const FAULTS: [&str; 8] = [
-    "kill",
-    "pause",
-    "stop",
-    "restart",
-    "partition",
-    "isolate",
-    "delay",
-    "packet_loss",
+/// Keys that apply only to a generated schedule. `budget` also applies to an explicit one that may halt the chain.
+const GENERATOR_KEYS: [&str; 8] = [
+    "duration", "every", "for", "kinds", "nodes", "latency", "percent", "margin",
 ];
 
 impl Checker<'_> {
     /// Validates `[chaos]` after the steps. `begin` is the timeline before the first step.
-    pub(super) fn chaos(&mut self, raw: Option<&At<raw::Chaos>>, begin: Timeline) {
-        let Some(raw) = raw else { return };
-        if !self.nodes_known || self.adapter.is_none() {
-            return;
+    pub(super) fn chaos(&mut self, raw: &At<raw::Chaos>, begin: Timeline) -> Option<Chaos> {
+        if !self.nodes_known || self.chain.is_none() {
+            return None;
         }
         let after = std::mem::replace(&mut self.timeline, begin);
         let found = self.problems.len();
         let settle = self.plan.timeouts.settle;
-        let recovery = match &raw.recovery {
-            Some(recovery) => self.duration_in_range(Some(recovery), Ms::secs(1), Ms::secs(3600)),
-            None => Some(settle),
-        };
-        let allow_halt = raw.allow_halt.as_ref().is_some_and(|allow_halt| allow_halt.value);
+        let recovery = self.duration_or(&raw.recovery, Ms::secs(1)..=Ms::secs(3600), settle);
+        let allow_halt = raw.allow_halt.value() == Some(true);
         let generated = match &raw.schedule {
             Some(schedule) => self.explicit_schedule(raw, schedule, allow_halt),
             None => self.generated_schedule(raw, allow_halt),
         };
         self.timeline = after;
-        let (Some(recovery), Some((schedule, most, margin))) = (recovery, generated) else {
-            return;
-        };
-        if self.problems.len() > found {
-            return;
-        }
+        let (recovery, (schedule, most, margin)) = recovery.zip(generated).filter(|_| self.problems.len() == found)?;
         if schedule.is_empty() {
             let message = "the chaos schedule is empty: no fault fits the budget with this seed";
             let help = "increase `duration`, reduce `every`, or add nodes; the budget only allows faults that the \
                         chain tolerates";
             return self.reject_chaos(&raw.key, message, help);
         }
-        if let Some(step) = self
-            .plan
-            .steps
-            .iter()
-            .find(|step| matches!(step.action, Action::ApiOutage(_)))
-        {
-            let message = format!(
-                "`[chaos]` needs the API server to maintain faults, but step {} causes an API outage",
-                step.index + 1
-            );
+        if let Some(step) = self.api_outage_step() {
+            let message =
+                format!("`[chaos]` needs the API server to maintain faults, but step {step} causes an API outage");
             return self.reject_chaos(&raw.key, &message, "move `[chaos]` to a separate scenario");
         }
         self.check_chaos_ids(raw, &schedule);
@@ -86,36 +57,32 @@ impl Checker<'_> {
             .map(|timed| timed.at + chaos::active_time(&timed.fault))
             .max();
         if let Some(end) = end.filter(|end| *end > self.plan.timeouts.run) {
-            let message = format!(
-                "the chaos schedule takes {end}, but `timeouts.run` is {}",
-                self.plan.timeouts.run
-            );
-            let mut problem = Problem::new(code::RUN_TIMEOUT, &raw.key, message)
-                .label("exceeds the run timeout")
-                .help("increase `run` under [timeouts], or shorten the schedule");
-            if let Some(limit) = &self.run_limit {
-                problem = problem.related(limit, "run timeout set here");
-            }
-            self.problems.push(problem);
+            let subject = format!("the chaos schedule takes {end}");
+            let help = "increase `run` under [timeouts], or shorten the schedule";
+            self.problems.push(self.run_timeout_problem(&raw.key, &subject, help));
         }
-        if let (false, Some((at, reason))) = (
-            allow_halt,
-            chaos::first_quorum_risk(&self.plan, self.plan.network.consensus, &schedule),
-        ) {
+        if !allow_halt
+            && let Some((at, reason)) = chaos::first_quorum_risk(&self.plan, self.plan.network.consensus, &schedule)
+        {
             let place = raw.schedule.as_ref().and_then(|given| given.get(at));
             let message = format!("fault `{}` may halt the chain: {reason}", schedule[at].fault.id);
-            let problem = Problem::new(code::QUORUM_CHAOS, place.map_or(&raw.key, |place| &place.at), message)
-                .label("exceeds the chain's fault tolerance")
-                .help("target fewer nodes at a time, or set `allow_halt = true` to allow a halt");
-            self.problems.push(problem);
+            let help = "target fewer nodes at a time, or set `allow_halt = true` to allow a halt";
+            let label = "exceeds the chain's fault tolerance";
+            self.report(
+                code::QUORUM_CHAOS,
+                place.map_or(&raw.key, |place| &place.at),
+                message,
+                label,
+                help,
+            );
         }
-        self.plan.chaos = Some(Chaos {
+        Some(Chaos {
             schedule,
             recovery,
             allow_halt,
             max_targets: most,
             margin,
-        });
+        })
     }
 
     /// Validates the parameters and generates a schedule. Returns it with the node budget and the margin.
@@ -124,17 +91,17 @@ impl Checker<'_> {
         raw: &At<raw::Chaos>,
         allow_halt: bool,
     ) -> Option<(Vec<ScheduledFault>, Option<usize>, Ms)> {
-        for (key, there, example) in [
-            ("duration", raw.duration.is_some(), "duration = \"30s\""),
-            ("every", raw.every.is_some(), "every = \"2s\""),
-        ] {
-            if !there && !raw.table.iter().any(|(present, _)| present == key) {
-                let problem = Problem::new(code::MISSING_KEY, &raw.key, format!("missing key `{key}` in `chaos`"))
-                    .label(format!("`{key}` is missing"))
-                    .help(format!(
-                        "add, for example, `{example}`, or provide an explicit `schedule`"
-                    ));
-                self.problems.push(problem);
+        for (key, example) in [("duration", "duration = \"30s\""), ("every", "every = \"2s\"")] {
+            if !raw.present.has(key) {
+                let message = format!("missing key `{key}` in `chaos`");
+                let help = format!("add, for example, `{example}`, or provide an explicit `schedule`");
+                self.report(
+                    code::MISSING_KEY,
+                    &raw.key,
+                    message,
+                    &format!("`{key}` is missing"),
+                    help,
+                );
             }
         }
         let duration = self.duration_in_range(raw.duration.as_ref(), Ms::secs(1), MAX_DURATION);
@@ -142,17 +109,11 @@ impl Checker<'_> {
         let lasts = self.duration_range(raw.r#for.as_ref(), "for", (Ms(100), Ms::secs(3600)), DEFAULT_DURATION);
         let latency = self.duration_range(raw.latency.as_ref(), "latency", (Ms(1), Ms::secs(60)), DEFAULT_LATENCY);
         let percent = self.percent_range(raw.percent.as_ref());
-        let margin = match &raw.margin {
-            Some(margin) => self.duration_in_range(Some(margin), Ms(0), Ms::secs(600)),
-            None => Some(DEFAULT_MARGIN),
-        };
+        let margin = self.duration_or(&raw.margin, Ms(0)..=Ms::secs(600), DEFAULT_MARGIN);
         let kinds = self.weighted_kinds(raw);
         let most = self.budget(raw, allow_halt);
         let nodes = match &raw.nodes {
-            Some(selectors) => {
-                let nodes = self.select(selectors)?;
-                self.require_started(&nodes, selectors).then_some(nodes)
-            }
+            Some(selectors) => self.select_started(selectors),
             None => Some(self.timeline.started.clone()),
         };
         let most = most?;
@@ -181,7 +142,7 @@ impl Checker<'_> {
     /// Validates a `[min, max]` pair of durations.
     fn duration_range(
         &mut self,
-        range: Option<&At<Vec<At<Time>>>>,
+        range: Option<&At<Vec<At<Ms>>>>,
         name: &str,
         limits: (Ms, Ms),
         default: (Ms, Ms),
@@ -193,26 +154,15 @@ impl Checker<'_> {
                 "give the minimum and the maximum: `{name} = [\"{}\", \"{}\"]`",
                 default.0, default.1
             );
-            self.reject_chaos(&range.at, &message, &help);
-            return None;
+            return self.reject_chaos(&range.at, &message, &help);
         };
-        for (at, time) in [(&least.at, least.value.0), (&most.at, most.value.0)] {
-            if time < limits.0 || time > limits.1 {
-                let message = format!("`{name}` must be between {} and {}, found {time}", limits.0, limits.1);
-                self.problems
-                    .push(Problem::new(code::OUT_OF_RANGE, at, message).label("out of range"));
-                return None;
-            }
+        let min = self.in_range(least, name, limits.0, limits.1)?;
+        let max = self.in_range(most, name, limits.0, limits.1)?;
+        if min > max {
+            let message = format!("the minimum {min} is greater than the maximum {max}");
+            return self.reject_chaos(&range.at, &message, "put the shorter duration first");
         }
-        if least.value.0 > most.value.0 {
-            let message = format!(
-                "the minimum {} is greater than the maximum {}",
-                least.value.0, most.value.0
-            );
-            self.reject_chaos(&range.at, &message, "put the shorter duration first");
-            return None;
-        }
-        Some((least.value.0, most.value.0))
+        Some((min, max))
     }
 
     /// Validates the `[min, max]` range of packet loss.
@@ -226,8 +176,7 @@ impl Checker<'_> {
             }
             _ => {
                 let message = "`percent` must be a minimum and a maximum, each between 1 and 90";
-                self.reject_chaos(&range.at, message, "for example `percent = [5, 20]`");
-                None
+                self.reject_chaos(&range.at, message, "for example `percent = [5, 20]`")
             }
         }
     }
@@ -253,16 +202,15 @@ impl Checker<'_> {
         for (kind, weight) in kinds {
             let unsupported = attached && matches!(kind, Kind::Stop | Kind::Restart);
             if let Some(weight) = weight.filter(|weight| unsupported && weight.value > 0) {
-                self.report_needs_supervisor("this kind of fault", &weight.key);
-                return None;
+                self.require_supervisor("this kind of fault", &weight.key)?;
             }
             let needs = match kind {
-                Kind::Loss => Some("loss"),
-                Kind::OneWay => Some("one-way"),
+                Kind::Loss => Some(("loss", "packet_loss")),
+                Kind::OneWay => Some(("one-way", "direction = \"one-way\"")),
                 _ => None,
             };
-            if let (Some(needs), Some(weight)) = (needs, weight) {
-                self.require_capability(needs, &weight.key)?;
+            if let (Some((capability, shown)), Some(weight)) = (needs, weight) {
+                self.require_capability(capability, shown, &weight.key)?;
             }
             let weight = match (weights, weight) {
                 // These kinds have extra requirements on the cluster, so they are opt-in.
@@ -277,12 +225,8 @@ impl Checker<'_> {
         }
         let at = raw.kinds.as_ref().map_or(&raw.key, |kinds| &kinds.at);
         if weighted.is_empty() {
-            self.reject_chaos(
-                at,
-                "no fault kind has a weight above 0",
-                "for example `kinds = { kill = 1 }`",
-            );
-            return None;
+            let message = "no fault kind has a weight above 0";
+            return self.reject_chaos(at, message, "for example `kinds = { kill = 1 }`");
         }
         let loses = |kind: &Kind| matches!(kind, Kind::Kill | Kind::Stop | Kind::Restart);
         let ephemeral = self.plan.network.persistence.is_lost(false);
@@ -291,8 +235,7 @@ impl Checker<'_> {
                 "`kill`, `stop` and `restart` would delete the nodes' data with `persistence = \"ephemeral\"`";
             let help = "use `persistence = \"volume\"`, or only kinds that keep the processes alive: pause, isolate, \
                  partition, delay";
-            self.reject_chaos(at, message, help);
-            return None;
+            return self.reject_chaos(at, message, help);
         }
         Some(weighted)
     }
@@ -309,20 +252,15 @@ impl Checker<'_> {
             Some(budget) => match budget.parse::<usize>() {
                 Ok(most) if most > 0 => (&budget.at, Some(most)),
                 _ => {
-                    let message = format!("invalid value \"{}\" for `budget`", budget.value);
-                    self.reject_chaos(&budget.at, &message, "write \"f\", or a number of nodes such as \"1\"");
-                    return None;
+                    let message = format!("invalid value \"{budget}\" for `budget`");
+                    return self.reject_chaos(&budget.at, &message, "write \"f\", or a number of nodes such as \"1\"");
                 }
             },
         };
         if allow_halt && most.is_none() {
             let message = "`allow_halt = true` requires a numeric `budget`, because \"f\" never halts the chain";
-            self.reject_chaos(
-                at,
-                message,
-                "set the maximum number of concurrent targets: `budget = \"3\"`",
-            );
-            return None;
+            let help = "set the maximum number of concurrent targets: `budget = \"3\"`";
+            return self.reject_chaos(at, message, help);
         }
         Some(most)
     }
@@ -334,17 +272,9 @@ impl Checker<'_> {
         given: &At<Vec<At<raw::Scheduled>>>,
         allow_halt: bool,
     ) -> Option<(Vec<ScheduledFault>, Option<usize>, Ms)> {
-        for (key, at) in raw
-            .table
-            .iter()
-            .filter(|(key, _)| GENERATOR_KEYS.contains(&key.as_str()))
-        {
-            // `budget` also applies to an explicit schedule that may halt the chain.
-            if key == "budget" {
-                continue;
-            }
+        for (key, at) in raw.present.among(&GENERATOR_KEYS) {
             let message = format!("`{key}` cannot be combined with `schedule`: it only applies to generated schedules");
-            self.reject_chaos(at, &message, "remove one of the two keys");
+            self.reject_chaos::<()>(at, &message, "remove one of the two keys");
         }
         let most = match &raw.budget {
             Some(_) => self.budget(raw, allow_halt)?,
@@ -360,12 +290,8 @@ impl Checker<'_> {
             self.timeline = initial.clone();
         }
         if given.is_empty() {
-            self.reject_chaos(
-                &given.at,
-                "the schedule is empty",
-                "add faults, or remove `schedule` to generate one",
-            );
-            return None;
+            let help = "add faults, or remove `schedule` to generate one";
+            return self.reject_chaos(&given.at, "the schedule is empty", help);
         }
         if let Some(early) = schedule.windows(2).position(|pair| pair[1].at < pair[0].at) {
             let (late, early) = (&given[early], &given[early + 1]);
@@ -379,115 +305,54 @@ impl Checker<'_> {
     }
 
     fn scheduled_fault(&mut self, index: usize, raw: &At<raw::Scheduled>) -> Option<ScheduledFault> {
-        let found: Vec<(&'static str, Range<usize>)> = raw
-            .table
-            .iter()
-            .filter_map(|(key, at)| Some((FAULTS.into_iter().find(|keyword| keyword == key)?, at.clone())))
-            .collect();
-        let [(keyword, key)] = found.as_slice() else {
+        let faults = raw::keys_of::<AnyFault<true>>();
+        let found = raw.present.among(&faults);
+        let &[(keyword, key)] = found.as_slice() else {
             let message = match found.len() {
                 0 => "this schedule entry has no fault".to_owned(),
                 count => format!("expected one fault in this schedule entry, found {count}"),
             };
-            let help = format!("use exactly one of: {}", FAULTS.join(", "));
-            self.reject_chaos(&raw.at, &message, &help);
-            return None;
+            let help = format!("use exactly one of: {}", faults.join(", "));
+            return self.reject_chaos(&raw.at, &message, &help);
         };
         if let Some(id) = &raw.id {
             self.check_name("ID", id, 40);
         }
+        let id = raw.id.value().unwrap_or_else(|| format!("chaos-{}", index + 1));
         let here = StepContext {
-            id: raw
-                .id
-                .as_ref()
-                .map_or_else(|| format!("chaos-{}", index + 1), |id| id.value.clone()),
-            action: keyword,
-            key: key.clone(),
-            background: false,
-            continue_on_failure: false,
             no_repeat_reason: Some("a schedule needs a separate entry for each injection"),
+            ..StepContext::new(id, keyword, key)
         };
-        if !self.check_attach_support(&here) {
-            return None;
-        }
         let at = self.duration_in_range(raw.value.at.as_ref(), Ms(0), MAX_DURATION);
-        let raw::Scheduled {
-            at: _,
-            id: _,
-            kill,
-            pause,
-            stop,
-            restart,
-            partition,
-            isolate,
-            delay,
-            packet_loss,
-            table: _,
-        } = &raw.value;
-        let action = if let Some(kill) = kill {
-            self.kill(&here, kill)
-        } else if let Some(pause) = pause {
-            self.pause(&here, pause)
-        } else if let Some(stop) = stop {
-            self.stop(&here, stop)
-        } else if let Some(restart) = restart {
-            self.restart(&here, restart)
-        } else if let Some(partition) = partition {
-            self.partition(&here, partition)
-        } else if let Some(isolate) = isolate {
-            self.isolate(&here, isolate)
-        } else if let Some(packet_loss) = packet_loss {
-            self.packet_loss(&here, packet_loss)
-        } else {
-            self.delay(&here, delay.as_ref()?)
+        let parsed = raw.fault.0.as_ref()?;
+        let Action::Fault(fault) = self.fault(&here, parsed)? else {
+            let message = "this action cannot be scheduled, because it injects no fault";
+            return self.reject_chaos(key, message, "use a fault that affects its targets");
         };
-        let Action::Fault(fault) = action? else {
-            self.reject_chaos(
-                key,
-                "this action cannot be scheduled, because it injects no fault",
-                "use a fault that affects its targets",
-            );
-            return None;
-        };
-        if matches!(&fault.kind, FaultKind::Delay { each, .. } if !each.is_empty()) {
-            self.reject_chaos(
-                key,
-                "`regions` is not supported in a schedule",
-                "move this delay to a step; scheduled delays are added on top of it",
-            );
-            return None;
-        }
-        self.check_schedulable(key, &fault).then_some(())?;
+        self.require_schedule_support(key, parsed, &fault)?;
         Some(ScheduledFault { at: at?, fault })
     }
 
-    /// Checks that a scheduled fault has statically known targets and ends on its own.
-    fn check_schedulable(&mut self, key: &Range<usize>, fault: &Fault) -> bool {
-        if matches!(fault.targets, Targets::Leader { .. }) {
-            let message = "a scheduled fault cannot target the leader: its targets must be known before the run";
-            self.reject_chaos(key, message, "pick a number of nodes, or list them in `nodes`");
-            return false;
-        }
-        match fault.duration {
+    /// Checks that a scheduled fault has statically known targets, ends on its own, and can be shrunk.
+    fn require_schedule_support(&mut self, key: &Span, parsed: &ParsedFault, fault: &Fault) -> Option<()> {
+        let ends = match fault.duration {
             FaultDuration::For(_) | FaultDuration::Immediate => true,
             // Kubernetes restarts the container of an attached pod.
-            FaultDuration::UntilKubeletRestart
-                if fault.kind == FaultKind::Kill && self.plan.network.attach.is_some() =>
-            {
-                true
-            }
-            FaultDuration::UntilHealed | FaultDuration::UntilKubeletRestart => {
-                let help = match fault.kind {
-                    FaultKind::Kill => "set a duration: `down = \"2s\"`",
-                    _ => "set a duration: `for = \"2s\"`",
-                };
-                self.reject_chaos(
-                    key,
-                    "a scheduled fault needs a duration, because no step can heal it",
-                    help,
-                );
-                false
-            }
+            FaultDuration::UntilKubeletRestart => fault.impact().keeps_dead && self.plan.network.attach.is_some(),
+            FaultDuration::UntilHealed => false,
+        };
+        if parsed.shared.present.has("regions") {
+            let help = "move this delay to a step; scheduled delays are added on top of it";
+            self.reject_chaos(key, "`regions` is not supported in a schedule", help)
+        } else if matches!(fault.targets, Targets::Leader { .. }) {
+            let message = "a scheduled fault cannot target the leader: its targets must be known before the run";
+            self.reject_chaos(key, message, "pick a number of nodes, or list them in `nodes`")
+        } else if !ends {
+            let help = format!("set a duration: `{} = \"2s\"`", parsed.kind.duration_key);
+            let message = "a scheduled fault needs a duration, because no step can heal it";
+            self.reject_chaos(key, message, &help)
+        } else {
+            Some(())
         }
     }
 
@@ -512,7 +377,7 @@ impl Checker<'_> {
         }
     }
 
-    fn reject_chaos(&mut self, at: &Range<usize>, message: &str, help: &str) {
-        let _: Option<()> = self.reject(code::CHAOS, at, message, "invalid chaos setting", help);
+    fn reject_chaos<T>(&mut self, at: &Span, message: &str, help: &str) -> Option<T> {
+        self.reject(code::CHAOS, at, message, "invalid chaos setting", help)
     }
 }

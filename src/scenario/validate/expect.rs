@@ -1,127 +1,43 @@
 //! Validates expectations: the condition, the nodes to check, and the time window.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{Action, Bounds, Condition, Expect, Ms, NodeName, RpcData, Window};
 
 use super::{Checker, RefKind, StepContext};
-use crate::diag::Problem;
-use crate::raw;
-use crate::raw::{At, Named, Selectors, Time};
-
-/// The condition keys of `expect`.
-const CONDITIONS: [&str; 12] = [
-    "height",
-    "progress",
-    "halt",
-    "recovery",
-    "lag",
-    "peers",
-    "version",
-    "validators",
-    "log",
-    "restarts",
-    "tx",
-    "balances",
-];
-
-/// The unvalidated time window of an expectation.
-struct WindowKeys<'a> {
-    within: Option<&'a At<Time>>,
-    duration: Option<&'a At<Time>>,
-    never: Option<&'a At<bool>>,
-}
+use crate::diag::{Problem, Span};
+use crate::raw::{self, At, Named, OptionalKey as _, Selectors, WindowKeys};
 
 /// Returns whether an expectation has `never = true`, so that it lasts until the end of the run.
 pub(super) fn is_never(expect: &raw::Expect) -> bool {
-    let never = |field: Option<&At<bool>>| field.is_some_and(|never| never.value);
-    let numbers = [&expect.lag, &expect.peers, &expect.restarts];
-    numbers
-        .into_iter()
-        .flatten()
-        .any(|numbers| never(numbers.never.as_ref()))
-        || expect
-            .height
-            .as_ref()
-            .is_some_and(|height| never(height.never.as_ref()))
-        || expect.version.as_ref().is_some_and(|is| never(is.never.as_ref()))
-        || expect.validators.as_ref().is_some_and(|set| never(set.never.as_ref()))
-        || expect.log.as_ref().is_some_and(|log| never(log.never.as_ref()))
+    let numbers = [&expect.lag, &expect.peers, &expect.restarts].into_iter().flatten();
+    let mut never = (numbers.map(|numbers| &numbers.window.never))
+        .chain(expect.height.iter().map(|height| &height.window.never))
+        .chain(expect.version.iter().map(|version| &version.window.never))
+        .chain(expect.validators.iter().map(|set| &set.window.never))
+        .chain(expect.log.iter().map(|log| &log.never));
+    never.any(|never| never.as_ref().is_some_and(|never| never.value))
 }
 
 impl Checker<'_> {
     pub(super) fn expect(&mut self, here: &StepContext, expect: &At<raw::Expect>) -> Option<Action> {
-        self.require_one_condition(expect)?;
-        let condition = expect.table.iter().find(|(key, _)| CONDITIONS.contains(&key.as_str()));
-        let raw::Expect {
-            height,
-            progress,
-            halt,
-            recovery,
-            lag,
-            peers,
-            version,
-            validators,
-            log,
-            restarts,
-            tx,
-            balances,
-            table: _,
-        } = &expect.value;
-        let expect = if let Some(height) = height {
-            self.height(here, height)
-        } else if let Some(progress) = progress {
-            self.progress(progress)
-        } else if let Some(halt) = halt {
-            self.halt(here, halt)
-        } else if let Some(recovery) = recovery {
-            self.recovery(here, recovery)
-        } else if let Some(lag) = lag {
-            self.expect_number(here, lag, Condition::Lag, true)
-        } else if let Some(peers) = peers {
-            self.require_query(RpcData::Peers, &peers.key)?;
-            self.expect_number(here, peers, Condition::Peers, true)
-        } else if let Some(version) = version {
-            self.require_query(RpcData::Version, &version.key)?;
-            self.expect_version(here, version)
-        } else if let Some(validators) = validators {
-            self.require_query(RpcData::Validators, &validators.key)?;
-            self.validators(here, validators)
-        } else if let Some(log) = log {
-            self.log(here, log)
-        } else if let Some(restarts) = restarts {
-            self.expect_number(here, restarts, Condition::Restarts, false)
-        } else if let Some(tx) = tx {
-            self.expect_tx(tx)
-        } else {
-            self.balances(balances.as_ref()?)
-        }?;
+        let (keyword, at) = self.condition_key(expect)?;
+        let expect = self.condition(here, keyword, expect)?;
         if expect.window == Window::Never && here.background {
-            let problem = Problem::new(
-                code::NO_EFFECT,
-                &here.key,
-                "a `never` expectation already runs in the background",
-            )
-            .label("`background` has no effect")
-            .help("remove `background`");
-            self.problems.push(problem);
+            let message = "a `never` expectation already runs in the background";
+            let help = "remove `background`";
+            self.report(code::NO_EFFECT, &here.key, message, "`background` has no effect", help);
         }
-        let at = condition.map_or(&here.key, |(_, at)| at);
+
         if let Some((message, help)) = self.detect_impossible(here, &expect) {
-            return self.reject(code::BOUNDS, at, message, "same result in every run", &help);
+            return self.reject(code::BOUNDS, at, message, "same result in every run", help);
         }
         if let Some((message, help)) = self.detect_vacuous(&expect) {
             // With `never`, a condition that always holds always fails.
             if expect.window == Window::Never {
-                return self.reject(
-                    code::BOUNDS,
-                    at,
-                    "this always fails: the forbidden condition holds in every run",
-                    "same result in every run",
-                    &help,
-                );
+                let message = "this always fails: the forbidden condition holds in every run";
+                return self.reject(code::BOUNDS, at, message, "same result in every run", help);
             }
             self.warn(
                 Problem::new(code::VACUOUS_EXPECTATION, at, message)
@@ -132,18 +48,64 @@ impl Checker<'_> {
         Some(Action::Expect(expect))
     }
 
-    fn require_one_condition(&mut self, expect: &At<raw::Expect>) -> Option<()> {
-        let conditions: Vec<&(String, Range<usize>)> = expect
-            .table
-            .iter()
-            .filter(|(key, _)| CONDITIONS.contains(&key.as_str()))
-            .collect();
-        let problem = match conditions.as_slice() {
-            [_] => return Some(()),
-            [] if !expect.table.is_empty() => return None,
+    /// Validates a condition. Its field is empty if it failed to parse.
+    fn condition(&mut self, here: &StepContext, keyword: &str, expect: &raw::Expect) -> Option<Expect> {
+        let queried = [
+            ("peers", RpcData::Peers),
+            ("version", RpcData::Version),
+            ("validators", RpcData::Validators),
+        ];
+        for (key, data) in queried {
+            if let [(_, at)] = expect.present.among(&[key])[..] {
+                self.require_query(data, at)?;
+            }
+        }
+        match keyword {
+            "height" => {
+                let raw = expect.height.as_ref()?;
+                let bounds = self.bounds(&raw.key, &raw.present, &raw.at_least, &raw.at_most);
+                self.on_nodes(here, bounds.map(Condition::Height), &raw.nodes, &raw.window)
+            }
+            "lag" => self.expect_number(here, expect.lag.as_ref()?, Condition::Lag),
+            "peers" => self.expect_number(here, expect.peers.as_ref()?, Condition::Peers),
+            "restarts" => self.expect_number(here, expect.restarts.as_ref()?, Condition::Restarts),
+            "version" => {
+                let raw = expect.version.as_ref()?;
+                let is = raw.is.as_ref().and_then(|is| self.non_empty_text(is));
+                self.on_nodes(here, is.map(|is| Condition::Version { is }), &raw.nodes, &raw.window)
+            }
+            "progress" => {
+                let raw = expect.progress.as_ref()?;
+                let blocks = self.number_in_range(&raw.blocks, "blocks", 1, 1_000_000);
+                self.within(blocks.map(|blocks| Condition::Progress { blocks }), &raw.within)
+            }
+            "tx" => {
+                let raw = expect.tx.as_ref()?;
+                let of = self.reference(&raw.of, RefKind::Tx);
+                self.within(of.map(|of| Condition::Tx { of }), &raw.within)
+            }
+            "balances" => {
+                let raw = expect.balances.as_ref()?;
+                let supported = self.require_balances(&raw.key);
+                self.within(supported.map(|()| Condition::Balances), &raw.within)
+            }
+            "halt" => self.halt(here, expect.halt.as_ref()?),
+            "recovery" => self.recovery(here, expect.recovery.as_ref()?),
+            "validators" => self.validators(here, expect.validators.as_ref()?),
+            "log" => self.log(here, expect.log.as_ref()?),
+            other => unreachable!("the condition `{other}` has no validator"),
+        }
+    }
+
+    /// Returns the key and span of the condition, and checks that there is exactly one.
+    fn condition_key<'e>(&mut self, expect: &'e At<raw::Expect>) -> Option<(&'static str, &'e Span)> {
+        let conditions = raw::keys_of::<raw::Expect>();
+        let problem = match expect.present.among(&conditions)[..] {
+            [one] => return Some(one),
+            [] if !expect.present.0.is_empty() => return None,
             [] => Problem::new(code::ONE_ACTION, &expect.key, "this `expect` has no condition")
                 .label("missing condition")
-                .help(format!("add one of: {}", CONDITIONS.join(", "))),
+                .help(format!("add one of: {}", conditions.join(", "))),
             [(first, first_at), (second, at), ..] => Problem::new(
                 code::ONE_ACTION,
                 at,
@@ -157,84 +119,58 @@ impl Checker<'_> {
         None
     }
 
-    fn height(&mut self, here: &StepContext, height: &At<raw::Height>) -> Option<Expect> {
-        let raw::Height {
-            at_least,
-            at_most,
-            nodes,
-            within,
-            r#for: duration,
-            never,
-            table: _,
-        } = &height.value;
-        let times = WindowKeys {
-            within: within.as_ref(),
-            duration: duration.as_ref(),
-            never: never.as_ref(),
+    /// Completes an expectation on nodes. Checks the other keys even if the condition is invalid (`None`).
+    fn on_nodes(
+        &mut self,
+        here: &StepContext,
+        condition: Option<Condition>,
+        nodes: &Option<At<Selectors>>,
+        window: &WindowKeys,
+    ) -> Option<Expect> {
+        let window = self.window(here, window);
+        let queries_nodes = !matches!(condition, None | Some(Condition::Log { .. } | Condition::Restarts(_)));
+        // A later step may bring a node back while this expectation is pending.
+        let is_pending = here.background || window == Some(Window::Never);
+        let nodes = match nodes {
+            Some(selectors) if queries_nodes && !is_pending => Some(self.select_running(selectors)?),
+            Some(selectors) => Some(self.select_started(selectors)?),
+            None => None,
         };
-        let bounds = self.bounds(height, &height.table, at_least.as_ref(), at_most.as_ref());
-        let window = self.window(here, &times);
-        let nodes = self.checked_nodes(here, nodes.as_ref(), window, true)?;
         Some(Expect {
-            condition: Condition::Height(bounds?),
-            nodes,
+            condition: condition?,
+            nodes: nodes.map(|nodes| self.names(&nodes)),
             window: window?,
         })
+    }
+
+    /// Completes an expectation that has only a timeout. Checks it even if the condition is invalid (`None`).
+    fn within(&mut self, condition: Option<Condition>, within: &Option<At<Ms>>) -> Option<Expect> {
+        let window = Window::Within(self.check_timeout(within)?);
+        Some(Expect {
+            condition: condition?,
+            nodes: None,
+            window,
+        })
+    }
+
+    /// Validates a reference to an earlier step, and returns its ID.
+    fn reference(&mut self, id: &Option<At<String>>, kind: RefKind) -> Option<String> {
+        let id = id.as_ref()?;
+        self.resolve_ref(id, kind).map(|_| id.value.clone())
     }
 
     fn expect_number(
         &mut self,
         here: &StepContext,
-        numbers: &At<raw::ExpectNumber>,
+        raw: &At<raw::ExpectNumber>,
         condition: fn(Bounds) -> Condition,
-        queries_node: bool,
     ) -> Option<Expect> {
-        let raw::ExpectNumber {
-            at_least,
-            at_most,
-            nodes,
-            within,
-            r#for: duration,
-            never,
-            table: _,
-        } = &numbers.value;
-        let times = WindowKeys {
-            within: within.as_ref(),
-            duration: duration.as_ref(),
-            never: never.as_ref(),
-        };
-        let bounds = self.bounds(numbers, &numbers.table, at_least.as_ref(), at_most.as_ref());
-        let window = self.window(here, &times);
-        let nodes = self.checked_nodes(here, nodes.as_ref(), window, queries_node)?;
-        Some(Expect {
-            condition: condition(bounds?),
-            nodes,
-            window: window?,
-        })
-    }
-
-    fn progress(&mut self, progress: &At<raw::Progress>) -> Option<Expect> {
-        let raw::Progress {
-            blocks,
-            within,
-            table: _,
-        } = &progress.value;
-        let blocks = self.number_in_range(blocks.as_ref(), "blocks", 1, 1_000_000);
-        let within = self.check_timeout(within.as_ref());
-        Some(Expect {
-            condition: Condition::Progress { blocks: blocks? },
-            nodes: None,
-            window: Window::Within(within?),
-        })
+        let bounds = self.bounds(&raw.key, &raw.present, &raw.at_least, &raw.at_most);
+        self.on_nodes(here, bounds.map(condition), &raw.nodes, &raw.window)
     }
 
     fn halt(&mut self, here: &StepContext, halt: &At<raw::Halt>) -> Option<Expect> {
-        let raw::Halt {
-            of,
-            r#for: duration,
-            table: _,
-        } = &halt.value;
-        let duration = self.positive_duration(duration.as_ref());
+        let duration = self.positive_duration(&halt.r#for);
         if let Some(time) = duration {
             self.advance_time(here, time);
             // A healthy chain may also produce no block in such a short time.
@@ -242,92 +178,36 @@ impl Checker<'_> {
             if self.nodes_known && self.plan.network.attach.is_none() && time.0 < 2 * block.0 {
                 let at = halt.value.r#for.as_ref().map_or(&halt.key, |duration| &duration.at);
                 let message = format!("{time} is too short to prove a halt: the block time is {block}");
-                let problem = Problem::new(code::BOUNDS, at, message)
-                    .label("less than two block times")
-                    .help(format!("set `for` to at least {}", Ms(2 * block.0)));
-                self.problems.push(problem);
+                let help = format!("set `for` to at least {}", Ms(2 * block.0));
+                self.report(code::BOUNDS, at, message, "less than two block times", help);
             }
         }
-        let of = of.as_ref()?;
-        self.resolve_ref(of, RefKind::HaltCause)?;
+        let of = self.reference(&halt.of, RefKind::HaltCause)?;
         Some(Expect {
-            condition: Condition::Halt { of: of.value.clone() },
+            condition: Condition::Halt { of },
             nodes: None,
             window: Window::For(duration?),
         })
     }
 
-    fn recovery(&mut self, here: &StepContext, recovery: &At<raw::Recovery>) -> Option<Expect> {
-        let raw::Recovery { of, within, table: _ } = &recovery.value;
-        let within = self.check_timeout(within.as_ref());
-        let of = of.as_ref()?;
-        self.resolve_ref(of, RefKind::Fault)?;
+    fn recovery(&mut self, here: &StepContext, recovery: &raw::Recovery) -> Option<Expect> {
+        let of = self.reference(&recovery.of, RefKind::Fault);
         if !here.background && !here.continue_on_failure {
             // The run only gets past this step once the fault's revert was verified.
-            for tracked in self
-                .timeline
-                .faults
-                .iter_mut()
-                .filter(|tracked| tracked.fault.id == of.value)
-            {
-                tracked.ended = true;
+            for tracked in &mut self.timeline.faults {
+                tracked.ended |= of.as_ref() == Some(&tracked.fault.id);
             }
         }
-        Some(Expect {
-            condition: Condition::Recovery { of: of.value.clone() },
-            nodes: None,
-            window: Window::Within(within?),
-        })
-    }
-
-    fn expect_version(&mut self, here: &StepContext, version: &At<raw::ExpectVersion>) -> Option<Expect> {
-        let raw::ExpectVersion {
-            is,
-            nodes,
-            within,
-            r#for: duration,
-            never,
-            table: _,
-        } = &version.value;
-        let times = WindowKeys {
-            within: within.as_ref(),
-            duration: duration.as_ref(),
-            never: never.as_ref(),
-        };
-        let window = self.window(here, &times);
-        let nodes = self.checked_nodes(here, nodes.as_ref(), window, true)?;
-        let is = self.non_empty_text(is.as_ref()?)?;
-        Some(Expect {
-            condition: Condition::Version { is },
-            nodes,
-            window: window?,
-        })
+        self.within(of.map(|of| Condition::Recovery { of }), &recovery.within)
     }
 
     fn validators(&mut self, here: &StepContext, validators: &At<raw::Validators>) -> Option<Expect> {
-        let raw::Validators {
-            count,
-            powers,
-            nodes,
-            within,
-            r#for: duration,
-            never,
-            table: keys,
-        } = &validators.value;
-        let times = WindowKeys {
-            within: within.as_ref(),
-            duration: duration.as_ref(),
-            never: never.as_ref(),
-        };
-        if !keys.iter().any(|(key, _)| key == "count" || key == "powers") {
-            let problem = Problem::new(
-                code::BOUNDS,
-                &validators.key,
-                "`validators` requires `count` or `powers`",
-            )
-            .label("missing `count` or `powers`")
-            .help("write `validators = { count = 4 }` or `validators = { powers = { validator-0 = 10 } }`");
-            self.problems.push(problem);
+        let (count, powers) = (&validators.count, &validators.powers);
+        if !validators.present.has_any(&["count", "powers"]) {
+            let message = "`validators` requires `count` or `powers`";
+            let help = "write `validators = { count = 4 }` or `validators = { powers = { validator-0 = 10 } }`";
+            let label = "missing `count` or `powers`";
+            self.report(code::BOUNDS, &validators.key, message, label, help);
         }
         let most = self.plan.network.nodes.len().max(1) as u64;
         let counted = match count {
@@ -336,34 +216,23 @@ impl Checker<'_> {
         };
         if let Some(powers) = powers {
             let help = "check the number of validators with `count` instead";
-            if !self.reject_if_attached(
-                &powers.key,
-                "cannot check `powers`: the keys of attached pods are unknown",
-                help,
-            ) {
-                self.require_known_keys(&powers.key)?;
-            }
+            let message = "cannot check `powers`: the keys of attached pods are unknown";
+            self.forbid_attached(&powers.key, message, help)?;
+            self.require_known_keys(&powers.key)?;
         }
         if let Some(powers) = powers
             && powers.value.0.is_empty()
             && count.is_none()
         {
-            let problem = Problem::new(code::BOUNDS, &powers.key, "this can never fail: `powers` is empty")
-                .label("no validators listed")
-                .help("list validators, as in `powers = { validator-0 = 10 }`, or set `count`");
-            self.problems.push(problem);
+            let message = "this can never fail: `powers` is empty";
+            let help = "list validators, as in `powers = { validator-0 = 10 }`, or set `count`";
+            self.report(code::BOUNDS, &powers.key, message, "no validators listed", help);
         }
         let powers = self.named_powers(powers.as_ref());
-        let window = self.window(here, &times);
-        let nodes = self.checked_nodes(here, nodes.as_ref(), window, true)?;
-        Some(Expect {
-            condition: Condition::Validators {
-                count: counted?,
-                powers: powers?,
-            },
-            nodes,
-            window: window?,
-        })
+        let condition = counted
+            .zip(powers)
+            .map(|(count, powers)| Condition::Validators { count, powers });
+        self.on_nodes(here, condition, &validators.nodes, &validators.window)
     }
 
     fn named_powers(&mut self, powers: Option<&At<Named<u64>>>) -> Option<BTreeMap<NodeName, u64>> {
@@ -377,154 +246,77 @@ impl Checker<'_> {
     }
 
     fn log(&mut self, here: &StepContext, log: &At<raw::Log>) -> Option<Expect> {
-        let raw::Log {
-            contains,
-            nodes,
-            within,
-            never,
-            table: keys,
-        } = &log.value;
-        let times = WindowKeys {
-            within: within.as_ref(),
-            duration: None,
-            never: never.as_ref(),
+        if !log.present.has_any(&["within", "never"]) {
+            let message = "`log` requires `within` or `never`";
+            let help = "add `within = \"10s\"`, or `never = true` if the line must not appear";
+            self.report(code::WINDOW, &log.key, message, "missing `within` or `never`", help);
+        }
+        let window = WindowKeys {
+            within: log.within.clone(),
+            never: log.never.clone(),
+            ..WindowKeys::default()
         };
-        if !keys.iter().any(|(key, _)| key == "within" || key == "never") {
-            let problem = Problem::new(code::WINDOW, &log.key, "`log` requires `within` or `never`")
-                .label("missing `within` or `never`")
-                .help("add `within = \"10s\"`, or `never = true` if the line must not appear");
-            self.problems.push(problem);
-        }
-        let window = self.window(here, &times);
-        let nodes = self.checked_nodes(here, nodes.as_ref(), window, false)?;
-        let contains = self.non_empty_text(contains.as_ref()?)?;
-        Some(Expect {
-            condition: Condition::Log { contains },
-            nodes,
-            window: window?,
-        })
+        let contains = log.contains.as_ref().and_then(|text| self.non_empty_text(text));
+        self.on_nodes(
+            here,
+            contains.map(|contains| Condition::Log { contains }),
+            &log.nodes,
+            &window,
+        )
     }
 
-    fn expect_tx(&mut self, tx: &At<raw::ExpectTx>) -> Option<Expect> {
-        let raw::ExpectTx { of, within, table: _ } = &tx.value;
-        let within = self.check_timeout(within.as_ref());
-        let of = of.as_ref()?;
-        self.resolve_ref(of, RefKind::Tx)?;
-        Some(Expect {
-            condition: Condition::Tx { of: of.value.clone() },
-            nodes: None,
-            window: Window::Within(within?),
-        })
-    }
-
-    fn balances(&mut self, balances: &At<raw::Balances>) -> Option<Expect> {
-        let within = self.check_timeout(balances.value.within.as_ref());
-        let (at, help) = (
-            &balances.key,
-            "remove this expectation; use `expect.tx` to check individual transactions",
-        );
-        if self.reject_if_attached(
-            at,
-            "cannot check balances: the accounts of an attached network are unknown",
-            help,
-        ) {
-            return None;
-        }
-        let queries = self.adapter?.capabilities().balances;
+    /// Checks that every node can report account balances.
+    fn require_balances(&mut self, at: &Span) -> Option<()> {
+        let help = "remove this expectation; use `expect.tx` to check individual transactions";
+        let message = "cannot check balances: the accounts of an attached network are unknown";
+        self.forbid_attached(at, message, help)?;
+        let queries = self.chain?.capabilities().balances;
         // A version without `reported_version` is assumed to be recent enough.
-        let reported_version = |version: &String| {
-            self.plan
-                .versions
-                .get(version)
-                .and_then(|known| known.reported_version.clone())
-        };
+        let reported_version = |version: &String| self.plan.versions.get(version)?.reported_version.clone();
         let reported = self
             .node_versions
             .iter()
-            .map(|version| reported_version(version).unwrap_or_default());
+            .map(reported_version)
+            .map(Option::unwrap_or_default);
         let support = reported.map(|version| (queries.map(|queries| queries.reports_balances(&version)), version));
         match support.into_iter().find(|(supported, _)| *supported != Some(true)) {
-            None => {}
-            Some((None, _)) => {
-                let message = "this chain has no account balances";
-                return self.reject(code::UNSUPPORTED, at, message, "not supported on this chain", help);
-            }
+            None => Some(()),
+            Some((None, _)) => self.reject_on_chain(at, "this chain has no account balances", help),
             Some((Some(_), version)) => {
                 let message = format!("version {version} does not report account balances");
                 let help = "use a later version, or upgrade the nodes before this step";
-                return self.reject(code::UNSUPPORTED, at, message, "not available over RPC", help);
+                self.reject(code::UNSUPPORTED, at, message, "not available over RPC", help)
             }
         }
-        Some(Expect {
-            condition: Condition::Balances,
-            nodes: None,
-            window: Window::Within(within?),
-        })
     }
 
     fn non_empty_text(&mut self, text: &At<String>) -> Option<String> {
         if text.trim().is_empty() {
-            let problem = Problem::new(code::BOUNDS, &text.at, "the expected text must not be empty")
-                .label("empty")
-                .help("specify the text to match");
-            self.problems.push(problem);
-            return None;
+            let message = "the expected text must not be empty";
+            return self.reject(code::BOUNDS, &text.at, message, "empty", "specify the text to match");
         }
         Some(text.value.clone())
     }
 
-    /// Resolves the nodes to check. `Some(None)` means the nodes that have no active fault at evaluation time.
-    #[expect(
-        clippy::option_option,
-        reason = "outer: whether a problem was reported; inner: the optional value in the plan"
-    )]
-    fn checked_nodes(
+    fn bounds(
         &mut self,
-        here: &StepContext,
-        nodes: Option<&At<Selectors>>,
-        window: Option<Window>,
-        queries_node: bool,
-    ) -> Option<Option<Vec<NodeName>>> {
-        let Some(selectors) = nodes else {
-            return Some(None);
-        };
-        let nodes = self.select(selectors)?;
-        if !self.require_started(&nodes, selectors) {
-            return None;
-        }
-        // A later step may bring a node back while this expectation is pending.
-        let later = here.background || window == Some(Window::Never);
-        if queries_node && !later {
-            self.require_up(&nodes, selectors, true)?;
-        }
-        Some(Some(self.names(&nodes)))
-    }
-
-    fn bounds<T>(
-        &mut self,
-        table: &At<T>,
-        keys: &[(String, Range<usize>)],
-        at_least: Option<&At<u64>>,
-        at_most: Option<&At<u64>>,
+        table: &Span,
+        keys: &raw::PresentKeys,
+        at_least: &Option<At<u64>>,
+        at_most: &Option<At<u64>>,
     ) -> Option<Bounds> {
+        let (at_least, at_most) = (at_least.as_ref(), at_most.as_ref());
         let example = "write `at_least = 5`, `at_most = 10`, or both";
         let problem = match (at_least, at_most) {
             // The parse error in the bound has already been reported.
-            (None, None) if keys.iter().any(|(key, _)| key == "at_least" || key == "at_most") => return None,
-            (None, None) => Problem::new(
-                code::BOUNDS,
-                &table.key,
-                "this expectation requires `at_least` or `at_most`",
-            )
-            .label("missing `at_least` or `at_most`")
-            .help(example),
+            (None, None) if keys.has_any(&["at_least", "at_most"]) => return None,
+            (None, None) => Problem::new(code::BOUNDS, table, "this expectation requires `at_least` or `at_most`")
+                .label("missing `at_least` or `at_most`")
+                .help(example),
             (Some(least), Some(most)) if least.value > most.value => Problem::new(
                 code::BOUNDS,
                 &most.at,
-                format!(
-                    "`at_least` ({}) is greater than `at_most` ({})",
-                    least.value, most.value
-                ),
+                format!("`at_least` ({least}) is greater than `at_most` ({most})"),
             )
             .label("less than `at_least`")
             .related(&least.at, "lower bound set here")
@@ -548,29 +340,16 @@ impl Checker<'_> {
     }
 
     /// Validates an expectation's time window.
-    fn window(&mut self, here: &StepContext, times: &WindowKeys<'_>) -> Option<Window> {
-        let WindowKeys {
-            within,
-            duration,
-            never,
-        } = times;
+    fn window(&mut self, here: &StepContext, keys: &WindowKeys) -> Option<Window> {
+        let (within, duration, never) = (&keys.within, &keys.r#for, &keys.never);
         if let Some(never) = never
             && !never.value
         {
-            let problem = Problem::new(code::NO_EFFECT, &never.key, "`never = false` has no effect")
-                .label("no effect")
-                .help("remove `never`");
-            self.problems.push(problem);
-            return None;
+            let message = "`never = false` has no effect";
+            return self.reject(code::NO_EFFECT, &never.key, message, "no effect", "remove `never`");
         }
-        let given: Vec<&Range<usize>> = [
-            within.map(|time| &time.key),
-            duration.map(|time| &time.key),
-            never.map(|never| &never.key),
-        ]
-        .into_iter()
-        .flatten()
-        .collect();
+        let given = [within.key_span(), duration.key_span(), never.key_span()];
+        let given: Vec<&Span> = given.into_iter().flatten().collect();
         if let [first, second, ..] = given.as_slice() {
             let problem = Problem::new(
                 code::WINDOW,

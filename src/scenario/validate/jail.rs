@@ -1,83 +1,71 @@
 //! Validates jailing for downtime, and unjailing.
 
-use std::ops::Range;
-
 use trialnet_model::Action;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
 
 use super::{Checker, StepContext};
-use crate::raw;
-use crate::raw::{At, Selectors};
+use crate::diag::Span;
+use crate::raw::{self, At, Selectors};
 
 impl Checker<'_> {
-    /// Validates the `jailed` key of a `validators` step, or `unjail` if `out` is set.
+    /// Validates the `jailed` or the `unjail` key of a `validators` step.
     pub(super) fn jail(
         &mut self,
         here: &StepContext,
         membership: &raw::Membership,
         selectors: &At<Selectors>,
-        out: bool,
+        unjail: bool,
     ) -> Option<Action> {
-        let keys = membership.table.iter();
-        let keyword = if out { "unjail" } else { "jailed" };
-        if let Some((other, at)) = keys.clone().find(|(key, _)| key != keyword && key != "within") {
+        let keyword = if unjail { "unjail" } else { "jailed" };
+        if let Some((other, at)) = membership.present.other_than(&[keyword, "within"]) {
             let message = format!("`{keyword}` cannot be combined with `{other}`, only with `within`");
             let help = "use a separate step for each change";
             return self.reject(code::VALIDATORS, at, message, "conflicting key", help);
         }
-        let jailing = self.adapter?.capabilities().jailing;
+        let jailing = self.chain?.capabilities().jailing;
         if !jailing.is_some_and(|jailing| jailing.has_fast_jailing(&self.plan.network)) {
             let message = "this chain does not jail validators soon enough to wait for it";
             let help = "on a Cosmos SDK chain, shorten the signing window: set \
                  `\"genesis.app_state.slashing.params.signed_blocks_window\" = \"10\"` under [network.config]";
-            return self.reject(
-                code::UNSUPPORTED,
-                &selectors.key,
-                message,
-                "jailing is not available",
-                help,
-            );
+            let label = "jailing is not available";
+            return self.reject(code::UNSUPPORTED, &selectors.key, message, label, help);
         }
         let settings = ["downtime_jail_duration", "slash_fraction_downtime"];
         let own = |key: &&String| settings.iter().any(|setting| key.ends_with(setting));
-        if let Some(key) = self.plan.network.config.keys().find(own).cloned().filter(|_| out) {
+        if let Some(key) = self.plan.network.config.keys().find(own).cloned().filter(|_| unjail) {
             let message = format!(
                 "`unjail` cannot be used with `{key}`: the release time and the resulting voting power would be \
                      unknown"
             );
             let help = "remove that key from [network.config]; validators can then unjail immediately, with their full \
                  voting power";
-            return self.reject(
-                code::VALIDATORS,
-                &selectors.key,
-                &message,
-                "conflicts with `[network.config]`",
-                help,
-            );
+            let label = "conflicts with `[network.config]`";
+            return self.reject(code::VALIDATORS, &selectors.key, message, label, help);
         }
-        let within = match &membership.within {
-            Some(_) => self.check_timeout(membership.within.as_ref()),
-            None => Some(self.plan.timeouts.start),
-        };
+        let within = self.timeout_or_start(&membership.within);
         let nodes = self.select(selectors)?;
         let mut changes = Vec::new();
         for node in nodes {
-            let power = if out {
+            let power = if unjail {
                 self.unjail_node(node, selectors)?
             } else {
                 self.jail_node(node, selectors)?
             };
             self.powers[node] = power;
             changes.push(PowerChange {
-                validator: self.plan.network.nodes[node].name.clone(),
+                validator: self.name(node),
                 power,
             });
         }
         let through = self.recipients(None, &here.key)?;
         Some(Action::Membership(Membership {
             id: here.id.clone(),
-            by: if out { ChangeMethod::Unjail } else { ChangeMethod::Jail },
+            by: if unjail {
+                ChangeMethod::Unjail
+            } else {
+                ChangeMethod::Jail
+            },
             changes,
             through: self.names(&through),
             within: within?,
@@ -86,7 +74,7 @@ impl Checker<'_> {
 
     /// Records a validator as jailed and returns its new power, 0. A fault must keep it from signing.
     fn jail_node(&mut self, node: usize, selectors: &At<Selectors>) -> Option<u64> {
-        let name = self.plan.network.nodes[node].name.clone();
+        let name = self.name(node);
         let power = self.powers[node];
         let (message, label, help) = if power == 0 {
             (
@@ -112,7 +100,7 @@ impl Checker<'_> {
 
     /// Records a validator as unjailed and returns its previous power. It must be online, or it would be jailed again.
     fn unjail_node(&mut self, node: usize, selectors: &At<Selectors>) -> Option<u64> {
-        self.require_up(&[node].into(), selectors, true)?;
+        self.require_up(&[node].into(), &selectors.at, true)?;
         if let Some(power) = self.jailed.get(&node).copied() {
             if self.timeline.is_impaired_until_healed(node) {
                 let message = format!(
@@ -120,7 +108,7 @@ impl Checker<'_> {
                     self.plan.network.nodes[node].name
                 );
                 let help = "heal its fault first";
-                return self.reject(code::VALIDATORS, &selectors.at, &message, "still offline", help);
+                return self.reject(code::VALIDATORS, &selectors.at, message, "still offline", help);
             }
             self.jailed.remove(&node);
             return Some(power);
@@ -134,13 +122,13 @@ impl Checker<'_> {
     }
 
     /// Reports a problem if the validator is jailed, because a power change would have no effect.
-    pub(super) fn require_not_jailed(&mut self, node: usize, at: &Range<usize>) -> Option<()> {
+    pub(super) fn require_not_jailed(&mut self, node: usize, at: &Span) -> Option<()> {
         if !self.jailed.contains_key(&node) {
             return Some(());
         }
-        let name = self.plan.network.nodes[node].name.clone();
+        let name = self.name(node);
         let message = format!("`{name}` is jailed at this step, so it has no voting power regardless of its stake");
         let help = format!("unjail it first: `validators = {{ unjail = [\"{name}\"] }}`");
-        self.reject(code::VALIDATORS, at, message, "still jailed", &help)
+        self.reject(code::VALIDATORS, at, message, "still jailed", help)
     }
 }

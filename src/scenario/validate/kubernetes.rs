@@ -4,76 +4,60 @@ use std::collections::BTreeMap;
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{
-    Action, Attach, AttachGroup, LinkFaults, MAX_API_OUTAGE, Ms, ObserveFrom, PullSecret, Resources, labels,
+    Action, Attach, AttachGroup, Kubernetes, LinkFaults, MAX_API_OUTAGE, Ms, ObserveFrom, PullSecret, Resources, labels,
 };
 
 use super::{Checker, StepContext};
-use crate::diag::Problem;
-use crate::raw;
-use crate::raw::{At, Named, Time};
+use crate::diag::Span;
+use crate::raw::{self, At, Named, OptionalKey as _};
 
 impl Checker<'_> {
     pub(super) fn kubernetes(&mut self, raw: &raw::Scenario) {
         let Some(table) = raw.backend.as_ref().and_then(|backend| backend.kubernetes.as_ref()) else {
             return;
         };
-        let raw::Kubernetes {
-            provider,
-            context,
-            cluster,
-            node_image,
-            storage_class,
-            storage,
-            pull_policy,
-            agent_image,
-            pull_secrets,
-            quota,
-            link_faults,
-            table: _,
-        } = &table.value;
-        for text in [context, cluster, node_image, agent_image].into_iter().flatten() {
+        for text in [&table.context, &table.cluster, &table.node_image, &table.agent_image]
+            .into_iter()
+            .flatten()
+        {
             self.require_non_empty(text);
         }
-        if let Some(name) = storage_class {
+        if let Some(name) = &table.storage_class {
             self.check_object_name(name, 253);
         }
-        let pull_secrets = self.pull_secrets(pull_secrets.as_ref().map_or(&[], |list| list.as_slice()));
-        let storage = storage.as_ref().and_then(|size| {
-            self.check_quantity(size, "`storage`", MEBI, "1Mi")?;
-            Some(size.value.clone())
-        });
-        let quota = quota.as_ref().map(|quota| self.quota(quota)).unwrap_or_default();
-        let text = |text: &Option<At<String>>| text.as_ref().map(|text| text.value.clone());
-        let kubernetes = &mut self.plan.kubernetes;
-        kubernetes.provider = provider.as_ref().map(|provider| provider.0);
-        kubernetes.context = text(context);
-        kubernetes.cluster = text(cluster);
-        kubernetes.node_image = text(node_image);
-        kubernetes.storage_class = text(storage_class);
-        kubernetes.storage = storage;
-        kubernetes.pull_policy = pull_policy.as_ref().map(|policy| policy.0);
-        kubernetes.agent_image = text(agent_image);
-        kubernetes.pull_secrets = pull_secrets;
-        kubernetes.quota = quota;
-        if let Some(method) = link_faults {
+        let storage = table
+            .storage
+            .as_ref()
+            .filter(|size| self.check_quantity(size, "`storage`", MEBI, "1Mi").is_some());
+        self.plan.kubernetes = Kubernetes {
+            provider: table.provider.value(),
+            context: table.context.value(),
+            cluster: table.cluster.value(),
+            node_image: table.node_image.value(),
+            storage_class: table.storage_class.value(),
+            storage: storage.map(|size| size.value.clone()),
+            pull_policy: table.pull_policy.value(),
+            agent_image: table.agent_image.value(),
+            pull_secrets: self.pull_secrets(table.pull_secrets.as_ref().map_or(&[], |list| list.as_slice())),
+            quota: self.quota(table.quota.as_ref()),
+            ..Kubernetes::default()
+        };
+        if let Some(method) = &table.link_faults {
             let attached = raw.network.as_ref().is_some_and(|network| network.attach.is_some());
             self.link_faults(method, attached);
         }
     }
 
-    fn link_faults(&mut self, method: &At<raw::LinkFaults>, attached: bool) {
-        match method.0 {
-            LinkFaults::Packets if self.options.capabilities.unsupported.contains_key("packet-links") => {
-                self.report_unsupported_as("packet-links", "link_faults = \"packets\"", &method.at);
-            }
-            LinkFaults::Proxies if attached => self.reject_setting(
-                &method.at,
-                "attached pods have no link proxies".to_owned(),
-                "not with `attach`",
-                "remove `link_faults`: link faults on attached pods always act on packets",
-            ),
-            method => self.plan.kubernetes.link_faults = method,
+    fn link_faults(&mut self, method: &At<LinkFaults>, attached: bool) -> Option<()> {
+        if method.value == LinkFaults::Packets {
+            self.require_capability("packet-links", "link_faults = \"packets\"", &method.at)?;
+        } else if attached {
+            let help = "remove `link_faults`: link faults on attached pods always act on packets";
+            let message = "attached pods have no link proxies";
+            return self.reject(code::KUBERNETES, &method.at, message, "not with `attach`", help);
         }
+        self.plan.kubernetes.link_faults = method.value;
+        Some(())
     }
 
     /// Validates `[observe]`. Call it after the network is validated.
@@ -81,35 +65,23 @@ impl Checker<'_> {
         let Some(from) = raw.observe.as_ref().and_then(|observe| observe.from.as_ref()) else {
             return;
         };
-        self.plan.kubernetes.observe = from.0;
-        if from.0 != ObserveFrom::Cluster {
-            return;
-        }
-        if self.options.capabilities.unsupported.contains_key("observe-cluster") {
-            self.report_unsupported_as("observe-cluster", "observe.from = \"cluster\"", &from.at);
-        } else {
+        self.plan.kubernetes.observe = from.value;
+        if from.value == ObserveFrom::Cluster
+            && self
+                .require_capability("observe-cluster", "observe.from = \"cluster\"", &from.at)
+                .is_some()
+        {
             let message = "an in-cluster observer would create a pod in a namespace that trialnet does not own";
-            self.reject_if_attached(
-                &from.at,
-                message,
-                "use `from = \"host\"`, which leaves the namespace unchanged",
-            );
+            let help = "use `from = \"host\"`, which leaves the namespace unchanged";
+            self.forbid_attached(&from.at, message, help);
         }
     }
 
-    pub(super) fn api_outage(&mut self, here: &StepContext, time: &At<Time>) -> Option<Action> {
-        if self.options.capabilities.unsupported.contains_key("kube-nodes") {
-            self.report_unsupported_as("kube-nodes", "api_outage", &here.key);
-            return None;
-        }
+    pub(super) fn api_outage(&mut self, here: &StepContext, time: &At<Ms>) -> Option<Action> {
+        self.require_capability("kube-nodes", "api_outage", &here.key)?;
         let message = "`api_outage` requires an in-cluster observer, which is not available with `attach`";
-        if self.reject_if_attached(
-            &here.key,
-            message,
-            "remove `attach`, so that trialnet creates the nodes",
-        ) {
-            return None;
-        }
+        let help = "remove `attach`, so that trialnet creates the nodes";
+        self.forbid_attached(&here.key, message, help)?;
         let duration = self.duration_in_range(Some(time), Ms::secs(2), MAX_API_OUTAGE)?;
         let conflict = if self.plan.kubernetes.observe != ObserveFrom::Cluster {
             let help = "add `from = \"cluster\"` under [observe]";
@@ -118,10 +90,10 @@ impl Checker<'_> {
                     .to_owned(),
                 help,
             ))
-        } else if let Some(on) = self.timeline.active_faults().next() {
+        } else if let Some(tracked) = self.timeline.active_faults().next() {
             let message = format!(
                 "fault `{}` may be active, and cannot be maintained during an API outage",
-                on.fault.id
+                tracked.fault.id
             );
             Some((message, "heal it first"))
         } else {
@@ -147,20 +119,14 @@ impl Checker<'_> {
             let secret = PullSecret::of(text);
             // Leave room for the prefix that is added to the copy's name.
             if !is_object_name(&secret.namespace, 63) || !is_object_name(&secret.name, 240) {
-                self.reject_setting(
-                    &text.at,
-                    format!("invalid Secret name \"{}\"", text.value),
-                    "invalid name",
-                    "write \"namespace/name\", or \"name\" for the `default` namespace, using lower-case letters, \
-                     digits and dashes",
-                );
+                let message = format!("invalid Secret name \"{text}\"");
+                let help = "write \"namespace/name\", or \"name\" for the `default` namespace, using lower-case \
+                            letters, digits and dashes";
+                self.report(code::KUBERNETES, &text.at, message, "invalid name", help);
             } else if let Some(other) = secrets.iter().find(|other| other.name == secret.name) {
-                self.reject_setting(
-                    &text.at,
-                    format!("{secret} and {other} would have the same name in the run's namespace"),
-                    "duplicate name",
-                    "copy one of them under another name",
-                );
+                let message = format!("{secret} and {other} would have the same name in the run's namespace");
+                let help = "copy one of them under another name";
+                self.report(code::KUBERNETES, &text.at, message, "duplicate name", help);
             } else {
                 secrets.push(secret);
             }
@@ -168,23 +134,17 @@ impl Checker<'_> {
         secrets
     }
 
-    fn quota(&mut self, quota: &At<Named<String>>) -> BTreeMap<String, String> {
-        for (name, amount) in &quota.0 {
+    fn quota(&mut self, quota: Option<&At<Named<String>>>) -> BTreeMap<String, String> {
+        for (name, amount) in quota.into_iter().flat_map(|quota| &quota.0) {
             let plain = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
             if name.is_empty() || !name.chars().all(plain) {
-                self.reject_setting(
-                    &name.at,
-                    format!("invalid quota resource name \"{}\"", name.value),
-                    "invalid name",
-                    "use a Kubernetes resource name, for example `requests.cpu`, `limits.memory` or `pods`",
-                );
+                let message = format!("invalid quota resource name \"{name}\"");
+                let help = "use a Kubernetes resource name, for example `requests.cpu`, `limits.memory` or `pods`";
+                self.report(code::KUBERNETES, &name.at, message, "invalid name", help);
             }
-            self.check_quantity(amount, &format!("`{}`", name.value), 0.0, "0");
+            self.check_quantity(amount, &format!("`{name}`"), 0.0, "0");
         }
-        let entries = quota.0.iter();
-        entries
-            .map(|(name, amount)| (name.value.clone(), amount.value.clone()))
-            .collect()
+        Named::to_map(quota)
     }
 
     /// Validates a group's resource requests and limits.
@@ -192,17 +152,11 @@ impl Checker<'_> {
         let Some(resources) = resources else {
             return Resources::default();
         };
-        let raw::Resources {
-            cpu,
-            memory,
-            cpu_limit,
-            memory_limit,
-            table: _,
-        } = &resources.value;
+
         // The minimums are Kubernetes' CPU precision and the least memory in which a container can start.
         for (request, limit, name, least, shown) in [
-            (cpu, cpu_limit, "cpu", 0.001, "1m"),
-            (memory, memory_limit, "memory", 4.0 * MEBI, "4Mi"),
+            (&resources.cpu, &resources.cpu_limit, "cpu", 0.001, "1m"),
+            (&resources.memory, &resources.memory_limit, "memory", 4.0 * MEBI, "4Mi"),
         ] {
             let requested = request
                 .as_ref()
@@ -213,58 +167,49 @@ impl Checker<'_> {
             if let (Some(requested), Some(most), Some(at)) = (requested, most, request)
                 && requested > most
             {
-                self.reject_setting(
-                    &at.at,
-                    format!("`{name}` is greater than `{name}_limit`"),
-                    "exceeds the limit",
-                    "lower the request, or raise the limit",
-                );
+                let message = format!("`{name}` is greater than `{name}_limit`");
+                let help = "lower the request, or raise the limit";
+                self.report(code::KUBERNETES, &at.at, message, "exceeds the limit", help);
             }
         }
-        let text = |text: &Option<At<String>>| text.as_ref().map(|text| text.value.clone());
+
         Resources {
-            cpu: text(cpu),
-            memory: text(memory),
-            cpu_limit: text(cpu_limit),
-            memory_limit: text(memory_limit),
+            cpu: resources.cpu.value(),
+            memory: resources.memory.value(),
+            cpu_limit: resources.cpu_limit.value(),
+            memory_limit: resources.memory_limit.value(),
         }
     }
 
     /// Validates `attach`, which selects existing pods.
     pub(super) fn attach(&mut self, attach: &At<raw::Attach>) -> Option<Attach> {
-        let raw::Attach {
-            namespace,
-            selector,
-            rpc_port,
-            table: _,
-        } = &attach.value;
-        self.require_capability("attach", &attach.key)?;
-        if let Some(namespace) = namespace {
+        self.require_capability("attach", "attach", &attach.key)?;
+        if let Some(namespace) = &attach.namespace {
             self.check_object_name(namespace, 63);
         }
-        if let Some(selector) = selector {
+        if let Some(selector) = &attach.selector {
             self.label_selector(selector);
         }
-        let rpc_port = match rpc_port {
-            Some(_) => Some(u16::try_from(self.number_in_range(rpc_port.as_ref(), "rpc_port", 1, 65_535)?).ok()?),
+        let rpc_port = match &attach.rpc_port {
+            Some(port) => Some(u16::try_from(self.number_in_range(port, "rpc_port", 1, 65_535)?).ok()?),
             None => None,
         };
         Some(Attach {
-            namespace: namespace.as_ref()?.value.clone(),
-            selector: selector.as_ref().map(|text| text.value.clone()).unwrap_or_default(),
+            namespace: attach.namespace.value()?,
+            selector: attach.selector.value().unwrap_or_default(),
             rpc_port,
             parts: Vec::new(),
         })
     }
 
     fn label_selector(&mut self, text: &At<String>) {
-        let wrong = match labels::parse(text) {
+        let message = match labels::parse(text) {
             Ok(_) if !text.trim().is_empty() => return,
             Ok(_) => "the label selector must not be empty".to_owned(),
-            Err(wrong) => wrong,
+            Err(error) => error.to_string(),
         };
         let help = "use Kubernetes label selector syntax, for example \"app=node,tier!=seed\"";
-        self.reject_setting(&text.at, wrong, "invalid label selector", help);
+        self.report(code::KUBERNETES, &text.at, message, "invalid label selector", help);
     }
 
     /// Validates the groups' pod selectors. Either every group has one, or none does and `attach.selector` is set.
@@ -274,7 +219,7 @@ impl Checker<'_> {
             for text in groups.0.iter().filter_map(|(_, group)| selector(group)) {
                 let message = "`selector` requires `attach`, because it selects existing pods".to_owned();
                 let help = "remove `selector`, or add `attach = { namespace = \"chain\" }`";
-                self.reject_setting(&text.key, message, "no effect without `attach`", help);
+                self.report(code::KUBERNETES, &text.key, message, "no effect without `attach`", help);
             }
             return;
         };
@@ -284,10 +229,10 @@ impl Checker<'_> {
             match selector(group) {
                 Some(text) => {
                     self.label_selector(&text);
-                    let of_it = self.plan.network.nodes.iter().filter(|node| node.group == name.value);
+                    let members = self.plan.network.nodes.iter().filter(|node| node.group == name.value);
                     parts.push(AttachGroup {
                         selector: text.value,
-                        nodes: of_it.map(|node| node.name.clone()).collect(),
+                        nodes: members.map(|node| node.name.clone()).collect(),
                     });
                 }
                 None => without = without.or(Some(name)),
@@ -295,14 +240,14 @@ impl Checker<'_> {
         }
         match without {
             Some(name) if !parts.is_empty() => {
-                let message = format!("group `{}` has no `selector`, but other groups do", name.value);
+                let message = format!("group `{name}` has no `selector`, but other groups do");
                 let help = "set `selector` on every group, or on none to assign the pods by name";
-                self.reject_setting(&name.at, message, "missing `selector`", help);
+                self.report(code::KUBERNETES, &name.at, message, "missing `selector`", help);
             }
-            Some(_) if attach.selector.is_none() && !attach.table.iter().any(|(key, _)| key == "selector") => {
+            Some(_) if !attach.present.has("selector") => {
                 let message = "`attach` requires a `selector`".to_owned();
                 let help = "add `selector = \"app=node\"`, or set one on every group";
-                self.reject_setting(&attach.key, message, "missing `selector`", help);
+                self.report(code::KUBERNETES, &attach.key, message, "missing `selector`", help);
             }
             _ => {}
         }
@@ -311,52 +256,45 @@ impl Checker<'_> {
         }
     }
 
-    /// Reports a feature as unsupported if the network uses attached pods. Returns whether it reported a problem.
-    pub(crate) fn reject_if_attached(&mut self, at: &std::ops::Range<usize>, message: &str, help: &str) -> bool {
-        if self.plan.network.attach.is_none() {
-            return false;
+    /// Rejects a feature if the network uses attached pods.
+    pub(crate) fn forbid_attached(&mut self, at: &Span, message: &str, help: &str) -> Option<()> {
+        match self.plan.network.attach {
+            Some(_) => self.reject(code::ATTACH, at, message, "not supported with `attach`", help),
+            None => Some(()),
         }
-        let problem = Problem::new(code::ATTACH, at, message)
-            .label("not supported with `attach`")
-            .help(help);
-        self.problems.push(problem);
-        true
     }
 
     fn require_non_empty(&mut self, text: &At<String>) {
         if text.trim().is_empty() {
             let help = "remove the key to use the default";
-            self.reject_setting(&text.at, "this value must not be empty".to_owned(), "empty", help);
+            let message = "this value must not be empty";
+            self.report(code::KUBERNETES, &text.at, message, "empty", help);
         }
     }
 
-    pub(super) fn check_object_name(&mut self, name: &At<String>, longest: usize) {
+    pub(crate) fn check_object_name(&mut self, name: &At<String>, longest: usize) {
         if !is_object_name(name, longest) {
-            let message = format!("invalid Kubernetes object name \"{}\"", name.value);
+            let message = format!("invalid Kubernetes object name \"{name}\"");
             let help = "use lower-case letters, digits and dashes, starting and ending with a letter or digit";
-            self.reject_setting(&name.at, message, "invalid name", help);
+            self.report(code::KUBERNETES, &name.at, message, "invalid name", help);
         }
     }
 
     /// Parses a Kubernetes quantity that must be at least `least`. Returns `None` if a problem was reported.
-    pub(super) fn check_quantity(&mut self, text: &At<String>, name: &str, least: f64, shown: &str) -> Option<f64> {
+    pub(crate) fn check_quantity(&mut self, text: &At<String>, name: &str, least: f64, shown: &str) -> Option<f64> {
         let problem = match parse_quantity(text) {
             Some(value) if value >= least => return Some(value),
             Some(_) => (
-                format!("{name} must be at least {shown}, found {}", text.value),
+                format!("{name} must be at least {shown}, found {text}"),
                 "use a larger value; for memory, `Mi` means mebibytes and `m` means thousandths of a byte",
             ),
             None => (
-                format!("invalid quantity \"{}\"", text.value),
+                format!("invalid quantity \"{text}\""),
                 "use a Kubernetes quantity, such as \"50m\" or \"2\" for CPU and \"128Mi\" or \"1Gi\" for memory",
             ),
         };
-        self.reject_setting(&text.at, problem.0, "invalid quantity", problem.1);
+        self.report(code::KUBERNETES, &text.at, problem.0, "invalid quantity", problem.1);
         None
-    }
-
-    fn reject_setting(&mut self, at: &std::ops::Range<usize>, message: String, label: &str, help: &str) {
-        let _: Option<()> = self.reject(code::KUBERNETES, at, message, label, help);
     }
 }
 
@@ -372,11 +310,16 @@ fn is_object_name(name: &str, longest: usize) -> bool {
     name.len() <= longest && (dots || !name.contains('.')) && name.split('.').all(part)
 }
 
-pub(super) const MEBI: f64 = 1_048_576.0;
+pub(crate) const MEBI: f64 = 1_048_576.0;
+
+/// Parses a quantity of bytes, rounding up.
+pub(crate) fn parse_bytes(text: &str) -> Option<u64> {
+    parse_quantity(text).map(|bytes| bytes.ceil() as u64)
+}
 
 /// Parses a non-negative quantity like `k8s.io/apimachinery/pkg/api/resource` does: a decimal number with a binary
 /// suffix, a decimal suffix or an exponent.
-pub(super) fn parse_quantity(text: &str) -> Option<f64> {
+fn parse_quantity(text: &str) -> Option<f64> {
     let split = text
         .find(|c: char| !c.is_ascii_digit() && c != '.')
         .unwrap_or(text.len());

@@ -1,92 +1,59 @@
 //! Validates changes to the validator set: additions, removals and voting power.
 
-use std::ops::Range;
-
 use trialnet_model::Action;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
 
 use super::network::{DEFAULT_POWER, MAX_POWER};
 use super::{Checker, StepContext};
-use crate::raw;
-use crate::raw::At;
+use crate::diag::Span;
+use crate::raw::{self, At};
 
 /// A requested change to one node's voting power.
 struct RequestedChange {
     node: usize,
     power: u64,
     /// Span of the request.
-    at: Range<usize>,
+    at: Span,
     /// The key that requests it: `add`, `powers` or `remove`.
     key: &'static str,
 }
 
 impl Checker<'_> {
     pub(super) fn membership(&mut self, here: &StepContext, membership: &At<raw::Membership>) -> Option<Action> {
-        let raw::Membership {
-            add,
-            power,
-            powers: _,
-            remove: _,
-            r#move: key,
-            jailed,
-            unjail,
-            within,
-            table: keys,
-        } = &membership.value;
+        let (add, power, unjail) = (&membership.add, &membership.power, &membership.unjail);
         let help = "remove this step";
         let message = "cannot change the validator set: the keys of attached pods are unknown";
-        if self.reject_if_attached(&here.key, message, help) {
-            return None;
-        }
-        if let Some(key) = key {
+        self.forbid_attached(&here.key, message, help)?;
+        if let Some(key) = &membership.r#move {
             return self.move_key(here, &membership.value, key);
         }
-        if let Some(nodes) = jailed.as_ref().or(unjail.as_ref()) {
+        if let Some(nodes) = membership.jailed.as_ref().or(unjail.as_ref()) {
             return self.jail(here, &membership.value, nodes, unjail.is_some());
         }
-        let adapter = self.adapter?;
-        if adapter.capabilities().membership.is_none() {
-            let message = format!("validator set changes are not supported on {}", adapter.info().name);
-            return self.reject(
-                code::UNSUPPORTED,
-                &here.key,
-                message,
-                "not supported on this chain",
-                help,
-            );
+        let chain = self.chain?;
+        if chain.capabilities().membership.is_none() {
+            let message = format!("validator set changes are not supported on {}", chain.info().name);
+            return self.reject_on_chain(&here.key, message, help);
         }
-        if !keys
-            .iter()
-            .any(|(key, _)| ["add", "powers", "remove", "move", "jailed", "unjail"].contains(&key.as_str()))
+        if !membership
+            .present
+            .has_any(&["add", "powers", "remove", "move", "jailed", "unjail"])
         {
             if self.step_has_parse_error {
                 return None;
             }
             let help = "set `add`, `remove`, or `powers = { validator-0 = 20 }`";
-            return self.reject(
-                code::VALIDATORS,
-                &here.key,
-                "this step does not change any validator",
-                "no validators listed",
-                help,
-            );
+            let message = "this step does not change any validator";
+            return self.reject(code::VALIDATORS, &here.key, message, "no validators listed", help);
         }
-        let within = match within {
-            Some(_) => self.check_timeout(within.as_ref()),
-            None => Some(self.plan.timeouts.start),
-        };
-        let equal_weights = adapter.info().consensus.has_equal_votes();
+        let within = self.timeout_or_start(&membership.within);
+        let equal_weights = chain.info().consensus.has_equal_votes();
         let added_power = match power {
             Some(at) if add.is_none() => {
                 let message = "`power` requires `add`";
-                return self.reject(
-                    code::VALIDATORS,
-                    &at.key,
-                    message,
-                    "no effect",
-                    "use `powers = { validator-0 = 20 }`",
-                );
+                let help = "use `powers = { validator-0 = 20 }`";
+                return self.reject(code::VALIDATORS, &at.key, message, "no effect", help);
             }
             Some(_) => self.number_in_range(power.as_ref(), "power", 1, MAX_POWER)?,
             None if equal_weights => 1,
@@ -96,7 +63,7 @@ impl Checker<'_> {
         let through = self.recipients(None, &here.key)?;
         let mut changes: Vec<PowerChange> = Vec::new();
         for request in &requested {
-            let validator = self.plan.network.nodes[request.node].name.clone();
+            let validator = self.name(request.node);
             if changes.iter().any(|change| change.validator == validator) {
                 let message = format!("`{validator}` appears twice in this step");
                 let help = "list each node once, or use two steps";
@@ -125,16 +92,9 @@ impl Checker<'_> {
         added_power: u64,
         equal_weights: bool,
     ) -> Option<Vec<RequestedChange>> {
-        let raw::Membership {
-            add,
-            power,
-            powers,
-            remove,
-            ..
-        } = membership;
         let mut requested = Vec::new();
-        if let Some(add) = add {
-            let at = power.as_ref().map_or(&add.at, |power| &power.at);
+        if let Some(add) = &membership.add {
+            let at = membership.power.as_ref().map_or(&add.at, |power| &power.at);
             self.require_unit_power(added_power, equal_weights, at)?;
             requested.extend(self.select(add)?.into_iter().map(|node| RequestedChange {
                 node,
@@ -143,7 +103,7 @@ impl Checker<'_> {
                 key: "add",
             }));
         }
-        for (name, power) in powers.iter().flat_map(|powers| &powers.value.0) {
+        for (name, power) in membership.powers.iter().flat_map(|powers| &powers.value.0) {
             let node = self.resolve_node(name)?;
             let power_of = self.number_in_range(Some(power), &name.value, 0, MAX_POWER)?;
             if power_of > 0 {
@@ -156,7 +116,7 @@ impl Checker<'_> {
                 key: "powers",
             });
         }
-        if let Some(remove) = remove {
+        if let Some(remove) = &membership.remove {
             requested.extend(self.select(remove)?.into_iter().map(|node| RequestedChange {
                 node,
                 power: 0,
@@ -168,11 +128,11 @@ impl Checker<'_> {
     }
 
     /// Rejects any power other than 1 on chains where all validators have equal weight.
-    fn require_unit_power(&mut self, power: u64, equal_weights: bool, at: &Range<usize>) -> Option<()> {
+    fn require_unit_power(&mut self, power: u64, equal_weights: bool, at: &Span) -> Option<()> {
         if !equal_weights || power == 1 {
             return Some(());
         }
-        let name = self.adapter.map_or("", |adapter| adapter.info().name);
+        let name = self.chain.map_or("", |chain| chain.info().name);
         let message = format!("every validator has voting power 1 on {name}");
         let help = "use `add` and `remove` without a power";
         self.reject(code::POWER, at, message, "weighted voting is not supported", help)

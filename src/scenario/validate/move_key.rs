@@ -7,8 +7,8 @@ use trialnet_model::{Action, Keys, Ms, Step};
 
 use super::upgrade::{DEFAULT_GATE_BLOCKS, batch};
 use super::{Checker, StepContext};
-use crate::raw;
-use crate::raw::At;
+use crate::diag::Span;
+use crate::raw::{self, At};
 use crate::select::Nodes;
 
 impl Checker<'_> {
@@ -18,42 +18,21 @@ impl Checker<'_> {
         membership: &raw::Membership,
         key: &At<raw::MoveKey>,
     ) -> Option<Action> {
-        let raw::MoveKey { from, to, table: _ } = &key.value;
-        let (from_at, to_at) = (from.as_ref()?, to.as_ref()?);
-        let other = |(other_key, _): &&(String, _)| !["move", "within"].contains(&other_key.as_str());
-        if let Some((other_key, at)) = membership.table.iter().find(other) {
+        let (from_at, to_at) = (key.from.as_ref()?, key.to.as_ref()?);
+        if let Some((other_key, at)) = membership.present.other_than(&["move", "within"]) {
             let message =
                 format!("`{other_key}` cannot be combined with `move`, which does not change the validator set");
-            return self.reject(
-                code::VALIDATORS,
-                at,
-                message,
-                "conflicting key",
-                "use a separate step for each change",
-            );
+            let help = "use a separate step for each change";
+            return self.reject(code::VALIDATORS, at, message, "conflicting key", help);
         }
-        let within = match &membership.within {
-            Some(_) => self.check_timeout(membership.within.as_ref()),
-            None => Some(self.plan.timeouts.start),
-        };
+        let within = self.timeout_or_start(&membership.within);
         self.require_movable_key(&key.key)?;
         let (from, to) = (self.resolve_node(from_at)?, self.resolve_node(to_at)?);
         self.check_move_roles(from_at, to_at, (from, to))?;
         let nodes = Nodes::from([from, to]);
-        let place = |at: &At<String>| At {
-            key: at.key.clone(),
-            at: at.at.clone(),
-            value: Vec::new(),
-        };
-        for (node, at) in [(from, from_at), (to, to_at)] {
-            if !self.require_started(&Nodes::from([node]), &place(at)) {
-                return None;
-            }
-            self.require_up(&Nodes::from([node]), &place(at), true)?;
-        }
-        if !self.require_persistent_data(here) {
-            return None;
-        }
+        self.require_running(&[from].into(), &from_at.at)?;
+        self.require_running(&[to].into(), &to_at.at)?;
+        self.require_persistent_data(here)?;
         let moves = |step: &&Step| match &step.action {
             Action::Upgrade(upgrade) => upgrade
                 .nodes()
@@ -64,19 +43,15 @@ impl Checker<'_> {
         if let Some(at) = between {
             let message =
                 format!("step {at} may still be upgrading one of these nodes, which would restore its old key");
-            return self.reject(
-                code::VALIDATORS,
-                &key.key,
-                message,
-                "conflicts with a background upgrade",
-                "wait for it with `join`",
-            );
+            let help = "wait for it with `join`";
+            let label = "conflicts with a background upgrade";
+            return self.reject(code::VALIDATORS, &key.key, message, label, help);
         }
         let version = self.common_version(here, &nodes)?;
         let expect_version = self.expected_version(&version, None)?;
         let power = std::mem::take(&mut self.powers[from]);
         self.powers[to] = power;
-        let name = |node: usize| self.plan.network.nodes[node].name.clone();
+        let name = |node| self.name(node);
         // The engine starts the nodes in this order, so the key's previous owner comes first.
         let names = [name(from), name(to)];
         Some(Action::Upgrade(Upgrade {
@@ -105,26 +80,21 @@ impl Checker<'_> {
     }
 
     /// Checks that a key can move to another node together with its signing state.
-    fn require_movable_key(&mut self, at: &std::ops::Range<usize>) -> Option<()> {
-        let adapter = self.adapter?;
+    fn require_movable_key(&mut self, at: &Span) -> Option<()> {
+        let chain = self.chain?;
         let help = "replace the validator instead: `validators = { add = [\"full-0\"], remove = [\"validator-0\"] }`";
-        if adapter.info().files_moved_with_key.is_none() {
+        if chain.info().files_moved_with_key.is_none() {
             let message = format!(
                 "cannot move a key on {}: its signing state cannot be separated from the node's other data, so it \
                  could double-sign",
-                adapter.info().name
+                chain.info().name
             );
-            return self.reject(code::UNSUPPORTED, at, message, "not supported on this chain", help);
+            return self.reject_on_chain(at, message, help);
         }
         if self.plan.network.keys == Keys::InPlace {
             let message = "cannot move a key with `keys = \"in-place\"`: the only copy is on its node's volume";
-            return self.reject(
-                code::VALIDATORS,
-                at,
-                message,
-                "cannot be moved",
-                "use `keys = \"seed\"`",
-            );
+            let help = "use `keys = \"seed\"`";
+            return self.reject(code::VALIDATORS, at, message, "cannot be moved", help);
         }
         Some(())
     }
@@ -136,19 +106,19 @@ impl Checker<'_> {
         let (at, message, help) = if from == to {
             (
                 to_at,
-                format!("`{}` already has this key", to_at.value),
+                format!("`{to_at}` already has this key"),
                 "choose a different node",
             )
         } else if self.powers[from] == 0 {
             (
                 from_at,
-                format!("`{}` is not a validator at this step", from_at.value),
+                format!("`{from_at}` is not a validator at this step"),
                 "set `from` to the validator to replace",
             )
         } else if self.powers[to] > 0 {
             (
                 to_at,
-                format!("`{}` is already a validator with its own key", to_at.value),
+                format!("`{to_at}` is already a validator with its own key"),
                 "choose a full node, or remove this node from the validator set first",
             )
         } else {

@@ -1,29 +1,13 @@
 //! Validates a single step for a running network (a session).
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, BackendKind, Fault, FaultDuration, Ms, NodeName, OnRestart, Plan, SyncMode};
+use trialnet_model::{Action, BackendKind, Ms, NodeName, OnRestart, Plan, SyncMode};
 
-use super::steps::ACTIONS;
 use super::{Checker, NamedStep, StepContext};
-use crate::diag::{Problem, list};
-use crate::raw::At;
-use crate::select::TrackedFault;
+use crate::diag::Problem;
+use crate::fault_type::{FaultType, Sessions};
+use crate::raw::{At, OptionalKey as _};
 use crate::{ActiveFaultRef, NetworkContext, Options, raw};
-
-/// Actions that are available in a session.
-const SESSION_ACTIONS: [&str; 11] = [
-    "kill",
-    "pause",
-    "stop",
-    "start",
-    "restart",
-    "partition",
-    "isolate",
-    "delay",
-    "bandwidth",
-    "misbehave",
-    "tx",
-];
 
 /// Validates a step against a running network.
 ///
@@ -37,9 +21,7 @@ pub(crate) fn step(
     given: &NetworkContext<'_>,
     options: &Options<'_>,
 ) -> Result<trialnet_model::Step, Vec<Problem>> {
-    let mut check = Checker::new(source, problems, options);
-    check.adapter = Some(trialnet_chain::adapter(&given.plan.network.chain));
-    check.load_session(given);
+    let mut check = Checker::for_session(source, problems, options, given);
     check.session_step(raw, id);
     match check.plan.steps.pop() {
         Some(step) if check.problems.is_empty() => Ok(step),
@@ -47,44 +29,36 @@ pub(crate) fn step(
     }
 }
 
-impl Checker<'_> {
-    /// Initializes the validation state from the running network.
-    fn load_session(&mut self, given: &NetworkContext<'_>) {
-        self.plan = Plan {
+impl<'a> Checker<'a> {
+    /// Returns a checker whose state is that of a running network.
+    pub(crate) fn for_session(
+        source: &'a str,
+        problems: Vec<Problem>,
+        options: &'a Options<'a>,
+        given: &NetworkContext<'_>,
+    ) -> Self {
+        let mut check = Self::new(source, problems, options);
+        check.chain = Some(trialnet_chain::adapter(&given.plan.network.chain));
+        check.plan = Plan {
             steps: Vec::new(),
             ..given.plan.clone()
         };
-        self.nodes_known = true;
-        self.powers = self.plan.network.nodes.iter().map(|node| node.power).collect();
-        self.node_versions = (self.plan.network.nodes.iter())
-            .map(|node| node.version.clone())
-            .collect();
-        let index =
-            |names: &mut dyn Iterator<Item = &NodeName>| names.filter_map(|name| given.plan.node_index(name)).collect();
-        self.timeline.started = index(&mut given.started.iter());
+        check.nodes_known = true;
+        check.reset_node_state();
+        check.timeline.started = given.plan.node_indices(given.started);
         for ActiveFaultRef { fault, targets } in &given.active {
-            let fault: Fault = (*fault).clone();
-            let target_nodes: super::Nodes = index(&mut targets.iter());
-            self.ids.push(NamedStep {
+            check.ids.push(NamedStep {
                 id: fault.id.clone(),
                 at: 0..0,
-                index: self.current,
-                action: fault.kind.keyword().to_owned(),
+                index: check.current,
+                action: fault.keyword.clone(),
                 background: false,
                 never: false,
             });
-            self.current += 1;
-            let touched = self.impaired_nodes(&fault, &target_nodes);
-            self.timeline.faults.push(TrackedFault {
-                impaired: touched,
-                targets: target_nodes,
-                since: self.timeline.elapsed,
-                repeat_span: Ms(0),
-                ended: fault.duration == FaultDuration::Immediate,
-                restart_timeout: self.plan.auto_restarts(&fault).then_some(self.plan.timeouts.start),
-                fault,
-            });
+            check.current += 1;
+            check.track_fault(fault, targets, Ms(0));
         }
+        check
     }
 
     /// Returns why an action needs a full run, and optionally specific help. `ran` is the set of nodes that were
@@ -101,10 +75,10 @@ impl Checker<'_> {
             new.is_some_and(|index| self.plan.network.nodes[index].sync == SyncMode::State)
         };
         match action {
-            Action::Fault(fault) if in_pods && fault.kind.loses_packets() => {
+            Action::Fault(fault) if in_pods && fault.impact().drops_packets => {
                 Some(("packet rules expire unless a run renews them", None))
             }
-            Action::Fault(fault) if fault.kind.is_link_fault() && self.plan.has_packet_links() => Some((
+            Action::Fault(fault) if fault.impact().on_links && self.plan.has_packet_links() => Some((
                 "packet rules expire unless a run renews them",
                 Some("write a scenario and `trialnet run` it, or start the network without `link_faults`"),
             )),
@@ -124,42 +98,36 @@ impl Checker<'_> {
         let Some((keyword, key)) = self.action_key(step) else {
             return;
         };
-        // `bandwidth` works locally because the link proxies belong to the local supervisor, which outlives this
-        // command.
-        let in_pods = self.plan.backend != BackendKind::Local;
+        let is_local = self.plan.backend == BackendKind::Local;
+        let actions = |is_local: bool| -> Vec<&str> {
+            let accepted =
+                |kind: &&FaultType| kind.sessions == Sessions::All || is_local && kind.sessions == Sessions::LocalOnly;
+            FaultType::all()
+                .filter(accepted)
+                .map(|kind| kind.keyword)
+                .chain(["start", "tx"])
+                .collect()
+        };
         let help_for = |keyword: &str| match keyword {
             "heal" => "use `trialnet heal`".to_owned(),
-            _ => {
-                let mut here = SESSION_ACTIONS.to_vec();
-                here.retain(|keyword| !(in_pods && *keyword == "bandwidth"));
-                format!(
-                    "write a scenario and `trialnet run` it; actions available on a running network: {}",
-                    list(&here, here.len())
-                )
-            }
+            _ => format!(
+                "write a scenario and `trialnet run` it; actions available on a running network: {}",
+                actions(is_local).join(", ")
+            ),
         };
-        for (found, at) in &step.table {
-            let unsupported = if ACTIONS.contains(&found.as_str()) {
-                !SESSION_ACTIONS.contains(&found.as_str())
-            } else {
-                found != "id" && found != "name"
-            };
-            if unsupported {
-                let problem = Problem::new(
-                    code::UNSUPPORTED,
-                    at,
-                    format!("`{found}` is only supported in scenario files"),
-                )
-                .label("not supported in a session")
-                .help(help_for(found));
-                self.problems.push(problem);
+        // An action that works only locally gets a specific reason below.
+        for (found, at) in &step.present.0 {
+            if found != "id" && found != "name" && !actions(true).contains(&found.as_str()) {
+                let message = format!("`{found}` is only supported in scenario files");
+                let help = help_for(found);
+                self.report(code::UNSUPPORTED, at, message, "not supported in a session", help);
             }
         }
         if !self.problems.is_empty() {
             return;
         }
         let at = step.id.as_ref().map_or_else(|| key.clone(), |id| id.at.clone());
-        let named = step.id.as_ref().map(|id| id.value.clone()).or(id.map(str::to_owned));
+        let named = step.id.value().or(id.map(str::to_owned));
         let id = named.unwrap_or_else(|| self.unused_id(keyword));
         let name = At {
             key: at.clone(),
@@ -170,44 +138,30 @@ impl Checker<'_> {
             return;
         }
         if self.ids.iter().any(|other| other.id == id) {
-            let problem = Problem::new(
-                code::DUPLICATE_ID,
-                &at,
-                format!("an active fault already has the ID `{id}`"),
-            )
-            .label("duplicate ID")
-            .help("choose another ID, or `trialnet heal` the active fault first");
-            self.problems.push(problem);
+            let message = format!("an active fault already has the ID `{id}`");
+            let help = "choose another ID, or `trialnet heal` the active fault first";
+            self.report(code::DUPLICATE_ID, &at, message, "duplicate ID", help);
             return;
         }
         let here = StepContext {
-            id: id.clone(),
-            action: keyword,
-            key,
-            background: false,
-            continue_on_failure: false,
             no_repeat_reason: Some("this command exits after the first injection"),
+            ..StepContext::new(id.clone(), keyword, key)
         };
-        if !self.check_attach_support(&here) {
-            return;
-        }
         let ran = self.timeline.started.clone();
         let Some(action) = self.action(&here, step) else {
             return;
         };
         if let Some((message, help)) = self.reason_to_require_run(&action, &ran) {
             let help = help.map_or_else(|| help_for(here.action), str::to_owned);
-            let problem = Problem::new(code::UNSUPPORTED, &here.key, message)
-                .label("not supported in a session")
-                .help(help);
-            self.problems.push(problem);
+            let label = "not supported in a session";
+            self.report(code::UNSUPPORTED, &here.key, message, label, help);
             return;
         }
         let id = matches!(action, Action::Fault(_) | Action::Tx(_)).then_some(id);
         self.plan.steps.push(trialnet_model::Step {
             index: self.current,
             id,
-            name: step.name.as_ref().map(|name| name.value.clone()),
+            name: step.name.value(),
             when: None,
             continue_on_failure: false,
             background: false,

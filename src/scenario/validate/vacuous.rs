@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Bounds, Condition, Expect, FaultKind, NodeName, Window};
+use trialnet_model::{Action, Bounds, Condition, Expect, NodeName, Window};
 
 use super::{Checker, StepContext};
 use crate::diag::{Problem, list};
@@ -117,7 +117,7 @@ impl Checker<'_> {
         misbehaves(&network.config)
             || network.nodes.iter().any(|node| misbehaves(&node.config))
             || (self.plan.upgrades()).any(|(_, upgrade)| misbehaves(&upgrade.settings.config))
-            || (self.plan.faults()).any(|(_, fault)| matches!(fault.kind, FaultKind::Misbehave { .. }))
+            || (self.plan.faults()).any(|(_, fault)| fault.impact().misbehaves)
     }
 
     fn impossible_version(&self, is: &str, queried: Option<&[NodeName]>) -> Option<(String, String)> {
@@ -162,7 +162,7 @@ impl Checker<'_> {
         let mut names = BTreeSet::new();
         let mut versions = vec![&self.plan.network.nodes[node].version, &self.node_versions[node]];
         for (_, upgrade) in self.plan.upgrades() {
-            if upgrade.nodes().any(|moved| moved == name) {
+            if upgrade.nodes().any(|upgraded| upgraded == name) {
                 names.insert(upgrade.expect_version.clone());
                 versions.push(&upgrade.to);
             }
@@ -194,18 +194,18 @@ impl Checker<'_> {
         let known: Vec<BTreeSet<u64>> = (0..self.plan.network.nodes.len())
             .map(|node| self.possible_powers(node))
             .collect();
-        let sure = known.iter().filter(|powers| !powers.contains(&0)).count() as u64;
+        let least = known.iter().filter(|powers| !powers.contains(&0)).count() as u64;
         let most = known
             .iter()
             .filter(|powers| powers.iter().any(|power| *power > 0))
             .count() as u64;
-        let count = count.filter(|count| !(sure..=most).contains(count))?;
-        let there = if sure == most {
-            format!("the validator count is {sure}")
+        let count = count.filter(|count| !(least..=most).contains(count))?;
+        let help = if least == most {
+            format!("the validator count is {least}")
         } else {
-            format!("the validator count is between {sure} and {most}")
+            format!("the validator count is between {least} and {most}")
         };
-        Some((format!("there cannot be {count} validators at this step"), there))
+        Some((format!("there cannot be {count} validators at this step"), help))
     }
 
     /// Returns the voting powers that a node may have at this step: its genesis power and any that steps have set.

@@ -54,13 +54,11 @@ fn the_cli_reference_is_current() {
 
 #[test]
 fn the_scenario_reference_is_current() {
-    let mut schema = serde_json::to_value(trialnet_scenario::schema()).unwrap();
+    let schema = trialnet_scenario::schema();
     let mut body = "\n`trialnet schema` prints the same information as a JSON schema for editors.\n".to_owned();
-    // The schema inlines the only required table.
-    let network = schema["properties"]["network"].clone();
-    schema["properties"]["network"]["$ref"] = "#/$defs/Network".into();
+
     write_table(&mut body, "Top level", &schema);
-    write_table(&mut body, "Network", &network);
+
     for (name, table) in schema["$defs"].as_object().unwrap() {
         write_table(&mut body, name, table);
     }

@@ -11,7 +11,7 @@ fn corruption_plan(file: &str, rest: Vec<(&'static str, Action)>) -> Plan {
         file: file.to_owned(),
         bytes: 4,
     });
-    let down = fault("down", FaultKind::Kill, &["validator-1"], FaultDuration::UntilHealed);
+    let down = fault("down", sample::KILL, &["validator-1"], FaultDuration::UntilHealed);
     let mut steps = vec![("down", down), ("rot", corrupt)];
     steps.extend(rest);
     plan(steps)

@@ -13,7 +13,7 @@ fn drop_on_restart(action: Action) -> Action {
 }
 
 fn isolate(node: &str) -> Action {
-    let kind = FaultKind::Isolate;
+    let kind = sample::ISOLATE;
     fault("cut", kind, &[node], FaultDuration::UntilHealed)
 }
 
@@ -86,11 +86,11 @@ async fn isolation_ends_with_the_pod_only_if_set_to_drop() {
 
 #[tokio::test(start_paused = true)]
 async fn a_dropped_pause_is_not_probed_after_the_container_restarts() {
-    let kind = || fault("frozen", FaultKind::Pause, &["validator-1"], FaultDuration::UntilHealed);
+    let kind = || fault("frozen", sample::PAUSE, &["validator-1"], FaultDuration::UntilHealed);
     let steps = |pause: Action| {
         let dead = fault(
             "dead",
-            FaultKind::Kill,
+            sample::KILL,
             &["validator-1"],
             FaultDuration::UntilKubeletRestart,
         );
@@ -124,10 +124,7 @@ async fn a_dropped_pause_is_not_probed_after_the_container_restarts() {
 
 #[tokio::test(start_paused = true)]
 async fn a_dropped_fault_stays_active_on_its_other_targets() {
-    let kind = FaultKind::Stress(Stress {
-        cpu: 1,
-        ..Stress::default()
-    });
+    let kind = Disruption::Stress { cpu: 1, memory: 0 };
     let busy = fault(
         "busy",
         kind,

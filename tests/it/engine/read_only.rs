@@ -3,7 +3,7 @@
 use super::*;
 
 fn read_only(duration: FaultDuration) -> Action {
-    fault("locked", FaultKind::DiskReadOnly, &["validator-1"], duration)
+    fault("locked", sample::READ_ONLY, &["validator-1"], duration)
 }
 
 fn heal() -> Action {

@@ -6,7 +6,7 @@ use trialnet_engine::backend::{Deployer as _, ProcessOp};
 use super::*;
 
 fn isolate(id: &str, node: &str, duration: FaultDuration) -> Action {
-    fault(id, FaultKind::Isolate, &[node], duration)
+    fault(id, sample::ISOLATE, &[node], duration)
 }
 
 fn heal(id: &str) -> Action {
@@ -58,12 +58,7 @@ async fn progress_under_an_externally_removed_cut_is_an_infra_error() {
 #[tokio::test(start_paused = true)]
 async fn a_timed_fault_that_loses_its_effect_is_detected() {
     for restarted in [true, false] {
-        let kill = fault(
-            "victim",
-            FaultKind::Kill,
-            &["validator-1"],
-            FaultDuration::For(Ms(3500)),
-        );
+        let kill = fault("victim", sample::KILL, &["validator-1"], FaultDuration::For(Ms(3500)));
         let steps = vec![("victim", kill), ("", progress(2)), ("", recovery("victim"))];
         let ended = run_then(plan(steps), |memory| {
             let ops = memory.ops();
@@ -105,12 +100,11 @@ async fn a_fault_without_a_duration_is_probed_periodically() {
 #[tokio::test(start_paused = true)]
 async fn a_fault_exceeding_its_scope_is_reported_with_node_and_height() {
     let slow = |latency| {
-        let kind = FaultKind::Delay {
-            links: vec![("validator-0".to_owned(), "validator-1".to_owned())],
-            latency: Ms(latency),
-            jitter: Ms(0),
-            each: Vec::new(),
-        };
+        let kind = sample::delay(
+            vec![("validator-0".to_owned(), "validator-1".to_owned())],
+            Ms(latency),
+            Ms(0),
+        );
         fault("f", kind, &["validator-0", "validator-1"], FaultDuration::UntilHealed)
     };
     let cut = || isolate("f", "validator-3", FaultDuration::UntilHealed);
@@ -143,7 +137,7 @@ async fn a_fault_exceeding_its_scope_is_reported_with_node_and_height() {
 #[tokio::test(start_paused = true)]
 async fn reverting_a_kill_keeps_an_overlapping_pause_active() {
     let both = || {
-        [("frozen", FaultKind::Pause), ("victim", FaultKind::Kill)]
+        [("frozen", sample::PAUSE), ("victim", sample::KILL)]
             .map(|(id, kind)| (id, fault(id, kind, &["validator-1"], FaultDuration::UntilHealed)))
     };
     for killed_first in [false, true] {
@@ -171,10 +165,7 @@ async fn reverting_a_kill_keeps_an_overlapping_pause_active() {
 async fn a_halt_is_confirmed_when_all_nodes_are_down() {
     let all = ["validator-0", "validator-1", "validator-2", "validator-3"];
     let steps = vec![
-        (
-            "night",
-            fault("night", FaultKind::Kill, &all, FaultDuration::UntilHealed),
-        ),
+        ("night", fault("night", sample::KILL, &all, FaultDuration::UntilHealed)),
         ("", halt("night")),
         ("", heal("night")),
         ("", recovery("night")),
@@ -185,7 +176,7 @@ async fn a_halt_is_confirmed_when_all_nodes_are_down() {
 #[tokio::test(start_paused = true)]
 async fn chaos_restarts_respect_the_fault_budget() {
     let restart = |id: &str, node: &str| {
-        let Action::Fault(fault) = fault(id, FaultKind::Restart, &[node], FaultDuration::Immediate) else {
+        let Action::Fault(fault) = fault(id, sample::RESTART, &[node], FaultDuration::Immediate) else {
             unreachable!("it is a fault")
         };
         ScheduledFault { at: Ms(100), fault }
@@ -208,9 +199,9 @@ async fn chaos_restarts_respect_the_fault_budget() {
 async fn a_chaos_fault_on_unobservable_targets_is_an_infra_error() {
     // These faults are verified by comparison with the target's state before the injection.
     for (kind, duration, backend) in [
-        (FaultKind::Restart, FaultDuration::Immediate, BackendKind::Memory),
+        (sample::RESTART, FaultDuration::Immediate, BackendKind::Memory),
         (
-            FaultKind::Kill,
+            sample::KILL,
             FaultDuration::UntilKubeletRestart,
             BackendKind::Kubernetes,
         ),

@@ -5,7 +5,7 @@ use super::*;
 /// Builds a plan whose first step kills `validator-1` repeatedly. `after` holds the offsets from the first kill, in
 /// milliseconds.
 fn repeated(duration: FaultDuration, after: &[u64], rest: Vec<(&'static str, Action)>) -> Plan {
-    let first = fault("crash", FaultKind::Kill, &["validator-1"], duration);
+    let first = fault("crash", sample::KILL, &["validator-1"], duration);
     let Action::Fault(again) = first.clone() else {
         unreachable!("it is a fault")
     };

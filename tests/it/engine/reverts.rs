@@ -7,8 +7,8 @@ use super::*;
 fn two_fault_plan(last: Action) -> Plan {
     let on = |id, kind| (id, fault(id, kind, &["validator-3"], FaultDuration::UntilHealed));
     plan(vec![
-        on("first", FaultKind::Isolate),
-        on("second", FaultKind::Pause),
+        on("first", sample::ISOLATE),
+        on("second", sample::PAUSE),
         ("", last),
     ])
 }
@@ -81,7 +81,7 @@ async fn a_revert_that_keeps_failing_is_not_recorded_as_reverted() {
 
 #[tokio::test(start_paused = true)]
 async fn an_ineffective_wipe_is_an_infra_error() {
-    let Action::Fault(kill) = fault("lost", FaultKind::Kill, &["validator-3"], FaultDuration::UntilHealed) else {
+    let Action::Fault(kill) = fault("lost", sample::KILL, &["validator-3"], FaultDuration::UntilHealed) else {
         unreachable!("it is a fault")
     };
     let wipe = Action::Fault(Fault { wipe: true, ..kill });
@@ -98,11 +98,11 @@ async fn an_ineffective_wipe_is_an_infra_error() {
 
 #[tokio::test(start_paused = true)]
 async fn a_fault_that_ends_with_the_network_is_not_recorded_as_reverted() {
-    let misbehave = FaultKind::Misbehave {
+    let misbehave = Disruption::Misbehave {
         behavior: "freeze".to_owned(),
         byzantine: false,
     };
-    for kind in [FaultKind::Kill, FaultKind::DiskReadOnly, misbehave] {
+    for kind in [sample::KILL, sample::READ_ONLY, misbehave] {
         let held = fault("held", kind, &["validator-3"], FaultDuration::UntilHealed);
         let too_many = expect(Condition::Progress { blocks: 1000 }, Window::Within(Ms(500)));
         let ended = run(plan(vec![("held", held), ("", too_many)]), Tamper::None).await;
@@ -114,7 +114,7 @@ async fn a_fault_that_ends_with_the_network_is_not_recorded_as_reverted() {
 async fn a_docker_failure_is_not_recorded_as_an_ineffective_fault() {
     let off = fault(
         "off",
-        FaultKind::NodeFailure(Outage::Stop),
+        sample::node_failure(Outage::Stop),
         &["validator-1"],
         FaultDuration::UntilHealed,
     );
@@ -125,7 +125,7 @@ async fn a_docker_failure_is_not_recorded_as_an_ineffective_fault() {
 
 #[tokio::test(start_paused = true)]
 async fn misbehavior_that_expires_during_a_pause_is_cleared_on_resume() {
-    let freeze = FaultKind::Misbehave {
+    let freeze = Disruption::Misbehave {
         behavior: "freeze".to_owned(),
         byzantine: false,
     };
@@ -137,7 +137,7 @@ async fn misbehavior_that_expires_during_a_pause_is_cleared_on_resume() {
     };
     let steps = vec![
         on("odd", freeze, 1),
-        on("paused", FaultKind::Pause, 2),
+        on("paused", sample::PAUSE, 2),
         ("", recovery("paused")),
     ];
     run(plan(steps), Tamper::None).await.assert_verdict(Verdict::Passed);
@@ -153,11 +153,11 @@ fn time_of(ended: &EndedRun, fault: &str, expected: FaultState) -> Ms {
 async fn a_slow_revert_delays_only_the_faults_of_its_own_node() {
     let on = |id, kind, node, secs| (id, fault(id, kind, &[node], FaultDuration::For(Ms::secs(secs))));
     let steps = vec![
-        on("slow", FaultKind::Kill, "validator-3", 1),
-        on("ends", FaultKind::Isolate, "validator-2", 2),
+        on("slow", sample::KILL, "validator-3", 1),
+        on("ends", sample::ISOLATE, "validator-2", 2),
         ("", Action::Wait(Ms::secs(3))),
-        on("begins", FaultKind::Isolate, "validator-1", 1),
-        on("same", FaultKind::Pause, "validator-3", 1),
+        on("begins", sample::ISOLATE, "validator-1", 1),
+        on("same", sample::PAUSE, "validator-3", 1),
         ("", Action::Wait(Ms::secs(12))),
     ];
     let ended = run(plan(steps), Tamper::RevertSlowly(Ms::secs(8))).await;

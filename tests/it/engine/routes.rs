@@ -9,7 +9,7 @@ const DIRECT: Route = Route::Direct(Transport::Tcp);
 const ALL_PAIRS: [(usize, usize); 6] = [(0, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 3)];
 
 /// Builds a plan that keeps a fault active on `validator-3` for two seconds.
-fn link_fault_plan(kind: FaultKind) -> Plan {
+fn link_fault_plan(kind: Disruption) -> Plan {
     let link = fault("link", kind, &["validator-3"], FaultDuration::UntilHealed);
     plan(vec![("link", link), ("", Action::Wait(Ms::secs(2)))])
 }
@@ -25,17 +25,9 @@ async fn run_routed(plan: Plan, pairs: &[(usize, usize)], route: Route) -> Ended
 #[tokio::test(start_paused = true)]
 async fn a_bypassed_fault_is_never_verified() {
     let links = || vec![("validator-1".to_owned(), "validator-3".to_owned())];
-    let delay = FaultKind::Delay {
-        links: links(),
-        latency: Ms(50),
-        jitter: Ms(0),
-        each: Vec::new(),
-    };
-    let bandwidth = FaultKind::Bandwidth {
-        links: links(),
-        rate: 1_000_000,
-    };
-    for kind in [FaultKind::Isolate, delay, bandwidth] {
+    let delay = sample::delay(links(), Ms(50), Ms(0));
+    let bandwidth = sample::bandwidth(links(), 1_000_000);
+    for kind in [sample::ISOLATE, delay, bandwidth] {
         for (pairs, route) in [
             (&ALL_PAIRS[..], DIRECT),
             (&ALL_PAIRS[..], Route::Hidden),
@@ -60,14 +52,14 @@ async fn a_bypassed_fault_is_never_verified() {
 #[tokio::test(start_paused = true)]
 async fn unaffected_and_unconnected_pairs_are_ignored() {
     for (pair, route) in [((0, 1), DIRECT), ((1, 3), Route::Pending)] {
-        let ended = run_routed(link_fault_plan(FaultKind::Isolate), &[pair], route).await;
+        let ended = run_routed(link_fault_plan(sample::ISOLATE), &[pair], route).await;
         ended.assert_verdict(Verdict::Passed);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn nodes_may_dial_after_the_injection() {
-    let ended = run_with(link_fault_plan(FaultKind::Isolate), Tamper::None, |memory, _, event| {
+    let ended = run_with(link_fault_plan(sample::ISOLATE), Tamper::None, |memory, _, event| {
         if let Event::Record(stamped) = event {
             let route = (stamped.at < Ms::secs(8)).then_some(Route::Pending);
             ALL_PAIRS.iter().for_each(|pair| memory.set_route(*pair, route));
@@ -79,7 +71,7 @@ async fn nodes_may_dial_after_the_injection() {
 
 #[tokio::test(start_paused = true)]
 async fn a_bypass_that_appears_during_a_fault_is_an_infra_error() {
-    let ended = run_with(link_fault_plan(FaultKind::Isolate), Tamper::None, |memory, _, event| {
+    let ended = run_with(link_fault_plan(sample::ISOLATE), Tamper::None, |memory, _, event| {
         if let Event::Record(TimedRecord { record, .. }) = event
             && matches!(record, Record::Fault { state, .. } if *state == FaultState::Verified)
         {
@@ -92,7 +84,7 @@ async fn a_bypass_that_appears_during_a_fault_is_an_infra_error() {
 
 #[tokio::test(start_paused = true)]
 async fn packet_rules_act_on_any_route() {
-    let mut plan = link_fault_plan(FaultKind::Isolate);
+    let mut plan = link_fault_plan(sample::ISOLATE);
     plan.backend = BackendKind::Kubernetes;
     plan.kubernetes.link_faults = LinkFaults::Packets;
     assert!(plan.agent_requirements().packets);

@@ -8,12 +8,7 @@ use super::*;
 fn stress(id: &str, cpu: u32, memory: u64, targets: &[&str]) -> Action {
     fault(
         id,
-        FaultKind::Stress(Stress {
-            cpu,
-            memory,
-            fill: None,
-            drops: false,
-        }),
+        Disruption::Stress { cpu, memory },
         targets,
         FaultDuration::UntilHealed,
     )
@@ -155,7 +150,7 @@ async fn a_node_that_exits_on_a_full_volume_restarts_on_revert() {
             percent: 100,
             size: 64 << 20,
         };
-        fault("full", FaultKind::DiskFill(fill), nodes, FaultDuration::UntilHealed)
+        fault("full", sample::disk_fill(fill), nodes, FaultDuration::UntilHealed)
     };
     let recovery = expect(
         Condition::Recovery { of: "full".to_owned() },

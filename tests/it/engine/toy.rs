@@ -124,7 +124,7 @@ impl GenesisReports for Toy {
 /// Runs a toy network: kills the nodes in `killed`, runs the step `expected`, then heals the fault.
 async fn run_toy(killed: &[&str], expected: Action) -> EndedRun {
     let mut plan = plan(vec![
-        ("k", fault("k", FaultKind::Kill, killed, FaultDuration::UntilHealed)),
+        ("k", fault("k", sample::KILL, killed, FaultDuration::UntilHealed)),
         ("", expected),
         (
             "",

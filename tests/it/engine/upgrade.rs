@@ -10,14 +10,13 @@ use super::*;
 const NEW: &str = "0.2.0";
 
 fn upgrade(batches: &[&[usize]], on_failure: OnFailure) -> Action {
-    let fault = |id: String, nodes: &[usize]| Fault {
-        id,
-        kind: FaultKind::Upgrade,
-        targets: Targets::Nodes(nodes.iter().map(|node| format!("validator-{node}")).collect()),
-        duration: FaultDuration::Immediate,
-        component: None,
-        wipe: false,
-        on_restart: trialnet_model::OnRestart::default(),
+    let fault = |id: String, nodes: &[usize]| {
+        sample::fault(
+            &id,
+            sample::UPGRADE,
+            Targets::Nodes(nodes.iter().map(|node| format!("validator-{node}")).collect()),
+            FaultDuration::Immediate,
+        )
     };
     let batch = |(at, nodes): (usize, &&[usize])| Batch {
         forward: fault(format!("roll.{}", at + 1), nodes),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use trialnet_model::traffic::Transport;
 use trialnet_model::verdict::{Report, Verdict};
-use trialnet_model::{BackendKind, Fault, FaultKind, LinkFaults, Plan, Start, Targets};
+use trialnet_model::{BackendKind, Fault, Impairment, LinkFaults, Plan, Start, Targets};
 use trialnet_testkit::{Memory, Route};
 
 use super::SeededRng;
@@ -28,12 +28,12 @@ impl Bypass {
         let repeats: Vec<&Fault> = plan.repeats.iter().map(|repeat| &repeat.fault).collect();
         let all = || faults.iter().chain(&repeats);
         let by_leader = all().any(|fault| matches!(fault.targets, Targets::Leader { .. }));
-        if plan.chaos.is_some() || by_leader || !all().any(|fault| fault.kind.is_link_fault()) {
+        if plan.chaos.is_some() || by_leader || !all().any(|fault| fault.impact().on_links) {
             return None;
         }
         // A node that is down has no sockets, so the verdict is certain only for nodes that always run.
         let mut stopped: BTreeSet<&String> = plan.upgrades().flat_map(|(_, upgrade)| upgrade.nodes()).collect();
-        stopped.extend((all().filter(|fault| !fault.kind.is_link_fault())).flat_map(|fault| fault.targets.nodes()));
+        stopped.extend((all().filter(|fault| !fault.impact().on_links)).flat_map(|fault| fault.targets.nodes()));
         let nodes = &plan.network.nodes;
         let runs = |node: usize| nodes[node].start == Start::Auto && !stopped.contains(&nodes[node].name);
         let mut pairs = plan.network.links.clone();
@@ -83,13 +83,13 @@ pub(super) fn is_reported(report: &Report) -> bool {
 }
 
 /// Returns whether a fault relies on the proxies between two nodes.
-fn is_proxied(plan: &Plan, fault: &Fault, a: &String, b: &String) -> bool {
-    let lists = |links: &[(String, String)]| links.iter().any(|(x, y)| (x, y) == (a, b) || (x, y) == (b, a));
-    match &fault.kind {
-        FaultKind::Isolate => fault.targets.nodes().iter().any(|node| node == a || node == b),
-        FaultKind::Partition { sides, one_way: false } => sides.iter().any(|side| side.contains(a) != side.contains(b)),
-        FaultKind::Delay { links, .. } => lists(links),
-        FaultKind::Bandwidth { links, .. } => plan.backend == BackendKind::Local && lists(links),
-        _ => false,
-    }
+fn is_proxied(plan: &Plan, fault: &Fault, a: &str, b: &str) -> bool {
+    let mut on_link = fault
+        .link_impairments()
+        .filter(|(links, _)| links.contains(fault.targets.nodes(), a, b));
+    on_link.any(|(_, impairment)| match impairment {
+        Impairment::Cut | Impairment::Delay { .. } => true,
+        Impairment::Rate(_) => plan.backend == BackendKind::Local,
+        Impairment::OneWayCut | Impairment::Loss { .. } => false,
+    })
 }

@@ -1,23 +1,20 @@
-//! Validates `snapshot` and `restore`, which copy the data of nodes that are down.
-
-use std::ops::Range;
+//! Validates `snapshot`, `restore` and `corrupt_files`, which act on the data of nodes that are down.
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, NodeName, Snapshot};
+use trialnet_model::{Action, Corrupt, NodeName, Snapshot};
 
 use super::{Checker, RefKind, StepContext};
-use crate::diag::list;
-use crate::raw;
-use crate::raw::At;
+use crate::diag::Span;
+use crate::raw::{self, At};
 use crate::select::Nodes;
+
+/// Default number of bytes to corrupt in each file.
+const DEFAULT_BYTES: u64 = 16;
 
 impl Checker<'_> {
     pub(super) fn snapshot(&mut self, here: &StepContext, snapshot: &At<raw::Snapshot>) -> Option<Action> {
         let selectors = snapshot.nodes.as_ref()?;
-        let nodes = self.select(selectors)?;
-        if !self.require_started(&nodes, selectors) {
-            return None;
-        }
+        let nodes = self.select_started(selectors)?;
         self.require_down(&nodes, &selectors.at, (code::SNAPSHOT, "snapshot the data"))?;
         let kept = self.plan.network.persistence;
         if kept.is_lost(true) {
@@ -37,8 +34,8 @@ impl Checker<'_> {
     }
 
     /// Rejects nodes with several components, because one snapshot cannot cover their data.
-    pub(super) fn require_single_component(&mut self, at: &Range<usize>) -> Option<()> {
-        if self.adapter?.layout(&self.plan.network).components.len() > 1 {
+    pub(super) fn require_single_component(&mut self, at: &Span) -> Option<()> {
+        if self.chain?.layout(&self.plan.network).components.len() > 1 {
             let message = "cannot snapshot nodes whose data is spread over several components";
             let help = "use an application that runs inside the node's process";
             return self.reject(code::SNAPSHOT, at, message, "more than one component", help);
@@ -53,11 +50,7 @@ impl Checker<'_> {
             Action::Snapshot(kept) if kept.id == of.value && !kept.restore => Some((step.index, kept.clone())),
             _ => None,
         })?;
-        let nodes: Nodes = snapshot
-            .nodes
-            .iter()
-            .filter_map(|name| self.plan.node_index(name))
-            .collect();
+        let nodes: Nodes = self.plan.node_indices(&snapshot.nodes);
         self.require_down(&nodes, &of.at, (code::SNAPSHOT, "restore the data"))?;
         if let Some(name) = self.first_rekeyed(step, &snapshot.nodes) {
             let message = format!("the key of `{name}` has moved since the snapshot, which contains the old key");
@@ -66,8 +59,8 @@ impl Checker<'_> {
         }
         let voting: Nodes = nodes.into_iter().filter(|node| self.powers[*node] > 0).collect();
         let allowed = restore.unsafe_double_sign.as_ref().is_some_and(|allowed| allowed.value);
-        if self.adapter?.info().signing_state_files.is_none() && !voting.is_empty() && !allowed {
-            let names = list(&self.names(&voting), 6);
+        if self.chain?.info().signing_state_files.is_none() && !voting.is_empty() && !allowed {
+            let names = self.list(&voting);
             let message = format!("restoring a validator resets its signing state, so it may double-sign: {names}");
             let help = "snapshot only non-validators, or add `unsafe_double_sign = true` to test this deliberately";
             return self.reject(code::WIPE, &of.at, message, "risks double-signing", help);
@@ -84,5 +77,50 @@ impl Checker<'_> {
         let moves = later.filter(|(_, upgrade)| upgrade.keys.is_some());
         let mut moved = moves.flat_map(|(_, upgrade)| upgrade.nodes());
         moved.find(|name| nodes.contains(name)).cloned()
+    }
+
+    pub(super) fn corrupt_files(&mut self, here: &StepContext, corrupt: &At<raw::CorruptFiles>) -> Option<Action> {
+        let bytes = self.number_or(&corrupt.bytes, "bytes", 1..=4096, DEFAULT_BYTES);
+        let file = corrupt.file.as_ref().filter(|file| {
+            let valid = Corrupt::is_path(file);
+            if !valid {
+                let message = format!("\"{file}\" is not a path inside the node's home directory");
+                let help = "use a relative path without `..`, for example \"data/cs.wal/*\"";
+                self.report(code::CORRUPT_FILES, &file.at, message, "invalid path", help);
+            }
+            valid
+        });
+        let selectors = corrupt.nodes.as_ref()?;
+        let nodes = self.select_started(selectors)?;
+        self.require_down(&nodes, &selectors.at, (code::CORRUPT_FILES, "corrupt the files"))?;
+        Some(Action::CorruptFiles(Corrupt {
+            id: here.id.clone(),
+            nodes: self.names(&nodes),
+            file: file?.value.clone(),
+            bytes: bytes?,
+        }))
+    }
+
+    /// Reports a problem unless earlier steps definitely keep all components of the nodes down. `operation` is used
+    /// in the message.
+    fn require_down(&mut self, nodes: &Nodes, at: &Span, (code, operation): (&'static str, &str)) -> Option<()> {
+        // If only one component is down, the others may still write.
+        let whole = |node: &usize| {
+            self.timeline
+                .fault_keeping_down(*node, false)
+                .is_some_and(|tracked| tracked.fault.component.is_none())
+        };
+        let Some(up) = nodes.iter().find(|node| !whole(node)) else {
+            return Some(());
+        };
+        if self.may_have_rejected(&["kill", "stop"]) {
+            return None;
+        }
+        let name = self.name(*up);
+        let message = format!("cannot {operation} of `{name}`: the node may still be running");
+        let help = format!(
+            "add `kill = {{ nodes = [\"{name}\"] }}` without a duration before this step, and `heal` it afterwards"
+        );
+        self.reject(code, at, message, "may be running here", help)
     }
 }

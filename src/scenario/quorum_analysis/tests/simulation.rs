@@ -1,15 +1,11 @@
 //! Property test that simulates random plans with random step durations and checks that the quorum analysis holds in
 //! every run.
 
-use std::collections::BTreeSet;
-
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
-use trialnet_model::effects::net_of;
-use trialnet_model::quorum::evaluate;
-use trialnet_model::{Bounds, FaultKind};
 
-use super::tests::{PlanBuilder, UNTIL_HEALED, mesh};
+use trialnet_model::quorum::{NetworkModel, evaluate};
+
 use super::*;
 
 /// A step of a random plan. Faults are referenced by index, modulo the number of faults.
@@ -113,7 +109,7 @@ struct Run<'a> {
 impl Run<'_> {
     fn is_halted(&self, at: i64) -> bool {
         let on = self.faults.iter().filter(|injected| injected.begin <= at);
-        let effects = on.filter_map(|injected| {
+        let effects = on.flat_map(|injected| {
             let targets: Vec<NodeName> = injected
                 .ends
                 .iter()
@@ -121,9 +117,9 @@ impl Run<'_> {
                 .map(|(name, _)| name.clone())
                 .collect();
             if targets.is_empty() {
-                None
+                Vec::new()
             } else {
-                effects_of(self.plan, &injected.fault, &targets)
+                effects_of(self.plan, &injected.fault, &self.plan.node_indices::<Vec<_>>(&targets))
             }
         });
         evaluate(&self.net, &effects.collect::<Vec<_>>()).liveness == ExpectedLiveness::MustHalt
@@ -200,7 +196,7 @@ impl Run<'_> {
             Action::Start { nodes } => {
                 self.now += short;
                 let held = |injected: &Fault| {
-                    injected.kind == FaultKind::Kill && injected.duration != FaultDuration::UntilKubeletRestart
+                    injected.disruptions == [sample::KILL] && injected.duration != FaultDuration::UntilKubeletRestart
                 };
                 self.end_faults(|injected, name| held(injected) && nodes.contains(name));
             }
@@ -289,7 +285,7 @@ proptest! {
             if problems.is_empty() {
                 prop_assert_eq!(failed, None, "accepted, but fails with {:?}", shares);
             }
-            for problem in problems.iter().filter(|problem| matches!(problem.code, CONTRADICTION | RECOVERY_IMPOSSIBLE)) {
+            for problem in problems.iter().filter(|problem| matches!(problem.code, code::CONTRADICTION | code::RECOVERY_IMPOSSIBLE)) {
                 prop_assert!(failed.is_some_and(|step| step <= problem.step), "{problem:?}, but {failed:?} with {shares:?}");
             }
         }

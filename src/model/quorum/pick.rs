@@ -1,0 +1,190 @@
+//! Selects nodes relative to the quorum, for `pick`.
+
+use super::{
+    ConsensusModel, Effect, ExpectedLiveness, NetworkModel, NetworkState, QuorumAnalysis, QuorumRule, SEARCH_BUDGET,
+    UNKNOWN_MODEL, combinations, evaluate, subsets,
+};
+
+/// The reason why no selection satisfies a [`Pick`]. The strings are quorum calculations.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum PickError {
+    #[error("at least one node must be picked")]
+    Zero,
+    #[error("{0} nodes were requested from {candidates}", candidates = candidates(*.1))]
+    TooMany(usize, usize),
+    #[error("half of {} rounds down to zero", candidates(*.0))]
+    HalfOfOne(usize),
+    #[error("no candidate is an online voting node")]
+    NoVoters,
+    #[error("{UNKNOWN_MODEL}")]
+    UnknownModel,
+    #[error("the chain cannot tolerate a node failure: {0}")]
+    NoQuorum(String),
+    #[error("the chain cannot tolerate a node failure: losing any candidate leaves at best {0}")]
+    NoTolerance(String),
+    #[error("the chain is already halted: {0}")]
+    AlreadyHalted(String),
+    #[error("losing all {all} does not halt the chain: {1}", all = candidates(*.0))]
+    CannotHalt(usize, String),
+    #[error("no candidate has less than half of the voting power: the smallest has {0} of {1}")]
+    NoMinority(u64, u128),
+}
+
+/// The number of nodes that a `pick` selects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pick {
+    /// A fixed number.
+    Count(usize),
+    /// Half of the candidates, rounded down.
+    Half,
+    /// As many as the chain tolerates by voting power, on top of existing failures. Takes each candidate, in order,
+    /// whose loss still leaves a quorum.
+    F,
+    /// The smallest set whose loss halts the chain. Ties go to the first such set in candidate order.
+    FPlusOne,
+    /// A maximal set with less than half of the voting power, chosen greedily in candidate order.
+    Minority,
+}
+
+/// Selects nodes. `order` is a seeded random permutation of the candidates; earlier ones are preferred. [`Pick::F`],
+/// [`Pick::FPlusOne`] and [`Pick::Minority`] select only voting nodes that are online.
+///
+/// # Errors
+/// If no such selection exists.
+pub fn pick(net: &NetworkModel, effects: &[Effect], order: &[usize], pick: Pick) -> Result<Vec<usize>, PickError> {
+    let state = NetworkState::new(net, effects);
+    let voters: Vec<usize> = order
+        .iter()
+        .copied()
+        .filter(|node| state.up[*node] && net.powers[*node] > 0)
+        .collect();
+    match pick {
+        Pick::Count(0) => Err(PickError::Zero),
+        Pick::Count(count) if count > order.len() => Err(PickError::TooMany(count, order.len())),
+        Pick::Count(count) => Ok(order[..count].to_vec()),
+        Pick::Half if order.len() < 2 => Err(PickError::HalfOfOne(order.len())),
+        Pick::Half => Ok(order[..order.len() / 2].to_vec()),
+        Pick::F | Pick::FPlusOne | Pick::Minority if voters.is_empty() => Err(PickError::NoVoters),
+        Pick::F | Pick::FPlusOne if net.consensus == ConsensusModel::Unknown => Err(PickError::UnknownModel),
+        Pick::F => pick_f(net, effects, &voters),
+        Pick::FPlusOne => pick_f_plus_one(net, effects, &voters),
+        Pick::Minority => pick_minority(net, &voters),
+    }
+}
+
+/// Selects a maximal set of nodes whose loss is tolerated. An additional failure never restores a quorum, so one greedy
+/// pass is enough.
+fn pick_f(net: &NetworkModel, effects: &[Effect], voters: &[usize]) -> Result<Vec<usize>, PickError> {
+    let now = evaluate(net, effects);
+    if now.liveness != ExpectedLiveness::MustProgress {
+        return Err(PickError::NoQuorum(now.explanation));
+    }
+    let mut chosen = Vec::new();
+    for &node in voters {
+        chosen.push(node);
+        if evaluate_without(net, effects, &chosen).liveness != ExpectedLiveness::MustProgress {
+            chosen.pop();
+        }
+    }
+    if !chosen.is_empty() {
+        return Ok(chosen);
+    }
+    let least = voters.iter().copied().min_by_key(|node| net.powers[*node]);
+    let loss = evaluate_without(net, effects, least.as_slice());
+    Err(PickError::NoTolerance(loss.explanation))
+}
+
+fn pick_f_plus_one(net: &NetworkModel, effects: &[Effect], voters: &[usize]) -> Result<Vec<usize>, PickError> {
+    let halts = |chosen: &[usize]| evaluate_without(net, effects, chosen).liveness == ExpectedLiveness::MustHalt;
+    if halts(&[]) {
+        return Err(PickError::AlreadyHalted(evaluate(net, effects).explanation));
+    }
+    if !halts(voters) {
+        let left = evaluate_without(net, effects, voters);
+        return Err(PickError::CannotHalt(voters.len(), left.explanation));
+    }
+    let by_power = fewest_by_power(net, effects, voters, &halts);
+    // Nodes also relay messages, so losing fewer of them may partition the network.
+    let state = NetworkState::new(net, effects);
+    if state.uncertain.is_empty() && state.stays_connected(by_power.len()) {
+        return Ok(by_power);
+    }
+    let mut budget = SEARCH_BUDGET / state.cost();
+    for size in 1..=by_power.len() {
+        budget = budget.saturating_sub(combinations(voters.len(), size));
+        if budget == 0 {
+            break;
+        }
+        if let Some(set) = subsets(voters, size).find(|set| halts(set)) {
+            return Ok(set);
+        }
+    }
+    Ok(by_power)
+}
+
+/// Returns the smallest set of voters whose loss halts the chain by voting power alone, ignoring partitions that the
+/// loss may cause. Ties go to the first such set in candidate order.
+fn fewest_by_power(
+    net: &NetworkModel,
+    effects: &[Effect],
+    voters: &[usize],
+    halts: &dyn Fn(&[usize]) -> bool,
+) -> Vec<usize> {
+    let state = NetworkState::new(net, effects);
+    let rule = QuorumRule::new(net);
+    let components = state.components(&|node| state.up[node]);
+    // Only failures in a component that holds a quorum contribute to a halt.
+    let helps = |node: usize| {
+        let component = components.iter().find(|component| component.contains(&node));
+        component.is_some_and(|component| rule.weight_of(component) >= rule.threshold)
+    };
+    let mut greatest: Vec<usize> = voters.to_vec();
+    greatest.sort_by_key(|node| (!helps(*node), std::cmp::Reverse(rule.weights[*node])));
+    let enough = (1..=greatest.len())
+        .find(|size| halts(&greatest[..*size]))
+        .unwrap_or(greatest.len());
+    let mut chosen = Vec::new();
+    for &node in voters {
+        if chosen.len() == enough {
+            break;
+        }
+        let mut set = chosen.clone();
+        set.push(node);
+        let rest = greatest
+            .iter()
+            .filter(|other| !set.contains(other))
+            .take(enough - set.len());
+        let completed: Vec<usize> = set.iter().chain(rest).copied().collect();
+        if halts(&completed) {
+            chosen = set;
+        }
+    }
+    chosen
+}
+
+fn pick_minority(net: &NetworkModel, voters: &[usize]) -> Result<Vec<usize>, PickError> {
+    let rule = QuorumRule::new(net);
+    let mut chosen = Vec::new();
+    for &node in voters {
+        chosen.push(node);
+        if 2 * rule.weight_of(&chosen) >= rule.total {
+            chosen.pop();
+        }
+    }
+    if chosen.is_empty() {
+        let least = voters.iter().map(|node| rule.weights[*node]).min().unwrap_or(0);
+        return Err(PickError::NoMinority(least, rule.total));
+    }
+    Ok(chosen)
+}
+
+fn evaluate_without(net: &NetworkModel, effects: &[Effect], lost: &[usize]) -> QuorumAnalysis {
+    let mut effects = effects.to_vec();
+    effects.push(Effect::Down(lost.iter().copied().collect()));
+    evaluate(net, &effects)
+}
+
+fn candidates(count: usize) -> String {
+    format!("{count} candidate{}", if count == 1 { "" } else { "s" })
+}

@@ -1,0 +1,87 @@
+//! Tests that every registered fault passes.
+
+use super::*;
+use crate::fault_type::SharedKeys;
+
+/// Plans a step on the example network, with whichever persistence the fault needs.
+fn plan_step(action: &str) -> Plan {
+    let load = |persistence: &str| {
+        let text = format!("{EXAMPLE_NETWORK}persistence = \"{persistence}\"\n[[steps]]\n{action}");
+        load_all_text("example", &text, &EXAMPLE_OPTIONS)
+    };
+    let runs = load("volume").or_else(|problems| load("memory").map_err(|_| problems));
+    runs.unwrap_or_else(|problems| panic!("{problems}")).remove(0).plan
+}
+
+fn only_fault(plan: &Plan) -> Fault {
+    plan.faults().next().unwrap().1.clone()
+}
+
+#[test]
+fn every_fault_is_registered_correctly() {
+    for kind in FaultType::all() {
+        let keyword = kind.keyword;
+        assert!(!kind.examples.is_empty(), "{keyword} has no example");
+        assert_eq!(FaultType::all().filter(|other| other.keyword == keyword).count(), 1);
+        for key in kind.shared_keys {
+            assert!(
+                raw::keys_of::<SharedKeys>().contains(key),
+                "{keyword}: `{key}` is not a shared key"
+            );
+        }
+    }
+}
+
+#[test]
+fn every_example_is_a_valid_step() {
+    for (action, disruptions) in examples() {
+        assert_eq!(only_fault(&plan_step(&action)).disruptions, disruptions, "{action}");
+    }
+}
+
+#[test]
+fn faults_that_can_be_scheduled_are_written_back_unchanged() {
+    for (action, _) in examples() {
+        let plan = plan_step(&action);
+        let fault = only_fault(&plan);
+        if !FaultType::find(&fault.keyword).unwrap().in_schedules || fault.settings.contains_key("regions") {
+            continue;
+        }
+        for fault in smaller_faults(&plan, &fault).into_iter().chain([fault]) {
+            let written = write_fault(&plan, &fault).unwrap_or_else(|| panic!("cannot write {fault:?}"));
+            let again = only_fault(&plan_step(&written));
+            assert_eq!(write_fault(&plan, &again).as_ref(), Some(&written));
+            assert_eq!(plan.affected_nodes(&again), plan.affected_nodes(&fault), "{written}");
+            assert_eq!(
+                (again.targets, again.duration),
+                (fault.targets, fault.duration),
+                "{written}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_side_of_a_partition_gets_smaller() {
+    let plan = plan_step(r#"partition = { sides = [["validator-0", "validator-1"], ["validator-2", "validator-3"]] }"#);
+    let smaller = smaller_faults(&plan, &only_fault(&plan));
+    let affected: Vec<_> = smaller.iter().map(|fault| plan.affected_nodes(fault)).collect();
+    assert_eq!(affected, [BTreeSet::from([3]), BTreeSet::from([2])]);
+    assert_eq!(smaller_faults(&plan, &smaller[0]), []);
+}
+
+#[test]
+fn a_cut_between_some_nodes_separates_none_and_can_be_shrunk() {
+    let plan = plan_step(r#"isolate = { nodes = ["validator-0"] }"#);
+    let cut = |sets: &[&[usize]]| {
+        let links = LinkSet::Between(sets.iter().map(|set| plan.node_names(*set)).collect());
+        Fault {
+            targets: Targets::Nodes(plan.node_names(&linked_nodes(&plan, &links))),
+            disruptions: vec![Disruption::Link(links, trialnet_model::Impairment::Cut)],
+            ..only_fault(&plan)
+        }
+    };
+    let fault = cut(&[&[0], &[1, 2]]);
+    assert_eq!(plan.affected_nodes(&fault), BTreeSet::new());
+    assert_eq!(smaller_faults(&plan, &fault), [cut(&[&[0], &[2]]), cut(&[&[0], &[1]])]);
+}

@@ -1,0 +1,32 @@
+//! The faults of the scenario language.
+//!
+//! Each fault is one module with its table, its [`FaultType`] and its lowering to primitives. The module registers
+//! itself, so its `mod` line below is all that the parser, the schema, sessions, `trialnet faults` and `shrink` need.
+//! The keys and checks that faults share are in `validate/fault.rs`.
+
+mod bandwidth;
+mod cordon;
+pub(crate) mod delay;
+mod disk_fill;
+mod disk_read_only;
+mod drain;
+mod isolate;
+mod kill;
+mod misbehave;
+mod node_failure;
+pub(crate) mod packet_loss;
+pub(crate) mod partition;
+mod pause;
+mod restart;
+pub(crate) mod stop;
+mod stress;
+
+/// What the module of a fault imports.
+mod prelude {
+    pub(super) use trialnet_model::codes::scenario as code;
+    pub(super) use trialnet_model::*;
+
+    pub(super) use crate::fault_type::{FaultStep, FaultTable, FaultType, Lowered, Sessions};
+    pub(super) use crate::raw::{At, OptionalKey as _, Selectors, keywords, tables};
+    pub(super) use crate::validate::Checker;
+}

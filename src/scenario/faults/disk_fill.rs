@@ -1,0 +1,75 @@
+//! The `disk_fill` fault.
+
+use super::prelude::*;
+use crate::validate::parse_bytes;
+
+tables! {
+    /// Fills the first volume of each target, which must be size-limited. Writes may fail and nodes may exit. Nodes
+    /// that exited are restarted when the fault is reverted. Kubernetes only.
+    DiskFill "`disk_fill`" {
+        /// Minimum volume usage in percent, from 1 to 100.
+        percent: u64 = required,
+    }
+}
+
+inventory::submit!(FaultType {
+    shared_keys: &["nodes", "pick", "for", "every", "times", "on_restart"],
+    examples: &[r#"percent = 100, nodes = ["validator-0"], for = "5s""#],
+    sessions: Sessions::None,
+    in_schedules: false,
+    ..FaultType::new::<DiskFill>()
+});
+
+impl FaultTable for DiskFill {
+    fn lower(&self, check: &mut Checker<'_>, _: &FaultStep<'_>) -> Option<Lowered> {
+        let percent = u8::try_from(check.number_in_range(&self.percent, "percent", 1, 100)?).ok()?;
+        let size = parse_bytes(check.plan.kubernetes.storage.as_deref().unwrap_or(MEMORY_STORAGE))?;
+        let fill = Disruption::Volume(VolumeCondition::Fill(Fill { percent, size }));
+        Some(Lowered::new(
+            fill,
+            format!("fill the volume of {{targets}} to {percent} %"),
+        ))
+    }
+
+    /// Checks that the volumes are size-limited and fit within the containers' memory limits.
+    fn check(&self, check: &mut Checker<'_>, step: &FaultStep<'_>, fault: &Fault) {
+        let size = fault
+            .stressor()
+            .and_then(|stress| stress.fill)
+            .map_or(0, |fill| fill.size);
+        let nodes = &check.plan.network.nodes;
+        let too_small = nodes.iter().find_map(|node| {
+            let limit = node.resources.memory_limit.as_deref()?;
+            (fault.targets.nodes().contains(&node.name) && parse_bytes(limit)? <= size).then_some((&node.name, limit))
+        });
+        let (message, label, help) = if check.plan.network.persistence != Persistence::Memory {
+            (
+                "`disk_fill` requires a size-limited volume; this one may share the cluster node's disk".to_owned(),
+                "volume is not size-limited",
+                "use `persistence = \"memory\"`, which gives each node a memory-backed volume of the size `storage` in \
+                 `[backend.kubernetes]`",
+            )
+        } else if size > MAX_SIZE_WITHOUT_LIMIT && nodes.iter().any(|node| node.resources.memory_limit.is_none()) {
+            (
+                "filling a volume of this size could exhaust the cluster node's memory".to_owned(),
+                "no memory limit",
+                "set a `memory_limit` greater than `storage`, or reduce `storage` to at most 256Mi",
+            )
+        } else if let Some((name, limit)) = too_small {
+            (
+                format!(
+                    "the volume does not fit in {name}'s `memory_limit` of {limit}: its contents count as container \
+                     memory"
+                ),
+                "would run out of memory",
+                "raise `memory_limit` well above `storage`",
+            )
+        } else {
+            return;
+        };
+        check.report(code::DISK_FILL, step.span(), message, label, help);
+    }
+}
+
+/// Largest memory-backed volume that may be filled if the containers have no memory limit.
+const MAX_SIZE_WITHOUT_LIMIT: u64 = 256 << 20;

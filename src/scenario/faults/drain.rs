@@ -1,0 +1,27 @@
+//! The `drain` fault.
+
+use super::prelude::*;
+
+tables! {
+    /// Cordons the cluster nodes that host the targets and evicts the targets' pods, subject to the
+    /// PodDisruptionBudget. Each target gets a dedicated cluster node. Its pod stays pending until that cluster node is
+    /// uncordoned, unless another one is free and the pod's volumes are not bound to the first. Kubernetes only.
+    Drain "`drain`" {}
+}
+
+inventory::submit!(FaultType {
+    shared_keys: &["nodes", "pick", "for", "wipe", "unsafe_double_sign", "expect_blocked"],
+    examples: &[r#"nodes = ["validator-0"], for = "5s""#],
+    sessions: Sessions::None,
+    in_schedules: false,
+    ..FaultType::new::<Drain>()
+});
+
+impl FaultTable for Drain {
+    fn lower(&self, _: &mut Checker<'_>, _: &FaultStep<'_>) -> Option<Lowered> {
+        Some(Lowered::new(
+            Disruption::KubeNode(KubeNodeAction::Drain),
+            "drain the cluster node of {targets}",
+        ))
+    }
+}

@@ -1,0 +1,224 @@
+//! The `kill` fault.
+
+use serde_json::{Value, json};
+use toml::de::DeValue;
+
+use super::prelude::*;
+use crate::diag::{Problem, Span, did_you_mean};
+use crate::raw::{Definitions, Input, Read, unknown_value};
+
+tables! {
+    /// Kills nodes and keeps them down, or deletes their pods, which Kubernetes then recreates.
+    Kill "`kill`" {
+        /// How long the nodes stay down: a duration, or "until-start" (default).
+        down: Down,
+        /// Leaves the restart to the kubelet instead of keeping the nodes down. A local process stays down.
+        /// Excludes `down`.
+        restart: Restarter,
+        /// Whether to kill the "process" (default) or to remove the pod.
+        method: Method,
+        /// Termination grace period, in whole seconds. Only with `method = "delete"`.
+        grace: Ms,
+        /// Kills only this component of each node, for example "app". Default: all components.
+        component: String,
+    }
+}
+
+inventory::submit!(FaultType {
+    shared_keys: &[
+        "nodes",
+        "pick",
+        "wipe",
+        "unsafe_double_sign",
+        "expect_blocked",
+        "every",
+        "times"
+    ],
+    examples: &[
+        r#"nodes = ["validator-0"], down = "5s""#,
+        r#"nodes = ["validator-0"], method = "delete""#
+    ],
+    duration_key: "down",
+    ..FaultType::new::<Kill>()
+});
+
+impl FaultTable for Kill {
+    fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered> {
+        if self.method.is_none() && step.has("method") {
+            return None;
+        }
+        let method = self.method.value().unwrap_or(Method::Process);
+        self.check_conflicts(check, step, method);
+        let (removal, description) = match method {
+            Method::Process => return self.kill_process(check),
+            Method::Delete => match &self.grace {
+                Some(grace) => {
+                    let description = format!("delete the pod of {{targets}} with a grace period of {grace}");
+                    let grace = Some(grace_period(check, grace)?);
+                    (Removal::Delete { grace }, description)
+                }
+                None => (Removal::Delete { grace: None }, "delete the pod of {targets}".into()),
+            },
+            Method::ForceDelete => (Removal::Force, "force-delete the pod of {targets}".into()),
+            Method::Evict => (Removal::Evict, "evict the pod of {targets}".into()),
+        };
+        Some(Lowered {
+            duration: Some(FaultDuration::UntilKubeletRestart),
+            selected_by: self.method.as_ref().map(|method| method.with(())),
+            ..Lowered::new(Disruption::Process(ProcessAction::RemovePod(removal)), description)
+        })
+    }
+}
+
+impl Kill {
+    /// Reports the keys that do not apply to the method.
+    fn check_conflicts(&self, check: &mut Checker<'_>, step: &FaultStep<'_>, method: Method) {
+        let mut forbid =
+            |key: Option<&Span>, message: &str, help: &str| key.and_then(|key| reject::<()>(check, key, message, help));
+        if method == Method::Process {
+            let message = "`down` and `restart` exclude each other: the kubelet decides when the node restarts";
+            forbid(
+                self.restart.key_span().and(self.down.key_span()),
+                message,
+                "remove one of them",
+            );
+            let message = "`grace` does not apply to a process kill, which is immediate";
+            forbid(
+                self.grace.key_span(),
+                message,
+                "remove `grace`, or use `stop` or `method = \"delete\"`",
+            );
+        } else {
+            let message = "a removed pod cannot be kept down: Kubernetes recreates it immediately";
+            let help = "remove `down`; to keep a node down, kill its process (`method = \"process\"`)";
+            forbid(self.down.key_span(), message, help);
+            let message = "removing a pod terminates all of its components";
+            let help = "remove `component`, or kill the process (`method = \"process\"`)";
+            forbid(self.component.key_span(), message, help);
+        }
+        if matches!(method, Method::ForceDelete | Method::Evict) {
+            let help = "remove `grace`, or set `method = \"delete\"`";
+            forbid(self.grace.key_span(), "`grace` only applies to pod deletion", help);
+        }
+        if method != Method::Evict {
+            let message = "`expect_blocked` only applies to evictions";
+            let help = "remove `expect_blocked`, or set `method = \"evict\"`";
+            forbid(step.shared.expect_blocked.key_span(), message, help);
+        }
+    }
+
+    fn kill_process(&self, check: &mut Checker<'_>) -> Option<Lowered> {
+        let duration = match &self.down {
+            Some(
+                down @ At {
+                    value: Down::For(time), ..
+                },
+            ) => FaultDuration::For(check.positive_duration(&down.with(*time))?),
+            None if self.restart.is_some() => FaultDuration::UntilKubeletRestart,
+            _ => FaultDuration::UntilHealed,
+        };
+        let component = match &self.component {
+            Some(name) if !is_whole_node(check, name)? => Some(name.value.clone()),
+            _ => None,
+        };
+        let part = component.as_ref().map(|name| format!("{name} of ")).unwrap_or_default();
+        Some(Lowered {
+            duration: Some(duration),
+            component,
+            ..Lowered::new(
+                Disruption::Process(ProcessAction::Kill),
+                format!("kill {part}{{targets}}"),
+            )
+        })
+    }
+}
+
+/// Validates a component name, and returns whether it is the node's only component.
+fn is_whole_node(check: &mut Checker<'_>, name: &At<String>) -> Option<bool> {
+    if check.plan.network.attach.is_some() {
+        // The container names of attached pods are only known at run time.
+        check.check_object_name(name, 63);
+        return Some(false);
+    }
+    let known = check.chain?.layout(&check.plan.network).components;
+    if known.contains(&name.as_str()) {
+        return Some(known.len() == 1);
+    }
+    let message = format!("the nodes have no component `{name}`");
+    let label = "unknown component";
+    check.reject(code::KILL, &name.at, message, label, did_you_mean(name, known))
+}
+
+/// Validates a deletion's grace period: whole seconds, at least one.
+fn grace_period(check: &mut Checker<'_>, grace: &At<Ms>) -> Option<Ms> {
+    if grace.value == Ms(0) {
+        let help = "use `method = \"force-delete\"` if that is intended; it can run two instances of a validator";
+        return reject(check, &grace.at, "a grace period of zero is a force deletion", help);
+    }
+    if !grace.value.0.is_multiple_of(1000) {
+        let message = "`grace` must be a whole number of seconds";
+        return reject(check, &grace.at, message, "for example \"1s\"");
+    }
+    check.duration_in_range(grace, Ms::secs(1), Ms::secs(300))
+}
+
+fn reject<T>(check: &mut Checker<'_>, at: &Span, message: &str, help: &str) -> Option<T> {
+    check.reject(code::KILL, at, message, "invalid for this `kill`", help)
+}
+
+/// The method that a `kill` uses.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Method {
+    Process,
+    Delete,
+    ForceDelete,
+    Evict,
+}
+
+/// The component that restarts a killed node.
+pub(crate) enum Restarter {
+    Kubelet,
+}
+
+keywords! {
+    Method {
+        /// Kills the process with SIGKILL.
+        "process" => Self::Process,
+        /// Deletes the pod with a grace period. Kubernetes recreates it.
+        "delete" => Self::Delete,
+        /// Deletes the pod without waiting for its processes to exit, so two instances of a node may briefly run.
+        "force-delete" => Self::ForceDelete,
+        /// Evicts the pod, as a drain does. The PodDisruptionBudget may block the eviction.
+        "evict" => Self::Evict,
+    }
+
+    Restarter {
+        /// The kubelet restarts the container, with its usual back-off.
+        "kubelet" => Self::Kubelet,
+    }
+}
+
+/// How long a killed node stays down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Down {
+    For(Ms),
+    UntilStart,
+}
+
+impl Read for Down {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        match from.value {
+            DeValue::String(text) if text == "until-start" => Some(Self::UntilStart),
+            DeValue::String(text) if !text.trim_start().starts_with(|first: char| first.is_ascii_digit()) => {
+                let known = ["until-start", "a duration such as 5s"];
+                out.push(unknown_value(from, text, &known, &[]));
+                None
+            }
+            _ => Ms::read(from, out).map(Self::For),
+        }
+    }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "anyOf": [{ "enum": ["until-start"] }, Ms::schema(definitions)] })
+    }
+}

@@ -1,0 +1,136 @@
+//! The `partition` fault.
+
+use super::prelude::*;
+use crate::diag::Problem;
+use crate::select::Nodes;
+
+tables! {
+    /// Partitions the network by cutting the links between sides.
+    Partition "`partition`" {
+        /// The sides, each a list of nodes. A node can be on only one side.
+        sides: Vec<At<Selectors>> = required,
+        /// Where to put nodes that are not listed. If omitted, `sides` must list every node.
+        others: Others,
+        /// Whether traffic is dropped in both directions or in one. Default: "both".
+        direction: Direction,
+    }
+}
+
+inventory::submit!(FaultType {
+    shared_keys: &["for", "every", "times", "on_restart"],
+    examples: &[
+        r#"sides = [["validator-0", "validator-1"], ["validator-2", "validator-3"]], for = "5s""#,
+        r#"sides = [["validator-0", "validator-1"], ["validator-2", "validator-3"]], direction = "one-way", for = "5s""#
+    ],
+    sets_key: "sides",
+    ..FaultType::new::<Partition>()
+});
+
+impl FaultTable for Partition {
+    fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered> {
+        let given = self.sides.as_ref()?;
+        let sides = resolve_sides(check, given, self.others.value())?;
+        let one_way = self
+            .direction
+            .as_ref()
+            .filter(|direction| direction.value == Direction::OneWay);
+        if one_way.is_some() && sides.len() != 2 {
+            let message = format!("a one-way partition requires exactly two sides, found {}", sides.len());
+            let help = "list two sides that cover all nodes, for example with `others = \"with-first\"`";
+            return check.reject(code::PARTITION, &given.at, message, "expected two sides", help);
+        }
+        let links = LinkSet::Between(sides.iter().map(|side| check.names(side)).collect());
+        if check.chain.is_some() && effects::linked_nodes(&check.plan, &links).is_empty() {
+            let message = "this partition does not cut any links";
+            let help = "put nodes that are peers on different sides";
+            return check.reject(code::PARTITION, step.span(), message, "no effect", help);
+        }
+        Some(Lowered {
+            selected_by: one_way.map(|direction| direction.with(())),
+            ..lower(links, one_way.is_some())
+        })
+    }
+}
+
+/// Returns a cut of these links.
+pub(crate) fn lower(links: LinkSet, one_way: bool) -> Lowered {
+    if one_way {
+        let description = "partition {links}, one-way from the first side to the second";
+        Lowered::new(Disruption::Link(links, Impairment::OneWayCut), description)
+    } else {
+        Lowered::new(Disruption::Link(links, Impairment::Cut), "partition {links}")
+    }
+}
+
+/// Resolves the sides, which must be disjoint and cover every node.
+fn resolve_sides(
+    check: &mut Checker<'_>,
+    given: &At<Vec<At<Selectors>>>,
+    others: Option<Others>,
+) -> Option<Vec<Nodes>> {
+    let sides: Vec<Option<Nodes>> = given.iter().map(|side| check.select(side)).collect();
+    let mut sides: Vec<Nodes> = sides.into_iter().collect::<Option<_>>()?;
+    if sides.is_empty() {
+        let message = "a partition requires at least one side";
+        let help = "write `sides = [[\"validator-0\"], [\"validator-1\", \"validator-2\"]]`";
+        return check.reject(code::PARTITION, &given.at, message, "no sides", help);
+    }
+    let mut disjoint = true;
+    for (earlier, later) in (0..sides.len()).flat_map(|later| (0..later).map(move |earlier| (earlier, later))) {
+        let twice = &sides[earlier] & &sides[later];
+        if !twice.is_empty() {
+            disjoint = false;
+            let message = format!("nodes on more than one side: {}", check.list(&twice));
+            let problem = Problem::new(code::PARTITION, &given[later].at, message)
+                .label("listed again here")
+                .related(&given[earlier].at, "first listed here")
+                .help("put each node on exactly one side");
+            check.problems.push(problem);
+        }
+    }
+    let rest = &check.all_nodes() - &sides.iter().flatten().copied().collect();
+    match others {
+        _ if rest.is_empty() => {}
+        Some(Others::Alone) => sides.extend(rest.into_iter().map(|node| Nodes::from([node]))),
+        Some(Others::WithFirst) => sides[0].extend(rest),
+        None if check.step_has_parse_error => return None,
+        None => {
+            let message = format!("nodes not on any side: {}", check.list(&rest));
+            let help = "add them to a side, or set `others = \"alone\"` (each on its own side) or `others = \
+                        \"with-first\"`";
+            return check.reject(code::PARTITION, &given.at, message, "does not cover every node", help);
+        }
+    }
+    disjoint.then_some(sides)
+}
+
+/// Where a partition puts the nodes that are not listed.
+#[derive(Clone, Copy)]
+pub(crate) enum Others {
+    Alone,
+    WithFirst,
+}
+
+/// The direction in which a partition drops traffic.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Both,
+    OneWay,
+}
+
+keywords! {
+    Others {
+        /// Puts each unlisted node on its own side.
+        "alone" => Self::Alone,
+        /// Adds the unlisted nodes to the first side.
+        "with-first" => Self::WithFirst,
+    }
+
+    Direction {
+        /// Drops traffic in both directions.
+        "both" => Self::Both,
+        /// Drops packets from the first side to the second only. Requires exactly two sides and a backend with
+        /// packet-level faults.
+        "one-way" => Self::OneWay,
+    }
+}

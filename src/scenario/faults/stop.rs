@@ -1,0 +1,20 @@
+//! The `stop` fault.
+
+use super::prelude::*;
+
+tables! {
+    /// Stops nodes gracefully and keeps them down.
+    Stop "`stop`" {}
+}
+
+inventory::submit!(FaultType {
+    shared_keys: &["nodes", "pick", "for", "wipe", "unsafe_double_sign", "every", "times"],
+    examples: &[r#"nodes = ["validator-0"], for = "5s""#],
+    ..FaultType::new::<Stop>()
+});
+
+impl FaultTable for Stop {
+    fn lower(&self, _: &mut Checker<'_>, _: &FaultStep<'_>) -> Option<Lowered> {
+        Some(Lowered::new(Disruption::Process(ProcessAction::Stop), "stop {targets}"))
+    }
+}

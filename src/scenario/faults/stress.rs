@@ -1,0 +1,109 @@
+//! The `stress` fault.
+
+use super::prelude::*;
+use crate::select::Nodes;
+use crate::validate::{MEBI, parse_bytes};
+
+tables! {
+    /// Runs stressors in each container of the target nodes, subject to the container's limits. Set `cpu`, `memory`, or
+    /// both. Requires a backend with resource limits.
+    Stress "`stress`" {
+        /// Number of busy threads, from 1 to 64.
+        cpu: u64,
+        /// Memory to allocate, as a Kubernetes quantity such as "128Mi". Must be less than the nodes'
+        /// `memory_limit`.
+        memory: String,
+    }
+}
+
+inventory::submit!(FaultType {
+    shared_keys: &["nodes", "pick", "for", "every", "times", "on_restart"],
+    examples: &[r#"cpu = 2, memory = "128Mi", nodes = ["validator-0"], for = "5s""#],
+    sessions: Sessions::None,
+    in_schedules: false,
+    ..FaultType::new::<Stress>()
+});
+
+impl FaultTable for Stress {
+    fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered> {
+        if !step.has("cpu") && !step.has("memory") {
+            let message = "`stress` requires `cpu` or `memory`";
+            let help =
+                "set the number of busy threads (`cpu = 2`), the memory to allocate (`memory = \"128Mi\"`), or both";
+            return check.reject(code::STRESS, step.span(), message, "missing `cpu` or `memory`", help);
+        }
+        let cpu = u32::try_from(check.number_or(&self.cpu, "cpu", 1..=MAX_THREADS, 0)?).ok()?;
+        let memory = match &self.memory {
+            Some(memory) => check
+                .check_quantity(memory, "`memory`", MEBI, "1Mi")
+                .and(parse_bytes(memory))?,
+            None => 0,
+        };
+        let threads = (cpu > 0).then(|| format!("{cpu} thread{}", if cpu == 1 { "" } else { "s" }));
+        let size = (memory > 0).then(|| format!("{} of memory", format_size(memory)));
+        let load: Vec<String> = threads.into_iter().chain(size).collect();
+        let description = format!("stress {{targets}} with {}", load.join(" and "));
+        // If both are missing, the parser has reported an invalid value.
+        (!load.is_empty()).then(|| Lowered::new(Disruption::Stress { cpu, memory }, description))
+    }
+
+    /// Checks that each target's memory limit exceeds the total that concurrent faults may allocate.
+    fn check(&self, check: &mut Checker<'_>, _: &FaultStep<'_>, fault: &Fault) {
+        let Some(memory) = &self.memory else { return };
+        let allocated = |fault: &Fault| {
+            fault
+                .stressor()
+                .map_or(0, |stress| stress.memory + stress.fill.map_or(0, |fill| fill.size))
+        };
+        let by_others = |node: usize| -> u64 {
+            let active = check
+                .timeline
+                .active_faults()
+                .filter(|tracked| tracked.targets.contains(&node));
+            active
+                .map(|tracked| allocated(&tracked.fault))
+                .fold(0, u64::saturating_add)
+        };
+        let limit = |node: usize| check.plan.network.nodes[node].resources.memory_limit.as_deref();
+        let is_full = |node: &usize| {
+            let total = by_others(*node).saturating_add(allocated(fault));
+            limit(*node).and_then(parse_bytes).is_some_and(|limit| total >= limit)
+        };
+        let targets: Nodes = check.plan.node_indices(fault.targets.nodes());
+        let unlimited: Nodes = targets.iter().copied().filter(|node| limit(*node).is_none()).collect();
+        let full: Nodes = targets.into_iter().filter(is_full).collect();
+        let (message, label, help) = if check.plan.network.attach.is_some() {
+            let message = "cannot stress the memory of attached pods: their limits are unknown, and exceeding them \
+                           would kill the nodes";
+            (
+                message.to_owned(),
+                "not supported with `attach`",
+                "remove `memory` and use `cpu`",
+            )
+        } else if !unlimited.is_empty() {
+            let names = check.list(&unlimited);
+            (
+                format!("memory stress requires a memory limit, but these nodes have none: {names}"),
+                "could exhaust the cluster node's memory",
+                "set a limit on their group: `resources = { memory_limit = \"512Mi\" }`",
+            )
+        } else if let Some(&first) = full.first() {
+            let earlier = match by_others(first) {
+                0 => String::new(),
+                bytes => format!(" plus {} from earlier faults", format_size(bytes)),
+            };
+            let (amount, limit, names) = (&memory.value, limit(first).unwrap_or_default(), check.list(&full));
+            (
+                format!("{amount}{earlier} leaves no memory for the node under its limit of {limit}: {names}"),
+                "reaches the memory limit",
+                "reduce `memory` or raise `memory_limit`; to terminate the node, use `kill`",
+            )
+        } else {
+            return;
+        };
+        check.report(code::STRESS, &memory.at, message, label, help);
+    }
+}
+
+/// Maximum number of stressor threads per container.
+const MAX_THREADS: u64 = 64;

@@ -1,0 +1,337 @@
+//! Checks that halts are declared, and that a declared halt lasts long enough.
+
+use trialnet_model::codes::scenario as code;
+use trialnet_model::membership::Membership;
+use trialnet_model::quorum::ExpectedLiveness::{MustHalt, MustProgress, Undetermined};
+use trialnet_model::{Action, Condition, Expect, Fault, FaultDuration, Ms, Step, Window};
+
+use super::timeline::{self, Activity, Outlook, Viewpoint};
+use super::{Analyzer, ms};
+
+impl Analyzer<'_> {
+    /// Checks a step that changes the active faults, the running nodes or the voting powers.
+    pub(super) fn check_state_change(&mut self, index: usize) {
+        if !self.model_known {
+            return;
+        }
+        let before = self.timeline.before(index);
+        let after = self.timeline.after(index);
+        if !after.is_inherently_undetermined() {
+            self.undetermined_reported = false;
+        } else if !self.undetermined_reported {
+            self.undetermined_reported = true;
+            self.report(
+                index,
+                code::UNDETERMINED,
+                format!(
+                    "cannot determine whether the chain makes progress after this step: {}{}",
+                    after.explanation(),
+                    self.causes_suffix(&after)
+                ),
+                "target fewer nodes so that a quorum always remains, or more so that the chain always halts",
+            );
+        }
+        if after.liveness == MustHalt && before.liveness != MustHalt && !self.is_halt_declared(index) {
+            self.report_undeclared_halt(index, &after);
+        }
+        let maybe = after.liveness == Undetermined && !after.is_inherently_undetermined();
+        if maybe && before.liveness == MustProgress && !self.is_halt_declared(index) {
+            self.report_possible_halt(index, &after);
+        }
+    }
+
+    /// Returns whether a later `expect.halt` declares the halt before it can end.
+    fn is_halt_declared(&self, index: usize) -> bool {
+        for later in index + 1..self.plan.steps.len() {
+            if self.timeline.before(later).liveness == MustProgress {
+                return false;
+            }
+            if let Action::Expect(Expect {
+                condition: Condition::Halt { of },
+                ..
+            }) = &self.plan.steps[later].action
+            {
+                let fault = self.timeline.fault_step(of);
+                if fault.is_some_and(|fault| {
+                    self.timeline.fault_activity(fault, Viewpoint::before(later), 0) != Activity::Inactive
+                }) {
+                    return true;
+                }
+            }
+            if self.timeline.after(later).liveness == MustProgress {
+                return false;
+            }
+        }
+        false
+    }
+
+    fn report_undeclared_halt(&mut self, index: usize, after: &Outlook) {
+        let step = &self.plan.steps[index];
+        let block = self.plan.network.block_time;
+        // Observing for less than two block times does not prove a halt.
+        let observation = Ms::secs(5).max(Ms(2 * block.0));
+        let (subject, help) = match &step.action {
+            Action::Fault(fault) => {
+                let declare = |hold: &str| {
+                    format!(
+                        "add `expect.halt = {{ of = \"{}\", for = \"{hold}\" }}` right after it",
+                        fault.id
+                    )
+                };
+                let declare = match fault.duration {
+                    FaultDuration::For(duration) if duration.0 >= 3 * block.0 => {
+                        let most = duration.since(block);
+                        format!(
+                            "{} (the fault lasts {duration}, so `for` can be at most {most})",
+                            declare(&most.min(observation).to_string())
+                        )
+                    }
+                    FaultDuration::For(_) => {
+                        format!("make the fault last longer and {}", declare(&observation.to_string()))
+                    }
+                    _ => declare(&observation.to_string()),
+                };
+                (
+                    format!("fault `{}`", fault.id),
+                    format!("{declare}, or target fewer validators"),
+                )
+            }
+            Action::Membership(Membership { id, .. }) => (
+                format!("validator change `{id}`"),
+                format!(
+                    "start the joining nodes first, or add `expect.halt = {{ of = \"{id}\", for = \"{observation}\" \
+                     }}` right after this step"
+                ),
+            ),
+            _ => (
+                "this step".into(),
+                "bring more voting power online first, or make a smaller power change".into(),
+            ),
+        };
+        // The message already names this step's fault, so list the causes only if there are others.
+        let active = self.timeline.fault_ids(&after.certain);
+        let sole_cause = matches!(&step.action, Action::Fault(fault) if active == [fault.id.as_str()])
+            && self.timeline.not_started(&after.certain).is_empty();
+        let causes = if sole_cause {
+            String::new()
+        } else {
+            self.causes_suffix(after)
+        };
+        let message = format!(
+            "{subject} leaves {}, so the chain will halt{causes}",
+            after.explanation()
+        );
+        self.report(index, code::UNDECLARED_HALT, message, help);
+    }
+
+    /// Reports a fault that halts the chain only if an earlier timed fault is still active, which depends on timing.
+    fn report_possible_halt(&mut self, index: usize, after: &Outlook) {
+        let Action::Fault(Fault { id, .. }) = &self.plan.steps[index].action else {
+            return;
+        };
+        let timed =
+            |id: &&str| matches!(self.plan.fault(id), Some(fault) if matches!(fault.duration, FaultDuration::For(_)));
+        let others: Vec<&str> = (self.timeline.fault_ids(&after.possible).into_iter())
+            .filter(timed)
+            .collect();
+        let is_certain = self.timeline.fault_ids(&after.certain).contains(&id.as_str());
+        let (true, Some(first)) = (is_certain, others.first()) else {
+            return;
+        };
+        self.undetermined_reported = true;
+        let message = format!(
+            "fault `{id}` may halt the chain, depending on timing: {}",
+            self.explain_with_causes(after)
+        );
+        let help = format!(
+            "wait for `{first}` to end by adding `expect.recovery = {{ of = \"{first}\", within = \"1m\" }}` before \
+             this step, or target fewer validators"
+        );
+        self.report(index, code::UNDETERMINED, message, help);
+    }
+
+    /// Checks an `expect.halt`: the chain must stay halted from the verification of the fault to the end of the
+    /// observation.
+    pub(super) fn check_halt(&mut self, step: &Step, of: &str, window: Window) {
+        if !self.model_known {
+            return;
+        }
+        let hold = match window {
+            Window::For(hold) | Window::Within(hold) => hold,
+            Window::Now => Ms(0),
+            Window::Never => return,
+        };
+        let Some(fault) = self.timeline.fault_step(of).filter(|fault| *fault < step.index) else {
+            return;
+        };
+        let at_injection = self.timeline.after(fault);
+        match at_injection.liveness {
+            MustProgress => return self.report_no_halt(step, of, &at_injection),
+            MustHalt => {}
+            // Already reported at the fault's step.
+            Undetermined if at_injection.is_inherently_undetermined() => return,
+            Undetermined => {
+                return self.report_early_halt_end(
+                    step,
+                    of,
+                    hold,
+                    (Viewpoint::after(fault), 0),
+                    &at_injection,
+                    &at_injection,
+                );
+            }
+        }
+        // The halt must not be interrupted in between. A step's own effect is not active while the step runs.
+        let mut spans = Vec::new();
+        for between in fault + 1..=step.index {
+            for (view, next) in [
+                (Viewpoint::after(between - 1), Viewpoint::before(between)),
+                (Viewpoint::before(between), Viewpoint::after(between)),
+            ] {
+                spans.push((view, self.timeline.time_between(view, next).1));
+            }
+        }
+        spans.pop();
+        spans.push((Viewpoint::during(step), self.observation_end(step, fault, hold)));
+        for (view, to) in spans {
+            let intervals = self.timeline.intervals(view, 0, to.max(1));
+            let broken = intervals
+                .into_iter()
+                .find(|(_, _, outlook)| outlook.liveness != MustHalt);
+            if let Some((from, _, outlook)) = broken {
+                return self.report_early_halt_end(step, of, hold, (view, from), &at_injection, &outlook);
+            }
+        }
+    }
+
+    /// Returns the latest end of a halt observation, in milliseconds from the start of the step.
+    fn observation_end(&self, step: &Step, fault: usize, hold: Ms) -> i64 {
+        let (earliest, _) = self
+            .timeline
+            .time_between(Viewpoint::after(fault), Viewpoint::during(step));
+        let block = (timeline::millis(self.plan.network.block_time) - earliest).max(0);
+        self.timeline.window(step, hold).1.saturating_add(block)
+    }
+
+    fn report_no_halt(&mut self, step: &Step, of: &str, at_injection: &Outlook) {
+        let later = (0..step.index).rev().find(|index| {
+            matches!(self.plan.steps[*index].action, Action::Fault(_))
+                && self.timeline.after(*index).liveness == MustHalt
+                && self.timeline.before(*index).liveness != MustHalt
+        });
+        let later = later.and_then(|index| match &self.plan.steps[index].action {
+            Action::Fault(fault) if fault.id != of => Some(&fault.id),
+            _ => None,
+        });
+        let help = match later {
+            Some(id) => format!("the halt begins with `{id}`: use `of = \"{id}\"`"),
+            None => "expect progress instead, or target more validators".into(),
+        };
+        let message = format!(
+            "`expect.halt` cannot pass: the chain still makes progress after `{of}`: {}{}",
+            at_injection.explanation(),
+            self.causes_suffix(at_injection)
+        );
+        self.report(step.index, code::CONTRADICTION, message, help);
+    }
+
+    /// Reports a halt that may end before its observation does, because a fault expires or a step ends it.
+    fn report_early_halt_end(
+        &mut self,
+        step: &Step,
+        of: &str,
+        hold: Ms,
+        when: (Viewpoint, i64),
+        at_injection: &Outlook,
+        outlook: &Outlook,
+    ) {
+        let (view, offset) = when;
+        let parts = [&at_injection.certain, &at_injection.possible, &outlook.possible];
+        let segments: Vec<usize> = parts.into_iter().flatten().copied().collect();
+        if let Some(expiring) = self.timeline.expiring_fault(&segments, view, offset) {
+            if let Action::Fault(fault) = &self.plan.steps[expiring].action
+                && self.plan.auto_restarts(fault)
+            {
+                let message = format!(
+                    "`expect.halt` may fail: Kubernetes can restart the targets of `{}` at any time: {}",
+                    fault.id,
+                    self.explain_with_causes(outlook)
+                );
+                let help =
+                    "keep the nodes down (`kill` with a `down` duration, or until `heal`), or expect recovery instead";
+                return self.report(step.index, code::UNDETERMINED, message, help);
+            }
+            return self.report_halt_outlasts_fault(step, of, hold, expiring, outlook);
+        }
+        let (after, help) = match self.timeline.ended_by_step(&segments, view, offset) {
+            Some(by) => (
+                format!("after step {}", by + 1),
+                format!("move the expectation before step {}", by + 1),
+            ),
+            None if self.plan.fault(of).is_some_and(|fault| fault.impact().removes_pods) => (
+                "once the drained pods are rescheduled".into(),
+                "use a fault that keeps nodes down: `kill`, `stop` or `node_failure`".into(),
+            ),
+            None => (
+                "before the observation ends".into(),
+                format!("move the expectation right after `{of}`"),
+            ),
+        };
+        let message = format!(
+            "`expect.halt` cannot pass: the chain may resume {after}: {}",
+            self.explain_with_causes(outlook)
+        );
+        self.report(step.index, code::CONTRADICTION, message, help);
+    }
+
+    /// Reports a timed fault that may expire before the halt observation ends.
+    fn report_halt_outlasts_fault(&mut self, step: &Step, of: &str, hold: Ms, expiring: usize, outlook: &Outlook) {
+        let Action::Fault(Fault {
+            id,
+            duration: FaultDuration::For(duration),
+            ..
+        }) = &self.plan.steps[expiring].action
+        else {
+            return;
+        };
+        let (_, before) = self
+            .timeline
+            .time_between(Viewpoint::after(expiring), Viewpoint::during(step));
+        let halting = self.timeline.fault_step(of).unwrap_or(expiring);
+        let until = before.saturating_add(self.observation_end(step, halting, hold));
+        let block = until - before - timeline::millis(hold);
+        let mut parts = Vec::new();
+        if before > 0 {
+            parts.push(format!("up to {} for the steps in between", ms(before)));
+        }
+        if block > 0 {
+            parts.push(format!("{} for an in-flight block", ms(block)));
+        }
+        parts.push(format!("{hold} of observation"));
+        let sum = if parts.len() > 1 {
+            format!(" ({})", parts.join(", "))
+        } else {
+            String::new()
+        };
+        let message = format!(
+            "`expect.halt` may outlast `{id}`, which lasts {duration}: the halt is observed until {} after \
+             injection{sum}; {}",
+            ms(until),
+            self.explain(outlook)
+        );
+        let most = timeline::millis(*duration) - (until - timeline::millis(hold));
+        let help = if most > 0 {
+            format!(
+                "make `{id}` last at least {}, or reduce `for` to at most {}",
+                ms(until),
+                ms(most)
+            )
+        } else {
+            format!(
+                "make `{id}` last at least {}, or move the expectation right after the fault",
+                ms(until)
+            )
+        };
+        self.report(step.index, code::HALT_OUTLASTS_FAULT, message, help);
+    }
+}

@@ -1,0 +1,355 @@
+//! Builds the timeline of a plan: a segment for each effect, and the events that can end it.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use trialnet_model::effects::{effects_of, nets_of};
+use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel, evaluate};
+use trialnet_model::upgrade::Upgrade;
+use trialnet_model::{Action, Condition, Expect, Fault, FaultDuration, Ms, OnRestart, Plan, Start, Step, Targets};
+
+use super::{Activity, EndCause, EndEvent, FOREVER, Segment, Timeline, Viewpoint, millis};
+use crate::chaos::peak_effects;
+use crate::quorum_analysis::SHORT_STEP;
+use crate::quorum_analysis::durations::{delay, max_injection_time, max_upgrade_time, points};
+
+impl<'a> Timeline<'a> {
+    pub(in crate::quorum_analysis) fn new(plan: &'a Plan, consensus: ConsensusModel) -> Self {
+        let mut timeline = Self {
+            plan,
+            nets: nets_of(plan, consensus),
+            changes: plan.power_changes().map(|(step, ..)| step.index).collect(),
+            segments: Vec::new(),
+            point_times: points(plan),
+            chaos_effects: worst_chaos_effects(plan),
+            cache: RefCell::default(),
+        };
+        timeline.add_not_started();
+        timeline.add_memberships();
+        for (step, fault) in plan.faults() {
+            timeline.add_fault(step, fault);
+            timeline.add_repeats(step, fault);
+        }
+        for (step, upgrade) in plan.upgrades() {
+            timeline.add_upgrade(step, upgrade);
+        }
+        timeline
+    }
+
+    /// Adds a segment for each validator change. It never ends and takes no node down.
+    fn add_memberships(&mut self) {
+        for (step, _) in self.plan.memberships() {
+            self.segments.push(Segment {
+                step: Some(step.index),
+                effects: Vec::new(),
+                certain: true,
+                begins: Some((Viewpoint::before(step.index).point, Viewpoint::after(step.index).point)),
+                ends: Vec::new(),
+            });
+        }
+    }
+
+    fn add_not_started(&mut self) {
+        for (index, node) in self.plan.network.nodes.iter().enumerate() {
+            if node.start == Start::Manual {
+                let started = self.next_start(&node.name, 0);
+                self.segments.push(Segment {
+                    step: None,
+                    effects: vec![Effect::Down([index].into())],
+                    certain: true,
+                    begins: None,
+                    ends: started.map(ended_by).into_iter().collect(),
+                });
+            }
+        }
+    }
+
+    /// Returns the network model at the start of a step.
+    fn net_at(&self, step: usize) -> &NetworkModel {
+        &self.nets[self.changes.iter().filter(|change| **change < step).count()]
+    }
+
+    fn add_fault(&mut self, step: &Step, fault: &Fault) {
+        if matches!(fault.targets, Targets::Leader { .. })
+            || !fault.impact().keeps_dead
+            || self.plan.auto_restarts(fault)
+        {
+            return self.add_segment(step, fault, self.planned_effects(step, fault), None);
+        }
+        // A `start` step ends the fault only for the nodes that it names.
+        let mut by_start: BTreeMap<Option<usize>, Vec<usize>> = BTreeMap::new();
+        for name in fault.targets.nodes() {
+            let started = self.next_start(name, step.index + 1);
+            by_start.entry(started).or_default().extend(self.plan.node_index(name));
+        }
+        for (started, nodes) in by_start {
+            self.add_segment(step, fault, (effects_of(self.plan, fault, &nodes), true), started);
+        }
+    }
+
+    /// Returns the effects of a fault whose leader target is not resolved yet, and whether they are certain.
+    fn planned_effects(&self, step: &Step, fault: &Fault) -> (Vec<Effect>, bool) {
+        let targets: Vec<usize> = self.plan.node_indices(fault.targets.nodes());
+        let (effects, impact) = (effects_of(self.plan, fault, &targets), fault.impact());
+        if matches!(fault.targets, Targets::Nodes(_)) || targets.len() == 1 || effects.is_empty() {
+            return (effects, !impact.may_stay_online);
+        }
+        let net = self.net_at(step.index);
+        let halts_alone = |node: &usize| {
+            let others = (0..net.powers.len()).filter(|other| other != node).collect();
+            evaluate(net, &[Effect::Down(others)]).liveness == ExpectedLiveness::MustHalt
+        };
+        // An isolated node is equivalent to a node that is down, unless it holds a quorum alone. A Byzantine node is
+        // unresponsive at worst and harmless at best.
+        let is_certain = impact.offline || impact.cuts_links && targets.iter().all(halts_alone);
+        let among = targets.into_iter().collect();
+        (vec![Effect::SomeDown { among, count: 1 }], is_certain)
+    }
+
+    /// Adds the segments of an upgrade. At most one batch is down at any time during the step.
+    fn add_upgrade(&mut self, step: &Step, upgrade: &Upgrade) {
+        let effect = match upgrade.batches.as_slice() {
+            [only] => Effect::Down(self.plan.node_indices(only.nodes())),
+            _ => Effect::SomeDown {
+                among: self.plan.node_indices(upgrade.nodes()),
+                count: upgrade.max_batch_size(),
+            },
+        };
+        let (before, after) = (Viewpoint::before(step.index).point, Viewpoint::after(step.index).point);
+        let latest = if step.background {
+            (before, delay(step).1 + millis(max_upgrade_time(self.plan, upgrade)))
+        } else {
+            (after, 0)
+        };
+        let ends = std::iter::once(EndEvent {
+            step: step.index,
+            cause: EndCause::Time,
+            earliest: Some((before, 0)),
+            latest,
+        });
+        // A step that joins the upgrade completes only after the upgrade has ended.
+        let joins = |other: &&Step| matches!(&other.action, Action::Join { id, .. } if *id == upgrade.id);
+        let joined = self.plan.steps.iter().find(joins).map(|join| EndEvent {
+            step: join.index,
+            cause: EndCause::Step,
+            earliest: None,
+            latest: (Viewpoint::after(join.index).point, 0),
+        });
+        self.segments.push(Segment {
+            step: Some(step.index),
+            effects: vec![effect],
+            certain: true,
+            begins: Some((before, after)),
+            ends: ends.chain(joined).collect(),
+        });
+        let behind = self.stranded_nodes(upgrade);
+        if !behind.is_empty() {
+            let moves = |other: &Upgrade| behind.is_subset(&self.plan.node_indices(other.nodes()));
+            let later = self.plan.upgrades().filter(|(other, _)| other.index > step.index);
+            let later = later.filter(|(_, other)| moves(other));
+            let ends = later.map(|(other, _)| ended_by(other.index)).collect();
+            self.segments.push(Segment {
+                step: Some(step.index),
+                effects: vec![Effect::Down(behind)],
+                certain: true,
+                begins: Some((before, after)),
+                ends,
+            });
+        }
+    }
+
+    /// Returns the nodes that an upgrade's proposal stops but the step does not upgrade. Nodes that already run the new
+    /// binary do not stop.
+    fn stranded_nodes(&self, upgrade: &Upgrade) -> BTreeSet<usize> {
+        if upgrade.proposal.is_none() {
+            return BTreeSet::new();
+        }
+        let before = |node: &str| self.plan.version_before(node, &upgrade.id);
+        let is_new = |node: &str| before(node) == Some(&upgrade.to);
+        // If only the configuration changes, no other node has it yet.
+        let changes_binary = !upgrade.nodes().any(|node| is_new(node));
+        let nodes = self.plan.network.nodes.iter().enumerate();
+        let stays = |name: &String| upgrade.nodes().all(|node| node != name) && !(changes_binary && is_new(name));
+        nodes
+            .filter(|(_, node)| stays(&node.name))
+            .map(|(index, _)| index)
+            .collect()
+    }
+
+    /// Adds a segment for the repetitions of a fault. Their exact timing is unknown, so the fault is possibly active
+    /// from the first injection until the last one ends.
+    fn add_repeats(&mut self, step: &Step, fault: &Fault) {
+        let Some((_, last)) = self.plan.repetitions(step.index) else {
+            return;
+        };
+        let (least, most) = match fault.duration {
+            FaultDuration::For(duration) => (duration, duration),
+            _ => (Ms(0), self.plan.timeouts.start),
+        };
+        let after = Viewpoint::after(step.index).point;
+        let latest = last + self.plan.max_repeat_delay(fault) + max_injection_time(self.plan, fault) + most;
+        let mut ends = vec![EndEvent {
+            step: step.index,
+            cause: EndCause::Time,
+            earliest: Some((after, millis(last + least))),
+            latest: (after, millis(latest)),
+        }];
+        ends.extend(self.later_ends(step, fault));
+        self.segments.push(Segment {
+            step: Some(step.index),
+            effects: self.planned_effects(step, fault).0,
+            certain: false,
+            begins: Some((after, after)),
+            ends,
+        });
+    }
+
+    /// Returns the end events from later steps that heal a fault or expect recovery from it.
+    fn later_ends(&self, step: &Step, fault: &Fault) -> Vec<EndEvent> {
+        let later = self.plan.steps[step.index + 1..].iter();
+        later
+            .filter_map(|later| match &later.action {
+                Action::Heal { faults } if faults.contains(&fault.id) => Some(ended_by(later.index)),
+                Action::Expect(Expect {
+                    condition: Condition::Recovery { of },
+                    ..
+                }) if *of == fault.id && !later.continue_on_failure => self.recovery_end(later),
+                _ => None,
+            })
+            .collect()
+    }
+
+    /// Returns the end events from steps that may replace the pods or containers of a fault's targets, which drops the
+    /// fault. The end is certain only if all targets are observed to be replaced, which is impossible while a cluster
+    /// node is off.
+    fn replacement_ends(&self, step: &Step, fault: &Fault) -> Vec<EndEvent> {
+        if fault.on_restart == OnRestart::Reapply {
+            return Vec::new();
+        }
+        let never = (Viewpoint::after(step.index).point, FOREVER);
+        let replaces_target = |other: &Fault| {
+            let same = |name: &String| fault.targets.nodes().contains(name);
+            self.plan.replaces_containers(other) && other.targets.nodes().iter().any(same)
+        };
+        let ends = self
+            .plan
+            .faults()
+            .filter(|(at, other)| at.index != step.index && replaces_target(other));
+        let ends = ends.filter_map(|(at, other)| {
+            // An earlier fault matters only if its replacement may still be pending.
+            let before = at.index < step.index;
+            if before && self.fault_activity(at.index, Viewpoint::before(step.index), 0) == Activity::Inactive {
+                return None;
+            }
+            let begin = if before { step.index } else { at.index };
+            let known = |targets: &Targets| matches!(targets, Targets::Nodes(_));
+            let is_replaced = |name: &String| other.targets.nodes().contains(name);
+            let all = known(&other.targets) && fault.targets.nodes().iter().all(is_replaced);
+            let observed = !before && all && !(other.impact().on_kube_nodes && other.impact().stops_running);
+            let over = (Viewpoint::after(at.index).point, millis(SHORT_STEP));
+            Some(EndEvent {
+                step: at.index.max(step.index),
+                cause: EndCause::Step,
+                earliest: Some((Viewpoint::before(begin).point, 0)),
+                latest: if observed { over } else { never },
+            })
+        });
+        // An upgrade also replaces pods, at unpredictable times.
+        let upgraded = self.plan.upgrades().filter(|(_, upgrade)| {
+            let mut nodes = upgrade.nodes();
+            nodes.any(|name| fault.targets.nodes().contains(name))
+        });
+        let upgraded = upgraded.filter(|(at, _)| {
+            at.index > step.index
+                || self.fault_activity(at.index, Viewpoint::before(step.index), 0) != Activity::Inactive
+        });
+        let upgraded = upgraded.map(|(at, _)| EndEvent {
+            step: at.index.max(step.index),
+            cause: EndCause::Step,
+            earliest: Some((Viewpoint::before(at.index.max(step.index)).point, 0)),
+            latest: never,
+        });
+        ends.chain(upgraded).collect()
+    }
+
+    fn add_segment(&mut self, step: &Step, fault: &Fault, planned: (Vec<Effect>, bool), started: Option<usize>) {
+        let (before, after) = (Viewpoint::before(step.index).point, Viewpoint::after(step.index).point);
+        let own_time = |earliest: (usize, i64), latest: (usize, i64)| EndEvent {
+            step: step.index,
+            cause: EndCause::Time,
+            earliest: Some(earliest),
+            latest,
+        };
+        let mut ends: Vec<EndEvent> = match fault.duration {
+            FaultDuration::For(duration) => vec![own_time((after, millis(duration)), (after, millis(duration)))],
+            FaultDuration::Immediate if step.background => {
+                let latest = delay(step).1 + millis(max_injection_time(self.plan, fault));
+                vec![own_time((before, 0), (before, latest))]
+            }
+            FaultDuration::Immediate => vec![own_time((before, 0), (after, 0))],
+            // The restart may happen immediately or as late as `timeouts.start`, after which the run fails.
+            FaultDuration::UntilKubeletRestart if self.plan.auto_restarts(fault) => {
+                vec![own_time((before, 0), (after, millis(self.plan.timeouts.start)))]
+            }
+            FaultDuration::UntilHealed | FaultDuration::UntilKubeletRestart => Vec::new(),
+        };
+        ends.extend(started.map(ended_by));
+        ends.extend(self.later_ends(step, fault));
+        ends.extend(self.replacement_ends(step, fault));
+        let (effects, certain) = planned;
+        self.segments.push(Segment {
+            step: Some(step.index),
+            effects,
+            certain,
+            begins: Some((before, after)),
+            ends,
+        });
+    }
+
+    /// Returns the end event implied by an `expect.recovery`: the run continues past it only after the fault has ended.
+    fn recovery_end(&self, recovery: &Step) -> Option<EndEvent> {
+        let joins = |step: &&Step| {
+            let Action::Join { id, .. } = &step.action else {
+                return false;
+            };
+            recovery.id.as_ref() == Some(id) && !step.continue_on_failure
+        };
+        let awaiting_step = if recovery.background {
+            self.plan.steps.iter().find(joins)?
+        } else {
+            recovery
+        };
+        Some(EndEvent {
+            step: awaiting_step.index,
+            cause: EndCause::Recovery(recovery.index),
+            earliest: None,
+            latest: (Viewpoint::after(awaiting_step.index).point, 0),
+        })
+    }
+
+    /// Returns the first step at or after index `from` that starts the node.
+    fn next_start(&self, node: &str, from: usize) -> Option<usize> {
+        let starts =
+            |step: &&Step| matches!(&step.action, Action::Start { nodes } if nodes.iter().any(|name| name == node));
+        self.plan.steps.iter().skip(from).find(starts).map(|step| step.index)
+    }
+}
+
+/// Returns the worst-case effect sets of the chaos schedule. Returns none if the schedule may halt the chain, because
+/// the scenario's expectations must then tolerate halts.
+fn worst_chaos_effects(plan: &Plan) -> Vec<Vec<Effect>> {
+    match &plan.chaos {
+        Some(chaos) if !chaos.allow_halt => peak_effects(plan, &chaos.schedule, chaos.margin),
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the end event for a step that ends faults while it runs.
+fn ended_by(step: usize) -> EndEvent {
+    EndEvent {
+        step,
+        cause: EndCause::Step,
+        earliest: Some((Viewpoint::before(step).point, 0)),
+        latest: (Viewpoint::after(step).point, 0),
+    }
+}

@@ -1,0 +1,47 @@
+//! Random choices that a seed reproduces. They are written out here, so that a library update cannot change them.
+
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{Rng, SeedableRng};
+use sha2::{Digest, Sha256};
+
+/// A random stream that is independent of those with other names.
+pub(crate) struct SeededRng(ChaCha8Rng);
+
+impl SeededRng {
+    pub(crate) fn new(seed: u64, name: &str) -> Self {
+        let key = Sha256::new().chain_update(seed.to_le_bytes()).chain_update(name);
+        Self(ChaCha8Rng::from_seed(key.finalize().into()))
+    }
+
+    /// Returns a number in `0..bound`. A bound of 0 is treated as 1.
+    pub(crate) fn below(&mut self, bound: u64) -> u64 {
+        self.0.next_u64() % bound.max(1)
+    }
+
+    /// Returns a number in `min..=max`.
+    pub(crate) fn between(&mut self, min: u64, max: u64) -> u64 {
+        min + self.below(max.saturating_sub(min).saturating_add(1))
+    }
+
+    /// Returns one of the choices, in proportion to their weights; `None` if all weights are 0.
+    pub(crate) fn weighted<T: Copy>(&mut self, choices: &[(T, u64)]) -> Option<T> {
+        let mut left = self.below(choices.iter().map(|(_, weight)| weight).sum());
+        for (choice, weight) in choices {
+            if left < *weight {
+                return Some(*choice);
+            }
+            left -= weight;
+        }
+        None
+    }
+
+    /// Returns the nodes in random order (Fisher-Yates).
+    pub(crate) fn shuffled<'a>(&mut self, nodes: impl IntoIterator<Item = &'a usize>) -> Vec<usize> {
+        let mut order: Vec<usize> = nodes.into_iter().copied().collect();
+        for last in (1..order.len()).rev() {
+            let other = self.below(last as u64 + 1);
+            order.swap(last, usize::try_from(other).unwrap_or(last));
+        }
+        order
+    }
+}

@@ -1,0 +1,139 @@
+//! The keys of `expect`.
+
+use trialnet_model::Ms;
+
+use super::{Named, Selectors, tables};
+
+tables! {
+    /// An expectation: exactly one condition for the judge to check.
+    Expect "`expect`" {
+        /// Checks the height of nodes, or the quorum height.
+        height: Height,
+        /// Expects the quorum height to grow.
+        progress: Progress,
+        /// Expects a fault to halt the chain.
+        halt: Halt,
+        /// Expects the targets of a fault to catch up.
+        recovery: Recovery,
+        /// Checks how many blocks nodes lag behind the quorum height.
+        lag: ExpectNumber,
+        /// Checks the number of peers.
+        peers: ExpectNumber,
+        /// Checks the version that nodes report.
+        version: ExpectVersion,
+        /// Checks the validator set.
+        validators: Validators,
+        /// Checks for a line in the nodes' logs.
+        log: Log,
+        /// Checks the number of process restarts that no step caused.
+        restarts: ExpectNumber,
+        /// Expects a transaction to be committed at the same height on every node.
+        tx: ExpectTx,
+        /// Expects all balances to add up to the total supply, on every node.
+        balances: Balances,
+    }
+
+    /// When a condition must hold.
+    WindowKeys "this expectation" {
+        /// The condition must become true before this timeout.
+        within: Ms,
+        /// The condition must stay true for this duration.
+        r#for: Ms,
+        /// The condition must never be true from this step to the end of the run.
+        never: bool,
+    }
+
+    /// Checks the height of nodes or, without `nodes`, the quorum height (the height that a quorum has reached).
+    Height "`height`" {
+        /// Minimum height.
+        at_least: u64,
+        /// Maximum height.
+        at_most: u64,
+        /// Nodes to check.
+        nodes: Selectors,
+        ..window: WindowKeys,
+    }
+
+    /// Expects the quorum height to grow by a number of blocks from the start of the step. If the step starts during a
+    /// fault, only blocks committed while that fault is active count.
+    Progress "`progress`" {
+        /// Number of blocks, at least 1.
+        blocks: u64 = required,
+        /// Timeout.
+        within: Ms = required,
+    }
+
+    /// Expects no new blocks, starting one block time after the fault's injection was verified.
+    Halt "`halt`" {
+        /// ID of the fault or `validators` step that causes the halt.
+        of: String = required,
+        /// How long the chain must stay halted.
+        r#for: Ms = required,
+    }
+
+    /// Expects all targets of a fault (for a partition, all nodes) to catch up.
+    Recovery "`recovery`" {
+        /// ID of the fault.
+        of: String = required,
+        /// Timeout.
+        within: Ms = required,
+    }
+
+    /// Checks that a number is within bounds.
+    ExpectNumber "this expectation" {
+        /// Minimum value.
+        at_least: u64,
+        /// Maximum value.
+        at_most: u64,
+        /// Nodes to check. Default: all started nodes without an active fault.
+        nodes: Selectors,
+        ..window: WindowKeys,
+    }
+
+    /// Checks the version that nodes report.
+    ExpectVersion "`version`" {
+        /// The exact version string.
+        is: String = required,
+        /// Nodes to check. Default: all started nodes without an active fault.
+        nodes: Selectors,
+        ..window: WindowKeys,
+    }
+
+    /// Checks the validator set that nodes report.
+    Validators "`validators`" {
+        /// Number of validators.
+        count: u64,
+        /// Voting power by node name.
+        powers: Named<u64>,
+        /// Nodes to query. Default: all started nodes without an active fault.
+        nodes: Selectors,
+        ..window: WindowKeys,
+    }
+
+    /// Checks for a line in the nodes' logs.
+    Log "`log`" {
+        /// Text that the line must contain.
+        contains: String = required,
+        /// Nodes to check. Default: all started nodes without an active fault.
+        nodes: Selectors,
+        /// The condition must become true before this timeout.
+        within: Ms,
+        /// The condition must never be true from this step to the end of the run.
+        never: bool,
+    }
+
+    /// Expects a transaction to be committed at the same height on every node.
+    ExpectTx "`tx`" {
+        /// ID of the `tx` step.
+        of: String = required,
+        /// Timeout.
+        within: Ms = required,
+    }
+
+    /// Expects all balances at one block to add up to the total supply under the chain's rules, with the same total on
+    /// every node.
+    Balances "`balances`" {
+        /// Timeout for the nodes to report their balances. A wrong total fails immediately.
+        within: Ms = required,
+    }
+}

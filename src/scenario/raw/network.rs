@@ -1,0 +1,297 @@
+//! The keys of `[network]` and `[versions]`.
+
+use serde_json::{Value, json};
+use trialnet_chain::Registry;
+use trialnet_model::custom::HeightFormat;
+use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::{Keys, Ms, Persistence, Role, Start, SyncMode};
+
+use super::{At, Config, Definitions, Input, Json, Named, Power, Read, RpcQuery, keywords, tables, unknown_value};
+use crate::diag::Problem;
+
+tables! {
+    /// The initial network.
+    Network "`network`" {
+        /// The chain that the nodes run.
+        chain: Chain = required,
+        /// Groups of identical nodes, by name. The nodes are named `NAME-0`, `NAME-1`, …
+        groups: Named<Group> = required,
+        /// The version that nodes run, unless their group overrides it.
+        version: String,
+        /// Target interval between blocks, from 50ms to 60s.
+        block_time: Ms,
+        /// Whether a node's data survives a restart. Default: "volume".
+        persistence: Persistence,
+        /// Chain-specific configuration for all nodes.
+        config: Config,
+        /// A custom ABCI application that replaces the built-in one. It runs next to each node and listens on a
+        /// Unix socket. CometBFT only.
+        app: App,
+        /// How validator keys are generated. Default: "seed".
+        keys: Keys,
+        /// Uses existing pods as the nodes instead of creating them. Kubernetes only.
+        attach: Attach,
+        /// How to run and query the nodes of `chain = "custom"`.
+        custom: Custom,
+    }
+
+    /// A custom chain: the binary to run and how to query its nodes. `args`, `env` and `files` can use placeholders:
+    /// `{ip}` and `{rpc}` for the listen address, `{home}` for the node's home directory, `{peers}` for the peers to
+    /// dial. `trialnet explain scenario/custom` lists them all.
+    Custom "`custom`" {
+        /// Name of a binary on PATH, or a path to one. Omit it if `version` names an entry of `versions`.
+        binary: String,
+        /// Container image, for backends that run containers. Requires `program`.
+        image: String,
+        /// Name or path of the binary inside the image.
+        program: String,
+        /// Command-line arguments. An argument that contains `{peer}` is repeated for each peer.
+        args: Vec<At<String>>,
+        /// Environment variables.
+        env: Named<String>,
+        /// File contents by path, relative to the node's home directory. Written at every start.
+        files: Named<String>,
+        /// Listening ports by name. Default: { rpc = 8545 }. Peers dial the `p2p` port; without it, the nodes are
+        /// not connected to each other.
+        ports: Named<u64>,
+        /// Template for one peer, using `{address}` (or `{ip}` and `{port}`), `{name}`, `{index}` and `{enode}`.
+        /// Default: "{address}".
+        peer: String,
+        /// Separator between the peers in `{peers}`. Default: ",".
+        separator: String,
+        /// Handshake bytes that a probe must send to the `p2p` port to get a response, as text or as hex with a
+        /// `0x` prefix. Omit it if the node sends first.
+        handshake: String,
+        /// A built-in RPC dialect. Use `rpc` instead to define the queries yourself.
+        dialect: BuiltinDialect,
+        /// Custom RPC queries, as an alternative to `dialect`.
+        rpc: Rpc,
+        /// Consensus model for quorum analysis. Default: "none", which does not predict whether the chain makes
+        /// progress.
+        consensus: ConsensusModel,
+        /// Number of confirmations after which a block counts as final. Only for "longest-chain".
+        depth: u64,
+    }
+
+    /// RPC queries. Each is an HTTP path ("/status") or a JSON-RPC method ("getinfo"), followed by `#` and a JSON
+    /// pointer into the response: "/status#/sync/height". For a method, the pointer is relative to `result`. Checks
+    /// that depend on an omitted query are skipped.
+    Rpc "`rpc`" {
+        /// Query for the latest height.
+        height: RpcQuery = required,
+        /// Query for the block at a given height.
+        block: Block,
+        /// Query for the number of peers, or for a list of peers.
+        peers: RpcQuery,
+        /// Query for whether the node is catching up.
+        syncing: RpcQuery,
+        /// Query for the version that the node reports.
+        version: RpcQuery,
+        /// Encoding of heights in requests. Default: "number". Responses may use any of the encodings.
+        numbers: HeightFormat,
+        /// HTTP headers for every request, for example { Authorization = "Basic …" }.
+        headers: Named<String>,
+    }
+
+    /// An RPC query with parameters.
+    RpcRequest "an RPC query" {
+        /// An HTTP path or a JSON-RPC method, followed by `#` and a JSON pointer.
+        request: String = required,
+        /// Parameters of the JSON-RPC method.
+        params: Vec<At<Json>>,
+    }
+
+    /// Query for a block. Use `{height}` in the path or the parameters. A `null` or error response means that the node
+    /// does not have the block.
+    Block "`block`" {
+        /// An HTTP path or a JSON-RPC method.
+        request: String = required,
+        /// Parameters of the JSON-RPC method, for example ["{height}", false].
+        params: Vec<At<Json>>,
+        /// JSON pointer to the block hash. Default: the whole response.
+        hash: String,
+        /// JSON pointer to the parent block's hash.
+        parent: String,
+        /// JSON pointer to the state hash after the block.
+        state: String,
+    }
+
+    /// An application that runs next to each node as the component `app`, connected over a Unix socket.
+    App "`app`" {
+        /// Name of a binary on PATH, or a path to one.
+        binary: String,
+        /// Container image, for backends that run containers. Requires `program`.
+        image: String,
+        /// Name or path of the binary inside the image.
+        program: String,
+        /// Command-line arguments. `{socket}` expands to the path of the Unix socket that the application must
+        /// listen on.
+        args: Vec<At<String>>,
+        /// Environment variables.
+        env: Named<String>,
+    }
+
+    /// Uses existing pods as the nodes. Matching pods are sorted by name (natural order) and assigned to the groups in
+    /// file order. They are observed, judged and targeted by faults like any other node, and are left in their original
+    /// state.
+    Attach "`attach`" {
+        /// Namespace of the pods.
+        namespace: String = required,
+        /// Kubernetes label selector, for example "app=node,tier!=seed". Optional if every group has its own
+        /// `selector`.
+        selector: String,
+        /// RPC port of the pods. Default: the chain's standard port.
+        rpc_port: u64,
+    }
+
+    /// A group of identical nodes.
+    Group "a group" {
+        /// The nodes' role in consensus.
+        role: Role = required,
+        /// Number of nodes. Default: 1.
+        count: u64,
+        /// Voting power: one number for all validators in the group, or a list with one number per node. Default:
+        /// 10.
+        power: Power,
+        /// The version that these nodes run initially.
+        version: String,
+        /// Configuration that overrides the network's `config`.
+        config: Config,
+        /// Whether the nodes start with the network or in a `start` step. Default: "auto".
+        start: Start,
+        /// How nodes that start late catch up. Default: "blocks".
+        sync: SyncMode,
+        /// Resource requests and limits for each of a node's containers.
+        resources: Resources,
+        /// Label selector for this group's pods; only with `attach`. Set it on all groups or on none.
+        selector: String,
+    }
+
+    /// Resource requests and limits of a container, as Kubernetes quantities. The local backend ignores them.
+    Resources "`resources`" {
+        /// CPU request, for example "50m".
+        cpu: String,
+        /// Memory request, for example "128Mi".
+        memory: String,
+        /// CPU limit.
+        cpu_limit: String,
+        /// Memory limit.
+        memory_limit: String,
+    }
+
+    /// Definition of a version.
+    Version "a version" {
+        /// Name of a binary on PATH, or a path to one. Backends that run containers build an image from it unless
+        /// `image` is set.
+        binary: String,
+        /// Container image, for backends that run containers.
+        image: String,
+        /// Name or path of the binary inside the image. Default: the same as in the chain's standard image.
+        program: String,
+        /// Numeric ID of the user that runs the binary in the container. Default: 1000.
+        user: u64,
+        /// The version string that these nodes report over RPC.
+        reported_version: String,
+    }
+}
+
+keywords! {
+    BuiltinDialect {
+        /// Ethereum's JSON-RPC.
+        "ethereum" => Self::Ethereum,
+        /// CometBFT's RPC.
+        "cometbft" => Self::Cometbft,
+    }
+
+    ConsensusModel {
+        /// Unspecified: quorum analysis is skipped.
+        "none" => Self::Unknown,
+        /// Needs more than two thirds of the voting power.
+        "bft" => Self::Bft,
+        /// Needs a majority of the sealers, which may not seal consecutive blocks. Blocks become final by depth.
+        "clique" => Self::Clique,
+        /// Needs a majority of the members.
+        "raft" => Self::Raft,
+        /// Any block producer can make progress. Blocks are final after `depth` confirmations.
+        "longest-chain" => Self::LongestChain { depth: 0 },
+    }
+
+    HeightFormat {
+        /// 16
+        "number" => Self::Number,
+        /// "16"
+        "decimal" => Self::Decimal,
+        /// "0x10"
+        "hex" => Self::Hex,
+    }
+
+    Role {
+        /// Votes in consensus.
+        "validator" => Self::Validator,
+        /// Follows the chain and relays messages, but does not vote.
+        "full" => Self::Full,
+    } [reserved: "seed", "light"]
+
+    Start {
+        /// Starts with the network.
+        "auto" => Self::Auto,
+        /// Starts in a `start` step.
+        "manual" => Self::Manual,
+    }
+
+    SyncMode {
+        /// Block sync: fetches every block since genesis.
+        "blocks" => Self::Blocks,
+        /// State sync: fetches a recent application state from its peers, then the blocks after it.
+        "state" => Self::State,
+    }
+
+    Persistence {
+        /// Data survives when the process is killed or replaced.
+        "volume" => Self::Volume,
+        /// Data survives when the process is killed or replaced, but is lost with the pod. Uses memory-backed volumes
+        /// of size `storage`.
+        "memory" => Self::Memory,
+        /// Data is lost when the process exits.
+        "ephemeral" => Self::Ephemeral,
+    }
+
+    Keys {
+        /// Derived from the seed by trialnet.
+        "seed" => Self::Seed,
+        /// Generated once by the chain's binary, where the node runs. The keys survive every kill and never leave the
+        /// node.
+        "in-place" => Self::InPlace,
+    }
+}
+
+/// A built-in RPC dialect that a custom chain can use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BuiltinDialect {
+    Ethereum,
+    Cometbft,
+}
+
+/// The chain that the nodes run, looked up in the registry.
+pub(crate) type Chain = &'static dyn trialnet_chain::Chain;
+
+impl Read for Chain {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        let name = String::read(from, out)?;
+        let registry = Registry::current();
+        let chain = registry.get(&name);
+        if chain.is_none() {
+            let known: Vec<_> = registry.chains().map(|chain| chain.info().name).collect();
+            out.push(unknown_value(from, &name, &known, &["cita-cloud"]));
+        }
+        chain
+    }
+
+    fn schema(_: &mut Definitions) -> Value {
+        let mut choices: Vec<_> = (Registry::current().chains())
+            .map(|chain| json!({ "const": chain.info().name, "description": chain.info().description }))
+            .collect();
+        choices.push(json!({ "type": "string", "description": "A chain that your test binary registers." }));
+        json!({ "anyOf": choices })
+    }
+}

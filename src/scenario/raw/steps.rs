@@ -1,0 +1,349 @@
+//! The keys of `[[steps]]`, `[load]` and `[chaos]`, except for faults and expectations.
+
+use trialnet_model::Ms;
+use trialnet_model::upgrade::{OnFailure, Strategy};
+
+use super::{At, Config, Expect, Named, Selectors, keywords, tables};
+use crate::fault_type::AnyFault;
+
+tables! {
+    /// A step: exactly one action, plus optional common keys.
+    Step "a step" {
+        /// ID that other steps use to refer to this step. Default for faults: `step-N`.
+        id: String,
+        /// Human-readable name.
+        name: String,
+        /// Delays the step.
+        when: When,
+        /// Continues with the next step even if this one fails. For `expect` and `upgrade`.
+        r#continue: bool,
+        /// Starts the next step without waiting for this one. For `load`, `wait`, `restart`, `upgrade` and
+        /// `expect`.
+        background: bool,
+        /// Makes the Kubernetes API server unresponsive for this duration, from 2s to 45s. Requires a kind cluster
+        /// and an in-cluster observer.
+        api_outage: Ms,
+        /// Starts nodes that have `start = "manual"` or were stopped or killed.
+        start: StartNodes,
+        /// Scales a group by starting its next nodes or stopping its last ones.
+        scale: Scale,
+        /// Upgrades nodes to another version, keeping their data.
+        upgrade: Upgrade,
+        /// Rolls back an upgrade.
+        rollback: Rollback,
+        /// Adds or removes validators or changes their voting power, then waits until the on-chain validator set
+        /// reflects the change.
+        validators: Membership,
+        /// Corrupts files of nodes that are down.
+        corrupt_files: CorruptFiles,
+        /// Takes a snapshot of the data of nodes that are down.
+        snapshot: Snapshot,
+        /// Restores the data of nodes that are down from a `snapshot`.
+        restore: Restore,
+        /// Reverts the faults with these IDs.
+        heal: Vec<At<String>>,
+        /// Waits for this duration.
+        wait: Ms,
+        /// Sends transactions at a fixed rate.
+        load: Load,
+        /// Sends one transaction.
+        tx: Tx,
+        /// Waits for a background step to finish.
+        join: Join,
+        /// Checks an expectation.
+        expect: Expect,
+        ..fault: AnyFault<false>,
+    }
+
+    /// Delays a step until a height, a time, or a point in an upgrade.
+    When "`when`" {
+        /// Waits until the quorum height is at least this value.
+        height: u64,
+        /// Timeout for `height` or `progress_of`.
+        within: Ms,
+        /// Waits for this duration.
+        after: Ms,
+        /// ID of a background `upgrade` to wait on. Requires `nodes_done`.
+        progress_of: String,
+        /// Number of upgraded nodes that must have passed the gate. Requires `progress_of`.
+        nodes_done: u64,
+    }
+
+    /// A chaos schedule: faults that run concurrently with the steps, either generated from the seed (`every`,
+    /// `duration`) or listed in `schedule`. Times are relative to when the network is ready, and the run continues
+    /// until the last fault ends. A fault that would exceed the budget when it is due is skipped, and the reason is
+    /// recorded.
+    Chaos "`chaos`" {
+        /// Length of the period in which faults start.
+        duration: Ms,
+        /// Mean interval between the starts of consecutive faults, at least 50ms.
+        every: Ms,
+        /// Minimum and maximum duration of each fault. Default: ["500ms", "3s"].
+        r#for: Vec<At<Ms>>,
+        /// Fault kinds with their weights, for example { kill = 2, pause = 1 }. Default: equal weights.
+        kinds: Kinds,
+        /// Candidate targets. Default: all nodes that start with the network.
+        nodes: Selectors,
+        /// How many nodes may have a fault at the same time: "f" (default) for as many as consensus tolerates, or a
+        /// count such as "1". A count is capped at f unless `allow_halt = true`.
+        budget: String,
+        /// Allows the chain to halt. `budget` must then be a node count.
+        allow_halt: bool,
+        /// Minimum and maximum latency of a `delay`. Default: ["20ms", "200ms"].
+        latency: Vec<At<Ms>>,
+        /// Minimum and maximum percentage of packets that a `packet_loss` drops, from 1 to 90. Default: [5, 20].
+        percent: Vec<At<u64>>,
+        /// Catch-up time after a fault ends, during which its targets still count against the budget when the
+        /// schedule is generated. Default: 3s.
+        margin: Ms,
+        /// Timeout for a fault's targets to catch up after it ends. Default: `timeouts.settle`.
+        recovery: Ms,
+        /// An explicit schedule, used instead of generating one.
+        schedule: Vec<At<Scheduled>>,
+    }
+
+    /// Relative weights of the fault kinds in a generated schedule.
+    Kinds "`kinds`" {
+        /// Kills nodes (SIGKILL) and keeps them down.
+        kill: u64,
+        /// Pauses nodes (SIGSTOP).
+        pause: u64,
+        /// Stops nodes (SIGTERM) and keeps them down.
+        stop: u64,
+        /// Restarts nodes.
+        restart: u64,
+        /// Isolates each target from all other nodes.
+        isolate: u64,
+        /// Partitions the targets from the other nodes.
+        partition: u64,
+        /// Adds latency to the targets' links.
+        delay: u64,
+        /// Drops packets on the targets' links. Only generated if given a weight. Requires a backend with
+        /// packet-level faults.
+        packet_loss: u64,
+        /// Partitions the targets from the other nodes in one direction. Same requirements as `packet_loss`.
+        one_way: u64,
+    }
+
+    /// A schedule entry: exactly one fault, with known targets and a limited duration.
+    Scheduled "a scheduled fault" {
+        /// Start time, relative to when the network is ready.
+        at: Ms = required,
+        /// ID of the fault. Default: `chaos-N`.
+        id: String,
+        ..fault: AnyFault<true>,
+    }
+
+    /// Starts nodes.
+    StartNodes "`start`" {
+        /// Nodes to start.
+        nodes: Selectors = required,
+    }
+
+    /// Sets the number of running nodes in a group, by starting the next ones (like `start`) or stopping the last ones
+    /// (like `stop`).
+    Scale "`scale`" {
+        /// Name of the group.
+        group: String = required,
+        /// Number of nodes that should be running, from 0 to the group's `count`.
+        to: u64 = required,
+    }
+
+    /// Changes the version (a downgrade is allowed), the settings, or both, keeping the nodes' data. Nodes are upgraded
+    /// in batches, and each batch must pass a gate before the next one starts.
+    Upgrade "`upgrade`" {
+        /// Target version: one that the chain adapter knows, or an entry of `versions`. Omit it to change only the
+        /// settings.
+        to: String,
+        /// Configuration to merge into the nodes' current configuration. Genesis keys are allowed only if a running
+        /// chain accepts them, such as Ethereum's hard fork heights.
+        config: Config,
+        /// Environment variables to merge into the nodes' current environment.
+        env: Named<String>,
+        /// Additional command-line arguments.
+        args: Vec<At<String>>,
+        /// Nodes to upgrade. Default: all started nodes that have no active fault and run a different version.
+        nodes: Selectors,
+        /// How the nodes are divided into batches. Default: "rolling".
+        strategy: Strategy,
+        /// Last height before the upgrade. Only with "at-height".
+        height: u64,
+        /// Name of an upgrade plan to pass through on-chain governance, as the new binary knows it. Only with
+        /// "at-height". All nodes halt at `height` and keep serving RPC. Without `to` or new settings, no node is
+        /// upgraded and the chain stays halted.
+        plan: String,
+        /// Batch size. Required for "batch". For "canary", it applies after the first node and defaults to 1.
+        batch: u64,
+        /// Time to wait after a batch passes its gate, before the next batch. Default: none.
+        pause: Ms,
+        /// The health check that each batch must pass before the next one starts.
+        gate: Gate,
+        /// Maximum number of nodes that are unavailable at the same time. The network must make progress without
+        /// any set of nodes of this size.
+        max_unavailable: u64,
+        /// Action to take if a node does not come back, reports the wrong version or fails the gate. Default:
+        /// "stop".
+        on_failure: OnFailure,
+        /// The version string that the nodes must report afterwards. Default: the target version's
+        /// `reported_version`.
+        expect_version: String,
+    }
+
+    /// Rolls back an upgrade. Its nodes return to their previous version and settings, in reverse batch order, and keep
+    /// their current data. Each batch must pass the upgrade's gate.
+    Rollback "`rollback`" {
+        /// ID of the `upgrade` step.
+        of: String = required,
+    }
+
+    /// The health check after each upgrade batch. The upgraded nodes must catch up beyond the highest height seen when
+    /// they first responded, and the chain must make progress.
+    Gate "`gate`" {
+        /// Number of blocks by which the quorum height must grow, at least 1. Default: 2.
+        blocks: u64,
+        /// Timeout, measured from when the upgraded nodes respond. Default: `timeouts.start`.
+        within: Ms,
+    }
+
+    /// Adds or removes validators or changes their voting power. Changes are applied one at a time, each after the
+    /// on-chain validator set reflects the previous one.
+    Membership "`validators`" {
+        /// Nodes to add as validators, using the keys they already have. They do not need to be started.
+        add: Selectors,
+        /// Voting power of each added validator. Default: 10, as for a group.
+        power: u64,
+        /// New voting power by node name, for example { validator-0 = 20 }.
+        powers: Named<u64>,
+        /// Validators to remove from the set. The nodes keep running.
+        remove: Selectors,
+        /// Moves a validator's key to another node. Can only be combined with `within`.
+        r#move: MoveKey,
+        /// Waits until the chain jails these validators for downtime, which removes their voting power. Can only be
+        /// combined with `within`.
+        jailed: Selectors,
+        /// Unjails these validators, which must be back online, and restores their voting power. Can only be
+        /// combined with `within`.
+        unjail: Selectors,
+        /// Timeout for all changes together. Default: `timeouts.start`.
+        within: Ms,
+    }
+
+    /// Stops two nodes and swaps their consensus keys and signing state. `to` takes over as the validator, and `from`
+    /// continues as a full node.
+    MoveKey "`move`" {
+        /// The validator that currently has the key.
+        from: String = required,
+        /// The node that receives the key. It must be started and must not be a validator.
+        to: String = required,
+    }
+
+    /// Flips bits in files of nodes that are down. This cannot be reverted. It counts as declared data loss, so the
+    /// nodes' heights may reset.
+    CorruptFiles "`corrupt_files`" {
+        /// Target nodes. An earlier `kill` or `stop` must be keeping all of them down.
+        nodes: Selectors = required,
+        /// File pattern, relative to the node's home directory (its first volume). `*` matches any part of a name:
+        /// "data/cs.wal/*".
+        file: String = required,
+        /// Number of bytes to corrupt in each file, from 1 to 4096, chosen using the seed. Default: 16.
+        bytes: u64,
+    }
+
+    /// Takes a snapshot of the data of nodes that are down, for a later `restore`.
+    Snapshot "`snapshot`" {
+        /// Target nodes. An earlier `kill` or `stop` must be keeping all of them down.
+        nodes: Selectors = required,
+    }
+
+    /// Restores nodes' data from a `snapshot`; the nodes must then catch up. A validator's signing state is kept if the
+    /// chain stores it in a separate file (CometBFT, Cosmos SDK).
+    Restore "`restore`" {
+        /// ID of the `snapshot` step. An earlier `kill` or `stop` must be keeping its nodes down.
+        of: String = required,
+        /// Allows restoring a validator on a chain where that also resets its signing state, so it may double-sign.
+        unsafe_double_sign: bool,
+    }
+
+    /// Sends transactions at a fixed rate.
+    Load "`load`" {
+        /// Transactions per second: greater than 0, at most 10000.
+        rate: f64 = required,
+        /// Duration.
+        r#for: Ms = required,
+        /// Transaction size in bytes, from 32 to 65536. Default: 64.
+        size: u64,
+        /// Nodes that receive the transactions, round-robin. Default: all started nodes without an active fault.
+        nodes: Selectors,
+        /// Makes each transaction call an Ethereum contract: the ID of the `tx` step that deployed it.
+        call: String,
+        /// Call data for `call`, as hex with a `0x` prefix. Default: empty.
+        input: String,
+    }
+
+    /// Sends transactions at a fixed rate in the background, until the steps and the chaos schedule finish.
+    SteadyLoad "`load`" {
+        /// Transactions per second: greater than 0, at most 10000.
+        rate: f64 = required,
+        /// Transaction size in bytes, from 32 to 65536. Default: 64.
+        size: u64,
+        /// Nodes that receive the transactions, round-robin. Default: all nodes that start with the network.
+        nodes: Selectors,
+    }
+
+    /// Sends one transaction: `value`, `power`, `code` or `call`.
+    Tx "`tx`" {
+        /// A `key=value` transaction for the built-in application.
+        value: String,
+        /// Changes a validator's voting power.
+        power: TxPower,
+        /// Deploys an Ethereum contract: its creation bytecode, as hex with a `0x` prefix.
+        code: String,
+        /// Calls a contract: the ID of the `tx` step that deployed it.
+        call: String,
+        /// Call data for `call`, as hex with a `0x` prefix. Default: empty.
+        input: String,
+        /// The node that receives the transaction. Default: the first started node without an active fault.
+        node: String,
+    }
+
+    /// Changes a validator's voting power.
+    TxPower "`power`" {
+        /// Name of the validator's node.
+        validator: String = required,
+        /// New voting power. 0 removes the validator.
+        to: u64 = required,
+    }
+
+    /// Waits for a background step to finish.
+    Join "`join`" {
+        /// ID of the background step.
+        id: String = required,
+        /// Timeout.
+        within: Ms = required,
+    }
+}
+
+keywords! {
+    Strategy {
+        /// One node at a time.
+        "rolling" => Self::Rolling,
+        /// `batch` nodes at a time.
+        "batch" => Self::Batch,
+        /// One node first, then `batch` nodes at a time.
+        "canary" => Self::Canary,
+        /// All nodes at the same time.
+        "all-at-once" => Self::AllAtOnce,
+        /// All nodes exit after the block at `height`, using the chain's halt-height setting, and restart upgraded.
+        "at-height" => Self::AtHeight,
+    }
+
+    OnFailure {
+        /// Leaves the nodes as they are and fails the step.
+        "stop" => Self::Stop,
+        /// Returns the upgraded nodes to their previous version, in reverse batch order, and fails the step.
+        "rollback" => Self::Rollback,
+        /// Like "rollback", but also restores each node's pre-upgrade data, except for its signing state. Use it when
+        /// the old version cannot read the new version's data.
+        "restore" => Self::Restore,
+    }
+}

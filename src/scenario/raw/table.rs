@@ -1,0 +1,196 @@
+//! Defines tables and keyword choices, and derives their parsers and their JSON schema.
+
+use serde_json::{Map, Value, json};
+
+use super::{Input, missing_key, unknown_key};
+use crate::diag::{Problem, Span};
+
+/// The schemas of all tables, by name.
+pub(crate) type Definitions = Map<String, Value>;
+
+/// One key of a table.
+pub(crate) struct Field {
+    pub(crate) key: &'static str,
+    pub(crate) doc: &'static str,
+    pub(crate) required: bool,
+    pub(crate) schema: fn(&mut Definitions) -> Value,
+}
+
+/// The name and the documentation of a table.
+pub(crate) trait Table {
+    /// The name in the schema and the reference.
+    const NAME: &str;
+    /// The name in diagnostics.
+    const TITLE: &str;
+    const DOC: &str;
+}
+
+/// A group of keys, which forms a table or a part of one.
+pub(crate) trait Fields: Default {
+    fn fields() -> Vec<Field>;
+    /// Parses an entry into its field. Returns `false` if the key is not in this group.
+    fn read_field(&mut self, entry: &Input<'_, '_>, out: &mut Vec<Problem>) -> bool;
+}
+
+/// The keys that a table contains, in file order. Includes unknown keys and those whose values are invalid.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PresentKeys(pub(crate) Vec<(String, Span)>);
+
+impl PresentKeys {
+    pub(crate) fn has(&self, key: &str) -> bool {
+        self.has_any(&[key])
+    }
+
+    pub(crate) fn has_any(&self, keys: &[&str]) -> bool {
+        !self.among(keys).is_empty()
+    }
+
+    /// Returns those of `keys` that are present, in file order.
+    pub(crate) fn among<'k>(&self, keys: &[&'k str]) -> Vec<(&'k str, &Span)> {
+        let known = |key: &String| keys.iter().copied().find(|known| known == key);
+        self.0.iter().filter_map(|(key, at)| Some((known(key)?, at))).collect()
+    }
+
+    /// Returns the first key that is not one of `keys`.
+    pub(crate) fn other_than(&self, keys: &[&str]) -> Option<&(String, Span)> {
+        self.0.iter().find(|(key, _)| !keys.contains(&key.as_str()))
+    }
+}
+
+/// Returns the keys of a group.
+pub(crate) fn keys_of<T: Fields>() -> Vec<&'static str> {
+    T::fields().iter().map(|field| field.key).collect()
+}
+
+/// Passes each known entry of a table to `read_field`, and reports unknown and missing keys.
+pub(crate) fn read_table(
+    from: &Input<'_, '_>,
+    title: &str,
+    fields: &[Field],
+    out: &mut Vec<Problem>,
+    mut read_field: impl FnMut(&Input<'_, '_>, &mut Vec<Problem>) -> bool,
+) -> Option<PresentKeys> {
+    let known: Vec<&str> = fields.iter().map(|field| field.key).collect();
+    let mut present = PresentKeys::default();
+    for (key, value) in from.table(title, out)? {
+        let entry = Input::entry(key, value);
+        present.0.push((entry.name.to_owned(), key.span()));
+        if !(known.contains(&entry.name) && read_field(&entry, out)) {
+            out.push(unknown_key(key, title, &known));
+        }
+    }
+    let missing = fields.iter().filter(|field| field.required && !present.has(field.key));
+    out.extend(missing.map(|field| missing_key(from, title, field.key, &known)));
+    Some(present)
+}
+
+/// Adds the schema of a table to `definitions`, and returns a reference to it.
+pub(crate) fn define_table<T: Table>(fields: &[Field], definitions: &mut Definitions) -> Value {
+    let mut table = json!({ "type": "object", "description": T::DOC.trim(), "additionalProperties": false });
+    for field in fields {
+        let property = &mut table["properties"][field.key];
+        *property = (field.schema)(definitions);
+        property["description"] = field.doc.trim().into();
+    }
+    let required: Vec<&str> = fields
+        .iter()
+        .filter(|field| field.required)
+        .map(|field| field.key)
+        .collect();
+    if !required.is_empty() {
+        table["required"] = required.into();
+    }
+    definitions.insert(T::NAME.to_owned(), table);
+    json!({ "$ref": format!("#/$defs/{}", T::NAME) })
+}
+
+/// Defines scenario tables, each as `Name "title in diagnostics" { key: Type, … }`. `key: Type = required` makes a key
+/// mandatory, and a final `..field: Group` includes the keys of a [`Fields`] type. The doc comments become the schema
+/// and the reference.
+macro_rules! tables {
+    (@required) => { false };
+    (@required required) => { true };
+    ($($(#[doc = $doc:literal])* $name:ident $title:literal {
+        $($(#[doc = $field_doc:literal])* $field:ident: $type:ty $(= $required:ident)?,)*
+        $(..$group:ident: $group_type:ty,)?
+    })*) => {$(
+        $(#[doc = $doc])*
+        #[derive(Default)]
+        pub(crate) struct $name {
+            $(pub(crate) $field: Option<$crate::raw::At<$type>>,)*
+            $(pub(crate) $group: $group_type,)?
+            #[allow(dead_code, reason = "only some validators need it")]
+            pub(crate) present: $crate::raw::PresentKeys,
+        }
+
+        const _: () = {
+            use $crate::diag::Problem;
+            use $crate::raw::{Definitions, Field, Fields, Input, Read, Table, define_table, read_table};
+
+            impl Table for $name {
+                const NAME: &str = stringify!($name);
+                const TITLE: &str = $title;
+                const DOC: &str = concat!($($doc),*);
+            }
+
+            impl Fields for $name {
+                fn fields() -> Vec<Field> {
+                    let own = [$(Field {
+                        key: stringify!($field).trim_start_matches("r#"),
+                        doc: concat!($($field_doc),*),
+                        required: tables!(@required $($required)?),
+                        schema: <$type as Read>::schema,
+                    }),*];
+                    own.into_iter()$(.chain(<$group_type as Fields>::fields()))?.collect()
+                }
+
+                #[allow(unused_variables, reason = "a table may have no keys of its own")]
+                fn read_field(&mut self, entry: &Input<'_, '_>, out: &mut Vec<Problem>) -> bool {
+                    $(if entry.name == stringify!($field).trim_start_matches("r#") {
+                        self.$field = entry.read(out);
+                        return true;
+                    })*
+                    false $(|| self.$group.read_field(entry, out))?
+                }
+            }
+
+            impl Read for $name {
+                fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+                    let (mut table, fields) = (Self::default(), Self::fields());
+                    table.present =
+                        read_table(from, Self::TITLE, &fields, out, |entry, out| table.read_field(entry, out))?;
+                    Some(table)
+                }
+
+                fn schema(definitions: &mut Definitions) -> serde_json::Value {
+                    define_table::<Self>(&Self::fields(), definitions)
+                }
+            }
+        };
+    )*};
+}
+pub(crate) use tables;
+
+/// Parses types from a choice of keywords. Those in `[reserved: …]` are rejected as not yet supported.
+macro_rules! keywords {
+    ($($type:ident {
+        $($(#[doc = $doc:literal])* $keyword:literal => $value:expr,)*
+    } $([reserved: $($reserved:literal),*])?)*) => {$(
+        impl $crate::raw::Read for $type {
+            fn read(from: &$crate::raw::Input<'_, '_>, out: &mut Vec<$crate::diag::Problem>) -> Option<Self> {
+                match <String as $crate::raw::Read>::read(from, out)?.as_str() {
+                    $($keyword => Some($value),)*
+                    other => {
+                        out.push($crate::raw::unknown_value(from, other, &[$($keyword),*], &[$($($reserved),*)?]));
+                        None
+                    }
+                }
+            }
+
+            fn schema(_: &mut $crate::raw::Definitions) -> serde_json::Value {
+                serde_json::json!({ "oneOf": [$({ "const": $keyword, "description": concat!($($doc),*).trim() }),*] })
+            }
+        }
+    )*};
+}
+pub(crate) use keywords;

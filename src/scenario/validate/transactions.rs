@@ -1,0 +1,284 @@
+//! Validates transactions: `tx` steps, load, and Ethereum contract deployments and calls.
+
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{Action, Call, Condition, Expect, Load, Step, Tx, TxBody};
+
+use super::{Checker, RefKind, StepContext};
+use crate::diag::{Problem, Span};
+use crate::raw::{self, At, PresentKeys, Selectors};
+use crate::select::Nodes;
+
+/// Maximum size of Ethereum init code (EIP-3860), in bytes.
+const MAX_CODE_BYTES: usize = 49_152;
+
+impl Checker<'_> {
+    pub(super) fn load(&mut self, here: &StepContext, raw: &At<raw::Load>) -> Option<Action> {
+        self.require_transactions(&here.key)?;
+        let duration = self.positive_duration(&raw.r#for);
+        self.advance_time(here, duration.unwrap_or_default());
+        self.check_call_input(raw.input.as_ref(), &raw.present)?;
+        let call = match (&raw.call, &raw.size) {
+            (Some(call), Some(size)) => {
+                let message = "`size` cannot be combined with `call`: the size of a call is that of its `input`";
+                let problem = Problem::new(code::TX, &size.key, message).label("no effect");
+                self.problems
+                    .push(problem.help("remove `size`").related(&call.key, "call set here"));
+                return None;
+            }
+            (Some(call), None) => Some(self.contract_call(call, raw.input.as_ref())?),
+            (None, _) => None,
+        };
+        let load = self.common_load(&raw.rate, &raw.size, &raw.nodes, &here.key)?;
+        Some(Action::Load(Load {
+            id: here.id.clone(),
+            duration: Some(duration?),
+            size: call.as_ref().map_or(load.size, |call| call.input.len() / 2),
+            call,
+            ..load
+        }))
+    }
+
+    /// Validates the top-level `[load]`, against the network's initial state.
+    pub(super) fn steady_load(&mut self, raw: &At<raw::SteadyLoad>) -> Option<Load> {
+        self.require_transactions(&raw.key)?;
+        self.common_load(&raw.rate, &raw.size, &raw.nodes, &raw.key)
+    }
+
+    /// Validates the keys that `[load]` and `load` steps share, and returns a load for the whole run.
+    fn common_load(
+        &mut self,
+        rate: &Option<At<f64>>,
+        size: &Option<At<u64>>,
+        nodes: &Option<At<Selectors>>,
+        key: &Span,
+    ) -> Option<Load> {
+        let rate = rate.as_ref().and_then(|At { value: rate, at, .. }| {
+            if *rate > 0.0 && *rate <= 10_000.0 {
+                return Some(*rate);
+            }
+            let message =
+                format!("`rate` must be greater than 0 and at most 10000 transactions per second, found {rate}");
+            self.problems
+                .push(Problem::new(code::OUT_OF_RANGE, at, message).label("out of range"));
+            None
+        });
+        let size = self.number_or(size, "size", 32..=65_536, 64);
+        let nodes = self.recipients(nodes.as_ref(), key)?;
+        Some(Load {
+            id: Load::WHOLE_RUN_ID.to_owned(),
+            rate: rate?,
+            duration: None,
+            size: usize::try_from(size?).ok()?,
+            call: None,
+            nodes: self.names(&nodes),
+        })
+    }
+
+    pub(super) fn tx(&mut self, here: &StepContext, tx: &At<raw::Tx>) -> Option<Action> {
+        self.require_transactions(&here.key)?;
+        let input = tx.input.as_ref();
+        self.check_call_input(input, &tx.present)?;
+        let body = match tx.present.among(&["value", "power", "code", "call"]).as_slice() {
+            [("value", _)] => tx.value.value.as_ref().and_then(|value| self.tx_value(value)),
+            [("power", _)] => tx.power.as_ref().and_then(|power| self.tx_power(power)),
+            [("code", _)] => tx.code.as_ref().and_then(|code| self.tx_code(code)),
+            [_] => (tx.call.as_ref()).and_then(|call| self.contract_call(call, input).map(TxBody::Call)),
+            several => {
+                let message = match several {
+                    [] => "`tx` requires one of `value`, `power`, `code` or `call`",
+                    _ => "`value`, `power`, `code` and `call` are mutually exclusive",
+                };
+                let help = "write `tx = { value = \"key=value\" }` or `tx = { power = { validator = \"validator-0\", \
+                            to = 20 } }`";
+                self.reject(code::TX, &here.key, message, "in this `tx`", help)
+            }
+        };
+        let node = match &tx.node {
+            Some(name) => {
+                let node = self.resolve_node(name)?;
+                self.require_running(&[node].into(), &name.at)?;
+                node
+            }
+            None => *self.recipients(None, &here.key)?.first()?,
+        };
+        Some(Action::Tx(Tx {
+            id: here.id.clone(),
+            body: body?,
+            node: self.name(node),
+        }))
+    }
+
+    /// Adds the top-level load as a background step. It goes last, so that the other steps keep their numbers from the
+    /// file.
+    pub(super) fn add_steady_load(&mut self, at: &At<raw::SteadyLoad>, load: Load) {
+        if let Some(step) = self.api_outage_step() {
+            let message =
+                format!("`[load]` needs the API server to reach the nodes, but step {step} causes an API outage");
+            let help = "use `load` steps that finish before the outage";
+            self.report(code::API_OUTAGE, &at.key, message, "needs the API server", help);
+            return;
+        }
+        self.spans.push(at.key.clone());
+        self.plan.steps.push(Step {
+            index: self.plan.steps.len(),
+            id: Some(load.id.clone()),
+            name: None,
+            when: None,
+            continue_on_failure: false,
+            background: true,
+            line: self.line(&at.key),
+            action: Action::Load(load),
+        });
+    }
+
+    /// Resolves the nodes that receive transactions: those selected, or all started nodes without an active fault.
+    pub(super) fn recipients(&mut self, nodes: Option<&At<Selectors>>, key: &Span) -> Option<Nodes> {
+        let Some(selectors) = nodes else {
+            if !self.nodes_known {
+                return None;
+            }
+            let free = self.timeline.healthy_nodes();
+            if free.is_empty() {
+                let message = "no node can receive the transaction: every started node may have an active fault";
+                let help = "list the nodes explicitly, or heal a fault first";
+                return self.reject(code::EMPTY_SELECTION, key, message, "no eligible nodes", help);
+            }
+            return Some(free);
+        };
+        self.select_running(selectors)
+    }
+
+    fn tx_value(&mut self, value: &At<String>) -> Option<TxBody> {
+        let fits = value.split_once('=').is_some_and(|(key, rest)| {
+            let plain = |text: &str| !text.is_empty() && text.len() <= 1000 && !text.contains(['=', ':', '"', '\\']);
+            plain(key) && plain(rest) && key != "val" && value.chars().all(|letter| letter.is_ascii_graphic())
+        });
+        if fits {
+            return Some(TxBody::Raw(value.value.clone()));
+        }
+        let message = format!("invalid transaction \"{value}\"");
+        let help = "use printable ASCII with exactly one `=` and no spaces, `:` or quotes; to change a validator, use \
+                 `power`";
+        self.reject(code::TX, &value.at, message, "expected `key=value`", help)
+    }
+
+    fn tx_power(&mut self, power: &At<raw::TxPower>) -> Option<TxBody> {
+        let help = "remove this step";
+        let message = "cannot change voting power: the keys of attached pods are unknown";
+        self.forbid_attached(&power.key, message, help)?;
+        self.require_known_keys(&power.key)?;
+        if self.plan.network.consensus.has_equal_votes() {
+            let message = "a transaction cannot change this chain's validators: sealers are voted in and out";
+            let help = "use a `validators` step: `validators = { add = [\"full-0\"] }`";
+            return self.reject_on_chain(&power.key, message, help);
+        }
+        let index = self.resolve_node(power.validator.as_ref()?)?;
+        let at = &power.to.as_ref()?.at;
+        self.require_not_jailed(index, at)?;
+        let to = self.number_in_range(&power.to, "to", 0, super::network::MAX_POWER)?;
+        let name = self.name(index);
+        let others: u64 = self.powers.iter().sum::<u64>() - self.powers[index];
+        let (message, help) = if to == 0 && self.powers[index] == 0 {
+            (
+                format!("`{name}` is not a validator at this step, and removing an unknown validator halts every node"),
+                "give it voting power first, or remove a different node",
+            )
+        } else if to == 0 && others == 0 {
+            (
+                format!("cannot remove `{name}`: it is the last validator"),
+                "give another node voting power first",
+            )
+        } else if to == self.powers[index] {
+            let message = format!(
+                "`{name}` already has this voting power: the change could not be confirmed, and two updates of one \
+                 key in a block halt every node"
+            );
+            (message, "set a different power, or remove this step")
+        } else {
+            self.powers[index] = to;
+            return Some(TxBody::Power {
+                validator: name,
+                power: to,
+            });
+        };
+        self.reject(code::TX, at, message, "would break the chain", help)
+    }
+
+    /// Validates a contract deployment.
+    fn tx_code(&mut self, code: &At<String>) -> Option<TxBody> {
+        self.require_contracts(code)?;
+        Some(TxBody::Code(self.hex_digits(code)?))
+    }
+
+    /// Validates a call. Earlier steps must deploy the contract and wait for the deployment.
+    fn contract_call(&mut self, call: &At<String>, input: Option<&At<String>>) -> Option<Call> {
+        self.require_contracts(call)?;
+        self.resolve_ref(call, RefKind::Tx)?;
+        let named = self.plan.steps.iter().find_map(|step| match &step.action {
+            Action::Tx(Tx { id, body, .. }) if *id == call.value => Some(body),
+            _ => None,
+        });
+        // A step that is missing from the plan has already been reported.
+        if !matches!(named, None | Some(TxBody::Code(_))) {
+            let message = format!("step `{call}` does not deploy a contract");
+            let help = "refer to a step with `tx = { code = \"0x…\" }`";
+            return self.reject(code::TX, &call.at, message, "not a contract", help);
+        }
+        let awaited = |step: &Step| match &step.action {
+            Action::Expect(Expect {
+                condition: Condition::Tx { of },
+                ..
+            }) => *of == call.value,
+            _ => false,
+        };
+        if named.is_some() && !self.plan.steps.iter().any(awaited) {
+            let message = format!("no step waits for contract `{call}` to be deployed");
+            let help = format!(
+                "a call to an address without code always succeeds; add `expect.tx = {{ of = \"{}\" }}` before this \
+                 step",
+                call.value
+            );
+            return self.reject(code::TX, &call.at, message, "may not be deployed yet", help);
+        }
+        let input = match input {
+            Some(input) => self.hex_digits(input)?,
+            None => String::new(),
+        };
+        Some(Call {
+            contract: call.value.clone(),
+            input,
+        })
+    }
+
+    /// Reports an `input` without a `call`. `keys` are the keys of the enclosing table.
+    fn check_call_input(&mut self, input: Option<&At<String>>, keys: &PresentKeys) -> Option<()> {
+        let Some(input) = input.filter(|_| !keys.has("call")) else {
+            return Some(());
+        };
+        let message = "`input` requires `call`";
+        let help = "add `call`, or remove `input`";
+        self.reject(code::TX, &input.key, message, "no effect", help)
+    }
+
+    fn require_contracts(&mut self, at: &At<String>) -> Option<()> {
+        if self.chain?.capabilities().contracts.is_some() {
+            return Some(());
+        }
+        let message = "contracts are only supported on Ethereum";
+        let help = "send a `value`, or use `chain = \"ethereum\"`";
+        self.reject_on_chain(&at.key, message, help)
+    }
+
+    /// Validates `0x`-prefixed hex and returns the digits without the prefix.
+    fn hex_digits(&mut self, text: &At<String>) -> Option<String> {
+        let bytes = text.value.strip_prefix("0x").map(hex::decode);
+        if let Some(Ok(bytes)) = bytes
+            && (1..=MAX_CODE_BYTES).contains(&bytes.len())
+        {
+            return Some(hex::encode(bytes));
+        }
+        let message = format!("expected 1 to {MAX_CODE_BYTES} bytes in hexadecimal");
+        let help = "write `0x` followed by two hex digits per byte";
+        self.reject(code::TX, &text.at, message, "invalid hex data", help)
+    }
+}

@@ -1,0 +1,180 @@
+//! Checks of single values: names, durations and numbers.
+
+use std::ops::RangeInclusive;
+
+use trialnet_model::Ms;
+use trialnet_model::codes::scenario as code;
+
+use super::Checker;
+use crate::diag::{Problem, Span, did_you_mean};
+use crate::raw::At;
+
+/// The longest duration that any key accepts.
+pub(super) const MAX_DURATION: Ms = Ms::secs(24 * 60 * 60);
+
+impl Checker<'_> {
+    /// Resolves an exact node name to its index.
+    pub(crate) fn resolve_node(&mut self, name: &At<String>) -> Option<usize> {
+        if !self.nodes_known {
+            return None;
+        }
+        let found = self.plan.node_index(name);
+        if found.is_none() {
+            let known = self.plan.network.nodes.iter().map(|node| node.name.as_str());
+            let help = did_you_mean(name, known);
+            let message = format!("unknown node `{name}`");
+            let label = "expected the name of a single node";
+            self.report(code::UNKNOWN_NODE, &name.at, message, label, help);
+        }
+        found
+    }
+
+    /// Checks a name that is used as part of other names. Returns whether it is valid.
+    pub(crate) fn check_name(&mut self, what: &str, name: &At<String>, longest: usize) -> bool {
+        let valid = name.len() <= longest
+            && name.starts_with(|first: char| first.is_ascii_lowercase())
+            && !name.ends_with('-')
+            && name
+                .chars()
+                .all(|letter| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-');
+        if !valid {
+            let better = suggest_name(name, longest);
+            let mut help = format!(
+                "use up to {longest} lower-case letters, digits and dashes, starting with a letter and not ending \
+                     with a dash"
+            );
+            if !better.is_empty() {
+                help = format!("{help}, for example `{better}`");
+            }
+            let shown: String = name.chars().take(60).collect();
+            let message = format!("invalid {what} \"{shown}\"");
+            self.report(code::BAD_NAME, &name.at, message, "invalid name", help);
+        }
+        valid
+    }
+
+    /// Checks that a value is within an inclusive range.
+    pub(super) fn in_range<T: Copy + PartialOrd + std::fmt::Display>(
+        &mut self,
+        given: &At<T>,
+        name: &str,
+        min: T,
+        max: T,
+    ) -> Option<T> {
+        if (min..=max).contains(&given.value) {
+            return Some(given.value);
+        }
+        let message = format!("`{name}` must be between {min} and {max}, found {given}");
+        self.problems
+            .push(Problem::new(code::OUT_OF_RANGE, &given.at, message).label("out of range"));
+        None
+    }
+
+    /// Checks that a number is within an inclusive range. Returns `None` if it is invalid or absent.
+    pub(crate) fn number_in_range<'k>(
+        &mut self,
+        number: impl Into<Option<&'k At<u64>>>,
+        name: &str,
+        min: u64,
+        max: u64,
+    ) -> Option<u64> {
+        self.in_range(number.into()?, name, min, max)
+    }
+
+    /// Checks an optional number, and returns `default` if it is absent.
+    pub(crate) fn number_or(
+        &mut self,
+        number: &Option<At<u64>>,
+        name: &str,
+        range: RangeInclusive<u64>,
+        default: u64,
+    ) -> Option<u64> {
+        let (min, max) = range.into_inner();
+        number
+            .as_ref()
+            .map_or(Some(default), |number| self.in_range(number, name, min, max))
+    }
+
+    /// Checks that a duration is within an inclusive range. Returns `None` if it is invalid or absent.
+    pub(crate) fn duration_in_range<'k>(
+        &mut self,
+        time: impl Into<Option<&'k At<Ms>>>,
+        min: Ms,
+        max: Ms,
+    ) -> Option<Ms> {
+        let time = time.into()?;
+        self.in_range(time, self.text(&time.key), min, max)
+    }
+
+    /// Checks an optional duration, and returns `default` if it is absent.
+    pub(crate) fn duration_or(&mut self, time: &Option<At<Ms>>, range: RangeInclusive<Ms>, default: Ms) -> Option<Ms> {
+        let (min, max) = range.into_inner();
+        time.as_ref()
+            .map_or(Some(default), |time| self.duration_in_range(time, min, max))
+    }
+
+    /// Checks that a duration is between 1 ms and one day.
+    pub(crate) fn positive_duration<'k>(&mut self, time: impl Into<Option<&'k At<Ms>>>) -> Option<Ms> {
+        self.duration_in_range(time, Ms(1), MAX_DURATION)
+    }
+
+    /// Checks a timeout, and warns if `timeouts.run` expires first.
+    pub(super) fn check_timeout<'k>(&mut self, time: impl Into<Option<&'k At<Ms>>>) -> Option<Ms> {
+        let time = time.into()?;
+        let limit = self.positive_duration(time)?;
+        let (run, passed) = (self.plan.timeouts.run, self.timeline.elapsed);
+        // Steps that already exceed the run timeout are reported separately.
+        if passed + limit > run && passed <= run {
+            let subject = format!("this timeout expires {} after the network is ready", passed + limit);
+            let help = "shorten this timeout, or increase `run` under [timeouts]";
+            self.warn(self.run_timeout_problem(&time.at, &subject, help));
+        }
+        Some(limit)
+    }
+
+    /// Checks an optional timeout whose default is `timeouts.start`.
+    pub(super) fn timeout_or_start(&mut self, time: &Option<At<Ms>>) -> Option<Ms> {
+        time.as_ref()
+            .map_or(Some(self.plan.timeouts.start), |time| self.check_timeout(time))
+    }
+
+    /// Returns the problem that `subject`, which states a duration, exceeds `timeouts.run`.
+    pub(super) fn run_timeout_problem(&self, at: &Span, subject: &str, help: &str) -> Problem {
+        let message = format!("{subject}, but `timeouts.run` is {}", self.plan.timeouts.run);
+        let problem = Problem::new(code::RUN_TIMEOUT, at, message)
+            .label("exceeds the run timeout")
+            .help(help);
+        match &self.run_limit {
+            Some(limit) => problem.related(limit, "run timeout set here"),
+            None => problem,
+        }
+    }
+}
+
+/// Returns the closest valid name, or an empty string if there is none.
+fn suggest_name(name: &str, longest: usize) -> String {
+    let mut tidy = String::new();
+    for letter in name.chars() {
+        let letter = letter.to_ascii_lowercase();
+        if letter.is_ascii_lowercase() || (letter.is_ascii_digit() && !tidy.is_empty()) {
+            tidy.push(letter);
+        } else if !tidy.is_empty() && !tidy.ends_with('-') {
+            tidy.push('-');
+        }
+    }
+    tidy.truncate(longest);
+    tidy.trim_end_matches('-').to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suggests_valid_names() {
+        assert_eq!(suggest_name("Kill One!", 40), "kill-one");
+        assert_eq!(suggest_name("--", 40), "");
+        assert_eq!(suggest_name("a_b", 2), "a");
+        assert_eq!(suggest_name("3 ä 2", 40), "");
+    }
+}

@@ -1,0 +1,182 @@
+//! Validates versions, and the chain-specific configuration that depends on them.
+
+use std::collections::BTreeMap;
+
+use trialnet_chain::PathError;
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{BackendKind, Version};
+
+use super::Checker;
+use crate::diag::{Problem, list, nearest};
+use crate::raw::{self, At, Config, Named, OptionalKey as _};
+
+type Settings = BTreeMap<String, serde_json::Value>;
+
+impl Checker<'_> {
+    /// Validates `[versions]` and adds the definitions to the plan.
+    pub(super) fn declare_versions(&mut self, versions: &At<Named<raw::Version>>) {
+        for (name, version) in &versions.0 {
+            let (binary, image, program) = (&version.binary, &version.image, &version.program);
+            let reported_version = &version.reported_version;
+            if name.trim().is_empty() || name.len() > 60 || name.contains(char::is_whitespace) {
+                let message = format!("invalid version name \"{name}\"");
+                let help = "use 1 to 60 characters without whitespace, for example `[versions.\"0.38.26\"]`";
+                self.report(code::BAD_NAME, &name.at, message, "invalid name", help);
+            }
+            for text in [binary, image, program, reported_version].into_iter().flatten() {
+                if text.trim().is_empty() {
+                    let message = "this value must not be empty";
+                    let help = "remove the key to use the chain's default";
+                    self.report(code::OUT_OF_RANGE, &text.at, message, "empty", help);
+                }
+            }
+            let mut known = self.chain.and_then(|chain| chain.version(name)).unwrap_or_default();
+            // On Kubernetes a version is either a binary or an image. Drop the chain's default for the other, so that
+            // it cannot replace the one in the file.
+            if self.options.backend == BackendKind::Kubernetes {
+                known.binary = known.binary.filter(|_| image.is_none());
+                known.image = known.image.filter(|_| binary.is_none());
+            }
+            // A key with a parse error must not also be reported as missing.
+            let unread = |key: &str| version.present.has(key).then(String::new);
+            let text = |key: &str, own: &Option<At<String>>, known: Option<String>| {
+                own.value().or(known).or_else(|| unread(key))
+            };
+            // The file overrides the chain's defaults. On Kubernetes, an image takes precedence over a binary.
+            let images = self.options.backend == BackendKind::Kubernetes;
+            let user = self.number_in_range(&version.user, "user", 1, 2_147_483_647);
+            let version = Version {
+                binary: text("binary", binary, known.binary).filter(|_| !(images && image.is_some())),
+                image: text("image", image, known.image).filter(|_| !images || image.is_some() || binary.is_none()),
+                program: text("program", program, known.program),
+                user: user.and_then(|user| u32::try_from(user).ok()),
+                reported_version: text("reported_version", reported_version, known.reported_version),
+            };
+            self.plan.versions.insert(name.value.clone(), version);
+        }
+    }
+
+    pub(super) fn default_version(&mut self) {
+        let name = self.plan.network.version.clone();
+        if let Some(chain) = self.chain
+            && !self.plan.versions.contains_key(&name)
+        {
+            let version = chain.version(&name).unwrap_or_default();
+            self.plan.versions.insert(name, version);
+        }
+    }
+
+    /// Validates a version that nodes will run, and adds it to the plan.
+    pub(super) fn check_version(&mut self, name: &At<String>) {
+        let Some(chain) = self.chain else { return };
+        if !self.plan.versions.contains_key(&name.value) {
+            let Some(version) = chain.version(name) else {
+                let mut known: Vec<&str> = self.plan.versions.keys().map(String::as_str).collect();
+                let near = nearest(name, &known).map(|near| format!("did you mean `{near}`? "));
+                known.extend(chain.info().versions);
+                let help = format!(
+                    "{}known versions: {}; or define it in [versions.\"{name}\"] with `binary = \"…\"`",
+                    near.unwrap_or_default(),
+                    list(&known, 24)
+                );
+                let message = format!("unknown {} version \"{name}\"", chain.info().name);
+                self.report(code::UNKNOWN_VERSION, &name.at, message, "unknown version", help);
+                return;
+            };
+            self.plan.versions.insert(name.value.clone(), version);
+        }
+        if self.options.backend == BackendKind::Kubernetes && chain.info().needs_binary {
+            let Version { binary, image, .. } = &self.plan.versions[&name.value];
+            if binary.is_none() && image.is_none() && self.plan.network.attach.is_none() {
+                let message = format!("version \"{name}\" has no image or binary");
+                let help = format!(
+                    "add `image = \"…\"` to [versions.\"{name}\"], or `binary = \"…\"` to build an image from it"
+                );
+                let label = "the Kubernetes backend requires an image";
+                self.report(code::UNKNOWN_VERSION, &name.at, message, label, help);
+            }
+        }
+        let needs_binary = chain.info().needs_binary && self.options.backend == BackendKind::Local;
+        if needs_binary && self.plan.versions[&name.value].binary.is_none() {
+            let message = format!("version \"{name}\" has no binary");
+            let help = format!("add `binary = \"…\"` to [versions.\"{name}\"], with a name on PATH or a path");
+            let label = "the local backend requires a binary";
+            self.report(code::UNKNOWN_VERSION, &name.at, message, label, help);
+        }
+    }
+
+    /// Validates configuration for a subset of the nodes, which cannot include network-wide keys.
+    pub(super) fn config_overrides(&mut self, config: Option<&At<Config>>, version: &str) -> Settings {
+        let keys = config.into_iter().flat_map(|config| &config.value.0);
+        let shared = |key: &&At<String>| {
+            self.chain
+                .is_some_and(|chain| chain.configuration().is_shared(&key.value))
+        };
+        let problems: Vec<Problem> = (keys.map(|(key, _)| key).filter(shared))
+            .map(|key| {
+                let message = format!("`{key}` is part of the genesis, so it cannot be set per node");
+                Problem::new(code::CONFIG, &key.at, message)
+                    .label("no effect here")
+                    .help(
+                        "set it in `[network.config]`; nodes read it only before their first block, so an upgrade \
+                         cannot change it",
+                    )
+            })
+            .collect();
+        self.problems.extend(problems);
+        self.require_config_defaults(config);
+        self.check_config(config, version)
+    }
+
+    /// Reports a `config` that makes a node's settings inconsistent. `nodes` holds each node's overrides.
+    pub(super) fn check_combined_config(&mut self, config: Option<&At<Config>>, nodes: &[Settings]) {
+        let (Some(chain), Some(config)) = (self.chain, config) else {
+            return;
+        };
+        let error = |own| {
+            chain
+                .configuration()
+                .check_combined_config(&self.plan.network, own)
+                .err()
+        };
+        if let Some(error) = nodes.iter().find_map(error) {
+            let mut problem = Problem::new(code::CONFIG, &config.key, error.message).label("conflicting settings");
+            problem.help = error.help;
+            self.problems.push(problem);
+        }
+        let distinct = nodes.chunk_by(PartialEq::eq).map(|equal| &equal[0]);
+        let errors: Vec<PathError> = distinct
+            .flat_map(|own| chain.configuration().check_paths(&self.plan, own))
+            .collect();
+        for (key, _) in &config.value.0 {
+            if let Some(error) = errors.iter().find(|error| error.key == key.value) {
+                let problem = Problem::new(code::CONFIG, &key.at, format!("`{}` cannot be set", error.key));
+                self.problems.push(problem.label("this key").help(error.reason.clone()));
+            }
+        }
+    }
+
+    /// Validates chain-specific configuration against a version.
+    pub(super) fn check_config(&mut self, config: Option<&At<Config>>, version: &str) -> Settings {
+        let mut keys = Settings::new();
+        for (key, value) in config.into_iter().flat_map(|config| &config.value.0) {
+            if keys.insert(key.value.clone(), value.value.clone()).is_some() {
+                let message = format!("`{key}` is set twice");
+                let help = "a quoted \"a.b\" and a nested a.b are the same key";
+                self.report(code::CONFIG, &key.at, message, "duplicate key", help);
+            }
+            let Some(chain) = self.chain else { continue };
+            if let Err(error) = chain.configuration().check_config(version, key, value) {
+                let at = if error.key { &key.at } else { &value.at };
+                let mut problem = Problem::new(code::CONFIG, at, error.message).label(if error.key {
+                    "this key"
+                } else {
+                    "this value"
+                });
+                problem.help = error.help;
+                self.problems.push(problem);
+            }
+        }
+        keys
+    }
+}
