@@ -1,6 +1,5 @@
 //! Images built from binaries and loaded into a real cluster, RBAC permissions, and `doctor` output.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -481,8 +480,8 @@ fn the_printed_role_covers_every_required_resource() {
         .unwrap();
     assert!(printed.status.success(), "{printed:?}");
     let text = String::from_utf8(printed.stdout).unwrap();
-    let resources: BTreeMap<_, _> = RUN_PERMISSIONS.iter().map(|need| (need.resource, need)).collect();
-    for resource in resources.keys() {
+    // The role lists a resource and its API group separately.
+    for resource in RUN_PERMISSIONS.iter().flat_map(|need| need.resource.splitn(2, '.')) {
         assert!(text.contains(resource), "{resource} in\n{text}");
     }
     assert!(

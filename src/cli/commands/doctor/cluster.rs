@@ -320,7 +320,7 @@ mod tests {
         let plan = trialnet_report::sample::plan();
         let small = ResourceAmount { cpu: 60, ..CAPACITY };
         let checks: Vec<Check> = check_permissions(
-            Ok(vec![missing("statefulsets", "patch"), missing("nodes", "list")]),
+            Ok(vec![missing("statefulsets.apps", "patch"), missing("nodes", "list")]),
             &[(None, RUN_PERMISSIONS)],
         )
         .into_iter()

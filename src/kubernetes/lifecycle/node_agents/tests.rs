@@ -93,7 +93,7 @@ impl Cluster {
                 mock::MockResponse::Json(200, json!({}))
             }
             "GET /api/v1/namespaces/trialnet-system/pods" => {
-                let pod = |phase| json!({ "metadata": { "name": NAME }, "status": { "phase": phase } });
+                let pod = |phase| json!({ "metadata": { "namespace": SYSTEM }, "status": { "phase": phase } });
                 mock::MockResponse::Json(200, json!({ "items": [pod("Running"), pod("Pending")] }))
             }
             "GET /api/v1/persistentvolumes" => ok(&json!({ "items": [] })),
