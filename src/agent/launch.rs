@@ -24,7 +24,7 @@ pub const NOT_FOUND_PREFIX: &str = "trialnet: no binary to run: ";
 #[error("{0}")]
 pub(super) struct NotFound(String);
 
-/// Arguments of the hidden subcommand `launch-job`.
+/// Arguments of the subcommand `launch-job`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct LaunchJobArgs {
     /// The working directory

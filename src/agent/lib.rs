@@ -10,6 +10,8 @@ pub mod host;
 pub mod launch;
 pub mod lease;
 pub mod link_probe;
+#[cfg(target_os = "linux")]
+mod netlink;
 pub mod node_agent;
 pub mod ownership;
 pub mod process_group;
@@ -32,7 +34,7 @@ pub mod wire;
 use std::process::Command;
 
 /// The environment variable that holds the run ID in every process of a run. Used to find leftover processes.
-pub const RUN_VARIABLE: &str = "TRIALNET_RUN";
+pub const RUN_VARIABLE: &str = trialnet_model::env::RUN;
 
 /// The environment variable that names the node to which a process belongs.
 pub const NODE_VARIABLE: &str = "TRIALNET_NODE";

@@ -14,8 +14,6 @@ mod delays;
 #[cfg(target_os = "linux")]
 mod mounts;
 #[cfg(target_os = "linux")]
-mod netlink;
-#[cfg(target_os = "linux")]
 mod nft;
 #[cfg(target_os = "linux")]
 mod pause;
@@ -35,7 +33,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Arguments of the hidden subcommand `agent`.
+/// Arguments of the subcommand `agent`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct AgentArgs {
     /// The file with the key shared by this cluster's node agents

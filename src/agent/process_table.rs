@@ -101,10 +101,6 @@ pub(super) fn list_processes() -> impl Iterator<Item = (u32, Stat)> {
     list_pids().filter_map(|pid| Some((pid, read_stat(pid)?)))
 }
 
-fn list_live_processes() -> impl Iterator<Item = (u32, Stat)> {
-    list_processes().filter(|(_, stat)| stat.status.run != RunState::Gone)
-}
-
 fn list_pids() -> impl Iterator<Item = u32> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten();
     entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
@@ -116,7 +112,8 @@ fn list_pids() -> impl Iterator<Item = u32> {
 /// either.
 #[must_use]
 pub fn descendants(root: u32) -> Vec<u32> {
-    let parents: Vec<_> = list_live_processes().map(|(pid, stat)| (pid, stat.parent)).collect();
+    let live = list_processes().filter(|(_, stat)| stat.status.run != RunState::Gone);
+    let parents: Vec<_> = live.map(|(pid, stat)| (pid, stat.parent)).collect();
     collect_descendants(root, &parents)
 }
 
@@ -205,11 +202,13 @@ pub struct Member {
 /// Empty on a system without `/proc`.
 #[must_use]
 pub fn members(run: &str, groups: &[u32]) -> Vec<Member> {
-    let member = |(pid, Stat { group, .. })| {
-        let node = node_of(pid, run);
-        (node.is_some() || groups.contains(&group)).then_some(Member { pid, group, node })
+    let member = |pid| {
+        let (group, node) = (group_of(pid)?, node_of(pid, run));
+        // A zombie has no environment.
+        let is_alive = || read_stat(pid).is_some_and(|stat| stat.status.run != RunState::Gone);
+        (node.is_some() || groups.contains(&group) && is_alive()).then_some(Member { pid, group, node })
     };
-    list_live_processes().filter_map(member).collect()
+    list_pids().filter_map(member).collect()
 }
 
 /// The process group ID of a process; `None` if the process does not exist.

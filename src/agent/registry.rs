@@ -10,14 +10,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use trialnet_model::Ms;
+use trialnet_model::env::STATE_DIR;
 use trialnet_model::error::{InfraCode, InfraError};
 
 use super::files::{self, ignore_not_found};
 use super::process_table::{self, ProcessId};
-
-/// The environment variable that overrides the registry directory, for tests and for hosts without a temporary
-/// directory.
-pub const STATE_VARIABLE: &str = "TRIALNET_STATE_DIR";
 
 /// The file that holds the run ID in the node homes directory. A directory without it is never removed.
 const MARKER: &str = ".trialnet-run";
@@ -193,23 +190,20 @@ pub fn gc(dry_run: bool) -> GcReport {
 /// Runs [`gc`] on the registry in `state_dir`.
 #[must_use]
 pub fn gc_in(state_dir: &Path, dry_run: bool) -> GcReport {
-    let GcReport {
-        mut done,
-        left: mut failures,
-    } = GcReport::default();
+    let (mut done, mut failures) = (Vec::new(), Vec::new());
     for entry in list_runs_in(state_dir) {
         if entry.liveness() != RunLiveness::LeftOver || entry.cluster.is_some() {
             continue;
         }
         let RunEntry { run, homes, .. } = &entry;
-        let processes = entry.processes();
+        let (processes, had_homes) = (entry.processes(), homes.exists());
         if dry_run {
             done.extend(
                 processes
                     .iter()
                     .map(|pid| format!("run {run}: would kill process {pid}")),
             );
-            if homes.exists() {
+            if had_homes {
                 done.push(format!("run {run}: would remove {}", homes.display()));
             }
             continue;
@@ -222,7 +216,6 @@ pub fn gc_in(state_dir: &Path, dry_run: bool) -> GcReport {
                 done.push(format!("run {run}: killed process {pid}"));
             }
         }
-        let had_homes = homes.exists();
         match remove_homes(homes, run) {
             Ok(()) if had_homes => done.push(format!("run {run}: removed {}", homes.display())),
             Ok(()) => {}
@@ -236,7 +229,7 @@ pub fn gc_in(state_dir: &Path, dry_run: bool) -> GcReport {
     GcReport { done, left: failures }
 }
 
-/// Returns the registry directory, creating it if needed: [`STATE_VARIABLE`], else `trialnet` in `XDG_RUNTIME_DIR`,
+/// Returns the registry directory, creating it if needed: [`STATE_DIR`], else `trialnet` in `XDG_RUNTIME_DIR`,
 /// else `/tmp/trialnet-<uid>`.
 ///
 /// # Errors
@@ -248,7 +241,7 @@ pub fn state_dir() -> io::Result<PathBuf> {
             .map(PathBuf::from)
     };
     let uid = nix::unistd::getuid();
-    let dir = named(STATE_VARIABLE)
+    let dir = named(STATE_DIR)
         .or_else(|| {
             named("XDG_RUNTIME_DIR")
                 .filter(|dir| dir.is_dir())
@@ -273,7 +266,7 @@ pub fn prepare(dir: &Path) -> io::Result<()> {
         return Err(io::Error::new(
             io::ErrorKind::PermissionDenied,
             format!(
-                "{} belongs to user {owner}; set {STATE_VARIABLE} to another directory",
+                "{} belongs to user {owner}; set {STATE_DIR} to another directory",
                 dir.display()
             ),
         ));

@@ -8,7 +8,7 @@ use std::process::{Command, ExitCode, Stdio};
 
 use super::process_table;
 
-/// Arguments of the hidden subcommand `shim`.
+/// Arguments of the subcommand `shim`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ShimArgs {
     /// The PID of the supervisor that started this shim

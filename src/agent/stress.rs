@@ -16,7 +16,7 @@ use crate::{remove_markers, shim};
 /// The interval at which a filled volume is topped up.
 const REFILL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Arguments of the hidden subcommand `stress`.
+/// Arguments of the subcommand `stress`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct StressArgs {
     /// The number of busy-looping threads

@@ -206,10 +206,10 @@ async fn send(sockets: Vec<std::net::UdpSocket>, to: &[SocketAddr], sender: u16,
         .collect::<io::Result<Vec<_>>>()?;
     let mut datagram = [MAGIC.as_slice(), &sender.to_be_bytes()].concat();
     datagram.resize(datagram.len().max(burst.size as usize), 0);
-    let begun = Instant::now();
+    let start = Instant::now();
     let (mut sent, mut turns) = (0, sockets.iter().cycle());
     while sent < burst.count {
-        let elapsed = begun.elapsed() + PAUSE;
+        let elapsed = start.elapsed() + PAUSE;
         let due = match burst.spread {
             None => due(BURST, PAUSE.into(), elapsed).min(sent + MAX_BURST),
             Some(spread) => due(burst.count, spread, elapsed),

@@ -15,17 +15,17 @@ const SAMPLE_WINDOW: Duration = Duration::from_millis(300);
 const TICK: u64 = 10;
 
 /// Samples a process's usage over a short window; `None` if it is not running at the end.
-pub(crate) async fn measure(proc: ProcessId) -> Option<StressUsage> {
-    let process = Process::new(proc.pid.try_into().ok()?).ok()?;
-    let begun = Instant::now();
+pub(crate) async fn measure(id: ProcessId) -> Option<StressUsage> {
+    let process = Process::new(id.pid.try_into().ok()?).ok()?;
+    let start = Instant::now();
     let (busy, before) = (runnable_threads(&process), ticks(&process)?);
     tokio::time::sleep(SAMPLE_WINDOW).await;
     let (busy, after) = (busy.min(runnable_threads(&process)), ticks(&process)?);
-    let took = begun.elapsed();
+    let took = start.elapsed();
     let memory = anonymous_memory(&process)?;
-    let full = disk_usage_percent(Path::new(&format!("/proc/{}/cwd", proc.pid)));
+    let full = disk_usage_percent(Path::new(&format!("/proc/{}/cwd", id.pid)));
     // Check last, to be sure that the PID was not reused during the sample.
-    (proc.state() == RunState::Running).then_some(StressUsage {
+    (id.state() == RunState::Running).then_some(StressUsage {
         busy,
         used: Ms(after.saturating_sub(before) * TICK),
         took: took.into(),

@@ -19,9 +19,9 @@ use nix::sys::socket::{MsgFlags, NetlinkAddr, SockFlag, SockProtocol, recv, send
 use trialnet_model::Ms;
 use trialnet_model::sync::lock;
 
-use super::netlink::{self, Attributes, NLM_F_ACK};
 use super::nft;
-use super::protocol::Rules;
+use super::protocol::{DelayRule, Rules};
+use crate::netlink::{self, Attributes, NLM_F_ACK, field};
 
 /// The queue number, chosen to avoid conflicts. Queue numbers are per network namespace.
 pub(super) const QUEUE: u16 = 20_900;
@@ -66,10 +66,14 @@ impl Delays {
     /// # Errors
     /// See [`nft::set`]. Also fails if the kernel lacks NFQUEUE.
     pub(super) fn set(&self, pod: &str, rules: &Rules, lease: Ms) -> io::Result<()> {
-        let slow = rules.delays.iter();
-        let by = slow.flat_map(|slow| slow.from.iter().map(|from| (*from, (slow.latency, slow.jitter))));
+        let senders = |rule: &DelayRule| {
+            rule.from
+                .iter()
+                .map(|from| (*from, (rule.latency, rule.jitter)))
+                .collect::<Vec<_>>()
+        };
         let config = DelayConfig {
-            by_sender: by.collect(),
+            by_sender: rules.delays.iter().flat_map(senders).collect(),
             until: Instant::now() + lease.duration(),
             no_rules: rules.has_no_packet_rules(),
         };
@@ -245,27 +249,16 @@ impl Queue {
 
 /// Parses a packet's ID and source address; `None` for any other message.
 fn parse_packet(message: &[u8]) -> Option<(u32, Ipv4Addr)> {
-    let kind = u16::from_ne_bytes(message.get(4..6)?.try_into().ok()?);
+    let is_packet = field(message, 4).map(u16::from_ne_bytes) == Some(SUBSYSTEM << 8 | PACKET);
     // Skip `struct nlmsghdr` and `struct nfgenmsg`.
-    let mut rest = message.get(20..).filter(|_| kind == SUBSYSTEM << 8 | PACKET)?;
-    let (mut number, mut sender) = (None, None);
-    while let Some(head) = rest.get(..4) {
-        let word = |at: usize| u16::from_ne_bytes([head[at], head[at + 1]]);
-        let (length, kind) = (usize::from(word(0)), word(2) & 0x3fff);
-        let value = rest.get(4..length)?;
-        match kind {
-            // `NFQA_PACKET_HDR`, `NFQA_PAYLOAD`
-            1 => number = Some(u32::from_be_bytes(value.get(..4)?.try_into().ok()?)),
-            10 => {
-                sender = value
-                    .get(SENDER..SENDER + 4)
-                    .and_then(|four| <[u8; 4]>::try_from(four).ok())
-            }
-            _ => {}
-        }
-        rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
-    }
-    Some((number?, sender.map_or(Ipv4Addr::UNSPECIFIED, Ipv4Addr::from)))
+    let attributes = message.get(20..).filter(|_| is_packet)?;
+    let find = |wanted| netlink::attributes(attributes).find_map(|(kind, value)| (kind == wanted).then_some(value));
+    // `NFQA_PACKET_HDR` and `NFQA_PAYLOAD`.
+    let (id, sender) = (field(find(1)?, 0)?, find(10).and_then(|ip| field(ip, SENDER)));
+    Some((
+        u32::from_be_bytes(id),
+        sender.map_or(Ipv4Addr::UNSPECIFIED, Ipv4Addr::from),
+    ))
 }
 
 /// Checks that NFQUEUE works in this thread's network namespace, leaving nothing behind.

@@ -10,9 +10,9 @@ use std::net::Ipv4Addr;
 use nix::sys::socket::SockProtocol;
 use trialnet_model::Ms;
 
-use super::netlink::{self, Attributes, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE};
 use super::protocol::{DelayRule, EgressLimit, LossRule, Rules};
 use super::{delays, tc};
+use crate::netlink::{self, Attributes, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE};
 
 /// The names of the table and its chains.
 const TABLE: &str = "trialnet";
@@ -56,13 +56,13 @@ const TYPE_IPV4: u32 = 7;
 /// Replaces trialnet's rules in this thread's network namespace for the duration of `lease`. Empty rules remove the
 /// table.
 ///
-/// Set `waiting` if packets may be queued: deleting a chain drops them, so the chains are then kept even without rules.
+/// Set `has_queue` if packets may be queued: deleting a chain drops them, so the chains are then kept even without rules.
 ///
 /// # Errors
 /// If the kernel lacks an nf_tables feature or the agent lacks the privilege. The old rules then remain.
-pub(super) fn set(rules: &Rules, lease: Ms, waiting: bool) -> io::Result<()> {
-    let commit = |by| {
-        let batch = batch(rules, lease, waiting, by);
+pub(super) fn set(rules: &Rules, lease: Ms, has_queue: bool) -> io::Result<()> {
+    let commit = |queueing| {
+        let batch = batch(rules, lease, has_queue, queueing);
         netlink::send_and_wait(SockProtocol::NetlinkNetFilter, &batch.bytes, batch.acknowledged)
     };
     match commit(Queueing::Native) {
@@ -81,7 +81,7 @@ enum Queueing {
 }
 
 /// Builds one transaction. Only its last message is acknowledged.
-fn batch(rules: &Rules, lease: Ms, waiting: bool, by: Queueing) -> Batch {
+fn batch(rules: &Rules, lease: Ms, has_queue: bool, queueing: Queueing) -> Batch {
     let mut batch = Batch {
         lease,
         ..Batch::default()
@@ -89,14 +89,14 @@ fn batch(rules: &Rules, lease: Ms, waiting: bool, by: Queueing) -> Batch {
     batch.delimiter(BATCH_BEGIN);
     // Create the table first, because deleting a missing one is an error.
     batch.message(NEW_TABLE, NLM_F_CREATE, |table| table.text(1, TABLE));
-    if waiting {
+    if has_queue {
         batch.message(DELETE_RULES, 0, |all| all.text(1, TABLE));
     } else {
         let ack = if rules.has_no_packet_rules() { NLM_F_ACK } else { 0 };
         batch.message(DELETE_TABLE, ack, |table| table.text(1, TABLE));
     }
-    if waiting || !rules.has_no_packet_rules() {
-        batch.rules(rules, by);
+    if has_queue || !rules.has_no_packet_rules() {
+        batch.rules(rules, queueing);
     }
     batch.delimiter(BATCH_END);
     batch
@@ -120,8 +120,8 @@ fn match_set(list: &mut Attributes, offset: u32, (name, id): &(String, u32)) {
 }
 
 /// `queue num N bypass`.
-fn add_queue(list: &mut Attributes, by: Queueing) {
-    match by {
+fn add_queue(list: &mut Attributes, queueing: Queueing) {
+    match queueing {
         Queueing::Native => expression(list, "queue", |queue| {
             queue.bytes(1, &delays::QUEUE.to_be_bytes());
             queue.bytes(2, &1_u16.to_be_bytes());
@@ -160,8 +160,8 @@ fn expression(list: &mut Attributes, name: &str, body: impl FnOnce(&mut Attribut
 
 /// `[numgen random mod PARTS < n] drop`.
 fn add_drop(list: &mut Attributes, rule: &LossRule) {
-    let lost = parts(rule.loss);
-    if lost < PARTS {
+    let threshold = parts(rule.loss);
+    if threshold < PARTS {
         expression(list, "numgen", |numgen| {
             numgen.number(1, REGISTER);
             numgen.number(2, PARTS);
@@ -180,7 +180,7 @@ fn add_drop(list: &mut Attributes, rule: &LossRule) {
             compare.number(1, REGISTER);
             // `NFT_CMP_LT`.
             compare.number(2, 2);
-            compare.nest(3, |data| data.number(1, lost));
+            compare.nest(3, |data| data.number(1, threshold));
         });
     }
     expression(list, "immediate", |drop| {
@@ -211,37 +211,28 @@ struct Batch {
 }
 
 impl Batch {
-    fn rules(
-        &mut self,
-        Rules {
-            losses: lost,
-            delays: slowed,
-            rate_limits: bounds,
-            ..
-        }: &Rules,
-        by: Queueing,
-    ) {
+    fn rules(&mut self, rules: &Rules, queueing: Queueing) {
         self.message(NEW_TABLE, NLM_F_CREATE, |table| table.text(1, TABLE));
         self.chain(IN, LOCAL_IN.0);
         self.chain(OUT, LOCAL_OUT.0);
-        for rule in lost {
+        for rule in &rules.losses {
             let set = self.set(&rule.from);
             self.rule(IN, |list| {
                 match_set(list, LOCAL_IN.1, &set);
                 add_drop(list, rule);
             });
         }
-        if !slowed.is_empty() {
+        if !rules.delays.is_empty() {
             // Drop rules come first, so dropped packets are not queued. The queue thread knows each sender's delay.
-            let senders: Vec<Ipv4Addr> = slowed.iter().flat_map(|slow| slow.from.clone()).collect();
+            let senders: Vec<Ipv4Addr> = rules.delays.iter().flat_map(|delay| delay.from.clone()).collect();
             let set = self.set(&senders);
             self.rule(IN, |list| {
                 match_set(list, LOCAL_IN.1, &set);
-                add_queue(list, by);
+                add_queue(list, queueing);
             });
         }
-        for (index, bound) in (0..).zip(bounds) {
-            let set = self.set(&bound.to);
+        for (index, limit) in (0..).zip(&rules.rate_limits) {
+            let set = self.set(&limit.to);
             self.rule(OUT, |list| {
                 match_set(list, LOCAL_OUT.1, &set);
                 set_class(list, tc::class(index));
@@ -356,13 +347,13 @@ pub(super) fn probe() -> io::Result<()> {
 /// # Errors
 /// See [`set`].
 pub(super) fn probe_queue() -> io::Result<()> {
-    let slow = DelayRule {
+    let delay = DelayRule {
         from: vec![UNUSED_ADDRESS],
         latency: Ms(1),
         jitter: Ms(0),
     };
     try_rules(&Rules {
-        delays: vec![slow],
+        delays: vec![delay],
         ..Rules::default()
     })
 }
@@ -372,12 +363,12 @@ pub(super) fn probe_queue() -> io::Result<()> {
 /// # Errors
 /// See [`set`].
 pub(super) fn probe_classes() -> io::Result<()> {
-    let bound = EgressLimit {
+    let limit = EgressLimit {
         to: vec![UNUSED_ADDRESS],
         rate: 1_000_000,
     };
     try_rules(&Rules {
-        rate_limits: vec![bound],
+        rate_limits: vec![limit],
         ..Rules::default()
     })
 }

@@ -62,10 +62,10 @@ impl Pauses {
         }
         let (renew, renewals) = channel();
         let (result_tx, result_rx) = channel();
-        let of = containers.to_vec();
+        let own = containers.to_vec();
         let thread = std::thread::Builder::new()
             .name("pause".to_owned())
-            .spawn(move || trace(&of, lease, &result_tx, &renewals))?;
+            .spawn(move || trace(&own, lease, &result_tx, &renewals))?;
         result_rx
             .recv()
             .unwrap_or_else(|_| Err(io::Error::other("the tracer thread panicked")))?;

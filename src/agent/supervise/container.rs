@@ -85,7 +85,11 @@ fn log(message: impl std::fmt::Display) {
 fn try_run(spec: &Path) -> io::Result<u8> {
     let mut spec: Spec = serde_json::from_slice(&fs_err::read(spec)?)?;
     if spec.protocol != wire::VERSION {
-        return Err(io::Error::other(wire::Error::Version(spec.protocol)));
+        return Err(io::Error::other(format!(
+            "the spec has protocol version {}, but this binary uses version {}",
+            spec.protocol,
+            wire::VERSION
+        )));
     }
     if let Some(program) = &mut spec.program {
         match launch::find_binary(program, &spec.env, &spec.table) {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Arguments of the hidden subcommand `testnode`.
+/// Arguments of the subcommand `testnode`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct TestnodeArgs {
     /// An address to listen on

@@ -161,7 +161,7 @@ async fn an_unexpected_stressor_exit_is_reported() {
     process_table::signal(pids[0], Signal::SIGKILL);
     let error = client.next_error().await;
     assert_eq!(error.code(), InfraCode::StressEnded);
-    assert!(error.expected.contains("busy"), "{error}");
+    assert!(error.to_string().contains("busy"), "{error}");
     assert_eq!(stressor_state(&mut client, "busy").await, None);
 }
 

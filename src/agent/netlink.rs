@@ -1,4 +1,4 @@
-//! Shared netlink helpers (`linux/netlink.h`).
+//! Builds, sends and parses netlink messages (`linux/netlink.h`).
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -12,26 +12,40 @@ use nix::sys::time::{TimeVal, TimeValLike};
 /// The receive timeout. The kernel normally responds immediately.
 const TIMEOUT_MS: i64 = 2000;
 
-pub(super) const NLM_F_REQUEST: u16 = 1;
+const NLM_F_REQUEST: u16 = 1;
 pub(super) const NLM_F_ACK: u16 = 4;
 pub(super) const NLM_F_EXCL: u16 = 0x200;
+pub(super) const NLM_F_DUMP: u16 = 0x300;
 pub(super) const NLM_F_CREATE: u16 = 0x400;
 pub(super) const NLM_F_APPEND: u16 = 0x800;
 const NLMSG_ERROR: u16 = 2;
+pub(super) const NLMSG_DONE: u16 = 3;
 const NESTED: u16 = 0x8000;
+/// The size of `struct nlmsghdr`.
+const HEADER: usize = 16;
 
 /// Sends `messages` in this thread's network namespace, and waits for the acknowledgment of sequence number `number`.
 ///
 /// # Errors
 /// If the kernel rejects any message or does not respond.
 pub(super) fn send_and_wait(to: SockProtocol, messages: &[u8], number: u32) -> io::Result<()> {
+    exchange(to, messages, |datagram| acknowledged(datagram, number))
+}
+
+/// Sends `messages` in this thread's network namespace, and passes each response datagram to `read` until it returns
+/// `true`.
+pub(super) fn exchange(
+    to: SockProtocol,
+    messages: &[u8],
+    mut read: impl FnMut(&[u8]) -> io::Result<bool>,
+) -> io::Result<()> {
     let fd = open(to, SockFlag::empty())?;
     setsockopt(&fd, sockopt::ReceiveTimeout, &TimeVal::milliseconds(TIMEOUT_MS))?;
     sendto(fd.as_raw_fd(), messages, &NetlinkAddr::new(0, 0), MsgFlags::empty())?;
-    let mut buffer = vec![0; 64 << 10];
+    let mut buffer = vec![0; 256 << 10];
     loop {
         let count = recv(fd.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
-        if acknowledged(&buffer[..count], number)? {
+        if read(&buffer[..count])? {
             return Ok(());
         }
     }
@@ -51,7 +65,7 @@ pub(super) fn open(to: SockProtocol, flags: SockFlag) -> io::Result<OwnedFd> {
 
 /// Builds a message: `struct nlmsghdr` followed by `body`.
 pub(super) fn message(kind: u16, flags: u16, number: u32, body: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(16 + body.len()).unwrap_or(u32::MAX);
+    let length = u32::try_from(HEADER + body.len()).unwrap_or(u32::MAX);
     [
         &length.to_ne_bytes()[..],
         &kind.to_ne_bytes(),
@@ -64,26 +78,51 @@ pub(super) fn message(kind: u16, flags: u16, number: u32, body: &[u8]) -> Vec<u8
 }
 
 /// Parses the responses in one datagram. Returns whether they acknowledge sequence number `number`.
-pub(super) fn acknowledged(mut bytes: &[u8], number: u32) -> io::Result<bool> {
-    let word = |bytes: &[u8], at: usize| Some(u32::from_ne_bytes(bytes.get(at..at + 4)?.try_into().ok()?));
-    let mut done = false;
-    while let (Some(length), Some(kind), Some(sequence), Some(code)) = (
-        word(bytes, 0),
-        word(bytes, 4).map(|word| word.to_ne_bytes()),
-        word(bytes, 8),
-        word(bytes, 16),
-    ) {
-        if u16::from_ne_bytes([kind[0], kind[1]]) == NLMSG_ERROR {
-            if code != 0 {
-                return Err(io::Error::from_raw_os_error(-code.cast_signed()));
-            }
-            done |= sequence == number;
+pub(super) fn acknowledged(datagram: &[u8], number: u32) -> io::Result<bool> {
+    let is_acknowledgment = |message: &Message<'_>| message.kind == NLMSG_ERROR && message.sequence == number;
+    Ok(parse(datagram)?.iter().any(is_acknowledgment))
+}
+
+/// A message from the kernel.
+pub(super) struct Message<'a> {
+    pub(super) kind: u16,
+    sequence: u32,
+    pub(super) body: &'a [u8],
+}
+
+/// Splits a datagram into its messages.
+///
+/// # Errors
+/// If a message is truncated or reports an error.
+pub(super) fn parse(mut bytes: &[u8]) -> io::Result<Vec<Message<'_>>> {
+    let mut messages = Vec::new();
+    while let (Some(length), Some(kind), Some(sequence)) = (field(bytes, 0), field(bytes, 4), field(bytes, 8)) {
+        let length = u32::from_ne_bytes(length) as usize;
+        let (kind, sequence) = (u16::from_ne_bytes(kind), u32::from_ne_bytes(sequence));
+        let body = bytes.get(HEADER..length).ok_or(io::ErrorKind::InvalidData)?;
+        match field(body, 0).map(i32::from_ne_bytes) {
+            Some(code) if kind == NLMSG_ERROR && code != 0 => return Err(io::Error::from_raw_os_error(-code)),
+            _ => messages.push(Message { kind, sequence, body }),
         }
-        let length = usize::try_from(length).map_err(io::Error::other)?;
-        // A zero length would loop forever.
-        bytes = bytes.get(length.max(16).next_multiple_of(4)..).unwrap_or_default();
+        bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
     }
-    Ok(done)
+    Ok(messages)
+}
+
+/// Parses `struct nlattr`s into their types and values.
+pub(super) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    std::iter::from_fn(move || {
+        let length = usize::from(u16::from_ne_bytes(field(bytes, 0)?));
+        // The two highest bits of the type are flags.
+        let attribute = (u16::from_ne_bytes(field(bytes, 2)?) & 0x3fff, bytes.get(4..length)?);
+        bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
+        Some(attribute)
+    })
+}
+
+/// Returns the `N` bytes at an offset.
+pub(super) fn field<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
+    bytes.get(offset..)?.first_chunk().copied()
 }
 
 /// `struct nlattr`s, each padded to four bytes.
@@ -121,7 +160,8 @@ mod tests {
     #[test]
     fn malformed_responses_do_not_panic() {
         assert!(!acknowledged(&[1, 2, 3], 0).unwrap());
-        assert!(!acknowledged(&[0; 64], 0).unwrap());
-        assert!(acknowledged(&[255; 20], 0).is_ok());
+        assert!(acknowledged(&[0; 64], 0).is_err());
+        assert!(acknowledged(&[255; 20], 0).is_err());
+        assert_eq!(attributes(&[0; 8]).chain(attributes(&[255; 8])).count(), 0);
     }
 }

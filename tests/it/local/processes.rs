@@ -1,0 +1,179 @@
+//! Nodes with several components or processes, and exits that were not requested.
+
+use super::*;
+
+#[tokio::test]
+#[ignore = "starts node processes"]
+async fn restarting_one_component_leaves_the_other_running() {
+    let dir = tempfile::tempdir().unwrap();
+    let net = Net::up(dir.path(), NetConfig::default()).await;
+    deploy_two_components(&net).await;
+    let ops = net.local.ops();
+    let states = async || {
+        let components = net.local.state("two").await.unwrap().components;
+        let state = |component: trialnet_model::process::ComponentState| (component.run, component.generation);
+        components.into_iter().map(state).collect::<Vec<_>>()
+    };
+    let socket = dir.path().join("run/homes/two/data/absent");
+    std::fs::write(&socket, "of the app that runs").unwrap();
+    ops.nodes.control("two", ProcessOp::Kill(Some("core"))).await.unwrap();
+    assert_eq!(states().await, [(RunState::Running, 1), (RunState::Gone, 1)]);
+    ops.nodes.control("two", ProcessOp::Start).await.unwrap();
+    assert_eq!(states().await, [(RunState::Running, 1), (RunState::Running, 2)]);
+    assert!(socket.exists(), "the files of a running component must not change");
+    ops.nodes.control("two", ProcessOp::Kill(Some("app"))).await.unwrap();
+    ops.nodes.control("two", ProcessOp::Kill(Some("app"))).await.unwrap();
+    assert_eq!(
+        ops.volumes().unwrap().wipe("two").await.unwrap_err().code().as_str(),
+        "infra/node-running"
+    );
+    ops.nodes.control("two", ProcessOp::Start).await.unwrap();
+    assert_eq!(states().await, [(RunState::Running, 2), (RunState::Running, 2)]);
+    assert!(
+        !socket.exists(),
+        "stale files of a killed component must be removed before it restarts"
+    );
+    assert_eq!(
+        ops.nodes
+            .control("two", ProcessOp::Start)
+            .await
+            .unwrap_err()
+            .code()
+            .as_str(),
+        "infra/node-running"
+    );
+    assert_eq!(
+        ops.nodes
+            .control("two", ProcessOp::Kill(Some("none")))
+            .await
+            .unwrap_err()
+            .code()
+            .as_str(),
+        "infra/io"
+    );
+    ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
+    assert_eq!(states().await, [(RunState::Gone, 2), (RunState::Gone, 2)]);
+    net.down().await;
+}
+
+#[tokio::test]
+#[ignore = "starts node processes"]
+async fn an_unexpected_exit_is_recorded_with_the_log_tail() {
+    let dir = tempfile::tempdir().unwrap();
+    let args = BTreeMap::from([(0, vec!["--exit=7", "--spam=8388608"])]);
+    let mut net = Net::up(
+        dir.path(),
+        NetConfig {
+            nodes: 1,
+            args,
+            ..NetConfig::default()
+        },
+    )
+    .await;
+    let (code, requested, tail) = net
+        .wait_for_record("the exit", |record| match record {
+            Record::Node {
+                event: NodeEvent::Exited {
+                    code, requested, tail, ..
+                },
+                ..
+            } => Some((code, requested, tail)),
+            _ => None,
+        })
+        .await;
+    assert_eq!((code, requested), (Some(7), false));
+    assert_eq!((tail.len(), tail.last().map(String::as_str)), (20, Some("last words")));
+    // All 8 MiB are in the log, although nothing read it during the run.
+    assert!(net.log(0).len() > 8 << 20);
+    net.down().await;
+}
+
+#[tokio::test]
+#[ignore = "starts node processes; depends on the wall clock"]
+async fn lease_expiry_restarts_a_killed_component_and_its_exited_sibling() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = NetConfig {
+        lease: Some(Ms(1500)),
+        ..NetConfig::default()
+    };
+    let mut net = Net::up(dir.path(), config).await;
+    deploy_two_components(&net).await;
+    net.local.control("two", ProcessOp::Kill(Some("core"))).await.unwrap();
+    let app = net.local.state("two").await.unwrap().components[0].pid.unwrap();
+    crate::killed::send_signal(u64::from(app), nix::sys::signal::Signal::SIGKILL);
+    let observed = net.wait_for_error("infra/lease-lost").await;
+    assert!(observed.contains("restarted: two"), "{observed}");
+    wait_until("both are up again", async || {
+        let components = net.local.state("two").await.unwrap().components;
+        let up = |component: &trialnet_model::process::ComponentState| {
+            (component.run, component.generation) == (RunState::Running, 2)
+        };
+        components.iter().all(up)
+    })
+    .await;
+    net.down().await;
+}
+
+#[tokio::test]
+#[ignore = "starts node processes"]
+async fn a_child_that_left_the_process_group_is_paused_with_its_node_and_killed_after_a_crash() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = NetConfig {
+        nodes: 1,
+        args: BTreeMap::from([(0, vec!["--escape"])]),
+        ..NetConfig::default()
+    };
+    let mut net = Net::up(dir.path(), config).await;
+    let run = net.run.clone();
+    let pids = || process_table::pids_of_run(&run);
+    let leads_group = |pid: &u32| process_table::group_of(*pid) == Some(*pid);
+    wait_until("the escaped child", async || {
+        pids().into_iter().filter(leads_group).count() == 2
+    })
+    .await;
+    for (op, expected) in [
+        (ProcessOp::Pause, RunState::Paused),
+        (ProcessOp::Resume, RunState::Running),
+    ] {
+        net.local.control("n-0", op).await.unwrap();
+        let has_state = |pid| process_table::process_status(pid).unwrap().run == expected;
+        wait_until(&format!("both processes are {expected:?}"), async || {
+            pids().into_iter().all(has_state)
+        })
+        .await;
+    }
+    send_signal(
+        net.local.state("n-0").await.unwrap().components[0].pid.unwrap(),
+        Signal::SIGKILL,
+    );
+    let requested = net.wait_for_record("the exit", |record| match record {
+        Record::Node {
+            event: NodeEvent::Exited { requested, .. },
+            ..
+        } => Some(requested),
+        _ => None,
+    });
+    assert_eq!((requested.await, pids()), (false, Vec::new()));
+    net.down().await;
+}
+
+#[tokio::test]
+#[ignore = "starts node processes; depends on the wall clock"]
+async fn a_node_whose_grace_period_outlasts_the_lease_is_restarted_later() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = NetConfig {
+        nodes: 1,
+        args: BTreeMap::from([(0, vec!["--stubborn"])]),
+        lease: Some(Ms(500)),
+        ..NetConfig::default()
+    };
+    let net = Net::up(dir.path(), config).await;
+    let address = net.local.endpoint("n-0", "p2p").unwrap().address;
+    wait_until("the node ignores SIGTERM", async || {
+        tokio::net::TcpStream::connect(address).await.is_ok()
+    })
+    .await;
+    net.local.control("n-0", ProcessOp::Stop(Ms::secs(2))).await.unwrap();
+    wait_until("the node is restarted", async || net.generation(0).await == 2).await;
+    net.down().await;
+}
