@@ -5,6 +5,7 @@
 //! from it. From then on, liveness and expectation failures are infrastructure. Safety violations keep their class.
 
 use trialnet_model::Ms;
+use trialnet_model::error::InfraError;
 use trialnet_model::exhaustion::{Resource, is_exhaustion};
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::verdict::Class;
@@ -27,9 +28,10 @@ pub(crate) struct Exhaustion {
 
 impl Judge {
     /// Collects the evidence of exhaustion in an infrastructure error.
-    pub(crate) fn track_infra_exhaustion(&mut self, code: &str, node: Option<&str>, message: &str) {
+    pub(crate) fn track_infra_exhaustion(&mut self, error: &InfraError) {
+        let (code, node, message) = (error.code(), error.node(), error.message());
         let index = node.and_then(|node| self.node_index(node));
-        if !is_exhaustion(code) {
+        if !is_exhaustion(code.as_str()) {
             self.track_error(node, message, self.now);
         } else if code != Resource::Memory.code() || !self.is_injected(Resource::Memory, index) {
             self.mark_exhausted(self.now, message);
@@ -60,7 +62,7 @@ impl Judge {
             return;
         };
         let node = name.and_then(|name| self.node_index(name));
-        let same = |draft: &DraftFinding| draft.code == resource.code() && draft.node == node;
+        let same = |draft: &DraftFinding| draft.code == resource.code().as_str() && draft.node == node;
         if self.findings.drafts().any(same) || self.is_injected(resource, node) {
             return;
         }
@@ -68,7 +70,7 @@ impl Judge {
         let on = name.map(|name| format!(" on {name}")).unwrap_or_default();
         let expected = format!("enough {}", resource.name());
         let observed = format!("out of {}{on}; error: {}", resource.name(), line.trim());
-        let draft = DraftFinding::new(resource.code(), at, expected, observed);
+        let draft = DraftFinding::new(resource.code().as_str(), at, expected, observed);
         self.exhaustion.reported.push(draft.on_node(node));
     }
 

@@ -2,13 +2,11 @@
 //! separate findings.
 
 use trialnet_model::Invariant;
-use trialnet_model::exhaustion::EVICTED;
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::verdict::Class;
 
 use crate::Judge;
 use crate::findings::DraftFinding;
-
-const POD_DELETED: &str = "infra/pod-deleted";
 
 /// Infrastructure findings that would name a wrong cause after a deletion.
 const CONSEQUENCES: [&str; 4] = [
@@ -19,23 +17,24 @@ const CONSEQUENCES: [&str; 4] = [
 ];
 
 /// The codes of errors that report an external deletion or eviction of a pod or the namespace.
-const DELETIONS: [&str; 3] = [POD_DELETED, "infra/pod-evicted", "infra/namespace-gone"];
+const DELETIONS: [InfraCode; 3] = [InfraCode::PodDeleted, InfraCode::PodEvicted, InfraCode::NamespaceGone];
 
 /// Infrastructure errors after which liveness cannot be judged, because the infrastructure that ran the nodes is gone.
-const INFRA_LOST_CODES: [&str; 2] = ["infra/supervisor-exited", "infra/lease-lost"];
+const INFRA_LOST_CODES: [InfraCode; 2] = [InfraCode::SupervisorExited, InfraCode::LeaseLost];
 
 impl Judge {
     /// Processes the record of an infrastructure error.
-    pub(crate) fn on_infra_error(&mut self, code: &str, node: Option<&str>, expected: &str, observed: &str) {
+    pub(crate) fn on_infra_error(&mut self, error: &InfraError) {
+        let (code, node) = (error.code(), error.node());
         if self.run.closed.is_none() {
-            self.track_infra_exhaustion(code, node, observed);
+            self.track_infra_exhaustion(error);
         }
         if self.accepts_deletion(code) {
             return;
         }
         self.run.deleted_externally |= self.ends_with_deletion(code);
         self.run.infra_lost |= self.run.deleted_externally || INFRA_LOST_CODES.contains(&code);
-        let draft = DraftFinding::new(code.to_owned(), self.now, expected, observed).with_class(Class::Infrastructure);
+        let draft = DraftFinding::new(code.as_str(), self.now, "", error.to_string());
         self.report_infra_error(draft.on_node(node.and_then(|name| self.node_index(name))));
     }
 
@@ -54,21 +53,25 @@ impl Judge {
 
     /// Whether an error with this code is an external deletion that ends the run.
     #[must_use]
-    pub fn ends_with_deletion(&self, code: &str) -> bool {
+    pub fn ends_with_deletion(&self, code: InfraCode) -> bool {
         DELETIONS.contains(&code) && !self.accepts_deletion(code)
     }
 
     /// Whether the scenario accepts this error: it attaches to pods whose operator may replace them, and declares that
     /// by disabling the `restarts` invariant.
-    fn accepts_deletion(&self, code: &str) -> bool {
-        code == POD_DELETED && self.plan.network.attach.is_some() && self.is_disabled(Invariant::Restarts)
+    fn accepts_deletion(&self, code: InfraCode) -> bool {
+        code == InfraCode::PodDeleted && self.plan.network.attach.is_some() && self.is_disabled(Invariant::Restarts)
     }
 
     /// Whether an earlier external deletion explains this finding. Forks are detected elsewhere and are never excused.
     pub(crate) fn follows_from_deletion(&self, draft: &DraftFinding) -> bool {
         if CONSEQUENCES.contains(&&*draft.code) {
             // Failures of the chain after an eviction by the kubelet are attributed in `exhaustion`.
-            return self.run.deleted_externally || self.findings.drafts().any(|draft| draft.code == EVICTED);
+            return self.run.deleted_externally
+                || self
+                    .findings
+                    .drafts()
+                    .any(|draft| draft.code == InfraCode::Evicted.as_str());
         }
         self.run.deleted_externally && draft.class != Class::Infrastructure
     }

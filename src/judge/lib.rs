@@ -354,12 +354,7 @@ impl Judge {
                 self.upgrades.proposals.push((id.clone(), *height));
                 self.attribute_plan_halts();
             }
-            Record::InfraError {
-                code,
-                node,
-                expected,
-                observed,
-            } => self.on_infra_error(code, node.as_deref(), expected, observed),
+            Record::InfraError(error) => self.on_infra_error(error),
             Record::Interrupted { signal } if self.run.closed.is_none() => {
                 self.run.interrupted = true;
                 let expected = "the run completes";

@@ -1,5 +1,8 @@
 //! Errors outside the chain under test.
 
+use std::fmt;
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use crate::NodeName;
@@ -7,23 +10,31 @@ pub use crate::codes::InfraCode;
 use crate::record::Record;
 
 /// An infrastructure error: a failure outside the chain. The engine records it as [`Record::InfraError`].
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+///
+/// It is displayed as `message: cause; help`. The text of the cause is serialized with the message; the cause itself is
+/// available from [`std::error::Error::source`] only in the process that created the error.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct InfraError {
-    /// A stable code, for example `infra/binary-not-found`.
-    pub code: String,
-    /// The affected node, if any.
-    pub node: Option<NodeName>,
-    /// The expected state.
-    pub expected: String,
-    /// The observed state, and the remedy.
-    pub observed: String,
+    code: InfraCode,
+    node: Option<NodeName>,
+    message: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    help: Vec<String>,
+    #[serde(skip)]
+    source: Option<Arc<dyn std::error::Error + Send + Sync>>,
 }
 
 impl InfraError {
     /// Creates an error. The message says what failed, in lower case and without a final period: "cannot create
     /// /data/home".
     pub fn new(code: InfraCode, message: impl Into<String>) -> Self {
-        infra_error(code.as_str(), "", message)
+        Self {
+            code,
+            node: None,
+            message: message.into(),
+            help: Vec::new(),
+            source: None,
+        }
     }
 
     /// Attributes the error to a node.
@@ -36,21 +47,23 @@ impl InfraError {
     /// Sets the error that caused this one.
     #[must_use]
     pub fn caused_by(mut self, source: impl Into<BoxError>) -> Self {
-        self.observed = format!("{}: {}", self.observed, with_causes(&*source.into()));
+        let source = source.into();
+        self.message = format!("{}: {}", self.message, with_causes(&*source));
+        self.source = Some(source.into());
         self
     }
 
-    /// Sets the advice on how to fix the error.
+    /// Adds advice on how to fix the error.
     #[must_use]
     pub fn with_help(mut self, help: impl Into<String>) -> Self {
-        self.observed = format!("{}; {}", self.observed, help.into());
+        self.help.push(help.into());
         self
     }
 
     /// Returns the kind of the error.
     #[must_use]
-    pub fn code(&self) -> InfraCode {
-        serde_json::from_value(self.code.as_str().into()).unwrap_or(InfraCode::Internal)
+    pub const fn code(&self) -> InfraCode {
+        self.code
     }
 
     /// Returns the affected node, if any.
@@ -58,15 +71,39 @@ impl InfraError {
     pub fn node(&self) -> Option<&str> {
         self.node.as_deref()
     }
+
+    /// Returns what failed and why, without the advice.
+    #[must_use]
+    pub fn message(&self) -> &str {
+        &self.message
+    }
 }
 
-/// Shows the message, its causes and the advice.
-impl std::fmt::Display for InfraError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        if !self.expected.is_empty() {
-            write!(f, "{}: ", self.expected)?;
-        }
-        f.write_str(&self.observed)
+impl fmt::Display for InfraError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)?;
+        self.help.iter().try_for_each(|help| write!(f, "; {help}"))
+    }
+}
+
+impl std::error::Error for InfraError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(self.source.as_deref()?)
+    }
+}
+
+/// Compares the causes by their text, which the message includes.
+impl PartialEq for InfraError {
+    fn eq(&self, other: &Self) -> bool {
+        (self.code, &self.node, &self.message, &self.help) == (other.code, &other.node, &other.message, &other.help)
+    }
+}
+
+impl Eq for InfraError {}
+
+impl From<InfraError> for Record {
+    fn from(error: InfraError) -> Self {
+        Self::InfraError(error)
     }
 }
 
@@ -98,43 +135,23 @@ pub fn with_causes(error: &dyn std::error::Error) -> String {
     })
 }
 
-impl From<InfraError> for Record {
-    fn from(
-        InfraError {
-            code,
-            node,
-            expected,
-            observed,
-        }: InfraError,
-    ) -> Self {
-        Self::InfraError {
-            code,
-            node,
-            expected,
-            observed,
-        }
-    }
-}
+#[cfg(test)]
+mod tests {
+    use std::error::Error as _;
+    use std::io;
 
-/// Builds an infrastructure error that is not tied to a node.
-pub fn infra_error(code: &str, expected: impl Into<String>, observed: impl Into<String>) -> InfraError {
-    InfraError {
-        code: code.to_owned(),
-        node: None,
-        expected: expected.into(),
-        observed: observed.into(),
-    }
-}
+    use super::*;
 
-/// Builds an infrastructure error for a node.
-pub fn node_infra_error(
-    code: &str,
-    node: &str,
-    expected: impl Into<String>,
-    observed: impl Into<String>,
-) -> InfraError {
-    InfraError {
-        node: Some(node.to_owned()),
-        ..infra_error(code, expected, observed)
+    #[test]
+    fn an_error_shows_its_cause_once_and_survives_serialization() {
+        let failed: io::Result<()> = Err(io::Error::new(io::ErrorKind::NotFound, "no such file"));
+        let error = failed.context(InfraCode::Io, "cannot read a.toml").unwrap_err();
+        let error = error.on_node("validator-0").with_help("check the path");
+        assert_eq!(with_causes(&error), "cannot read a.toml: no such file; check the path");
+        assert!(error.source().is_some_and(|source| source.is::<io::Error>()));
+
+        let json = serde_json::to_string(&error).unwrap();
+        assert!(json.contains(r#""code":"infra/io""#), "{json}");
+        assert_eq!(serde_json::from_str::<InfraError>(&json).unwrap(), error);
     }
 }

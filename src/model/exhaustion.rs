@@ -1,5 +1,7 @@
 //! The host resources that a run can exhaust, and the error messages that show it.
 
+use crate::codes::InfraCode;
+
 /// A resource of the local host or of a cluster node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Resource {
@@ -10,9 +12,6 @@ pub enum Resource {
     /// Memory.
     Memory,
 }
-
-/// The code of a pod that the kubelet evicted, usually because of disk or memory pressure.
-pub const EVICTED: &str = "infra/evicted";
 
 /// Parts of the error messages that the C library and language runtimes print when a resource is exhausted. The first
 /// letter of a `strerror` message is omitted, because Go prints it in lower case.
@@ -37,11 +36,11 @@ impl Resource {
 
     /// The code of the finding that reports its exhaustion.
     #[must_use]
-    pub const fn code(self) -> &'static str {
+    pub const fn code(self) -> InfraCode {
         match self {
-            Self::Disk => "infra/disk-full",
-            Self::FileDescriptors => "infra/out-of-file-descriptors",
-            Self::Memory => "infra/out-of-memory",
+            Self::Disk => InfraCode::DiskFull,
+            Self::FileDescriptors => InfraCode::OutOfFileDescriptors,
+            Self::Memory => InfraCode::OutOfMemory,
         }
     }
 
@@ -56,9 +55,10 @@ impl Resource {
     }
 }
 
-/// Whether a finding with this code reports an exhausted resource.
+/// Whether a finding with this code reports an exhausted resource. The kubelet evicts pods under disk or memory
+/// pressure.
 #[must_use]
 pub fn is_exhaustion(code: &str) -> bool {
-    let resources = [Resource::Disk, Resource::FileDescriptors, Resource::Memory];
-    code == EVICTED || resources.iter().any(|resource| resource.code() == code)
+    let resources = [Resource::Disk, Resource::FileDescriptors, Resource::Memory].map(Resource::code);
+    (resources.iter().chain(&[InfraCode::Evicted])).any(|known| known.as_str() == code)
 }

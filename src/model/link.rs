@@ -112,9 +112,6 @@ pub struct ProbeBurst {
     pub spread: Option<Ms>,
 }
 
-/// The error code of a probe that was not counted in time; a slower probe may succeed.
-pub const PROBER: &str = "infra/prober";
-
 /// Returns the burst size in bytes for a rate limit in bits per second: 10 ms of traffic, and at least one packet.
 #[must_use]
 pub const fn rate_burst(rate: u64) -> u64 {

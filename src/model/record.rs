@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::error::InfraError;
 use crate::verdict::{Finding, Report};
 use crate::{BackendKind, Ms, NodeName};
 
@@ -280,16 +281,7 @@ pub enum Record {
     /// One of the judge's deadlines was reached; nothing else happened.
     Tick,
     /// An infrastructure error. The judge turns it into a finding of class *infrastructure*.
-    InfraError {
-        /// The stable code, for example `infra/binary-not-found`.
-        code: String,
-        /// The affected node, if any.
-        node: Option<NodeName>,
-        /// The expected state.
-        expected: String,
-        /// The observed state, and the remedy.
-        observed: String,
-    },
+    InfraError(InfraError),
     /// Trialnet was asked to stop.
     Interrupted {
         /// For example `SIGINT`.
@@ -330,7 +322,7 @@ impl Record {
             | Self::Followed { .. }
             | Self::Committed { .. }
             | Self::Tick
-            | Self::InfraError { .. }
+            | Self::InfraError(_)
             | Self::Interrupted { .. }
             | Self::End => {}
         }

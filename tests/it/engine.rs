@@ -894,7 +894,7 @@ async fn the_memory_backend_refuses_to_start_a_running_node() {
     let ended = run_with(plan(vec![("", progress(2))]), Tamper::None, |memory, _, event| {
         if matches!(event, Event::Record(stamped) if stamped.record == Record::Ready) {
             let start = futures::FutureExt::now_or_never(memory.ops().nodes.control("validator-1", ProcessOp::Start));
-            assert_eq!(start.unwrap().unwrap_err().code, "infra/node-running");
+            assert_eq!(start.unwrap().unwrap_err().code().as_str(), "infra/node-running");
         }
     })
     .await;

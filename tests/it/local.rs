@@ -189,9 +189,7 @@ impl Net {
 
     async fn wait_for_error(&mut self, code: &str) -> String {
         self.wait_for_record(code, |record| match record {
-            Record::InfraError {
-                code: actual, observed, ..
-            } if actual == code => Some(observed),
+            Record::InfraError(error) if error.code().as_str() == code => Some(error.to_string()),
             _ => None,
         })
         .await

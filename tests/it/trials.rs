@@ -216,7 +216,7 @@ fn verdict_mismatch(plan: &Plan, defect: Defect, report: &Report) -> Option<Stri
         Defect::Bypassed(_) => report.findings.iter().all(lost_a_race),
         Defect::Tampered(_) => report.verdict == Verdict::Infrastructure,
         Defect::Exhausted(resource, _) | Defect::NodeExhausted(resource, _) => {
-            report.verdict == Verdict::Infrastructure && report.findings[0].code == resource.code()
+            report.verdict == Verdict::Infrastructure && report.findings[0].code == resource.code().as_str()
         }
         Defect::Flawed(_) => any(&|finding| finding.code.starts_with("upgrade/")),
         Defect::Planted(Planted { codes, class, node }) => {

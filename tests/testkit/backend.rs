@@ -105,7 +105,7 @@ impl Deployer for Memory {
 
     async fn exhausted_resource(&self) -> Option<InfraError> {
         let resource = self.lock().exhausted?;
-        let code = serde_json::from_value(resource.code().to_string().into()).ok()?;
+        let code = resource.code();
         Some(InfraError::new(code, format!("the host is out of {}", resource.name())))
     }
 

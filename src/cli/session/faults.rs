@@ -231,7 +231,7 @@ fn format_record(record: &Record) -> Option<String> {
             TxEvent::Refused { node, reason } => Some(format!("rejected by {node}: {reason}")),
             TxEvent::Lost { .. } => None,
         },
-        Record::InfraError { code, observed, .. } => Some(format!("{code}: {observed}")),
+        Record::InfraError(error) => Some(format!("{}: {error}", error.code())),
         _ => None,
     }
 }

@@ -116,7 +116,8 @@ impl Dispatcher<'_> {
         }
         if self.backlog.state == State::Buffering {
             // The observer may have been deleted too. Waiting for it would delay the cause and report its loss instead.
-            if matches!(&input, Input::Record(Record::InfraError { code, .. }) if self.judge.ends_with_deletion(code)) {
+            if matches!(&input, Input::Record(Record::InfraError(error)) if self.judge.ends_with_deletion(error.code()))
+            {
                 self.backlog.waiting.push_front((at, input));
                 return self.stop_waiting();
             }

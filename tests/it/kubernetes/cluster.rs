@@ -504,10 +504,10 @@ async fn a_dead_reaper_is_reported_and_trialnet_deletes_the_namespace() {
     let (reaper, mut reported) = spawn_reaper(&ns, &state).await;
     ns.create(&expires_in(Ms::secs(600))).await;
     kill(reaper.pid());
-    let Some(Record::InfraError { code, .. }) = reported.recv().await else {
+    let Some(Record::InfraError(error)) = reported.recv().await else {
         panic!("nothing reported")
     };
-    assert_eq!(code, "infra/supervisor-exited");
+    assert_eq!(error.code().as_str(), "infra/supervisor-exited");
     assert_eq!(reaper.teardown(teardown::DEFAULT_TIMEOUT).await, [""; 0]);
     assert!(!ns.exists().await);
     assert!(registry::list_runs_in(state.path()).is_empty());
@@ -526,10 +526,10 @@ async fn the_reaper_reports_external_deletion_of_its_namespace() {
         teardown::remove(&api, &ns.name, teardown::DEFAULT_TIMEOUT).await,
         [""; 0]
     );
-    let Some(Record::InfraError { code, .. }) = reported.recv().await else {
+    let Some(Record::InfraError(error)) = reported.recv().await else {
         panic!("nothing reported")
     };
-    assert_eq!(code, "infra/namespace-gone");
+    assert_eq!(error.code().as_str(), "infra/namespace-gone");
     drop(reaper);
     wait_until("the reaper deregisters the run", async || {
         registry::list_runs_in(state.path()).is_empty()

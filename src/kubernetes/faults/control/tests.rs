@@ -189,7 +189,7 @@ async fn error_is_recorded_once_and_acknowledged_each_time() {
     assert_eq!(supervisor.call().await.request, SupervisorRequest::Acknowledge(7));
     assert_eq!(supervisor.call().await.request, SupervisorRequest::Acknowledge(9));
     for _ in 0..2 {
-        assert!(matches!(received.recv().await, Some(Record::InfraError { .. })));
+        assert!(matches!(received.recv().await, Some(Record::InfraError(_))));
     }
     assert!(received.try_recv().is_err(), "an error was recorded twice");
 }
