@@ -1,7 +1,7 @@
 //! The fault controller: injects, verifies and reverts faults.
 //!
-//! The [desired state](desired) of the nodes and links is the union of the active faults' disruptions. Overlap, healing and
-//! expiry are therefore operations on the set of active faults, never an "undo". Each operation has three parts:
+//! The [desired state](desired) of the nodes and links is the union of the active faults' disruptions. Overlap, healing
+//! and expiry are therefore operations on the set of active faults, never an "undo". Each operation has three parts:
 //!
 //! 1. Under the controller's lock, it changes that set, and derives the desired state and the [`checks`] from it.
 //! 2. A job makes the backend match ([`apply`]), in order for each node and for the links ([`queue`]).
@@ -83,8 +83,11 @@ impl FaultController {
         faults: FaultSet,
         stop: CancellationToken,
     ) -> Arc<Self> {
+        let state = State::new(Arc::clone(&plan), faults);
+        // In a session, the packet rules of earlier commands are already in force.
+        prober.rules.begin_update(state.desired().link_state().packets);
         Arc::new(Self {
-            state: Mutex::new(State::new(Arc::clone(&plan), faults)),
+            state: Mutex::new(state),
             plan,
             engine,
             prober,

@@ -114,6 +114,7 @@ pub fn describe(evidence: &[Evidence]) -> String {
 }
 
 impl fmt::Display for Evidence {
+    #[expect(clippy::too_many_lines, reason = "one arm for each variant")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Processes {

@@ -327,7 +327,8 @@ pub(super) fn probes_streams(plan: &Plan) -> bool {
 }
 
 impl FaultController {
-    /// Runs the checks in order, and returns their evidence or the first failure. `limit` replaces the default timeouts.
+    /// Runs the checks in order, and returns their evidence or the first failure. `limit` replaces the default
+    /// timeouts.
     pub(super) async fn verify(self: &Arc<Self>, checks: &[Check], limit: Option<Ms>) -> Probed {
         let (prober, mut evidence) = (&self.prober, Vec::new());
         let (timeout, delay_timeout) = (limit.unwrap_or(VERIFY_TIMEOUT), limit.unwrap_or(DELAY_VERIFY_TIMEOUT));

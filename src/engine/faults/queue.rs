@@ -1,7 +1,7 @@
 //! Orders the backend calls that change the same resource, and lets all others run concurrently.
 //!
-//! No backend call is awaited under the controller's lock. The controller takes a [`Ticket`] for
-//! the resources that a change affects, and a job applies the change when the earlier tickets have been dropped.
+//! No backend call is awaited under the controller's lock. The controller takes a [`Ticket`] for the resources that a
+//! change affects, and a job applies the change when the earlier tickets have been dropped.
 
 use std::collections::BTreeMap;
 

@@ -63,7 +63,8 @@ impl Prober {
     }
 
     /// Verifies that a new connection over each link delivers its first byte in less than the given time. Times under
-    /// [`MIN_MEASURABLE_DELAY`] are not enforced. Links whose baseline connection also fails are ignored, unless all do.
+    /// [`MIN_MEASURABLE_DELAY`] are not enforced. Links whose baseline connection also fails are ignored, unless all
+    /// do.
     pub(crate) async fn verify_open(&self, links: &[(LinkId, Ms)], timeout: Ms) -> Probed {
         let (links, unchecked) = self.count_open_links(links, timeout).await?;
         Ok([Evidence::Open { links }].into_iter().chain(unchecked).collect())

@@ -262,8 +262,8 @@ impl Network {
         let _known = tokio::time::timeout(timeout.duration(), known).await;
     }
 
-    /// Waits until a load's next transaction is due; reassigner `false` if the load has ended. Transactions due before the
-    /// end are sent even if the host is late.
+    /// Waits until a load's next transaction is due; returns `false` if the load has ended. Transactions due before
+    /// the end are sent even if the host is late.
     async fn wait_until_due(&self, tick: &mut Interval, end: &mut Option<Instant>) -> bool {
         if end.is_none() && self.steps_done.run_until_cancelled(tick.tick()).await.is_some() {
             return true;
@@ -276,7 +276,7 @@ impl Network {
     }
 }
 
-/// Reassigner a node's balances at a height, once that block is final on the node.
+/// Returns a node's balances at a height, once that block is final on the node.
 async fn final_balances(
     chain: &dyn Chain,
     plan: &Plan,
@@ -318,7 +318,7 @@ impl TxAssigner {
         Self { every, until }
     }
 
-    /// Reassigner the node of the `n`th transaction, and whether to track it.
+    /// Returns the node of the `n`th transaction, and whether to track it.
     fn assign(&mut self, n: u64) -> (usize, bool) {
         // Each sender always uses the same node, which then knows its earlier transactions.
         let node = usize::try_from(n % SENDERS).unwrap_or(0) % self.until.len();
@@ -328,7 +328,7 @@ impl TxAssigner {
     }
 }
 
-/// Reassigner the time between two transactions.
+/// Returns the time between two transactions.
 fn interval(rate: f64) -> std::time::Duration {
     // No run lasts a year, and a longer interval could overflow the clock.
     std::time::Duration::try_from_secs_f64((1.0 / rate).min(365.0 * 86_400.0)).unwrap_or(Ms::secs(1).duration())
