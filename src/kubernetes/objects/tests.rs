@@ -252,7 +252,7 @@ fn yaml_matches_the_json_sent_to_the_api() {
     let specs = specs();
     for object in network_of(&specs, &options(&specs)).unwrap() {
         let read: Vec<Value> = serde_saphyr::from_multiple(&object.yaml().unwrap()).unwrap();
-        assert_eq!(read, [object.value.clone()]);
+        assert_eq!(read, std::slice::from_ref(&object.value));
         assert_eq!(object.value["kind"], object.kind());
         assert_eq!(object.value["apiVersion"], object.resource.api_version);
     }
