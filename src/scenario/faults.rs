@@ -6,6 +6,7 @@
 
 mod bandwidth;
 mod cordon;
+mod cut_link;
 pub(crate) mod delay;
 mod disk_fill;
 mod disk_read_only;

@@ -1,0 +1,139 @@
+//! The `cut_link` fault.
+
+use super::prelude::*;
+use crate::diag::Problem;
+use crate::select::Nodes;
+
+tables! {
+    /// Cuts the links between two sets of nodes, in both directions. All other links stay up.
+    CutLink "`cut_link`" {
+        /// Two lists of nodes. Only the links between the two lists are cut. A node can be in only one list.
+        between: Vec<At<Selectors>> = required,
+    }
+}
+
+inventory::submit!(FaultType {
+    // `between` is declared above, because the shared key of that name is optional.
+    shared_keys: &["for", "every", "times", "on_restart"],
+    examples: &[r#"between = [["validator-0"], ["validator-1"]], for = "5s""#],
+    ..FaultType::new::<CutLink>()
+});
+
+impl FaultTable for CutLink {
+    fn lower(&self, check: &mut Checker<'_>, _: &FaultStep<'_>) -> Option<Lowered> {
+        let between = self.between.as_ref()?;
+        if let [first, second] = between.as_slice() {
+            require_disjoint(check, first, second)?;
+        }
+        // `select_between` rejects any other number of lists, and `Checker::require_links` sets without a link.
+        let links = check.select_between(between)?;
+        Some(Lowered::new(
+            Disruption::Link(links, Impairment::Cut),
+            "cut the links between {links}",
+        ))
+    }
+}
+
+/// Checks that both lists select nodes, and that no node is in both.
+fn require_disjoint(check: &mut Checker<'_>, first: &At<Selectors>, second: &At<Selectors>) -> Option<()> {
+    let (one, other) = (select_set(check, first), select_set(check, second));
+    let (one, other) = (one?, other?);
+    let twice = &one & &other;
+    if twice.is_empty() {
+        return Some(());
+    }
+    let message = format!("nodes in both lists of `between`: {}", check.list(&twice));
+    let problem = Problem::new(code::PARTITION, &second.at, message)
+        .label("listed again here")
+        .related(&first.at, "first listed here")
+        .help("put each node in at most one list; to cut all links of a node, use `isolate`");
+    check.problems.push(problem);
+    None
+}
+
+/// Resolves one list. For an empty list, `Checker::select` would advise omitting the key, which is required here.
+fn select_set(check: &mut Checker<'_>, set: &At<Selectors>) -> Option<Nodes> {
+    if set.is_empty() {
+        let message = "an empty list in `between` selects no nodes";
+        let help = "put at least one node in each list; to cut all links of a node, use `isolate`";
+        return check.reject(code::EMPTY_SELECTION, &set.at, message, "empty selection", help);
+    }
+    check.select(set)
+}
+
+#[cfg(test)]
+mod tests {
+    use trialnet_model::codes::scenario as code;
+    use trialnet_model::spec::Capabilities;
+    use trialnet_model::{BackendKind, Plan, effects};
+
+    use crate::{Diagnostics, Options, load_text};
+
+    /// Loads a `cut_link` step with these keys on a network of `count` validators.
+    fn load(count: usize, keys: &str) -> Result<Plan, Diagnostics> {
+        let options = Options {
+            seed: Some(1),
+            backend: BackendKind::Local,
+            capabilities: &Capabilities {
+                backend: "local",
+                unsupported: [].into(),
+            },
+        };
+        let text = format!(
+            "format = 2\nname = \"cut\"\n[network]\nchain = \"devnode\"\n\
+             groups.validator = {{ role = \"validator\", count = {count} }}\n[[steps]]\ncut_link = {{ {keys} }}"
+        );
+        load_text("cut.toml", &text, &options)
+    }
+
+    #[track_caller]
+    fn assert_rejected(count: usize, keys: &str, code: &str, message: &str) {
+        let diagnostics = load(count, keys).expect_err("the step is invalid");
+        let [problem] = diagnostics.problems() else {
+            panic!("expected one problem: {diagnostics}");
+        };
+        assert_eq!((problem.code, problem.message.as_str()), (code, message));
+    }
+
+    #[test]
+    fn cuts_only_the_links_between_the_sets() {
+        let keys = r#"between = [["validator-0"], ["validator-1", "validator-2"]], for = "5s""#;
+        let plan = load(4, keys).unwrap();
+        let (_, fault) = plan.faults().next().unwrap();
+        let cut = effects::cut_links(&plan, fault, fault.targets.nodes());
+        let cut: std::collections::BTreeSet<_> = cut.into_iter().map(|(a, b)| (a.min(b), a.max(b))).collect();
+        assert_eq!(Vec::from_iter(cut), [(0, 1), (0, 2)]);
+        assert!(plan.affected_nodes(fault).is_empty());
+    }
+
+    #[test]
+    fn requires_two_sets() {
+        assert_rejected(
+            4,
+            r#"for = "5s""#,
+            code::MISSING_KEY,
+            "missing key `between` in `cut_link`",
+        );
+        let message = "expected two lists of nodes in `between`, found 1";
+        assert_rejected(4, r#"between = [["validator-0"]]"#, code::WRONG_TYPE, message);
+    }
+
+    #[test]
+    fn rejects_an_empty_set() {
+        let message = "an empty list in `between` selects no nodes";
+        assert_rejected(4, r#"between = [["validator-0"], []]"#, code::EMPTY_SELECTION, message);
+    }
+
+    #[test]
+    fn rejects_overlapping_sets() {
+        let message = "nodes in both lists of `between`: validator-0";
+        assert_rejected(4, r#"between = [["validator-0"], ["all"]]"#, code::PARTITION, message);
+    }
+
+    #[test]
+    fn rejects_sets_without_a_link() {
+        // With more than 20 validators, each is a peer only of those 1, 2, 4, 8… positions away.
+        let keys = r#"between = [["validator-0"], ["validator-3"]]"#;
+        assert_rejected(24, keys, code::EMPTY_SELECTION, "there are no links to cut");
+    }
+}
