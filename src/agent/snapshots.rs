@@ -35,7 +35,7 @@ pub(crate) fn read(volume: &Path, file: &str) -> Result<String, InfraError> {
 }
 
 /// Removes the node's data from a volume. Keeps the snapshots and the volume itself, which may be a mount point.
-pub(crate) fn wipe(volume: &Path) -> Result<(), InfraError> {
+pub fn wipe(volume: &Path) -> Result<(), InfraError> {
     let wiped = fs_err::create_dir_all(volume).and_then(|()| wipe_data(volume));
     wiped.context(InfraCode::Home, format!("cannot wipe {}", volume.display()))
 }

@@ -227,6 +227,7 @@ impl FaultTrack {
             && !matches!(self.fault.duration, FaultDuration::Immediate)
             && !self.auto_restarts
             && !self.impact.may_stay_online
+            && !self.impact.consumes_disk
             && !self.impact.halts_for_upgrade
             && self.certain_until().is_none_or(|until| now < until)
     }

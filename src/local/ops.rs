@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
-use trialnet_agent::corrupt;
 use trialnet_agent::proxy::LinkRateLimit;
 use trialnet_agent::supervise::local::protocol::{LocalRequest, log_path};
 use trialnet_agent::supervise::protocol::SupervisorRequest;
+use trialnet_agent::{corrupt, snapshots};
 use trialnet_chain::endpoint::Endpoint;
 use trialnet_engine::backend::{LinkState, Links, Nodes, ProcessOp, Volumes, async_trait, unsupported};
 use trialnet_model::NodeName;
-use trialnet_model::error::InfraError;
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, PacketShape, ProbeBurst};
 use trialnet_model::process::{ComponentState, NodeState, RunState};
 use trialnet_model::spec::Component;
@@ -158,8 +158,19 @@ impl Links for Local {
 
 #[async_trait]
 impl Volumes for Local {
+    /// Deletes the files in this process, because the local supervisor serves no other request while it changes files.
     async fn wipe(&self, node: &str) -> Result<(), InfraError> {
-        self.volume_request(node, SupervisorRequest::Wipe).await
+        if self.with_node(node, |tracked| tracked.live_processes().next().is_some())? {
+            let message = "the node is running; stop it before wiping its data";
+            return Err(InfraError::new(InfraCode::NodeRunning, message).on_node(node));
+        }
+        let volumes = self.with_node(node, |tracked| tracked.spec.volumes.clone())?;
+        self.write_home(node, move |home| {
+            volumes
+                .iter()
+                .try_for_each(|volume| snapshots::wipe(&home.join(volume)))
+        })
+        .await
     }
 
     async fn corrupt(&self, node: &str, damages: &[Damage]) -> Result<(), InfraError> {

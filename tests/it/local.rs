@@ -510,25 +510,7 @@ async fn a_node_that_ignores_sigterm_is_killed_after_the_grace_period() {
 async fn every_process_under_a_launcher_gets_the_grace_period() {
     let dir = tempfile::tempdir().unwrap();
     let net = Net::up(dir.path(), NetConfig::default()).await;
-    let launcher = Component {
-        program: Program::Chain {
-            binary: Some("sh".to_owned()),
-            image: None,
-            program: "sh".to_owned(),
-            hint: String::new(),
-            table: String::new(),
-            unset_env: Vec::new(),
-        },
-        ..component(vec!["-c".to_owned(), LAUNCHER.to_owned()])
-    };
-    let spec = NodeSpec {
-        name: name(0),
-        placement: Placement::default(),
-        components: vec![launcher],
-        volumes: Vec::new(),
-        started: true,
-    };
-    net.local.apply(&[spec]).await.unwrap();
+    net.local.apply(&[shell_node(LAUNCHER)]).await.unwrap();
     let count = |text: &str| net.log(0).matches(text).count();
     wait_until("the children", async || count("listening") == 2).await;
     net.local.control("n-0", ProcessOp::Stop(Ms::secs(30))).await.unwrap();
@@ -543,6 +525,53 @@ async fn every_process_under_a_launcher_gets_the_grace_period() {
     assert_eq!(net.local.destroy(graceful).await, [""; 0]);
     assert_eq!(count("closed"), 4, "teardown");
     assert_gone(&net.run, &net.dir).await;
+}
+
+/// Returns a node that runs a shell script.
+fn shell_node(script: &str) -> NodeSpec {
+    let launcher = Component {
+        program: Program::Chain {
+            binary: Some("sh".to_owned()),
+            image: None,
+            program: "sh".to_owned(),
+            hint: String::new(),
+            table: String::new(),
+            unset_env: Vec::new(),
+        },
+        ..component(vec!["-c".to_owned(), script.to_owned()])
+    };
+    NodeSpec {
+        name: name(0),
+        placement: Placement::default(),
+        components: vec![launcher],
+        volumes: Vec::new(),
+        started: true,
+    }
+}
+
+/// The child has an empty environment, so only the signal to its process group reaches it.
+#[tokio::test]
+#[ignore = "starts node processes"]
+async fn teardown_shortens_the_grace_period_of_a_child_whose_launcher_has_exited() {
+    let dir = tempfile::tempdir().unwrap();
+    let net = Net::up(dir.path(), NetConfig::default()).await;
+    let script = r#"env -i sh -c 'trap "" TERM; echo "child $$"; exec sleep 600' & wait"#;
+    net.local.apply(&[shell_node(script)]).await.unwrap();
+    let child = || -> Option<u32> { net.log(0).split_once("child ")?.1.trim().parse().ok() };
+    wait_until("the child", async || child().is_some()).await;
+    let child = child().unwrap();
+    let launcher = process_table::group_of(child).unwrap();
+    let is_alive = |pid| process_table::process_status(pid).is_some_and(|status| status.run != RunState::Gone);
+    tokio::select! {
+        stopped = net.local.control("n-0", ProcessOp::Stop(Ms::secs(300))) => panic!("{stopped:?}"),
+        () = wait_until("the launcher exits", async || !is_alive(launcher)) => {}
+    }
+    let brief = Teardown {
+        grace: Ms(100),
+        keep_homes: false,
+    };
+    assert_eq!(net.local.destroy(brief).await, [""; 0]);
+    wait_until("the child is killed", async || !is_alive(child)).await;
 }
 
 #[tokio::test]

@@ -217,7 +217,9 @@ impl Node {
     pub(super) fn stop(&mut self, grace: Duration, members: &[Member], platform: &mut impl Platform) {
         self.expect_exit(None, platform);
         let end = Instant::now() + grace;
-        for process in self.processes.iter_mut().filter(|process| process.has_live_leader()) {
+        // An earlier grace period may still be running for the children of a leader that has exited.
+        let is_alive = |process: &&mut Process| process.has_live_leader() || process.grace_end.is_some();
+        for process in self.processes.iter_mut().filter(is_alive) {
             process.grace_end = Some(process.grace_end.map_or(end, |earlier| earlier.min(end)));
         }
         self.signal(Signal::SIGTERM, members);

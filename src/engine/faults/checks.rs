@@ -239,7 +239,8 @@ impl<'a> Checks<'a> {
                 Impairment::Cut => {}
                 // A link that still has the fault's minimum latency is not healed.
                 Impairment::Delay { latency, jitter } => {
-                    former_delays.extend(self.fault.links_of(impaired).map(|link| (link, latency.since(jitter))));
+                    let least = latency.since(jitter).max(Ms(1));
+                    former_delays.extend(self.fault.links_of(impaired).map(|link| (link, least)));
                 }
                 Impairment::OneWayCut | Impairment::Loss { .. } => checks.push(Check::Loss(flows(), SampleSize::Full)),
                 Impairment::Rate(rate) => {

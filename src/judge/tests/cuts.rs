@@ -29,6 +29,22 @@ fn link_delay_extends_the_grace_period_after_a_cut() {
     }
 }
 
+#[test]
+fn a_partial_disk_fill_does_not_hide_growth_of_a_minority() {
+    let mut plan = plan(4);
+    let split = plan.with_split("split", &[&[0, 1, 2], &[3]]);
+    let half = sample::disk_fill(trialnet_model::Fill { percent: 50, size: 1 });
+    let fill = plan.with_fault("fill", half, &[0], FaultDuration::UntilHealed);
+    let mut sim = Sim::up(&plan);
+    sim.inject(split);
+    sim.mode[3] = Mode::Stalled;
+    sim.run(2000);
+    sim.inject(fill);
+    sim.mode[3] = Mode::Follows;
+    sim.run(200);
+    assert_eq!(sim.codes(), ["safety/minority-growth"]);
+}
+
 /// A two-second cut ends after two seconds even if its revert is recorded later. Healing one fault does not end
 /// another.
 #[test]

@@ -14,7 +14,9 @@ use crate::select::Nodes;
 /// All action keys.
 pub(super) static ACTIONS: LazyLock<Vec<&str>> = LazyLock::new(|| {
     let keys = raw::keys_of::<raw::Step>().into_iter();
-    keys.filter(|key| !COMMON_KEYS.contains(key)).collect()
+    let mut actions: Vec<&str> = keys.filter(|key| !COMMON_KEYS.contains(key)).collect();
+    actions.sort_unstable();
+    actions
 });
 
 /// Actions that can run in the background, besides transient faults.
