@@ -19,7 +19,7 @@ pub mod process_table;
 pub mod proxy;
 pub mod registry;
 pub mod shim;
-mod snapshots;
+pub mod snapshots;
 #[cfg(target_os = "linux")]
 mod sockets;
 pub mod stress;

@@ -118,7 +118,8 @@ codes! {
     PARTITION = "scenario/partition", "the sides do not form a valid partition",
         "Each node must be on exactly one side. If some nodes are not listed, set `others` to \"alone\" (each on its \
          own side) or \"with-first\". A partition must cut at least one link. `direction = \"one-way\"` requires \
-         exactly two sides and blocks traffic from the first to the second.";
+         exactly two sides and blocks traffic from the first to the second. The two lists of a `cut_link` must not \
+         overlap.";
     PICK = "scenario/pick", "a pick is invalid or cannot be satisfied",
         "`pick` is a string: a number such as \"1\", \"half\", \"f\" (the most nodes that can fail without a halt), \
          \"f+1\" (the fewest whose failure halts the chain), \"minority\" (less than half of the voting power), or \
