@@ -373,7 +373,7 @@ impl Links {
 pub fn unknown_link(LinkId { from, to, port }: &LinkId) -> InfraError {
     InfraError::new(
         InfraCode::Io,
-        format!("the link {from} -> {to} ({port}) was not reserved"),
+        format!("there is no proxy for the link {from} -> {to} ({port})"),
     )
 }
 

@@ -156,7 +156,7 @@ impl Failure {
     }
 }
 
-/// Runs progressively smaller schedules until none fails, and returns the last failing one as a scenario.
+/// Reruns a failed chaos run with ever smaller fault schedules, and returns the smallest that fails as a scenario.
 pub(crate) async fn shrink(failure: &Failure, options: &ShrinkOptions, ui: &Ui) -> Result<ShrinkResult> {
     let mut trials = Trials {
         failure,

@@ -46,7 +46,7 @@ pub struct Setup<'a> {
     pub records: mpsc::UnboundedSender<Record>,
     /// The receiver of `records`.
     pub events: mpsc::UnboundedReceiver<Record>,
-    /// The chain.
+    /// The adapter for the plan's chain.
     pub adapter: &'static dyn Chain,
     /// Ends the run early.
     pub cancel: Cancel,

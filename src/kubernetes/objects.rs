@@ -454,7 +454,7 @@ fn validate_spec(spec: &NodeSpec, addresses: &Addresses) -> Result<(), InfraErro
             ));
         }
         if let Some(port) = ports.iter().find(|port| !reserved.ports.contains_key(*port)) {
-            return reject(format!("{name} lists the port `{port}`, which was not reserved"));
+            return reject(format!("{name} lists the port `{port}`, which has no port number"));
         }
     }
     let control = CONTROL_PORT_BASE..CONTROL_PORT_BASE + 1000;

@@ -44,7 +44,7 @@ pub const TABLE: [(&str, &str); 9] = [
     (NODE_IMAGE, "the node image of the kind clusters that trialnet creates"),
     (
         REQUIRE,
-        "scenario tests fail instead of skipping if one of these is missing",
+        "what scenario tests must not skip: chains, cluster, multi-node",
     ),
     (BACKEND, "the backend for scenario tests: local or kubernetes"),
     (BLESS, "1: tests update the generated files that they compare against"),

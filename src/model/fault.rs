@@ -26,7 +26,7 @@ pub struct Fault {
     /// A description for reports, without the duration. `{targets}` and `{links}` stand for the fault's targets and
     /// links, which `shrink` may change.
     pub description: String,
-    /// The primitives that the fault consists of.
+    /// The basic actions, such as killing a process or cutting links, that the fault consists of.
     pub disruptions: Vec<Disruption>,
     /// The targets; for a partition, all nodes that lose a link.
     pub targets: Targets,
@@ -76,19 +76,19 @@ impl Fault {
         &self.keyword
     }
 
-    /// Returns the primitives that the fault consists of.
+    /// Returns the basic actions, such as killing a process or cutting links, that the fault consists of.
     #[must_use]
     pub fn disruptions(&self) -> &[Disruption] {
         &self.disruptions
     }
 
-    /// Returns the combined impact of the fault's primitives.
+    /// Returns the combined impact of the fault's disruptions.
     #[must_use]
     pub fn impact(&self) -> Impact {
         Impact::of(&self.disruptions)
     }
 
-    /// Returns the fault's link primitives.
+    /// Returns the fault's disruptions of links.
     pub fn link_impairments(&self) -> impl Iterator<Item = (&LinkSet, Impairment)> {
         self.disruptions.iter().filter_map(|disruption| {
             let Disruption::Link(links, impairment) = disruption else {

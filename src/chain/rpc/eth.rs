@@ -270,7 +270,7 @@ fn get_block(height: u64) -> (&'static str, Value) {
 }
 
 fn overflow_error() -> RpcError {
-    RpcError::invalid_response("amounts whose total overflows 128 bits")
+    RpcError::invalid_response("the sum of the reported balances or fees overflows 128 bits")
 }
 
 /// Parses the response to a batch of `count` calls, and returns the array of their results.

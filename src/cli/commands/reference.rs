@@ -26,7 +26,7 @@ pub(crate) struct InitArgs {
     #[arg(default_value = "scenario.toml", value_hint = ValueHint::FilePath)]
     file: PathBuf,
 
-    /// The chain.
+    /// The chain that the new scenario runs.
     #[arg(long = "chain", value_name = "CHAIN", default_value = "devnode", value_parser = template_parser())]
     template: &'static str,
 }
@@ -42,7 +42,7 @@ fn template_parser() -> impl TypedValueParser<Value = &'static str> {
 /// The arguments of `trialnet completions`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CompletionsArgs {
-    /// The shell.
+    /// The shell to generate completions for.
     shell: clap_complete::Shell,
 }
 

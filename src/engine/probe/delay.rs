@@ -13,7 +13,7 @@ use super::{Attempts, ProbeFailure, Probed, Prober, SampleSize, median, sample_e
 /// because a proxy that waits for CPU delays them all; but a busy host does not stall only the proxy for this long
 /// across attempts.
 const DELAY_SAMPLE_TIME: Ms = Ms(500);
-/// The minimum and maximum number of those attempts.
+/// The minimum and maximum number of consecutive slow attempts that verify a delay.
 const DELAY_ATTEMPTS: (usize, usize) = (3, 5);
 /// How many times slower than its baseline a connection over an undelayed link may be on a busy host. Each hop waits
 /// for CPU: over a link, the proxy (twice), the node and the prober; for the baseline, only the node and the prober.
@@ -40,7 +40,7 @@ impl Prober {
     ///
     /// A busy host also slows connections, so a slow sample counts only if its baseline was fast, and an excessive
     /// delay only if every attempt shows it. One sample that is too fast resets the count. A quick check looks only for
-    /// those.
+    /// samples that are too fast.
     pub(crate) async fn verify_delay(
         &self,
         delays: &[DelayedLink],

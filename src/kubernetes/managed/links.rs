@@ -83,7 +83,7 @@ impl Links for Network {
             let missing = || {
                 InfraError::new(
                     InfraCode::Io,
-                    format!("the link {from} -> {to} ({port}) was not reserved"),
+                    format!("there is no proxy for the link {from} -> {to} ({port})"),
                 )
             };
             by_link.get_mut(link).and_then(Vec::pop).ok_or_else(missing)

@@ -39,7 +39,7 @@ pub fn file(observer: &Observer, addresses: &Addresses) -> Result<ObserverFile, 
         let unreserved = || {
             render_error(
                 node,
-                format!("the observer cannot poll `{port}`, which was not reserved"),
+                format!("the observer cannot poll `{port}`, which has no port number"),
             )
         };
         let number = ports.and_then(|ports| ports.get(port)).ok_or_else(unreserved)?;

@@ -102,9 +102,10 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "liveness/not-recovered",
         "a node did not catch up in time",
-        "All faults are reverted after the last step. Within `timeouts.settle`, every node must pass the highest \
-         height at that time and stay within `max_lag` for three samples. The targets of each chaos fault must do the \
-         same within `recovery` of `[chaos]`. A node that exited unexpectedly is reported as `liveness/exit` instead.",
+        "All faults are reverted after the last step. Within `timeouts.settle`, every node must exceed the highest \
+         height that any node had at the revert, and stay within `max_lag` blocks of the quorum height for three \
+         samples. The targets of each chaos fault must do the same within `recovery` of `[chaos]`. A node that exited \
+         unexpectedly is reported as `liveness/exit` instead.",
     ),
     // Upgrades.
     (
@@ -149,9 +150,9 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "upgrade/gate",
         "an upgraded node or the chain does not make progress",
-        "The batch did not pass its gate in time. Its nodes must catch up and pass the highest height at the time \
-         they first responded, and the quorum height must grow by `gate.blocks` within `gate.within`. If the finding \
-         names a node, that node has not caught up; otherwise the chain did not grow.",
+        "The batch did not pass its gate in time. Its nodes must catch up and exceed the highest height that any node \
+         had when they first responded, and the quorum height must grow by `gate.blocks` within `gate.within`. If the \
+         finding names a node, that node has not caught up; otherwise the chain did not grow.",
     ),
     (
         "upgrade/rollback-failed",
@@ -188,9 +189,10 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "expect/recovery",
         "a fault's targets did not recover in time",
-        "After the revert is verified, each target (for a partition, each node) must pass the highest height at that \
-         time and stay within `max_lag` of the quorum height for three samples. If nothing reverts the fault, the \
-         timeout runs from the start of the step. A failed revert is reported as `infra/revert-failed` instead.",
+        "After the revert is verified, each target (for a partition, each node) must exceed the highest height that \
+         any node had at that time, and stay within `max_lag` blocks of the quorum height for three samples. If \
+         nothing reverts the fault, the timeout runs from the start of the step. A failed revert is reported as \
+         `infra/revert-failed` instead.",
     ),
     (
         "expect/lag",

@@ -152,7 +152,7 @@ infra_codes! {
          another --run-dir; on Kubernetes, raise `storage`.";
     OutOfFileDescriptors = "infra/out-of-file-descriptors", "trialnet or a node reached its limit of open files",
         "Liveness and expectation failures from then on are not attributed to the chain. Raise the limit with `ulimit \
-         -n`. If a node reaches any limit, it leaks descriptors.";
+         -n`. If a node also reaches the higher limit, it probably leaks file descriptors.";
     OutOfMemory = "infra/out-of-memory", "a node ran out of memory",
         "The OOM killer killed a process, or an allocation failed: the container reached its limit, or the host has \
          no more memory. Liveness and expectation failures from then on are not attributed to the chain, unless a \

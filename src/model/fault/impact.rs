@@ -212,7 +212,7 @@ impl Impact {
 }
 
 impl Disruption {
-    /// Returns the impact of this primitive alone.
+    /// Returns the impact of this disruption alone.
     #[must_use]
     pub fn impact(&self) -> Impact {
         Impact::of(std::slice::from_ref(self))

@@ -21,7 +21,7 @@ use crate::api::watch::{Container, PodWatcher};
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long a stream continues after its container was replaced. A force-deleted container keeps running for a while.
 const REPLACED_GRACE: Duration = Duration::from_secs(2);
-/// How long streams continue after a stop is requested.
+/// How long log streams are still read after the request to stop following them.
 const STOP_GRACE: Duration = Duration::from_millis(200);
 /// Attempts to read the remaining log of an exited container.
 const ATTEMPTS: usize = 4;
