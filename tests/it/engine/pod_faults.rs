@@ -1,0 +1,206 @@
+//! Faults of Kubernetes pods and cluster nodes.
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn a_fault_ends_when_kubernetes_restarts_the_node() {
+    for (kind, evidence) in [
+        (sample::KILL, "its container restarted (restart 1)"),
+        (DELETE_POD, "pod validator-1-2 replaced validator-1-1"),
+        (
+            sample::remove_pod(Removal::Force),
+            "pod validator-1-2 replaced validator-1-1",
+        ),
+    ] {
+        let steps = vec![
+            (
+                "victim",
+                fault("victim", kind, &["validator-1"], FaultDuration::UntilKubeletRestart),
+            ),
+            ("", recovery("victim")),
+            ("", progress(2)),
+        ];
+        let ended = run(kubernetes_plan(steps), Tamper::None).await;
+        ended.assert_verdict(Verdict::Passed);
+        assert_eq!(ended.states("victim"), FULL_LIFECYCLE);
+        let observed = ended.records.iter().find_map(|stamped| match &stamped.record {
+            Record::Fault {
+                state: FaultState::Verified,
+                detail,
+                ..
+            } => Some(detail.as_str()),
+            _ => None,
+        });
+        assert!(
+            observed.is_some_and(|observed| observed.contains(evidence)),
+            "{observed:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn healing_a_pod_deletion_waits_for_the_replacement() {
+    let heal = Action::Heal {
+        faults: vec!["victim".to_owned()],
+    };
+    let steps = vec![
+        (
+            "victim",
+            fault(
+                "victim",
+                DELETE_POD,
+                &["validator-1"],
+                FaultDuration::UntilKubeletRestart,
+            ),
+        ),
+        ("", heal),
+        ("", recovery("victim")),
+    ];
+    let ended = run(kubernetes_plan(steps), Tamper::None).await;
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("victim"), FULL_LIFECYCLE);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_is_not_replaced_is_an_infra_error() {
+    let steps = vec![
+        (
+            "victim",
+            fault(
+                "victim",
+                DELETE_POD,
+                &["validator-1"],
+                FaultDuration::UntilKubeletRestart,
+            ),
+        ),
+        ("", recovery("victim")),
+    ];
+    let mut plan = kubernetes_plan(steps);
+    plan.timeouts.start = Ms::secs(2);
+    let ended = run(plan, Tamper::StartNothing).await;
+    ended.assert_verdict(Verdict::Infrastructure);
+    assert!(ended.codes().contains(&("infra/revert-failed", Some("validator-1"))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_ineffective_pod_kill_is_an_infra_error() {
+    let steps = vec![(
+        "victim",
+        fault(
+            "victim",
+            sample::KILL,
+            &["validator-1"],
+            FaultDuration::UntilKubeletRestart,
+        ),
+    )];
+    let ended = run(kubernetes_plan(steps), Tamper::RemoveNothing).await;
+    ended.assert_verdict(Verdict::Infrastructure);
+    assert_eq!(ended.codes(), [("infra/fault-no-effect", Some("validator-1"))]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn eviction_refusal_must_match_the_expectation() {
+    let evict = || {
+        let nodes = vec!["validator-1".to_owned()];
+        vec![("", Action::Evict { nodes, drain: false }), ("", progress(2))]
+    };
+    let ended = run(kubernetes_plan(evict()), Tamper::RefuseEvictions).await;
+    ended.assert_verdict(Verdict::Passed);
+    let ended = run(kubernetes_plan(evict()), Tamper::None).await;
+    ended.assert_verdict(Verdict::ExpectationFailed);
+    assert_eq!(ended.codes(), [("expect/not-blocked", None)]);
+    let steps = vec![(
+        "victim",
+        fault(
+            "victim",
+            sample::remove_pod(Removal::Evict),
+            &["validator-1"],
+            FaultDuration::UntilKubeletRestart,
+        ),
+    )];
+    let ended = run(kubernetes_plan(steps), Tamper::RefuseEvictions).await;
+    ended.assert_verdict(Verdict::Infrastructure);
+    assert!(ended.codes().contains(&("infra/eviction-refused", Some("validator-1"))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_node_is_drained_and_uncordoned() {
+    let heal = || Action::Heal {
+        faults: vec!["away".to_owned()],
+    };
+    let drain = |duration| fault("away", sample::DRAIN, &["validator-1"], duration);
+    let healed = vec![
+        ("away", drain(FaultDuration::UntilHealed)),
+        ("", progress(2)),
+        ("", heal()),
+        ("", recovery("away")),
+    ];
+    let timed = vec![("away", drain(FaultDuration::For(Ms::secs(1)))), ("", recovery("away"))];
+    // This drain is reverted only at the end of the run.
+    let open = vec![("away", drain(FaultDuration::UntilHealed)), ("", progress(2))];
+    for steps in [healed, timed, open] {
+        let ended = run(kubernetes_plan(steps), Tamper::None).await;
+        ended.assert_verdict(Verdict::Passed);
+        assert_eq!(ended.states("away"), FULL_LIFECYCLE);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_ineffective_or_refused_drain_is_an_infra_error() {
+    let steps = || {
+        let drain = fault("away", sample::DRAIN, &["validator-1"], FaultDuration::UntilHealed);
+        vec![("away", drain), ("", progress(2))]
+    };
+    let ended = run(kubernetes_plan(steps()), Tamper::RemoveNothing).await;
+    ended.assert_verdict(Verdict::Infrastructure);
+    assert_eq!(ended.codes(), [("infra/fault-no-effect", Some("validator-1"))]);
+    let ended = run(kubernetes_plan(steps()), Tamper::RefuseEvictions).await;
+    ended.assert_verdict(Verdict::Infrastructure);
+    assert!(ended.codes().contains(&("infra/eviction-refused", Some("validator-1"))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn cordoning_a_cluster_node_leaves_its_pod_running() {
+    let steps = || {
+        let closed = fault("closed", sample::CORDON, &["validator-1"], FaultDuration::UntilHealed);
+        let faults = vec!["closed".to_owned()];
+        vec![("closed", closed), ("", progress(2)), ("", Action::Heal { faults })]
+    };
+    let ended = run(kubernetes_plan(steps()), Tamper::None).await;
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("closed"), FULL_LIFECYCLE);
+    let ended = run(kubernetes_plan(steps()), Tamper::RemoveNothing).await;
+    ended.assert_verdict(Verdict::Infrastructure);
+    assert_eq!(ended.codes(), [("infra/fault-no-effect", Some("validator-1"))]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_node_fails_and_recovers() {
+    let steps = |method| {
+        let duration = FaultDuration::For(Ms::secs(1));
+        let off = fault("off", sample::node_failure(method), &["validator-1"], duration);
+        vec![("off", off), ("", progress(2)), ("", recovery("off"))]
+    };
+    for method in [Outage::Stop, Outage::Pause] {
+        let ended = run(kubernetes_plan(steps(method)), Tamper::None).await;
+        ended.assert_verdict(Verdict::Passed);
+        assert_eq!(ended.states("off"), FULL_LIFECYCLE);
+    }
+    let ended = run(kubernetes_plan(steps(Outage::Stop)), Tamper::RemoveNothing).await;
+    ended.assert_verdict(Verdict::Infrastructure);
+    assert_eq!(ended.codes(), [("infra/fault-no-effect", Some("validator-1"))]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_refusal_must_match_the_expectation() {
+    let steps = || {
+        let nodes = vec!["validator-1".to_owned()];
+        vec![("", Action::Evict { nodes, drain: true }), ("", progress(2))]
+    };
+    run(kubernetes_plan(steps()), Tamper::RefuseEvictions)
+        .await
+        .assert_verdict(Verdict::Passed);
+    let ended = run(kubernetes_plan(steps()), Tamper::None).await;
+    ended.assert_verdict(Verdict::ExpectationFailed);
+    assert_eq!(ended.codes(), [("expect/not-blocked", None)]);
+}
