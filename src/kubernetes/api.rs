@@ -37,13 +37,13 @@ use crate::provider::{self, Cluster};
 
 /// How many objects are applied concurrently; each uses one connection (HTTP/1.1).
 const CONCURRENCY: usize = 20;
-/// Timeout for one attempt.
+/// Timeout for one attempt at an API server call.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a call including its retries, so that an unreachable API server is reported within 15 s.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(12);
-/// The delay before the first retry; it doubles with each retry.
+/// The delay before the first retry of an API server call; it doubles with each retry.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
-/// The longest delay, unless the server requests a longer one.
+/// The longest delay between retries of a call, unless the API server requests a longer one.
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 /// A client for one cluster's API server. Clones share the connection.
@@ -338,8 +338,8 @@ impl Api {
     }
 }
 
-/// When an object is applied. A pod that is created before its ConfigMap waits for the kubelet's next retry, and one
-/// that is created before the quota is not counted by it.
+/// The order in which objects are applied. A pod that is created before its ConfigMap waits for the kubelet's next
+/// retry, and one that is created before the quota is not counted by it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Namespaces,

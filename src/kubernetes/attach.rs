@@ -45,7 +45,7 @@ pub struct Attached {
     run: Run,
     attach: Attach,
     discovered: OnceLock<Discovered>,
-    /// The operations on the network, once it is attached.
+    /// The engine's handles for controlling the nodes; unset until [`Deployer::apply`] succeeds.
     ops: OnceLock<NodeOps>,
 }
 
@@ -58,8 +58,8 @@ struct Discovered {
 }
 
 impl Attached {
-    /// Creates a backend for one run on the pods that `attach` selects. Unsolicited pod events are sent to `records`.
-    /// Pods are not listed before [`Deployer::reserve`].
+    /// Creates a backend for one run on the pods that `attach` selects. Container starts, exits and pod errors are sent
+    /// to `records`. Pods are not listed before [`Deployer::reserve`].
     #[must_use]
     pub fn new(options: KubernetesOptions, attach: Attach, records: mpsc::UnboundedSender<Record>) -> Self {
         Self {
@@ -210,7 +210,7 @@ impl Deployer for Attached {
     }
 }
 
-/// Binds the pods to the nodes of each group.
+/// Assigns the pods that each group's selector matches to that group's nodes. Fails unless they match one to one.
 fn bind_pods(api: &Api, attach: &Attach, nodes: &[NodeName], pods: &[Pod]) -> Result<PodBindings, InfraError> {
     let all = [AttachGroup {
         selector: String::new(),
@@ -235,7 +235,7 @@ fn bind_pods(api: &Api, attach: &Attach, nodes: &[NodeName], pods: &[Pod]) -> Re
         for Pod { name, .. } in &own {
             if let Some(other) = taken.insert(name.clone(), selector) {
                 let message = format!("the pod {name} is selected by {other} and by {selector}");
-                return Err(InfraError::new(InfraCode::AttachPods, message).with_help("make the selectors narrower"));
+                return Err(InfraError::new(InfraCode::AttachPods, message).with_help("let only one selector match it"));
             }
         }
         if own.len() != nodes.len() {

@@ -96,7 +96,7 @@ impl Invocation {
         })
     }
 
-    /// Collects stderr in the caller's buffer, so that it is also available after a timeout.
+    /// Runs the command and returns its stdout. Collects stderr in the caller's buffer, so that it survives a timeout.
     async fn run(&mut self, stderr: &mut Vec<u8>) -> Result<String, Reason> {
         let mut child = self.command.spawn().map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => Reason::NotFound(self.command.as_std().get_program().display().to_string()),

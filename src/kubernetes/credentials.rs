@@ -13,7 +13,7 @@ use trialnet_model::error::{InfraCode, InfraError};
 use crate::api::{Api, Cause};
 use crate::objects::{PULL_SECRET_KEY as KEY, PULL_SECRET_TYPE as TYPE};
 
-/// Credentials, by source Secret.
+/// Container registry credentials (`.dockerconfigjson` contents), by the Secret that they were read from.
 pub type Credentials = BTreeMap<PullSecret, ByteString>;
 
 /// Reads the credentials from the given Secrets.

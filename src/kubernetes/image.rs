@@ -30,7 +30,7 @@ const REGISTRY: &str = "trialnet.local";
 const USER: u32 = 1000;
 /// The directory of [`AGENT_PATH`], which an init container copies for the containers that use other images.
 const AGENT_DIR: &str = "/trialnet/bin";
-/// The directory of all other binaries.
+/// The directory, in a built image, of any binary other than the agent.
 const BIN_DIR: &str = "/usr/local/bin";
 
 /// An image that can be written and loaded. Its source files are kept open.
@@ -142,8 +142,8 @@ fn add_executable(files: &mut Files, path: impl Into<PathBuf>, content: Content)
     files.insert(path.into(), (0o755, content));
 }
 
-/// Builds an image whose entry point is `program`. `add_files` adds the files for `binary`, and returns the image's
-/// environment.
+/// Builds an image whose entry point is `program`. `add_files` adds the files that `binary` needs, and returns the
+/// image's environment variables.
 fn build(
     binary: &Path,
     program: &str,

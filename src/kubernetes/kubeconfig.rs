@@ -25,7 +25,8 @@ use trialnet_model::error::{InfraCode, InfraError, with_causes};
 
 pub(super) use self::proxy::Proxy;
 
-/// Shorter than [`super::provider::API_SERVER_TIMEOUT`], so that the error names the cause.
+/// Timeout for connecting to the API server. It is shorter than [`super::provider::API_SERVER_TIMEOUT`], so that the
+/// error names the cause.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the absolute paths of the files that kubectl would merge: `explicit` (`--kubeconfig`), else those in
@@ -82,7 +83,7 @@ pub(super) fn load(files: &[PathBuf]) -> Result<Kubeconfig, InfraError> {
     merged.ok_or_else(|| failed(missing.join(", ").into()))
 }
 
-/// In client-go an empty string is the same as an absent key. kubectl itself writes `current-context: ""`.
+/// Replaces empty strings in `config` with `None`, as client-go does. kubectl itself writes `current-context: ""`.
 fn unset_empty_values(config: &mut Kubeconfig) {
     let unset = |value: &mut Option<String>| drop(value.take_if(|text| text.is_empty()));
     // `kube` has resolved an empty path to the directory of the file.
@@ -136,7 +137,7 @@ pub(super) struct Context {
 }
 
 impl Context {
-    /// Resolves the context `name`, with the proxy variables of this process.
+    /// Looks up the context `name` in `config`, and selects its proxy using this process's environment variables.
     ///
     /// # Errors
     /// `infra/cluster-config` if the context or its cluster is missing, or a URL is invalid.

@@ -52,7 +52,7 @@ pub fn capabilities() -> &'static Capabilities {
     &CAPABILITIES
 }
 
-/// Returns the state directory. Unit tests get a temporary one instead of the user's.
+/// Returns the directory of trialnet's run registry and lock files. Unit tests get a temporary one.
 fn state_dir() -> std::io::Result<PathBuf> {
     #[cfg(test)]
     {

@@ -21,7 +21,7 @@ const MINIKUBE_LABEL: &str = "name.minikube.sigs.k8s.io";
 /// A verified cluster on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LocalCluster {
-    /// kind or minikube.
+    /// The tool that manages the cluster: kind or minikube.
     pub provider: Provider,
     /// The name of the kind cluster or minikube profile.
     pub name: String,
@@ -32,9 +32,9 @@ pub(super) struct LocalCluster {
 pub(super) enum NotLocal {
     #[error("it is reached through the proxy {0}")]
     Proxied(String),
-    #[error("that is the DNS name of another host")]
+    #[error("the server's address is the DNS name of another host")]
     OtherHost,
-    /// Includes the queries that failed.
+    /// No local cluster has the server's address. Holds the errors of any failed docker or minikube queries.
     #[error(
         "no running kind cluster or minikube profile on this host has that address{}",
         .0.iter().map(|error| format!(" ({error})")).collect::<Vec<_>>().concat()

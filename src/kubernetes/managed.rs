@@ -42,11 +42,11 @@ struct Inner {
     run: Run,
     jobs: Jobs,
     blueprint: Mutex<Blueprint>,
-    /// The operations on the network, once it is up.
+    /// The engine's handles for controlling the nodes; unset until [`Deployer::apply`] succeeds.
     ops: OnceLock<NodeOps>,
 }
 
-/// What the engine declares before it applies the network.
+/// The addresses, links, observer and replacement nodes that the engine declares before [`Deployer::apply`].
 #[derive(Clone, Default)]
 struct Blueprint {
     addresses: Addresses,
@@ -57,8 +57,8 @@ struct Blueprint {
 }
 
 impl Kubernetes {
-    /// Creates a backend for one run. Unsolicited node events are sent to `records`. Nothing is created before
-    /// [`Deployer::prepare_environment`].
+    /// Creates a backend for one run. Node events, such as process starts and exits, are sent to `records`. Nothing is
+    /// created before [`Deployer::prepare_environment`].
     #[must_use]
     pub fn new(options: KubernetesOptions, records: mpsc::UnboundedSender<Record>) -> Self {
         Self(Arc::new(Inner {

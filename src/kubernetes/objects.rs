@@ -57,12 +57,12 @@ pub(crate) const SESSION_SECRET: &str = "trialnet-session";
 
 /// The type of the Secrets that hold credentials for registries.
 pub(crate) const PULL_SECRET_TYPE: &str = "kubernetes.io/dockerconfigjson";
-/// The only key in such a Secret.
+/// The only key in a Secret of the type [`PULL_SECRET_TYPE`].
 pub(crate) const PULL_SECRET_KEY: &str = ".dockerconfigjson";
 /// A valid placeholder for credentials that are unknown or redacted.
 const PULL_SECRET_PLACEHOLDER: &[u8] = br#"{"auths":{}}"#;
 
-/// The first control port of a pod's supervisors.
+/// The control port of the supervisor of a pod's first component. Further components use the following ports.
 const CONTROL_PORT_BASE: u16 = 20_000;
 /// Added to a peer's port to get the link proxy's port, so that the proxy does not conflict with a node that listens on
 /// `0.0.0.0`.
@@ -88,13 +88,13 @@ pub struct Options {
     pub settings: Kubernetes,
     /// Whether volumes are PersistentVolumeClaims or are deleted with the pod.
     pub persistence: Persistence,
-    /// How long faults stay active without a renewal.
+    /// How long faults stay active after trialnet last renewed their lease.
     pub lease: Ms,
     /// The command prefix that runs trialnet in any container.
     pub agent_command: Vec<String>,
     /// The image that contains trialnet itself.
     pub own_image: Image,
-    /// The image of each component that is not trialnet itself.
+    /// The image of each component that does not run trialnet itself, by node and component name.
     pub images: BTreeMap<(NodeName, String), Image>,
     /// The contents of the Secrets listed in `pull_secrets`. A Secret that was not read (in `render`) is copied with a
     /// placeholder.
@@ -105,7 +105,7 @@ pub struct Options {
     pub min_available: Option<u32>,
     /// The nodes that need a dedicated cluster node.
     pub dedicated: BTreeSet<NodeName>,
-    /// The `kubernetes.io/hostname` labels of the cluster nodes reserved for dedicated use; empty if not chosen yet.
+    /// The hostname labels of the cluster nodes reserved for the `dedicated` nodes; empty if not chosen yet.
     pub reserved_kube_nodes: Vec<String>,
     /// The `kubernetes.io/hostname` of the cluster node on which all pods must run, because only there are volumes
     /// writable.
@@ -121,7 +121,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Returns the size of each claim.
+    /// Returns the size of each PersistentVolumeClaim, as a Kubernetes quantity.
     fn volume_size(&self) -> &str {
         self.settings.storage.as_deref().unwrap_or(DEFAULT_STORAGE)
     }
@@ -436,7 +436,7 @@ fn validate_spec(spec: &NodeSpec, addresses: &Addresses) -> Result<(), InfraErro
         ));
     }
     let Some(reserved) = addresses.nodes.get(node) else {
-        return reject(format!("no addresses were reserved for {node}"));
+        return reject(format!("{node} has no listen addresses assigned"));
     };
     if spec.components.is_empty() {
         return reject(format!("{node} has no component"));
@@ -445,7 +445,7 @@ fn validate_spec(spec: &NodeSpec, addresses: &Addresses) -> Result<(), InfraErro
     for Component { name, user, ports, .. } in &spec.components {
         if !is_dns_label(name, 63) || !names.insert(name) {
             return reject(format!(
-                "the component name {name} must be unique, and letters, digits and dashes"
+                "the component name {name} must be unique and consist of lower-case letters, digits and dashes"
             ));
         }
         if *user == Some(0) {

@@ -76,7 +76,7 @@ pub async fn choose_async(settings: &Kubernetes, flags: &Flags) -> Result<Cluste
     chosen.context(InfraCode::Internal, "cannot choose a cluster")?
 }
 
-/// [`local_cluster::verify`], or its replacement in a test.
+/// The function that checks whether a context's cluster is local: [`local_cluster::verify`], or a test double.
 type Verify = fn(&Context) -> Result<LocalCluster, NotLocal>;
 
 fn choose_with(settings: &Kubernetes, flags: &Flags, verify: Verify) -> Result<Cluster, InfraError> {

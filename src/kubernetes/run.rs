@@ -34,7 +34,7 @@ use crate::{image, kubeconfig, objects};
 const REAPER_LOG: &str = "trialnet.reaper.log";
 /// The default time to live of a namespace.
 const EXPIRY: Ms = Ms::secs(120);
-/// The longest interval at which the reaper extends it.
+/// The longest interval at which the reaper extends the expiry of a run's namespace.
 const RENEWAL: Ms = Ms::secs(30);
 /// How long the API server must be unresponsive to count as lost.
 const API_LOST_AFTER: Duration = Duration::from_secs(8);
@@ -56,7 +56,7 @@ pub struct KubernetesOptions {
     pub flags: Flags,
     /// Whether volumes outlive pods.
     pub persistence: Persistence,
-    /// How long faults stay active without a renewal.
+    /// How long faults stay active after trialnet last renewed their lease.
     pub lease: Ms,
     /// Timeout for starting the network, or a replaced node.
     pub start: Ms,
@@ -64,11 +64,11 @@ pub struct KubernetesOptions {
     pub voting: Vec<NodeName>,
     /// How many voting nodes must stay available; `None`: no disruption budget.
     pub min_available: Option<u32>,
-    /// The features that require node agents.
+    /// The kinds of fault in the plan that need the node agents.
     pub agent_requirements: AgentRequirements,
     /// The nodes whose cluster nodes are fault targets. Each gets a dedicated cluster node.
     pub dedicated: BTreeSet<NodeName>,
-    /// Whether the plan fails cluster nodes or the API server, which requires a kind cluster.
+    /// Whether the plan stops or pauses cluster nodes or the API server, which requires a kind cluster.
     pub outages: bool,
 }
 
@@ -93,11 +93,11 @@ pub(crate) struct Environment {
     pub(crate) cluster: Cluster,
     pub(crate) api: Api,
     pub(crate) reaper: Arc<Reaper>,
-    /// The secret that the supervisors require. The pods contain only its digest.
+    /// The secret with which trialnet authenticates to the supervisors. The pods contain only its digest.
     pub(crate) control_token: String,
     /// Image pull credentials for the pods.
     credentials: Credentials,
-    /// The cluster node to which the storage class restricts all pods.
+    /// The cluster node to which the storage class restricts all pods; `None` if there is no restriction.
     pin: Option<Pin>,
 }
 
@@ -205,7 +205,7 @@ impl Run {
     ) -> Result<Arc<RunPods>, InfraError> {
         let pods = RunPods::new(api, watcher, addresses, self.records.clone());
         let pods = Arc::new(pods.tracked(&self.options.run_dir, self.stopping.clone())?);
-        let twice = |_| InfraError::new(InfraCode::Internal, "the network was already applied");
+        let twice = |_| InfraError::new(InfraCode::Internal, "the network was already deployed");
         self.pods.set(Arc::clone(&pods)).map_err(twice)?;
         Ok(pods)
     }
@@ -215,7 +215,7 @@ impl Run {
         self.pods.get().map(Arc::as_ref)
     }
 
-    /// Returns a resource of the host or of a cluster node that is exhausted.
+    /// Returns an error if the host has run out of a resource, or a kubelet has evicted one of the run's pods.
     pub(crate) async fn exhausted_resource(&self) -> Option<InfraError> {
         let evicted = self
             .pods()

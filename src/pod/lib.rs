@@ -29,7 +29,7 @@ pub enum Command {
     ObservePod(observe::pod::ObservePodArgs),
     /// Run a node of the built-in test chain.
     Devnode(trialnet_devnode::DevnodeArgs),
-    /// Run a fake node.
+    /// Run a fake node for trialnet's own tests.
     #[cfg(feature = "test-support")]
     Testnode(trialnet_agent::test_support::testnode::TestnodeArgs),
 }

@@ -28,7 +28,7 @@ pub struct Permission {
     pub verbs: &'static [&'static str],
     /// The one object that the permission is limited to; `None`: all objects.
     pub name: Option<&'static str>,
-    /// The scope of the resource.
+    /// Whether the resource is cluster-scoped or namespaced, and whether the permission is optional.
     pub scope: Scope,
     /// What the permission is used for.
     pub purpose: &'static str,
@@ -37,7 +37,7 @@ pub struct Permission {
 /// The scope of a permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// Cluster-scoped.
+    /// Required on a cluster-scoped resource.
     Cluster,
     /// In the run's namespace, whose name is not known in advance.
     Run,
@@ -72,7 +72,7 @@ impl Permission {
     }
 }
 
-/// Server-side apply creates missing objects, so it needs both verbs.
+/// The RBAC verbs for server-side apply, which needs `create` too because it creates missing objects.
 const APPLY: &[&str] = &["create", "patch"];
 const APPLY_AND_LIST: &[&str] = &["create", "patch", "list"];
 const WATCH: &[&str] = &["list", "watch"];
@@ -101,7 +101,7 @@ pub const RUN_PERMISSIONS: &[Permission] = &[
         "watching pods, pod deletion faults, jobs",
     ),
     allow("pods/log", &["get"], "collecting logs"),
-    allow("pods/portforward", CONNECT, "node RPC, and the supervisors"),
+    allow("pods/portforward", CONNECT, "connecting to nodes and supervisors"),
     allow("pods/eviction", &["create"], "eviction faults"),
     allow("events", WATCH, "diagnosing pods that do not start"),
     allow("nodes", &["list"], "checking cluster capacity").scope(Scope::Optional),
@@ -127,12 +127,12 @@ pub const ATTACH: &[Permission] = &[
 pub const NODE_AGENTS: &[Permission] = &[
     allow("secrets", &["get"], "the node agents' key").named(node_agents::NAME),
     allow("daemonsets.apps", &["get", "patch"], "the node agents").named(node_agents::NAME),
-    allow("daemonsets.apps", &["create"], "the node agents"),
+    allow("daemonsets.apps", &["create"], "deploying the node agents"),
 ];
 
 /// Additional permissions for node agents that target attached pods.
 pub const ATTACH_AGENTS: &[Permission] = &[
-    allow("namespaces", MANAGE, "one per run, which shows that it is alive").scope(Scope::Cluster),
+    allow("namespaces", MANAGE, "one per run, to mark the run as alive").scope(Scope::Cluster),
     allow("secrets", APPLY, "the node agents' key"),
     allow("pods", WATCH, "watching the node agents"),
     allow("pods/portforward", CONNECT, "connecting to the node agents"),
@@ -147,7 +147,7 @@ pub const KUBE_NODES: &[Permission] =
 /// The permission to read the Secrets named in `pull_secrets`. It is checked by reading them, before anything starts.
 const PULL_SECRETS: Permission = allow("secrets", &["get"], "copying registry credentials");
 
-/// Timeout for each access review, and the number of concurrent reviews.
+/// Timeout for each `SelfSubjectAccessReview`, which checks one permission.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(8);
 const CONCURRENCY: usize = 16;
 
@@ -158,7 +158,7 @@ pub struct MissingPermission {
     pub permission: Permission,
     /// The denied verb.
     pub verb: &'static str,
-    /// The API server's reason; often empty.
+    /// The API server's reason for denying the verb; often empty.
     pub reason: String,
 }
 
@@ -299,7 +299,7 @@ pub struct RoleOptions<'a> {
     /// The namespace of the pods to attach to; `None`: runs create their own namespace, whose name is not known in
     /// advance.
     pub attach: Option<&'a str>,
-    /// Permission tables that only some plans need ([`NODE_AGENTS`], [`KUBE_NODES`]).
+    /// Additional lists of permissions that only some plans need ([`NODE_AGENTS`], [`KUBE_NODES`]).
     pub extra: &'a [&'a [Permission]],
     /// The pull secrets that the runs read from other namespaces.
     pub pull_secrets: &'a [PullSecret],

@@ -31,7 +31,7 @@ pub(crate) struct Deletions {
     pods: PodWatcher,
     records: mpsc::UnboundedSender<Record>,
     tracker: Mutex<Tracker>,
-    /// Held from detection to recording, so that no caller of [`Self::check`] overtakes the record.
+    /// Held from detecting a deletion until it is recorded, so that no [`Self::check`] returns in between.
     reporting: tokio::sync::Mutex<()>,
 }
 
@@ -43,7 +43,7 @@ struct Tracker {
     expected: BTreeSet<String>,
     /// Nodes whose StatefulSet a step is rolling out.
     replacing: BTreeSet<NodeName>,
-    /// Whether a deletion has been detected.
+    /// Whether an external deletion or eviction of a pod has been detected.
     detected: bool,
     stopped: bool,
 }
@@ -81,7 +81,7 @@ impl Deletions {
         lock(&self.tracker).expected.extend(uid);
     }
 
-    /// Declares that a rollout of `node` begins or has succeeded. During it, the cluster may delete any of its pods.
+    /// Sets whether a step is rolling out `node`'s StatefulSet. During a rollout, its pod deletions are not reported.
     pub(crate) fn set_replacing(&self, node: &str, is_replacing: bool) {
         if is_replacing {
             self.expect_current(node);
@@ -91,7 +91,7 @@ impl Deletions {
         }
     }
 
-    /// Stops reporting, at the start of teardown.
+    /// Stops reporting external pod deletions. Called at the start of teardown.
     pub(crate) fn stop(&self) {
         lock(&self.tracker).stopped = true;
     }
@@ -124,8 +124,8 @@ impl Deletions {
         }
     }
 
-    /// Like [`Self::check`], for a container of `node` that was terminated without a request of trialnet. The signal
-    /// can arrive before the pod watch shows its cause, so this waits for that, up to [`REPORT_TIMEOUT`].
+    /// Like [`Self::check`], for a container of `node` that was terminated without a request from trialnet. Waits up to
+    /// [`REPORT_TIMEOUT`] for the pod watch to show the cause, which can arrive after the container's exit.
     pub(crate) async fn await_cause(&self, node: &str, uid: &str) {
         let deadline = Instant::now() + REPORT_TIMEOUT;
         let mut pods = self.pods.clone();

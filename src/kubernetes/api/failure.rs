@@ -70,11 +70,11 @@ pub struct Failure {
     pub cause: Cause,
     /// The error message from the server or the connection.
     pub message: String,
-    /// The verb and its object.
+    /// The failed call in words, such as `delete Pod NAME in NAMESPACE`.
     operation: String,
-    /// The node that the object belongs to.
+    /// The chain node that the call's object belongs to, if any.
     node: Option<NodeName>,
-    /// A kubectl command that shows more.
+    /// A kubectl command that helps the user to diagnose the failure.
     diagnostic_command: String,
 }
 
@@ -127,7 +127,7 @@ pub(super) struct Operation<'a> {
 }
 
 impl Operation<'_> {
-    /// Returns the failure of this call in the cluster of the kubeconfig context.
+    /// Builds a [`Failure`] of this call. `context` is the kubeconfig context for the suggested kubectl command.
     pub(super) fn failure(&self, context: Option<&str>, cause: Cause, message: impl Into<String>) -> Failure {
         let (plural, namespace) = (&self.resource.plural, self.namespace);
         let (namespace, arguments) = match cause {
@@ -167,7 +167,7 @@ impl fmt::Display for Operation<'_> {
     }
 }
 
-/// One failed attempt.
+/// One failed attempt at an API server call.
 pub(super) struct AttemptError {
     pub(super) cause: Cause,
     pub(super) message: String,

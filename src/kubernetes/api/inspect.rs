@@ -17,7 +17,7 @@ use crate::objects::{EXPIRES, MANAGED_BY, MANAGER, RUN, expires_in, quantity};
 
 /// Timeout for one request to the API server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
-/// The time after which the test namespace expires, in case trialnet dies before deleting it.
+/// The lifetime of the namespace that [`check_pod_security`] creates, in case trialnet dies before deleting it.
 const LEASE: Ms = Ms::secs(120);
 /// The annotation that marks the default storage class.
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
@@ -25,13 +25,13 @@ const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 /// A cluster node and its free capacity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KubeNode {
-    /// Its name.
+    /// The name of the Kubernetes Node object.
     pub name: String,
     /// Whether its `Ready` condition is true.
     pub ready: bool,
     /// Whether pods without tolerations can be scheduled on it.
     pub schedulable: bool,
-    /// The CPU architecture, in Go's naming.
+    /// The CPU architecture, as Kubernetes names it, such as `amd64`.
     pub architecture: String,
     /// Allocatable resources that no pod has requested.
     pub free: ResourceAmount,
@@ -40,9 +40,9 @@ pub struct KubeNode {
 /// An amount of schedulable resources.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResourceAmount {
-    /// In thousandths of a core.
+    /// CPU, in millicores.
     pub cpu: u128,
-    /// In thousandths of a byte.
+    /// Memory, in thousandths of a byte.
     pub memory: u128,
     /// The number of pods.
     pub pods: u128,

@@ -87,7 +87,7 @@ impl Logs {
         Ok(())
     }
 
-    /// Signals that teardown has begun, so pods deleted from now on are not dumped.
+    /// Signals that teardown has begun, so the state of pods deleted from now on is not saved in the run directory.
     pub fn begin_teardown(&self) {
         self.collector.teardown.cancel();
     }
@@ -119,7 +119,7 @@ pub async fn explain(client: &Client, namespace: &str, mut error: PodError) -> I
 
 /// The end of a terminated container's output; empty if it cannot be fetched.
 pub async fn exit_log(client: &Client, namespace: &str, crashed: &CrashedContainer) -> ExitLog {
-    /// Enough to reach the cause of a crash behind a dump of thousands of goroutines.
+    /// The number of log lines to fetch: enough to reach a crash's cause behind a dump of thousands of goroutines.
     const LINES: i64 = 100_000;
     let api: Api<Pod> = Api::namespaced(client.clone(), namespace);
     // The container may have just been restarted.
@@ -143,7 +143,7 @@ fn append(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).open(path)
 }
 
-/// The task that spawns a follower for each container and writes the events.
+/// The task that spawns a log [`Follower`] for each container and writes Kubernetes events to `events.jsonl`.
 #[derive(Debug)]
 struct Collector {
     api: Api<Pod>,
@@ -154,7 +154,7 @@ struct Collector {
     teardown: CancellationToken,
     /// The earliest time of lines to read; `None` reads all.
     from: Option<Timestamp>,
-    /// The followers of each node.
+    /// The tasks that stream container logs into files, by node name.
     followers: Mutex<BTreeMap<String, Vec<Follower>>>,
 }
 

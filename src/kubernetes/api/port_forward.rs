@@ -38,19 +38,19 @@ use trialnet_model::record::RpcFailure;
 pub const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to keep retrying while a busy cluster fails to open a port-forward.
 pub const OPEN_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The maximum number of concurrent attempts per port. More would only add load to a busy cluster.
+/// The maximum number of port-forwards being opened at once per port. More would only add load to a busy cluster.
 const MAX_CONCURRENT_OPENS: usize = 4;
 /// How long a half-closed connection stays open after the pod's last byte.
 pub const LINGER: Duration = Duration::from_secs(2);
-/// If opening takes longer, a waiting request's failure is attributed to the port-forward, not to the node.
+/// If a port-forward takes longer than this to open, a request's failure is attributed to it, not to the node.
 const SLOW_OPEN_THRESHOLD: Duration = Duration::from_millis(300);
-/// A refusal arrives within this time after opening. Without one, the pod is listening.
+/// If no "connection refused" arrives this soon after a port-forward opens, the pod is assumed to be listening.
 const REFUSAL_WINDOW: Duration = Duration::from_millis(100);
-/// Timeout for fetching the pod of a broken port-forward.
+/// Timeout for reading a pod's status to explain why a port-forward to it failed.
 const POD_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a closed port-forward to report its error.
 const CLOSE_REASON_TIMEOUT: Duration = Duration::from_millis(50);
-/// Delay before retrying to open a port-forward, or to accept after the host ran out of file descriptors.
+/// Delay before retrying to open a port-forward, or to accept a local connection after an error.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The size of the copy buffer, in bytes.
 const CHUNK: usize = 32 * 1024;
@@ -160,7 +160,7 @@ impl Target {
         let ports = [*port];
         let opening = Box::pin(timeout(OPEN_TIMEOUT, pods.portforward(pod, &ports)));
         match opening.await {
-            Ok(Ok(forwarder)) => Connection::new(forwarder, *port).ok_or_else(|| self.still_opening("no stream")),
+            Ok(Ok(forwarder)) => Connection::new(forwarder, *port).ok_or_else(|| self.still_opening("no data stream")),
             // A refusal here comes from the API server or the kubelet. The pod's own refusal arrives over the
             // port-forward.
             Ok(Err(error)) => {
@@ -311,7 +311,7 @@ async fn forward_connection(
     }
 }
 
-/// Waits for a port-forward. Records a slow open early, so that a client that times out finds the reason.
+/// Waits for a port-forward to open. If it is slow, notes that in `status`, to explain a client's timeout.
 async fn wait_for_open(
     mut opened: oneshot::Receiver<OpenResult>,
     target: &Target,

@@ -18,7 +18,7 @@ const MINIKUBE_HOSTPATH: &str = "k8s.io/minikube-hostpath";
 /// The label that is `true` on the node where minikube runs its provisioner.
 const PRIMARY: &str = "minikube.k8s.io/primary";
 
-/// The hint on how a scenario can use all cluster nodes.
+/// The help text that tells the user how to avoid having all pods restricted to one cluster node.
 pub const REMEDY: &str = "to use all cluster nodes, set `storage_class` in [backend.kubernetes] to a class with node \
     affinity (`minikube addons enable storage-provisioner-rancher` adds `local-path`), or set \
     `persistence = \"ephemeral\"` in [network]";
@@ -26,7 +26,7 @@ pub const REMEDY: &str = "to use all cluster nodes, set `storage_class` in [back
 /// A restriction of all pods to one of several cluster nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pin {
-    /// The storage class that causes it.
+    /// The storage class whose volumes are writable on only that cluster node.
     pub class: String,
     /// The cluster node's `kubernetes.io/hostname`.
     pub hostname: String,

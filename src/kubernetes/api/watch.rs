@@ -27,11 +27,11 @@ pub use self::pod::{Container, Event, Pod, State, Terminated};
 pub(crate) use self::pod::{convert_pod, strip_runtime_prefix};
 use crate::api;
 
-/// The maximum number of events kept.
+/// The maximum number of Kubernetes events that a [`NamespaceView`] keeps.
 const MAX_EVENTS: usize = 20_000;
-/// Conditions are re-evaluated at this interval even without a change, since some depend on time.
+/// How often conditions on pods are re-evaluated even if no pod changed, since some depend on elapsed time.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The maximum number of deleted pods kept.
+/// The maximum number of deleted pods whose last state a [`NamespaceView`] keeps.
 const MAX_DELETED_PODS: usize = 1000;
 /// The delays before restarting a watch.
 const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
@@ -51,7 +51,7 @@ pub struct PodWatcher {
 pub struct NamespaceView {
     /// The cluster's kubeconfig context, if one was given.
     pub context: Option<String>,
-    /// The namespace.
+    /// The name of the watched namespace.
     pub namespace: String,
     /// Whether the initial list of pods has been read.
     pub synced: bool,
@@ -115,7 +115,7 @@ impl PodWatcher {
         self.view.borrow().pods.get(pod).cloned()
     }
 
-    /// Calls the closure with a consistent view. It must return quickly, because it blocks the watch.
+    /// Calls `read` with the current state of the namespace. `read` must return quickly, because it blocks the watch.
     pub fn with_view<T>(&self, read: impl FnOnce(&NamespaceView) -> T) -> T {
         read(&self.view.borrow())
     }
@@ -130,8 +130,7 @@ impl PodWatcher {
         }
     }
 
-    /// Waits for a change, but at most half a second, because some conditions are errors only after they have lasted
-    /// for a while.
+    /// Waits for the view to change, but at most half a second, so that callers can re-check time-based conditions.
     pub(crate) async fn tick(&mut self) {
         drop(timeout(POLL_INTERVAL, self.changed()).await);
     }

@@ -57,7 +57,7 @@ impl Claim {
     }
 }
 
-/// Returns the selector for the pods of a group: the network's and the group's own together.
+/// Combines the label selector of `attach` with a node group's selector (`own`), so that pods must match both.
 pub(super) fn group_selector(attach: &Attach, own: &str) -> String {
     let both = [&attach.selector, own].into_iter();
     both.filter(|text| !text.trim().is_empty())

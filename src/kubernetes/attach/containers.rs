@@ -11,7 +11,7 @@ use crate::api::watch::{CrashedContainer, NamespaceView, strip_runtime_prefix};
 /// Tracks the containers of all nodes.
 #[derive(Default)]
 pub(super) struct Containers {
-    /// By node and container name.
+    /// The last observed state of each container, by node and container name.
     tracked: BTreeMap<(NodeName, String), TrackedContainer>,
     /// The UIDs of pods that a step deleted, and the IDs of containers that a step killed.
     pub(super) expected_exits: BTreeSet<String>,
@@ -25,8 +25,8 @@ struct TrackedContainer {
     id: String,
     generation: u32,
     running: bool,
-    /// Whether its start was recorded. Until then it is not shown as running, so that no consequence is recorded before
-    /// the start.
+    /// Whether the container's start was recorded. Until then it is not shown as running, so that no consequence is
+    /// recorded before the start.
     reported: bool,
 }
 

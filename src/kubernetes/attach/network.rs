@@ -32,7 +32,7 @@ pub(super) struct AttachedNetwork {
     versions: BTreeMap<NodeName, String>,
     persistence: Persistence,
     containers: Mutex<Containers>,
-    /// Nodes that a step has paused at any time.
+    /// The nodes that a step has paused at least once during the run, even if they have been resumed.
     ever_paused: Mutex<BTreeSet<NodeName>>,
 }
 

@@ -40,20 +40,20 @@ pub(crate) struct NodeAgents {
 struct Inner {
     client: Client,
     run: String,
-    /// The key from which tokens are derived.
+    /// The node agents' shared key, from which the run derives its authentication tokens.
     key: Vec<u8>,
-    /// Why the agents could not be placed on the run's cluster nodes.
+    /// The last error in updating the DaemonSet's node affinity to cover the run's cluster nodes, if it failed.
     placement_error: Mutex<Option<String>>,
     lease: Ms,
     records: mpsc::UnboundedSender<Record>,
-    /// The run's own pods; `agents` has the agents' pods.
+    /// The watch on the run's own pods, as opposed to the node agents' pods.
     pods: PodWatcher,
     agents: PodWatcher,
     services: Vec<ServiceAddress>,
     /// The faults that should be active.
     desired: Mutex<DesiredState>,
     applied: tokio::sync::Mutex<AppliedState>,
-    /// When all rules on the agents were last renewed; `None` if there are none.
+    /// When the leases of the run's fault rules were last renewed on all agents; `None` if there are no rules.
     renewed: Mutex<Option<Instant>>,
     /// Idle connections, by cluster node. Probes use these, so that slow probes do not delay commands.
     idle_connections: Mutex<BTreeMap<String, Vec<AgentConnection>>>,
@@ -64,15 +64,15 @@ struct Inner {
 struct AppliedState {
     /// Control connections to the agents, by cluster node.
     connections: BTreeMap<String, AgentConnection>,
-    /// The incarnation of each cluster node's agent, and the time of its last acknowledgement.
+    /// By cluster node: a random ID that changes when its agent restarts, and when the agent last acknowledged rules.
     agents: BTreeMap<String, (u64, Instant)>,
     /// The active rules and cluster node of each pod, by UID.
     rules: BTreeMap<String, PlacedRules>,
 }
 
 impl AppliedState {
-    /// Records the rules that a cluster node's agent has acknowledged for the next `lease`. Returns the pods whose
-    /// earlier rules were interrupted.
+    /// Records the fault rules that a cluster node's agent has acknowledged; they last for `lease`. Returns the pods
+    /// whose earlier rules were interrupted by an agent restart or an expired lease.
     fn record_ack(
         &mut self,
         (host, incarnation): (&str, u64),
@@ -260,7 +260,7 @@ impl NodeAgents {
         .await
     }
 
-    /// Replaces the packet losses and rate limits, and the delayed links.
+    /// Replaces all packet faults: losses and rate limits (`packets`), and link delays (`delayed`).
     pub(super) async fn set_packet_rules(
         &self,
         packets: Vec<PacketShape>,
@@ -331,15 +331,15 @@ impl NodeAgents {
     }
 }
 
-/// Returns the deadline for this renewal if it is the last chance before the rules expire, because the next one, up to
-/// twice `timeout` from now, could be too late. The failure must be reported before the chain is seen to make progress.
+/// Returns the deadline for a lease renewal that is the last chance before the fault rules expire, so that a failure is
+/// reported before the chain recovers. `None` if a later renewal, up to twice `timeout` from now, would be in time.
 fn final_renewal_deadline(renewed: Instant, lease: Duration, timeout: Duration) -> Option<Instant> {
     let (now, due) = (Instant::now(), renewed + lease * 4 / 5);
     (now + timeout * 2 >= due).then(|| due.max(now + timeout / 2))
 }
 
-/// Reapplies the rules when a pod is replaced, so that its faults persist, and when an agent is replaced, so that its
-/// rules are renewed promptly.
+/// Resends the fault rules to the node agents when a node's pod is replaced, so that its faults persist, and when an
+/// agent is replaced, so that its rules are renewed promptly.
 async fn reapply_on_changes(inner: Arc<Inner>) {
     let (mut pods, mut agents) = (inner.pods.clone(), inner.agents.clone());
     loop {

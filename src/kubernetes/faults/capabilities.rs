@@ -22,13 +22,13 @@ use crate::provider::{self, Cluster, Flags};
 pub struct ClusterCapabilities {
     /// The cluster's kubeconfig context.
     pub context: String,
-    /// Faults that the node agents inject.
+    /// Whether the node agents, which inject packet faults, can be deployed; `Err` says why not.
     pub agents: Result<String, InfraError>,
-    /// Draining cluster nodes.
+    /// Whether cluster nodes can be drained; `Err` says why not.
     pub drains: Result<String, InfraError>,
-    /// Stopping or pausing cluster nodes.
+    /// Whether cluster nodes can be stopped or paused; `Err` says why not.
     pub outages: Result<String, InfraError>,
-    /// Pausing the API server.
+    /// Whether the API server can be paused; `Err` says why not.
     pub api_outages: Result<String, InfraError>,
 }
 

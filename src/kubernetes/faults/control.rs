@@ -26,9 +26,9 @@ use trialnet_model::record::{NodeEvent, Record, RpcFailure};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName, Stress};
 
-/// Delay between connection attempts.
+/// Delay between attempts to connect to a supervisor.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
-/// How long a request waits for a busy cluster to re-establish the connection.
+/// How long a request waits for a busy cluster to re-establish the connection to a supervisor.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for the supervisor's handshake response.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,20 +41,21 @@ const SIGKILL: i32 = 9;
 pub type Connect =
     Arc<dyn Fn() -> BoxFuture<'static, Result<(String, Box<dyn ByteStream>), (RpcFailure, String)>> + Send + Sync>;
 
-/// Awaited before an exit that trialnet did not request is recorded, so that its cause can be recorded first. The
-/// argument is the UID of the pod if the supervisor terminated the process, as it does when its container is stopped.
+/// A hook that is awaited before a process exit is recorded, so that the exit's cause can be recorded first. The
+/// argument is the pod's UID if the supervisor terminated the process without a request from trialnet, as it does when
+/// its container is stopped.
 pub type BeforeExit = Arc<dyn Fn(Option<String>) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The supervisor at the other end of a control connection.
 #[derive(Clone)]
 pub struct Peer {
-    /// The node.
+    /// The node that the supervisor belongs to.
     pub node: NodeName,
-    /// Its component.
+    /// The name of the node component that the supervisor runs.
     pub component: String,
-    /// The secret that its supervisor requires.
+    /// The secret with which trialnet authenticates to the supervisor.
     pub token: String,
-    /// See [`BeforeExit`].
+    /// The hook to await before an exit of the supervised process is recorded, if any.
     pub before_exit: Option<BeforeExit>,
 }
 
@@ -79,7 +80,7 @@ pub struct ControlStatus {
     pub connecting: bool,
     /// The PID of the most recently started process.
     pub pid: Option<u32>,
-    /// The process generation, counted across all of the node's pods.
+    /// How often the supervised process has been started, across all of the node's pods.
     pub generation: u32,
     /// Whether the process is running, according to the supervisor's last event.
     pub running: bool,
@@ -100,17 +101,16 @@ struct Shared {
     status: watch::Sender<ControlStatus>,
     /// Whether a step is about to delete the pod.
     deletion_expected: AtomicBool,
-    /// A request that ends the process was sent since its last start.
+    /// Whether a request to stop, kill or crash the process was sent since the process last started.
     exit_requested: AtomicBool,
-    /// The desired link state, once set. A new pod starts without link faults; a new container inherits those of its
-    /// predecessor.
+    /// The link faults last sent to the supervisor, to resend after a reconnect; `None` if none were ever sent.
     shapes: Mutex<Option<Vec<LinkShape>>>,
-    /// The desired stressors, once set. A new container starts without any.
+    /// The stressors last sent to the supervisor, to resend after a reconnect; `None` if none were ever sent.
     stress: Mutex<Option<BTreeMap<String, Stress>>>,
 }
 
 impl Shared {
-    /// Stores desired state from a request, so that it can be replayed to future containers.
+    /// Stores the link faults or stressors that `request` sets, so that they can be resent to future containers.
     fn remember(&self, request: &SupervisorRequest) {
         if let SupervisorRequest::Shape(shapes) = request {
             *lock(&self.shapes) = Some(shapes.clone());
@@ -120,7 +120,7 @@ impl Shared {
         }
     }
 
-    /// Drops the faults that were limited to the previous container.
+    /// Forgets the link faults and stressors that are set to end when their container restarts.
     fn drop_container_faults(&self) {
         if let Some(shapes) = lock(&self.shapes).as_mut() {
             shapes.retain(|shape| !shape.drops);
@@ -265,13 +265,13 @@ struct Follower {
     records: mpsc::UnboundedSender<Record>,
     /// The UID of the most recently connected pod.
     pod: String,
-    /// The number of the most recently connected container in that pod.
+    /// The sequence number of the last connected container in the current pod; it changes on a container restart.
     container: u32,
-    /// The number of the last event received from that pod.
+    /// The sequence number of the last supervisor event received from the current pod.
     last_event: u64,
-    /// The number of process generations in earlier pods.
+    /// The number of process starts in the node's earlier pods, which is added to the supervisor's own count.
     offset: u32,
-    /// The IDs of errors that were already recorded.
+    /// The IDs of the supervisor's errors that were already recorded, so that a resent error is ignored.
     reported_errors: BTreeSet<u64>,
 }
 
@@ -393,7 +393,7 @@ impl Follower {
         }
     }
 
-    /// Records an event and then updates the status, so that its consequences are recorded after it.
+    /// Records a process event before updating [`ControlStatus`], so that its consequences are recorded after it.
     fn record_event(&self, event: NodeEvent) {
         self.record(Record::Node {
             node: self.shared.peer.node.clone(),

@@ -23,7 +23,7 @@ use crate::objects::{ANY_RUN, CONTROL_PLANE};
 
 /// Delay before retrying a failed `docker pause`.
 const PAUSE_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Attempts to label a cluster node on update conflicts.
+/// How many attempts are made to label a cluster node while the updates conflict.
 const MARK_ATTEMPTS: u32 = 5;
 
 /// Returns the cluster nodes that host the target nodes. Fails if a target is not scheduled, or shares its cluster node

@@ -14,7 +14,7 @@ use trialnet_model::{Ms, NodeName};
 
 /// Performs UDP probes in pods.
 pub(crate) trait UdpProber: Sync {
-    /// Performs a step of a probe in a node's pod, and returns its reply.
+    /// Performs one step of a UDP probe (listen, send or read the counts) in a node's pod, and returns the reply.
     fn request<T: DeserializeOwned + Send>(
         &self,
         node: &str,
@@ -75,7 +75,7 @@ pub(crate) async fn probe(
 async fn received_counts(pods: &impl UdpProber, node: &str, port: u16) -> Result<BTreeMap<u16, u32>, InfraError> {
     let (counts, overrun): DatagramCounts = pods.request(node, UdpProbe::ReadCounts(port)).await?;
     if overrun > 0 {
-        let message = format!("{overrun} probe datagrams arrived too fast to be counted");
+        let message = format!("cannot measure packet loss: {overrun} probe datagrams arrived too fast to be counted");
         return Err(InfraError::new(InfraCode::Prober, message).on_node(node));
     }
     Ok(counts)

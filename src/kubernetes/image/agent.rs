@@ -151,7 +151,7 @@ pub fn find_agent(exe: &Path, arch: &str) -> Result<PathBuf, InfraError> {
     };
     let Some(found) = candidates.into_iter().find(|path| path.exists()) else {
         let message =
-            format!("there is no trialnet-agent for {arch}, and this executable is not a Linux binary for it");
+            format!("there is no trialnet-agent for {arch}, and this executable is not a Linux {arch} binary");
         return use_as_agent(exe, arch).ok_or_else(|| failed(message));
     };
     let problem = match elf::open(&found) {

@@ -27,14 +27,14 @@ pub(super) struct Elf {
     pub arch: &'static str,
     /// Whether it is a library rather than an executable.
     pub is_library: bool,
-    /// Its loader; `None`: it is linked statically.
+    /// The path of the dynamic loader; `None` if the file is linked statically.
     pub interpreter: Option<PathBuf>,
     /// The part of the file that goes into an image.
     pub part: FilePrefix,
 }
 
-/// A prefix of an open file, with a replacement header. The file is kept open, so that replacing it on disk has no
-/// effect.
+/// The leading part of an open ELF file, with a rewritten ELF header. The file is kept open, so that replacing it on
+/// disk has no effect.
 #[derive(Clone, Debug)]
 pub(super) struct FilePrefix {
     file: Arc<File>,
@@ -44,7 +44,7 @@ pub(super) struct FilePrefix {
 }
 
 impl FilePrefix {
-    /// Returns a reader from the start.
+    /// Returns a reader of the `length` bytes, starting with the rewritten header.
     pub(super) fn read(&self) -> impl Read + '_ {
         let rest = FileReader {
             file: &self.file,

@@ -34,7 +34,7 @@ async fn read_config(cluster: &Cluster, host: &str, image: &str) -> Option<Value
     }
 }
 
-/// Follows the image's index and manifest to its configuration. Of an index, only the node's own platform is present.
+/// Reads an image's OCI configuration from containerd on a kind node, by following its index and manifest.
 async fn read_from_containerd(host: &str, image: &str) -> Option<Value> {
     let docker = env::kind_provider();
     let listed = ctr(&docker, host, &["images", "ls"]).await.ok()?;

@@ -22,7 +22,7 @@ pub(super) enum LibraryError {
     Unusable(PathBuf, #[source] ElfError),
 }
 
-/// Opens the loader or a library.
+/// Opens a dynamic loader or shared library, and returns the part of it that goes into an image.
 pub(super) fn open(path: &Path) -> Result<FilePrefix, LibraryError> {
     let elf = elf::open(path).map_err(|error| LibraryError::Unusable(path.to_owned(), error))?;
     Ok(elf.part)

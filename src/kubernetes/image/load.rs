@@ -16,7 +16,7 @@ use crate::provider::Cluster;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for loading one image into one cluster node. On a busy host, unpacking 100 MB takes several seconds.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(120);
-/// Another host or user may import the same image concurrently; containerd then rejects one import ("already exists").
+/// How often to try an image import. containerd rejects it ("already exists") during a concurrent one of that image.
 const IMPORT_ATTEMPTS: u32 = 3;
 
 /// Loads the images that the cluster nodes lack, into all of them in parallel. Several trialnet processes may do this
@@ -29,7 +29,7 @@ pub async fn load(cluster: &Cluster, images: &[BuiltImage]) -> Result<(), InfraE
         _ if images.is_empty() => Ok(()),
         Provider::Kind => load_into_kind(&env::kind_provider(), &cluster.name, images).await,
         Provider::Minikube => load_into_minikube(&cluster.name, images).await,
-        Provider::Existing => Err("only kind and minikube allow that; set an `image` that the cluster can pull".into()),
+        Provider::Existing => Err("only kind and minikube can load images; set a pullable `image`".into()),
     };
     let message = format!("cannot load {} into the {cluster}", list_tags(images));
     loaded.context(InfraCode::ImageLoad, message)
@@ -68,7 +68,7 @@ fn list_tags<'a>(images: impl IntoIterator<Item = &'a BuiltImage>) -> String {
     tags.join(", ")
 }
 
-/// Returns the images that at least one of these image lists lacks.
+/// Returns the `images` that are absent from at least one of `lists`, the image listings of the cluster nodes.
 fn missing_from<'a>(lists: &[String], images: &'a [BuiltImage]) -> Vec<&'a BuiltImage> {
     // A tag ends with a digest of fixed length, so none is part of another.
     let is_missing = |image: &&BuiltImage| lists.iter().any(|list| !list.contains(&image.tag));
@@ -173,7 +173,7 @@ async fn load_into_minikube(profile: &str, images: &[BuiltImage]) -> Result<(), 
     // minikube exits with success even if a node rejected the archive.
     let missing = list_tags(missing_from(&list_minikube_images(profile).await?, images));
     if !missing.is_empty() {
-        return Err(format!("a node still lacks {missing}; `minikube logs -p {profile}` may show why").into());
+        return Err(format!("a cluster node still lacks {missing}; `minikube logs -p {profile}` may show why").into());
     }
     Ok(())
 }
@@ -187,7 +187,7 @@ async fn lock(cluster: &str) -> Result<File, BoxError> {
     let locking = tokio::task::spawn_blocking(move || file.lock().map(|()| file));
     let timed_out = |_| {
         format!(
-            "another trialnet has held {} for {}",
+            "another trialnet process has held the lock {} for {}",
             path.display(),
             Ms::from(LOAD_TIMEOUT)
         )

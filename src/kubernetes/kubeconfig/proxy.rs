@@ -12,9 +12,9 @@ use super::{host_and_port, parse_url};
 /// A proxy for an API server. It is displayed without its credentials.
 #[derive(Debug)]
 pub(crate) struct Proxy {
-    /// The scheme is `http`, `https` or `socks5`, and the port is explicit.
+    /// The proxy's URL. Its scheme is `http`, `https` or `socks5`, and its port is explicit.
     url: Uri,
-    /// The key or variable that names it.
+    /// The kubeconfig key or environment variable that configured the proxy, such as `HTTPS_PROXY`.
     source: &'static str,
 }
 

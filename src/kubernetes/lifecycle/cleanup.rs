@@ -24,11 +24,11 @@ enum Action {
     RestoreKubeNodes,
 }
 
-/// The actions that are performed a second time, because the last request of a killed trialnet may arrive after the
-/// first. Deleting the namespace allows for that itself.
+/// The cleanup actions that are performed twice, because a request from a killed trialnet process may reach the API
+/// server after the first pass. The namespace deletion handles such late requests itself.
 const REPEATED: [Action; 2] = [Action::LeaveNodeAgents, Action::RestoreKubeNodes];
 
-/// Connects to a registered run's cluster.
+/// Connects to the cluster that a run's entry in this host's run registry names.
 pub(super) async fn connect(cluster: &ClusterLocation) -> Result<Api, InfraError> {
     let client = Box::pin(provider::connect_registered(cluster)).await?;
     Ok(Api::new(client).in_context(&cluster.context))

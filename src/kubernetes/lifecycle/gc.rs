@@ -175,7 +175,7 @@ async fn sweep_one(
     Some((namespace, run_report(&run, &done, &leftovers)))
 }
 
-/// Returns the report for one run: its leftovers, or `done` if there are none.
+/// Returns the report for one run: what could not be removed, or the message `done` if everything was.
 fn run_report(run: &str, done: &str, leftovers: &[String]) -> GcReport {
     let left = leftovers.iter().map(|what| format!("run {run}: {what}"));
     report(format!("run {run}: {done}"), left.collect())
@@ -253,7 +253,7 @@ async fn check_reachable(cluster: &ClusterLocation) -> Result<(), InfraError> {
     Ok(())
 }
 
-/// The reason why a run cannot be forgotten.
+/// The reason why [`forget`] cannot remove a run from this host's run registry.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "each variant is described by its message")]
 pub enum ForgetError {

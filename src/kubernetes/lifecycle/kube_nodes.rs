@@ -27,11 +27,11 @@ pub const STOPPED_BY: &str = "trialnet.dev/stopped-by";
 
 /// Timeout for any docker command.
 pub(crate) const DOCKER_TIMEOUT: Duration = Duration::from_secs(15);
-/// Timeout for one request on a cluster node.
+/// Timeout for an API server call that reads or patches a Node object.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a container must keep running before a pending kill or pause is ruled out.
+/// How long a cluster node's container must keep running to rule out a pending `docker kill` or `docker pause`.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
-/// Attempts to restore a cluster node on update conflicts, which are frequent just after it starts.
+/// How many attempts are made to restore a cluster node while updates conflict, as they often do after its start.
 const RESTORE_ATTEMPTS: u32 = 50;
 /// Delay before checking the cluster nodes again after restoring them.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
@@ -194,8 +194,8 @@ pub(crate) async fn release(api: &Api, namespace: &str, timeout: Duration) -> Ve
     )]
 }
 
-/// Restores the run's cluster nodes until none is left or [`teardown::DEFAULT_TIMEOUT`] elapses. Checks at least twice,
-/// because trialnet's last request may still be in flight.
+/// Restores the cluster nodes that a run has cordoned, stopped or paused, retrying for [`teardown::DEFAULT_TIMEOUT`].
+/// Checks at least twice, because trialnet's last request may still be in flight.
 pub(super) async fn release_with_retries(api: &Api, namespace: &str) {
     let deadline = Instant::now() + teardown::DEFAULT_TIMEOUT;
     release(api, namespace, teardown::DEFAULT_TIMEOUT).await;
@@ -207,7 +207,7 @@ pub(super) async fn release_with_retries(api: &Api, namespace: &str) {
     }
 }
 
-/// Returns `false` if no cluster node has a fault of the run with this namespace.
+/// Returns whether the run with this namespace has a fault on any cluster node; `true` if listing them fails.
 pub(super) async fn may_have_faults(api: &Api, namespace: &str) -> bool {
     let faulted = list_faulted(api).await;
     faulted.map_or(true, |faulted| faulted.iter().any(|(_, by)| by == namespace))

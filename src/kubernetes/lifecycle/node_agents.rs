@@ -31,12 +31,12 @@ use crate::objects::{ANY_RUN, MANAGED_BY, MANAGER, Options, pull_secrets};
 /// The prefix of a run's registration annotation. The run ID follows; the value is the run's namespace.
 pub const REGISTERED: &str = "run.trialnet.dev/";
 
-/// Timeout for a run to register, including any wait for earlier agents to be deleted.
+/// Timeout for a run to register with the node agents, including any wait for earlier agents to be deleted.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Delay between attempts.
+/// Delay between attempts to register a run with the node agents.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Returns the registered runs, each with its namespace.
+/// Returns the runs registered in the annotations of the node agents' namespace: each run's namespace, by run ID.
 pub(super) fn registered(system: &Namespace) -> BTreeMap<String, String> {
     let annotations = system.annotations().iter();
     annotations
@@ -54,10 +54,10 @@ async fn own_namespace(api: &Api) -> Result<Option<Namespace>, Failure> {
     Ok(api.get::<Namespace>(None, SYSTEM).await?.filter(is_ours))
 }
 
-/// The reason why an attempt to register did not succeed.
+/// The reason why an attempt to register a run with the node agents did not succeed.
 #[derive(Debug, thiserror::Error)]
 enum NotRegistered {
-    /// The state of the agents' namespace, which may change.
+    /// The node agents' namespace is not ready yet; the text describes its state.
     #[error("{0}")]
     Pending(&'static str),
     #[error(transparent)]
@@ -131,7 +131,7 @@ async fn try_register(api: &Api, options: &Options) -> Result<Vec<u8>, NotRegist
     Ok(key.0)
 }
 
-/// Returns the registered runs, each with its namespace.
+/// Fetches the runs that are registered with the node agents: each run's namespace, by run ID.
 pub(crate) async fn registered_runs(api: &Api) -> Result<BTreeMap<String, String>, Failure> {
     Ok(own_namespace(api).await?.as_ref().map(registered).unwrap_or_default())
 }

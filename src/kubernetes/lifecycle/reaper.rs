@@ -38,9 +38,9 @@ use crate::provider;
 
 /// How long the API server must be unresponsive before trialnet stops waiting for the teardown.
 const API_LOST_AFTER: Duration = Duration::from_secs(4);
-/// Timeout for a quick request, allowing for a busy host.
+/// Timeout for a request to the reaper other than the teardown, allowing for a busy host.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// How much longer trialnet waits than the timeout that it gave the reaper.
+/// How long trialnet keeps waiting for the reaper's response after the teardown's own timeouts have elapsed.
 const SLACK: Duration = Duration::from_secs(5);
 /// Timeout for trialnet's own teardown after the reaper has failed.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -69,36 +69,36 @@ pub struct Setup {
     pub run_dir: PathBuf,
     /// The directory of the run registry.
     pub state_dir: PathBuf,
-    /// The namespace and its cluster.
+    /// The run's namespace, and how to connect to its cluster.
     pub cluster: ClusterLocation,
     /// The namespace's time to live.
     pub expiry: Ms,
-    /// How often the expiry is extended.
+    /// The interval at which the reaper extends the namespace's expiry.
     pub renewal: Ms,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Request {
-    /// The first request.
+    /// Tells the reaper which run it is responsible for. Must be the first request.
     Setup(Box<Setup>),
     /// Renews the lease on cluster node faults.
     RenewLease,
-    /// Removes the run within this time and exits. Returns an [`Outcome`].
+    /// Asks the reaper to remove the run from the cluster within this time and exit. Returns an [`Outcome`].
     Teardown(Ms),
-    /// Exits without removing anything.
+    /// Asks the reaper to exit and leave the run in the cluster.
     Leave,
 }
 
 /// The result of a teardown.
 #[derive(Debug, Serialize, Deserialize)]
 struct Outcome {
-    /// Descriptions of the leftovers.
+    /// A description of each resource that the reaper has not removed.
     left: Vec<String>,
     /// Whether the reaper continues the teardown after responding.
     continues: bool,
 }
 
-/// Runs the reaper process, which exits after trialnet does. Its events are [`InfraError`]s.
+/// Runs the reaper process, which outlives trialnet. It reports [`InfraError`]s to trialnet as events on stdout.
 #[must_use]
 pub fn run(args: &ReaperArgs) -> ExitCode {
     process_group::run(Box::pin(async {
@@ -114,7 +114,7 @@ pub fn run(args: &ReaperArgs) -> ExitCode {
     }))
 }
 
-/// Adds the run to the registry.
+/// Adds the run to this host's run registry, which `trialnet ps` and `trialnet gc` read.
 fn register(setup: &Setup) -> Result<(), InfraError> {
     let entry = RunEntry {
         cluster: Some(setup.cluster.clone()),
@@ -147,7 +147,7 @@ async fn serve_run(setup: &Setup, ready: Responder, connection: &mut Connection,
     }
 }
 
-/// Cleans up on request. Responds early if the API server is unreachable, so that the verdict does not wait for it.
+/// Removes the run from its cluster. Responds early if the API server is unreachable, so as not to delay the verdict.
 async fn tear_down(setup: &Setup, timeout: Ms, responder: Responder) {
     let Setup {
         run,
@@ -210,7 +210,7 @@ async fn extend_expiry(setup: &Setup, outbox: &Outbox) {
     outbox.send_event(&namespace_deleted(namespace));
 }
 
-/// Holds the lease for as long as trialnet renews it.
+/// Runs the second reaper, which restores the run's cluster nodes if trialnet stops renewing the lease on its faults.
 async fn serve_lease(setup: &Setup, duration: Ms, ready: Responder, connection: &mut Connection, mut signals: Signals) {
     let api = match connect(&setup.cluster).await {
         Ok(api) => api,
@@ -250,7 +250,7 @@ pub(crate) async fn hold_lease(
             },
             () = lease.expired() => if kube_nodes::may_have_faults(api, namespace).await {
                 // Report first, so that the fault is not considered active while it is being reverted.
-                let message = format!("no renewal within {duration}: the lease expired; restoring the cluster nodes");
+                let message = format!("no renewal within {duration}: the fault lease expired; restoring cluster nodes");
                 report(InfraError::new(InfraCode::LeaseLost, message));
                 kube_nodes::release_with_retries(api, namespace).await;
             },
@@ -262,9 +262,9 @@ pub(crate) async fn hold_lease(
 pub struct Reaper {
     launcher: Launcher,
     main: Arc<Helper<Request>>,
-    /// The instance that holds the lease on cluster node faults, from the first such fault on.
+    /// The second reaper process, which reverts cluster node faults if their lease expires; started by the first fault.
     lease_holder: OnceCell<Helper<Request>>,
-    /// The shared result of the teardown, because the reaper accepts that request only once.
+    /// The teardown's result (what was not removed), shared because the reaper accepts that request only once.
     leftovers: OnceLock<Shared<BoxFuture<'static, Vec<String>>>>,
 }
 
@@ -344,7 +344,7 @@ impl Reaper {
         self.launcher.setup.cluster.created.is_some()
     }
 
-    /// Acquires the lease on cluster node faults. Call it before injecting one.
+    /// Starts or renews the lease after which a reaper reverts cluster node faults. Call it before injecting one.
     pub(crate) async fn acquire_lease(&self, duration: Ms) -> Result<(), InfraError> {
         let args = ["--lease".to_owned(), duration.0.to_string()];
         let launch = || self.launcher.launch("reaper for cluster node faults", &args);
@@ -352,7 +352,7 @@ impl Reaper {
         holder.request(Request::RenewLease, REQUEST_TIMEOUT).await
     }
 
-    /// Renews the lease, if it was acquired.
+    /// Renews the lease on cluster node faults, if it was acquired.
     pub(crate) async fn renew_lease(&self, timeout: Duration) {
         if let Some(holder) = self.lease_holder.get() {
             // If this fails, the holder's exit or the expiry of the lease is reported.

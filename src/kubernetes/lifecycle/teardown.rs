@@ -24,15 +24,15 @@ use crate::objects::{MANAGED_BY, MANAGER, RUN};
 
 /// The default timeout for deleting a namespace.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The additional timeout for volumes, as a multiple of the namespace's. An idle provisioner deletes them at once, but
-/// it takes over a minute when ten runs on two CPUs end together.
+/// The additional timeout for deleting volumes, as a multiple of the timeout for deleting the namespace. An idle
+/// provisioner deletes them at once, but it takes over a minute when ten runs on two CPUs end together.
 pub const VOLUME_TIMEOUT_FACTOR: u32 = 2;
-/// How long a namespace that was never observed must stay absent. The last request of a killed trialnet may still be in
-/// flight.
+/// How long a namespace that was never observed must stay absent to count as deleted. A request of a killed trialnet
+/// process may still create it.
 const LINGER: Duration = Duration::from_secs(2);
-/// The initial and maximum delay between polls.
+/// The initial and maximum delay between checks whether a namespace or its volumes are gone.
 const POLL_DELAYS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
-/// The number of polls after which the remaining contents are deleted again.
+/// The number of polls of a terminating namespace after which its pods and claims are deleted again.
 const POLLS_PER_RETRY: u32 = 10;
 /// The annotation on a dynamically provisioned volume.
 const PROVISIONED: &str = "pv.kubernetes.io/provisioned-by";
@@ -196,7 +196,7 @@ impl<'a> Removal<'a> {
         }
     }
 
-    /// Returns a message for each leftover.
+    /// Describes the namespace that was not deleted within `timeout`, and each object that remains in it.
     async fn leftovers(self, timeout: Duration) -> Vec<String> {
         let Self { api, namespace, .. } = self;
         if self.uid.is_none() {

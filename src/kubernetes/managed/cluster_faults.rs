@@ -25,7 +25,7 @@ pub(super) struct ClusterDisruptor {
 /// A fault that was injected into cluster nodes.
 #[derive(Clone)]
 struct KubeNodeFault {
-    /// `None` once a plain cordon has been reverted.
+    /// What was done to the cluster nodes; `None` once a cordon without a drain has been reverted.
     disruption: Option<KubeNodeDisruption>,
     kube_nodes: BTreeSet<String>,
     nodes: Vec<NodeName>,

@@ -21,10 +21,10 @@ use crate::run::Environment;
 /// Timeout for reading the log of a terminated pod.
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs the jobs of a run.
+/// Runs setup jobs, such as key generation, in pods before the network starts.
 #[derive(Default)]
 pub(super) struct Jobs {
-    /// The object options for each binary, so that its image is built and loaded once.
+    /// The options for building a job's pod, cached per binary so that its image is built and loaded once.
     prepared: tokio::sync::Mutex<Vec<(Program, Options)>>,
 }
 

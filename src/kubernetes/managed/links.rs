@@ -20,7 +20,7 @@ use crate::faults::packet_links::set_packet_rules;
 use crate::faults::udp_probe::{self, UdpProber};
 
 impl Network {
-    /// Sends each supervisor the faults of its proxies.
+    /// Sends each supervisor the faults of the links that pass through its proxies.
     async fn set_proxies(&self, shapes: &[LinkShape]) -> Result<(), InfraError> {
         let mut requests = Vec::new();
         for supervisor in self.supervisors() {

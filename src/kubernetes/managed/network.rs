@@ -29,7 +29,7 @@ use crate::faults::{RENEW_TIMEOUT, REQUEST_TIMEOUT};
 use crate::objects::observer;
 use crate::run::{Environment, RunPods, wait_until_unreachable};
 
-/// Renewals slower than this are recorded.
+/// A supervisor lease renewal that takes longer than this is recorded as a [`Record::PollDelay`].
 const SLOW_RENEWAL: Duration = Duration::from_millis(200);
 /// Delay before retrying an eviction that the disruption budget refused.
 const EVICT_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -45,14 +45,14 @@ pub(super) struct Network {
     pub(super) has_observer: bool,
     /// How the network was deployed; `None` if another process deployed it, as in a session.
     pub(super) deployment: Option<Deployment>,
-    /// Since when a connected supervisor has left renewals unanswered.
+    /// When supervisors began to leave lease renewals unanswered; `None` if the last renewals were answered in time.
     renewal_pending_since: Mutex<Option<Instant>>,
 }
 
 /// A deployed node.
 pub(super) struct Node {
     pub(super) spec: NodeSpec,
-    /// One for each component of the spec, of which there is at least one.
+    /// One supervisor for each of the node's components; never empty.
     pub(super) supervisors: Vec<Supervisor>,
     /// How often the node has been replaced.
     pub(super) replacements: AtomicU32,
@@ -61,8 +61,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Returns the supervisor of the first component, which stands for the node where any would do: all of them share
-    /// its volumes and its network namespace.
+    /// Returns the first component's supervisor, for requests about the volumes or network that all components share.
     pub(super) fn first(&self) -> &Supervisor {
         &self.supervisors[0]
     }
@@ -73,7 +72,7 @@ impl Node {
         try_join_all(requests).await.map(drop)
     }
 
-    /// Sets persistent state in all supervisors; see [`Supervisor::set`].
+    /// Sends a request that sets lasting state, such as stressors, to all supervisors; see [`Supervisor::set`].
     pub(super) async fn set_all(&self, request: SupervisorRequest) -> Result<(), InfraError> {
         try_join_all(self.supervisors.iter().map(|one| one.set(request.clone())))
             .await
@@ -161,8 +160,8 @@ impl Node {
         result
     }
 
-    /// Renews one supervisor's lease and returns when the wait ended. Returns `None` if its container is gone or
-    /// expected to restart.
+    /// Renews one supervisor's fault lease, and returns the time at which it responded or the request timed out.
+    /// Returns `None` if its container is gone or expected to restart.
     async fn renew(&self, supervisor: &Supervisor) -> Option<Instant> {
         let is_up = || supervisor.control.status().connected && !self.is_restarting();
         if !supervisor.control.status().connected {
@@ -295,7 +294,7 @@ impl Network {
         }
     }
 
-    /// Reports a lost API server, unless an in-cluster observer bridges the gap.
+    /// Records an error once the API server stops responding, unless an in-cluster observer keeps polling the nodes.
     async fn report_lost_api(&self) {
         if !self.has_observer {
             self.pods.record(wait_until_unreachable(&self.pods.api).await);

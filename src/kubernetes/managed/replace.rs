@@ -21,7 +21,7 @@ use crate::objects::images::ComponentImages;
 use crate::objects::{self, Manifest, NODE};
 use crate::run::Environment;
 
-/// How long to wait for the controller to start deleting the old pod before deleting it directly.
+/// How long to wait for the StatefulSet controller to start deleting a node's old pod before trialnet deletes it.
 const ROLLOUT_GRACE: Duration = Duration::from_secs(5);
 /// The interval for polling the StatefulSet's revision.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -54,7 +54,7 @@ impl Network {
                 env, options, links, ..
             },
             images,
-        ) = declared.ok_or_else(|| not_replaced(name, "the binary was not declared before the run"))?;
+        ) = declared.ok_or_else(|| not_replaced(name, "no image was prepared for its new binary"))?;
         let mut options = options.clone();
         options.images.extend(images);
         // The new pod's binary may dial before its supervisor receives the link faults, so they go into its spec.

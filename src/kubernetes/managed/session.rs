@@ -39,7 +39,7 @@ const STATE_KEY: &str = "session.json";
 const TOKEN_KEY: &str = "control-token";
 /// The Secret's annotation with the holder and expiry of the session lock.
 const LOCK_ANNOTATION: &str = "trialnet.dev/lock";
-/// How long a lock stays valid if its holder dies.
+/// How long the session lock stays valid if its holder dies.
 const LOCK_TTL: Ms = Ms(300_000);
 /// Timeout for connecting to the supervisors of a running network, or to a log stream.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,7 +49,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct SessionNamespace {
     api: Api,
     kubeconfig: Option<PathBuf>,
-    /// The cluster's context.
+    /// The kubeconfig context of the session's cluster.
     pub context: String,
     /// The namespace's name.
     pub namespace: String,
@@ -178,7 +178,7 @@ impl SessionNamespace {
         match api.merge::<Secret>(Some(&self.namespace), SESSION_SECRET, &patch).await {
             Ok(true) => Ok(SessionLock(annotation)),
             Ok(false) => Err(self.state_error("does not exist")),
-            Err(failure) if failure.cause == Cause::Conflict => busy("another client acquired the lock first"),
+            Err(failure) if failure.cause == Cause::Conflict => busy("another client locked the session first"),
             Err(failure) => Err(failure.into()),
         }
     }

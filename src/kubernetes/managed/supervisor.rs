@@ -20,11 +20,11 @@ use crate::faults::control::{BeforeExit, Connect, Control, Peer};
 use crate::objects;
 use crate::run::RunPods;
 
-/// Timeout for a request that only reads state.
+/// Timeout for a request to a supervisor that only reads state.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long to wait for a container that is not running.
+/// How long a request waits for a supervisor whose container is not running.
 const CONTAINER_DOWN_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long one attempt to connect waits for the container to run.
+/// How long one attempt to connect to a supervisor waits for its container to run.
 const CONTAINER_START_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A component's supervisor: the connection to it, and the cluster's view of its container.
@@ -63,7 +63,7 @@ impl Supervisor {
         self.container().is_some_and(|(_, is_running)| is_running)
     }
 
-    /// Returns whether this supervisor has the link's proxy.
+    /// Returns whether this supervisor runs the proxy through which the link's connections pass.
     pub(super) fn dials(&self, link: &LinkId) -> bool {
         link.from == self.node && self.component.ports.contains(&link.port)
     }
@@ -78,7 +78,8 @@ impl Supervisor {
         self.control.request(request, QUERY_TIMEOUT).await
     }
 
-    /// Sends a request that sets persistent state. A container that is down receives it when it reconnects.
+    /// Sends a request that sets lasting state, such as link faults. Succeeds even if the container is down: link
+    /// faults and stressors are resent when it reconnects.
     pub(super) async fn set(&self, request: SupervisorRequest) -> Result<(), InfraError> {
         if !self.is_running() {
             drop(self.control.request_within::<()>(request, CONTAINER_DOWN_TIMEOUT).await);

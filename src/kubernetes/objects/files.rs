@@ -23,7 +23,7 @@ pub(super) struct MountedFiles {
     pub(super) files: BTreeMap<String, Vec<u8>>,
     /// Secret files, by Secret key.
     pub(super) secrets: BTreeMap<String, Vec<u8>>,
-    /// Supervisor specs, by file name.
+    /// The JSON configuration of each component's supervisor, by file name.
     pub(super) specs: BTreeMap<String, String>,
 }
 

@@ -22,9 +22,9 @@ pub struct Images {
     /// The agent's image.
     pub agent: Image,
     platform: Platform,
-    /// See [`Agent::lacks_chains`].
+    /// Whether this process registers chains that the agent's binary lacks; see [`Agent::lacks_chains`].
     agent_lacks_chains: bool,
-    /// The policy for images from a registry.
+    /// The pull policy for images that come from a registry.
     pull: PullPolicy,
     /// The images that were built, by the host path of their binary; the agent's under [`AGENT_PATH`].
     built: BTreeMap<PathBuf, BuiltImage>,
@@ -97,8 +97,8 @@ impl Images {
         (self.platform.is_mixed && !self.built.is_empty()).then(|| self.platform.arch.clone())
     }
 
-    /// Chooses the images of these nodes, building at most one image per binary. A binary on the host precedes the
-    /// version's image, unless the cluster cannot load or run it.
+    /// Chooses the images of these nodes, building at most one image per binary. A binary on the host is preferred to
+    /// the configured `image`, unless the cluster cannot load or run it.
     ///
     /// # Errors
     /// If a component has neither a usable binary nor an image.
@@ -117,7 +117,7 @@ impl Images {
         let is_devnode = component.args.first().is_some_and(|arg| arg == "devnode");
         if self.agent_lacks_chains && component.program == Program::Trialnet && !is_devnode {
             let message = format!(
-                "the node is part of this executable, but pods use the agent {}",
+                "the node's code is compiled into this executable, but its pod would run the agent image {}",
                 self.agent.name
             );
             let help = "run on Linux with kind or minikube and without `agent_image`, or give the node its own image";

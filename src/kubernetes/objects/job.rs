@@ -9,7 +9,7 @@ use super::{Image, Manifest, NODE, Options, label_value, meta, pod};
 /// The label with a job's name. Job pods have no node label.
 pub const JOB: &str = "trialnet.dev/job";
 
-/// The container of a job's pod.
+/// The name of the container in a job's pod.
 pub const CONTAINER: &str = "job";
 
 /// Returns the name of a job's pod, which is also the value of its label.

@@ -101,7 +101,7 @@ impl Manifest {
     }
 }
 
-/// Removes the unset fields within `value`, and returns whether `value` itself is unset.
+/// Removes null fields, empty lists and maps that this empties from `value`. Returns whether to remove `value` too.
 fn remove_unset(value: &mut Value) -> bool {
     match value {
         Value::Null => true,

@@ -11,11 +11,11 @@ use super::{MANAGED_BY, MANAGER, Manifest, Options, pod, pull_secrets};
 
 /// The namespace of the node agents.
 pub const SYSTEM: &str = "trialnet-system";
-/// The label, with the value `true`, on that namespace and its objects.
+/// The label, with the value `true`, on the node agents' namespace and its objects.
 pub const AGENTS: &str = "trialnet.dev/agents";
-/// The name of the DaemonSet and of the Secret.
+/// The name of the node agents' DaemonSet and of their Secret.
 pub const NAME: &str = "trialnet-agent";
-/// The name of the Secret's entry, and of the mounted file.
+/// The name of the entry in the node agents' Secret that holds their key, and of the file that it is mounted as.
 pub(crate) const KEY: &str = "key";
 
 const KEY_DIR: &str = "/trialnet/key";

@@ -24,9 +24,9 @@ pub const PORT: u16 = super::CONTROL_PORT_BASE;
 const OBSERVER: &str = "trialnet.dev/observer";
 /// The name of the observer's only container.
 const CONTAINER: &str = "observer";
-/// The name of the configuration file.
+/// The name of the observer's configuration file in its ConfigMap.
 const FILE: &str = "observer.json";
-/// The size limit of the spool volume, slightly above the observer's own limit on unfetched records.
+/// The size limit of the volume in which the observer buffers records; slightly above the observer's own limit.
 const SPOOL_SIZE_LIMIT: &str = "320Mi";
 
 /// Builds the observer's configuration, which addresses each node by its Service name.

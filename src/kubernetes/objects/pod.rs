@@ -24,7 +24,7 @@ pub(super) const INSTALL: &str = "install";
 const INSTALL_TO: &str = "/trialnet/install";
 /// The directory that contains the trialnet binary.
 const BIN: &str = "/trialnet/bin";
-/// The directory of the supervisor specs.
+/// The directory, in a container, of the supervisors' configuration files.
 pub(super) const SPEC: &str = "/trialnet/spec";
 /// The directory of the node's non-secret files.
 pub(super) const FILES: &str = "/trialnet/files";
@@ -35,7 +35,7 @@ pub(super) const STATE: &str = "/trialnet/state";
 /// The parent directory of the node's volumes. Not `/data`, which many images declare as a volume that only their own
 /// user can access.
 const DATA: &str = "/trialnet/data";
-/// A writable directory that scratch images lack.
+/// The path of the writable temporary directory, which trialnet mounts because scratch images lack one.
 pub(super) const TMP: &str = "/tmp";
 
 /// The user and group ID of all containers, and the group that owns the volumes.
@@ -44,7 +44,7 @@ const USER: i64 = 1000;
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
 /// The pod's termination grace period, in seconds. It does not affect faults that stop a node gracefully.
 const TERMINATION_GRACE_SECS: i64 = 2;
-/// Keys are readable only by their owner and the volumes' group.
+/// The file mode of mounted keys: readable only by their owner and the volumes' group.
 const SECRET_MODE: i32 = 0o440;
 
 /// Returns the mount path of a node's volume.

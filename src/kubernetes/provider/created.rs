@@ -21,7 +21,7 @@ use crate::local_cluster::KIND_LABEL;
 
 /// The name prefix of clusters that trialnet creates.
 const PREFIX: &str = "trialnet-run-";
-/// Makes kind wait for the control plane.
+/// The argument that makes `kind create cluster` wait for the control plane.
 const CREATE_WAIT: &str = "--wait=180s";
 const CREATE_TIMEOUT: Duration = Duration::from_secs(360);
 const DELETE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,14 +30,14 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// host.
 const SETTLE_TIME: Duration = Duration::from_secs(25);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A younger cluster is never abandoned, since its run may not have created a namespace yet.
+/// A cluster younger than this never counts as abandoned, since its run may not have created a namespace yet.
 const MIN_ABANDONED_AGE: Duration = Duration::from_secs(600);
 
-/// Names a new cluster without creating it.
+/// Chooses the name and settings of the kind cluster for `--create`, without creating it.
 pub(super) fn plan(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, InfraError> {
     let conflict = |other: &str| {
         let message = format!("--create makes trialnet create its own kind cluster, but {other} is also set");
-        Err(InfraError::new(InfraCode::ClusterConfig, message).with_help("remove one of the two"))
+        Err(InfraError::new(InfraCode::ClusterConfig, message).with_help("remove --create or that setting"))
     };
     if flags.provider.or(settings.provider).unwrap_or(Provider::Kind) != Provider::Kind {
         return conflict("a different provider");

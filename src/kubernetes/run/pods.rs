@@ -27,7 +27,7 @@ use crate::objects::pod_name;
 /// Timeout for collecting the final log lines, and for the final object dump.
 const FINAL_LOGS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Watches, reaches and removes the pods of a run's nodes.
+/// Watches, connects to and removes the pods of a run's nodes.
 pub(crate) struct RunPods {
     pub(crate) api: Api,
     pub(crate) namespace: String,
@@ -95,7 +95,7 @@ impl RunPods {
         self.watcher.pod_of(node).ok_or_else(missing)
     }
 
-    /// Deletes or evicts a pod for a step, so that its deletion is not reported.
+    /// Deletes or evicts a pod for a scenario step, without reporting that as an external deletion.
     pub(crate) async fn remove(&self, pod: &Pod, how: Removal) -> Result<(), InfraError> {
         Ok(self
             .deletions
@@ -177,7 +177,7 @@ impl RunPods {
     }
 }
 
-/// Returns how a container changed, or `None` if it did not. The flags tell whether it is running.
+/// Returns how a container changed, or `None` if it did not. Each `bool` is whether the container was running.
 fn replacement(
     before: Option<&(ContainerIdentity, bool)>,
     now: Option<&(ContainerIdentity, bool)>,

@@ -19,13 +19,13 @@ use super::sync::{LogGap, Progress};
 
 /// Idle timeout when reading a log without `follow`.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A stream is resumed this many seconds before its last line.
+/// An interrupted log stream is resumed this many seconds before its last line.
 const RESUME_OVERLAP_SECS: i64 = 2;
-/// Lines from this many recent seconds are remembered for deduplication.
+/// Log lines of the last this many seconds are remembered, to drop those that a resumed stream repeats.
 const DEDUP_WINDOW_SECS: i64 = 10;
-/// Longer lines are written in chunks.
+/// Log lines longer than this are written in chunks.
 const MAX_LINE_BYTES: usize = 1024 * 1024;
-/// The length of the prefix that identifies a line, including its timestamp.
+/// How many leading bytes of a log line, including its timestamp, are hashed to recognize duplicates.
 const HASHED_PREFIX_BYTES: usize = 128;
 
 /// The outcome of reading a log stream.
@@ -34,7 +34,7 @@ pub(super) enum StreamEnd {
     Eof,
     /// The stream failed or could not be opened.
     Broken(String),
-    /// The follower stopped reading.
+    /// Trialnet stopped reading, because the container was replaced or log collection is ending.
     Cancelled,
 }
 
@@ -71,9 +71,9 @@ pub(super) async fn copy(
 /// A log file, with the state needed to drop duplicate lines.
 pub(super) struct Log<W = File> {
     file: W,
-    /// Write counts of recent lines, by the second of their timestamp and by hash.
+    /// How often each recent line was written to the file, by the second of its timestamp and by its hash.
     recent: BTreeMap<i64, HashMap<u64, u32>>,
-    /// Lines that the current stream may repeat, with their counts.
+    /// The hashes of written lines that the current stream may repeat, each with how many repeats to drop.
     skip: HashMap<u64, u32>,
     /// The start of an incomplete line, with its timestamp.
     partial: Vec<u8>,
@@ -83,9 +83,9 @@ pub(super) struct Log<W = File> {
     pub(super) has_current_lines: bool,
     /// An error message that the kubelet sent instead of log lines.
     kubelet_error: Option<String>,
-    /// Whether a resumed stream has yet to deliver its first line, which must be one that is known.
+    /// Whether a resumed stream has yet to deliver its first line. If that line is new, the log has a gap.
     resuming: bool,
-    /// The latest timestamp of a line.
+    /// The latest timestamp of a line in the file; `None` before the first line.
     newest: Option<Timestamp>,
     progress: Arc<Mutex<Progress>>,
 }

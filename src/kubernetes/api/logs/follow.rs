@@ -17,16 +17,16 @@ use super::file::{Log, StreamEnd, copy};
 use super::sync::{LogGap, Progress};
 use crate::api::watch::{Container, PodWatcher};
 
-/// Delay between attempts to open a stream. Also the time allowed for the watch to report that a container exited.
+/// Delay between attempts to open a log stream. Also how long to wait for the pod watch to report a container's exit.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// How long a stream continues after its container was replaced. A force-deleted container keeps running for a while.
+/// How long a replaced container's log is still read. A force-deleted container keeps running for a while.
 const REPLACED_GRACE: Duration = Duration::from_secs(2);
 /// How long log streams are still read after the request to stop following them.
 const STOP_GRACE: Duration = Duration::from_millis(200);
-/// Attempts to read the remaining log of an exited container.
+/// How many attempts are made to read the remaining log of an exited container.
 const ATTEMPTS: usize = 4;
 
-/// Reads the successive containers of one component into one file.
+/// Writes the logs of one component's successive containers into one file.
 #[derive(Clone, Debug)]
 pub(super) struct Follower {
     pub(super) api: Api<Pod>,
@@ -49,12 +49,12 @@ enum ContainerPhase {
     Exited,
     /// Replaced by a newer container; its log is still available.
     Previous,
-    /// Its log is no longer available.
+    /// The container is neither the pod's current nor its previous one, so its log is unavailable.
     Lost,
 }
 
 impl Follower {
-    /// Reads all containers until a stop is requested. Fails with the first reason why lines may be missing.
+    /// Reads the logs of the component's containers until `stop` is cancelled. Fails if lines may be missing.
     pub(super) async fn run(self) -> Result<(), LogGap> {
         let followed = self.read_all().await;
         followed.inspect_err(|gap| lock(&self.progress).record_gap(gap.clone()))
@@ -91,7 +91,7 @@ impl Follower {
         Ok(())
     }
 
-    /// Waits for the next container to start. Returns `None` if a stop was requested and there is no new container.
+    /// Waits for a container other than the one with ID `done`. Returns `None` if `stop` is cancelled first.
     async fn next_container(&self, done: &str) -> Option<Container> {
         let mut pods = self.pods.clone();
         loop {
@@ -180,7 +180,7 @@ impl Follower {
         drop(timeout(RETRY_DELAY, moved).await);
     }
 
-    /// Resolves a grace period after the container is replaced.
+    /// Resolves [`REPLACED_GRACE`] after the container with this ID is replaced.
     async fn wait_until_replaced(&self, id: &str) {
         let mut pods = self.pods.clone();
         while matches!(self.phase(id), ContainerPhase::Running | ContainerPhase::Exited) {

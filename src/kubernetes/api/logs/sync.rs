@@ -13,17 +13,17 @@ use super::OPEN_TIMEOUT;
 use super::file::split_timestamp;
 use super::follow::{Follower, RETRY_DELAY};
 
-/// The interval at which a stream's progress is checked.
+/// How often to check whether a log file has caught up with its container.
 const POLL: Duration = Duration::from_millis(50);
-/// A stream that has delivered nothing for this long has no backlog.
+/// A log stream that has delivered nothing for this long is assumed to have no backlog.
 const IDLE: Duration = Duration::from_secs(2);
-/// A stream that is behind and delivers nothing for this long is given up.
+/// Waiting for a log stream to catch up fails once the stream has delivered nothing for this long.
 const STALLED: Duration = Duration::from_secs(15);
 /// By default the kubelet rotates a log of this many bytes (`containerLogMaxSize`).
 const ROTATION_BYTES: usize = 10 << 20;
 /// By default the kubelet rotates a log at most once in this many seconds (`containerLogMonitorInterval`).
 const ROTATION_SECS: i64 = 10;
-/// The number of bytes by which the end of a line is recognised.
+/// How many trailing bytes are compared to recognize a container's last log line.
 const SUFFIX: usize = 32;
 
 /// The reason why a log file may be missing lines.
@@ -32,7 +32,7 @@ const SUFFIX: usize = 32;
 pub enum LogGap {
     #[error("the kubelet rotated the log while its stream was interrupted")]
     Rotated,
-    #[error("the stream fell so far behind that the kubelet may have rotated lines away")]
+    #[error("the log stream fell so far behind that the kubelet's log rotation may have removed unread lines")]
     Lagged,
     #[error("the pod was removed before its log had been read")]
     PodRemoved,
@@ -57,17 +57,17 @@ impl From<io::Error> for LogGap {
 pub(super) struct Progress {
     /// The latest timestamp of a line in the file.
     newest: Option<Timestamp>,
-    /// The end of the last line.
+    /// The last [`SUFFIX`] bytes that the log stream delivered.
     suffix: Vec<u8>,
     /// When the stream last delivered bytes.
     received: Option<Instant>,
-    /// The bytes that the current stream has delivered.
+    /// The number of bytes that the current log stream has delivered.
     bytes: usize,
-    /// The lowest delay of a line in the current stream, in seconds. It includes the offset between the clocks.
+    /// The stream's shortest time from a line's timestamp to its arrival, in seconds, including any clock offset.
     least_delay: Option<i64>,
-    /// By how many seconds the last delay exceeded the lowest.
+    /// How far the stream is behind, in seconds: the latest line's delivery delay minus `least_delay`.
     lag: i64,
-    /// Why lines may be missing.
+    /// The first reason why the file may be missing lines; `None` if no gap is known.
     pub(super) gap: Option<LogGap>,
 }
 
@@ -97,7 +97,7 @@ impl Progress {
         }
     }
 
-    /// Records a gap if the stream was lagging when its container was removed.
+    /// Notes that the container was removed. Records that lines may be missing if its log stream was behind.
     pub(super) fn cut_off(&mut self) {
         if self.lag > IDLE.as_secs().cast_signed() {
             self.record_gap(LogGap::PodRemoved);
@@ -122,7 +122,7 @@ impl Progress {
 }
 
 impl Follower {
-    /// See [`super::Logs::sync`].
+    /// Waits until the log file holds everything that the container has written so far; see [`super::Logs::sync`].
     pub(super) async fn sync(&self) -> Result<(), LogGap> {
         let began = Instant::now();
         let last = loop {
@@ -166,7 +166,7 @@ impl Follower {
             Ok::<_, BoxError>(line)
         };
         let line = timeout(OPEN_TIMEOUT, Box::pin(read)).await;
-        let line = line.unwrap_or_else(|_| Err(format!("the request for {} timed out", self.pod).into()));
+        let line = line.unwrap_or_else(|_| Err(format!("the log request for {} timed out", self.pod).into()));
         line.map_err(|error| LogGap::Unreadable(error.to_string()))
     }
 }

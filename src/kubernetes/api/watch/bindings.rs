@@ -20,7 +20,7 @@ pub(crate) struct PodBinding {
     uid: String,
     owner: Option<String>,
     workload: Option<String>,
-    /// The container names, which are known even while the node has no pod.
+    /// The names of the main containers of the node's latest pod, kept even while the node has no pod.
     pub(crate) containers: Vec<String>,
     /// The UIDs of the node's previous pods.
     previous_uids: BTreeSet<String>,

@@ -26,20 +26,20 @@ pub struct PodError {
     pub(crate) node: Option<NodeName>,
     /// What is wrong with the pod.
     pub(crate) message: String,
-    /// Where to find details.
+    /// The help text: a kubectl command, and possibly files, that show details.
     help: String,
-    /// The container whose log has details.
+    /// The crashed container whose log explains the error; `None` if no container crashed.
     pub(crate) crashed: Option<CrashedContainer>,
 }
 
 /// A container that exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CrashedContainer {
-    /// Its pod.
+    /// The name of the container's pod.
     pub pod: String,
-    /// Its name.
+    /// The container's name.
     pub container: String,
-    /// Whether it has been restarted since.
+    /// Whether the kubelet has restarted the container since it exited.
     pub restarted: bool,
 }
 

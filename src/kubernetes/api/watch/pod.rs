@@ -12,31 +12,31 @@ use trialnet_model::process::ContainerIdentity;
 
 use crate::objects::NODE;
 
-/// Events more than this many seconds older than the watch predate the run.
+/// A Kubernetes event from more than this many seconds before the watch started counts as predating the run.
 const PAST_SECS: i64 = 60;
 
 /// The state of a pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pod {
-    /// Its name.
+    /// The pod's name.
     pub name: String,
-    /// Its namespace.
+    /// The pod's namespace.
     pub namespace: String,
     /// Its UID, which distinguishes it from other pods of the same name.
     pub uid: String,
-    /// Its labels.
+    /// The pod's labels.
     pub labels: BTreeMap<String, String>,
-    /// The network node that it runs, by its label or as an attached pod.
+    /// The chain node that the pod runs, from its label or its [`super::PodBindings`] entry; `None` for other pods.
     pub node: Option<NodeName>,
     /// The UID of its controlling owner.
     pub owner: Option<String>,
     /// Its workload across revisions, as `Kind/name`: the Deployment rather than a ReplicaSet, otherwise the owner.
     pub workload: Option<String>,
-    /// The cluster node that it is scheduled on.
+    /// The cluster node that the pod is scheduled on; `None` until it is scheduled.
     pub host: Option<String>,
-    /// `Pending`, `Running`, `Succeeded`, `Failed` or `Unknown`.
+    /// The pod's phase: `Pending`, `Running`, `Succeeded`, `Failed` or `Unknown`.
     pub phase: String,
-    /// Its IP address.
+    /// The pod's IP address, once it has one.
     pub ip: Option<String>,
     /// Whether it uses the cluster node's network namespace.
     pub host_network: bool,
@@ -50,9 +50,9 @@ pub struct Pod {
     pub unschedulable: Option<(Instant, String)>,
     /// The StatefulSet revision that it was created from.
     pub revision: Option<String>,
-    /// Whether it has a volume that outlives it.
+    /// Whether the pod has a volume whose data survives the pod's deletion.
     pub has_persistent_volume: bool,
-    /// Whether an exited container is restarted and finds its data in a volume.
+    /// Whether the kubelet restarts the pod's exited containers, and the pod has a volume that keeps their data.
     pub restarts_with_data: bool,
     /// Its containers, init containers first.
     pub containers: Vec<Container>,
@@ -102,21 +102,21 @@ impl Pod {
 /// A container of a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Container {
-    /// Its name, which is also the component's name.
+    /// The container's name, which is also the name of the node component that it runs.
     pub name: String,
     /// Whether it is an init container.
     pub init: bool,
-    /// Its image.
+    /// The container's image reference.
     pub image: String,
-    /// The runtime's id; empty before the first start.
+    /// The container ID that the runtime assigned; empty before the first start.
     pub id: String,
     /// Its restart count in this pod.
     pub restarts: u32,
-    /// Its current state.
+    /// Whether the container is waiting, running or terminated.
     pub state: State,
-    /// Its previous termination.
+    /// How the previous instance of the container terminated (`lastState`); `None` if there was none.
     pub last: Option<Terminated>,
-    /// Its restart count when trialnet first observed it.
+    /// For an attached pod, the container's restart count when the run attached; otherwise 0.
     pub initial_restarts: u32,
 }
 
@@ -154,7 +154,7 @@ pub(crate) fn strip_runtime_prefix(id: &str) -> &str {
 pub enum State {
     /// Waiting to start or restart.
     Waiting {
-        /// For example `ContainerCreating`; empty where none is given.
+        /// The kubelet's reason for waiting, such as `ContainerCreating`; empty if it gives none.
         reason: String,
         /// The kubelet's message.
         message: String,
@@ -172,9 +172,9 @@ pub struct Terminated {
     pub id: String,
     /// The exit code.
     pub code: i32,
-    /// The signal, if the runtime reports it.
+    /// The signal that killed the container, if the runtime reports it.
     pub signal: Option<i32>,
-    /// For example `Error`, `OOMKilled`.
+    /// The kubelet's reason for the termination, such as `Error` or `OOMKilled`.
     pub reason: String,
     /// The termination message.
     pub message: String,
@@ -200,12 +200,12 @@ impl fmt::Display for Terminated {
     }
 }
 
-/// An event of the namespace.
+/// A Kubernetes event in the watched namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// When the watch received it.
     pub received: Instant,
-    /// Whether it predates the run.
+    /// Whether the event last occurred over a minute before the watch started, and so is unrelated to the run.
     pub predates_run: bool,
     /// The time of its last occurrence, as the cluster reports it.
     pub time: Option<Timestamp>,
@@ -217,7 +217,7 @@ pub struct Event {
     pub name: String,
     /// The UID of the involved object.
     pub uid: String,
-    /// For example `FailedCreate`.
+    /// The event's reason, such as `FailedCreate`.
     pub reason: String,
     /// The event's message.
     pub message: String,

@@ -17,12 +17,12 @@ use super::{Inner, REQUEST_TIMEOUT, agent, describe, node_pods};
 use crate::api::port_forward;
 use crate::lifecycle::node_agents::SYSTEM;
 
-/// Timeout for one attempt at a request.
+/// Timeout for one attempt at a request to a node agent.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a busy cluster to open a port-forward to an agent, when a caller waits for the result. Other agents'
 /// leases are not renewed meanwhile.
 const PORT_FORWARD_TIMEOUT: Duration = Duration::from_secs(20);
-/// Delay between attempts.
+/// Delay between attempts at a request to a node agent.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The deadlines of a request to an agent.
@@ -53,9 +53,9 @@ impl Deadlines {
 /// A control connection to a node agent.
 pub(super) struct AgentConnection {
     connection: Connection,
-    /// The UIDs of the pods that its last token allows; `None` before the first hello.
+    /// The UIDs of the pods that this connection is authorized to act on; `None` before the first handshake.
     allowed: Option<BTreeSet<String>>,
-    /// The agent's reply to the last hello.
+    /// The agent's reply to the last handshake (`Hello`).
     pub(super) info: AgentInfo,
 }
 
@@ -91,7 +91,7 @@ impl Inner {
                 Err(AttemptError::Agent(error)) => return Err(error),
                 // A retry would send the datagrams twice, and they would be counted twice.
                 Err(AttemptError::Broken(error)) if burst_of(request).is_some() => {
-                    let message = format!("the node agent on {host} may not have sent the probe burst");
+                    let message = format!("lost the connection to the node agent on {host} while it sent UDP probes");
                     return Err(InfraError::new(InfraCode::Prober, message).caused_by(error));
                 }
                 Err(error) => error,

@@ -1,4 +1,4 @@
-//! Translates faults on nodes into the rules of their pods.
+//! Translates faults on nodes into the rules that the node agents apply to each pod.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -14,7 +14,7 @@ use crate::api::watch::{self, NamespaceView};
 /// A Service's pod selector and cluster IP. Replies to its clients have that IP as their source.
 pub(super) type ServiceAddress = (BTreeMap<String, String>, Ipv4Addr);
 
-/// A pod's cluster node and rules.
+/// The name of a pod's cluster node, and the fault rules that the node agent there applies to the pod.
 pub(super) type PlacedRules = (String, Rules);
 
 /// The location of a node's processes.
@@ -42,7 +42,7 @@ pub(super) struct DesiredState {
     pub(super) packets: Vec<PacketShape>,
     /// Links whose packets are delayed in both directions.
     pub(super) delayed: Vec<LinkShape>,
-    /// Paused nodes. A pause applies only to these containers, not to their replacements.
+    /// The containers of each paused node. Containers that replace them are not paused.
     pub(super) paused: BTreeMap<NodeName, Target>,
     /// For each node, the IDs of the containers in which its stressors started, and the stressors by fault ID.
     pub(super) stressors: BTreeMap<NodeName, (Vec<String>, BTreeMap<String, Stress>)>,
@@ -167,7 +167,7 @@ pub(super) fn target(view: &NamespaceView, node: &str, component: Option<&str>) 
     if containers.is_empty() {
         let all = pod.containers.iter().map(|container| &container.name).join(", ");
         return Err(failed(format!(
-            "no matching container of {node} is running (the pod has {all})"
+            "no targeted container of {node} is running (its pod has the containers {all})"
         )));
     }
     let pod = pod.uid.clone();

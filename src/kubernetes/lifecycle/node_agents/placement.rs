@@ -18,12 +18,12 @@ use crate::api::watch::{NamespaceView, PodWatcher};
 use crate::api::{Api, Cause, Failure};
 use crate::objects::node_agents::affinity;
 
-/// The prefix of a run's annotation. The run ID follows; the value is a comma-separated list of cluster nodes.
+/// The prefix of the DaemonSet annotation that lists a run's cluster nodes, comma-separated. The run ID follows.
 const HOSTS: &str = "hosts.trialnet.dev/";
-/// Delay before retrying after an error.
+/// Delay before retrying a failed update of the node agents' DaemonSet.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Keeps the list of `run` equal to the cluster nodes of `pods`. Never returns; `error` holds the last failure.
+/// Keeps node agents scheduled on the cluster nodes that host `pods`. Never returns; `error` holds the last failure.
 pub(crate) async fn follow(api: &Api, run: &str, mut pods: PodWatcher, error: &Mutex<Option<String>>) {
     let mut last_hosts = BTreeMap::new();
     let mut placed = BTreeSet::new();
@@ -58,7 +58,7 @@ fn desired_hosts(view: &NamespaceView, last_hosts: &mut BTreeMap<NodeName, Strin
     hosts
 }
 
-/// Sets the list of one run, if given, drops the lists of runs that are no longer registered, and updates the affinity.
+/// Sets the DaemonSet's node affinity to the cluster nodes of all registered runs. `change` gives one run's new set.
 pub(super) async fn update(api: &Api, change: Option<(&str, &BTreeSet<String>)>) -> Result<(), Failure> {
     loop {
         let Some(set) = api.get::<DaemonSet>(Some(SYSTEM), NAME).await? else {
