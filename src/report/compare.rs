@@ -12,7 +12,7 @@ use crate::page::collector::Collector;
 use crate::run_dir::RunDirError;
 use crate::stored_run::StoredRun;
 
-/// Cells longer than this many bytes wrap.
+/// Cells of the HTML table that are longer than this many bytes may wrap.
 const WRAP_WIDTH: usize = 40;
 
 /// The comparable metrics of one run. Times are in milliseconds.
@@ -22,7 +22,7 @@ pub struct RunMetrics {
     /// The nodes' initial versions.
     pub(crate) versions: BTreeSet<String>,
     pub(crate) report: Report,
-    /// Histogram of block intervals from *ready* to teardown, as (interval, count) in ascending order.
+    /// Histogram of block intervals from network readiness to teardown, as (interval, count) in ascending order.
     pub(crate) block_intervals: Vec<(u64, u64)>,
     /// The longest time without a block; `None` if nothing was observed.
     pub(crate) longest_stall: Option<u64>,
@@ -51,13 +51,13 @@ impl RunMetrics {
         })
     }
 
-    /// Returns the time that the network needed to recover from a fault.
+    /// Returns the recovery time from fault `id`, in milliseconds; `None` if it was not measured.
     pub(crate) fn recovery(&self, id: &str) -> Option<u64> {
         self.report.faults.iter().find(|fault| fault.id == id)?.recovery_ms
     }
 }
 
-/// Renders the table as Markdown. Times are compared with those of the first run.
+/// Renders a Markdown table that compares `runs`. Times also show their change from the first run.
 #[must_use]
 pub fn markdown(runs: &[RunMetrics]) -> String {
     // Markdown passes HTML through, so escape that too.
@@ -70,7 +70,7 @@ pub fn markdown(runs: &[RunMetrics]) -> String {
     format!("| |{header}\n|{rule}\n{}", body.format(""))
 }
 
-/// Renders the table as a standalone HTML page.
+/// Renders a table that compares `runs` as a standalone HTML page.
 #[must_use]
 pub fn html(runs: &[RunMetrics]) -> String {
     let cells = |tag: &str, cells: &[String]| {
@@ -111,7 +111,7 @@ fn names(runs: &[RunMetrics]) -> Vec<String> {
     runs.iter().map(|run| name(&run.run_dir)).collect()
 }
 
-/// Returns each row's name and its cell for each run.
+/// Returns the rows of the comparison table, each as a metric's name and one cell per run.
 fn rows(runs: &[RunMetrics]) -> Vec<(String, Vec<String>)> {
     let texts = |name: &str, of: fn(&RunMetrics) -> String| (name.to_owned(), runs.iter().map(of).collect());
     let times = |name: &str, of: &dyn Fn(&RunMetrics) -> Option<u64>| {
@@ -149,7 +149,7 @@ fn rows(runs: &[RunMetrics]) -> Vec<(String, Vec<String>)> {
     rows
 }
 
-/// Formats times, each after the first with its change relative to the first.
+/// Formats times in milliseconds. Each time after the first also shows its change from the first, in percent.
 fn format_with_change(times: &[Option<u64>]) -> Vec<String> {
     let first = times.first().copied().flatten().filter(|first| *first > 0);
     let cell = |(index, time): (usize, &Option<u64>)| match (*time, first.filter(|_| index > 0)) {

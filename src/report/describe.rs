@@ -38,7 +38,7 @@ pub fn keyword(value: &impl serde::Serialize) -> String {
     }
 }
 
-/// Formats a time in milliseconds relative to *ready*: `12.3s after ready`, `0.4s before ready`.
+/// Formats milliseconds relative to when the network became ready: `12.3s after ready`, `0.4s before ready`.
 #[must_use]
 pub fn from_ready(ms: i64) -> String {
     let side = if ms < 0 { "before" } else { "after" };
@@ -213,7 +213,7 @@ pub fn describe_when(when: &StartCondition) -> String {
     }
 }
 
-/// Describes an action briefly, in terms close to the scenario language.
+/// Describes a step's action briefly, in terms close to the scenario language.
 #[must_use]
 pub fn describe_action(action: &Action) -> String {
     match action {

@@ -29,7 +29,7 @@ pub(crate) fn colored_headline(verdict: Verdict) -> String {
     }
 }
 
-/// Formats a finding's code and location: `safety/fork on validator-2 at height 13`.
+/// Formats a finding's label, which is its code and location: `safety/fork on validator-2 at height 13`.
 pub(crate) fn label(finding: &Finding) -> String {
     let node = prefixed(" on ", finding.node.as_ref());
     format!("{}{node}{}", finding.code, prefixed(" at height ", finding.height))

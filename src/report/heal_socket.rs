@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Maximum request length, in bytes.
+/// Maximum length of a request on the control socket, in bytes.
 const MAX_REQUEST_BYTES: u64 = 4096;
 
 /// The reason why a fault was not healed, as shown in the live report.
@@ -60,7 +60,7 @@ pub(crate) async fn heal(run: &str, fault: &str) -> Result<(), NotHealed> {
     serde_json::from_slice(&response).map_err(|_| NotHealed(format!("run {run} exited before responding")))?
 }
 
-/// Returns the socket name. The leading NUL byte makes it abstract.
+/// Returns the name of a run's control socket. The leading NUL byte makes it an abstract Unix socket.
 fn socket_name(run: &str) -> String {
     format!("\0trialnet-heal-{run}")
 }

@@ -13,10 +13,10 @@ use trialnet_model::verdict::{Class, Finding, Report, StepEnd, StepReport, Verdi
 use crate::describe::{elapsed, keyword, step_result, strip_controls};
 use crate::finding;
 
-/// Maximum number of findings described in one case.
+/// Maximum number of findings described in one JUnit test case.
 const MAX_FINDINGS: usize = 20;
 
-/// The cases for findings that belong to no step, each with the classes of its findings.
+/// The JUnit test cases for findings that belong to no step, as (name, finding classes that it covers).
 const CLASS_CASES: [(&str, &[Class]); 5] = [
     ("invariants: safety", &[Class::SafetyViolated]),
     ("invariants: liveness", &[Class::LivenessFailed]),
@@ -66,7 +66,8 @@ fn suite(report: &Report) -> TestSuite {
         }
     }
     for invariant in &report.disabled_invariants {
-        let status = skipped("not checked: disabled in the scenario, or the chain does not report the data");
+        let status =
+            skipped("not checked: the scenario disables this invariant, or the chain does not report the data for it");
         suite.add_test_case(case(&format!("invariants: {}", keyword(invariant)), status));
     }
     if report.verdict != Verdict::Passed && suite.failures + suite.errors == 0 {
@@ -76,7 +77,7 @@ fn suite(report: &Report) -> TestSuite {
     suite
 }
 
-/// Returns the status of a step that has no findings.
+/// Returns the JUnit status of a step that has no findings.
 fn step_status(step: &StepReport) -> TestCaseStatus {
     match step.state {
         StepEnd::Ok => TestCaseStatus::success(),

@@ -28,9 +28,9 @@ use crate::heal_socket::{self, NotHealed};
 use crate::run_dir::RunDirError;
 use crate::stored_run::{RunProgress, StoredRun};
 
-/// Interval between polls for new records.
+/// Interval at which the live report server checks the run directory for new records.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Time that clients get to receive the final update.
+/// Time that browsers get to receive the final update before the live report server stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An error while serving the live report.
@@ -44,13 +44,13 @@ pub enum LiveError {
     Listen {
         /// The requested port.
         port: u16,
-        /// The cause.
+        /// The error from binding the port.
         source: std::io::Error,
     },
 }
 
 impl LiveError {
-    /// Returns the remedy.
+    /// Returns help text that tells the user how to fix the error.
     #[must_use]
     pub fn help(&self) -> &'static str {
         match self {
@@ -63,7 +63,7 @@ impl LiveError {
 /// A running live report server. Dropping it stops the server.
 #[derive(Debug)]
 pub struct LiveServer {
-    /// The URL, including the token.
+    /// The URL of the live report, including the random access token.
     pub url: String,
     following: AbortOnDropHandle<Result<(), RunDirError>>,
     serving: AbortOnDropHandle<()>,
@@ -97,7 +97,7 @@ pub async fn serve(run_dir: &Path, port: u16) -> Result<LiveServer, LiveError> {
 }
 
 impl LiveServer {
-    /// Waits until the run has ended and all clients are notified.
+    /// Waits until the run has ended and the connected browsers have received the final update.
     ///
     /// # Errors
     /// If the run directory could not be read to the end.
@@ -114,11 +114,11 @@ impl LiveServer {
 #[derive(Debug)]
 struct Snapshot {
     data: Value,
-    /// Whether this is the final snapshot.
+    /// Whether the run has ended, so that no further snapshot follows.
     is_final: bool,
 }
 
-/// Follows the records of a run.
+/// Reads the records of a run as they are written, and collects the report data from them.
 struct Follower {
     run: StoredRun,
     collector: Collector,
@@ -146,7 +146,7 @@ impl Follower {
     }
 }
 
-/// Publishes snapshots until the run ends.
+/// Sends a new snapshot of the report data to `sender` at every poll, until the run ends.
 async fn follow(mut follower: Follower, sender: watch::Sender<Arc<Snapshot>>) -> Result<(), RunDirError> {
     while !sender.borrow().is_final {
         tokio::time::sleep(POLL_INTERVAL).await;

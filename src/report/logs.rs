@@ -10,23 +10,23 @@ use serde::Serialize;
 use crate::describe::strip_controls;
 use crate::run_dir::LOGS;
 
-/// The window around a given time, in milliseconds.
+/// The time window from which log lines are selected, in milliseconds relative to the event of interest.
 const WINDOW: std::ops::RangeInclusive<i64> = -3000..=2000;
 /// Substrings that mark an error line in the log formats of the supported chains.
 const ERROR_MARKERS: [&str; 7] = ["E[", "panic", "ERR", "error", "CRIT", "FAILURE", "fatal"];
 /// Maximum number of bytes read from the end of a log to find its last lines.
 const TAIL_BYTES: u64 = 64 * 1024;
-/// Maximum number of bytes read from the end of a log to find the lines in a window.
+/// Maximum number of bytes read from the end of a log to find the lines within [`WINDOW`].
 const WINDOW_BYTES: u64 = 16 * 1024 * 1024;
 /// Number of bytes at the start of a line that are searched for a timestamp.
 const TIMESTAMP_BYTES: usize = 64;
-/// Maximum line length, in characters.
+/// Maximum length of a log line in a report, in characters.
 const WIDTH: usize = 400;
 
-/// Lines of the log of one component.
+/// Selected lines from the log of one component (process) of a node.
 #[derive(Debug, Serialize)]
 pub(crate) struct Excerpt {
-    /// The file, relative to the run directory.
+    /// The path of the log file, relative to the run directory.
     pub(crate) file: String,
     /// Whether the lines were selected by timestamp. If not, they are the last lines of the file.
     pub(crate) timed: bool,
@@ -34,7 +34,7 @@ pub(crate) struct Excerpt {
     pub(crate) lines: Vec<String>,
 }
 
-/// Returns up to `max_lines` last non-blank lines per component of a node.
+/// Returns the last `max_lines` non-blank lines of each log file of a node.
 pub(crate) fn tails(run_dir: &Path, node: &str, max_lines: usize) -> Vec<Excerpt> {
     let entries = std::fs::read_dir(run_dir.join(LOGS)).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
@@ -85,8 +85,8 @@ fn clean(line: &str) -> String {
     strip_controls(line).chars().take(WIDTH).collect()
 }
 
-/// Returns lines timestamped within the window: error lines first, then those closest in time, in their original
-/// order. A line without a timestamp inherits that of the previous line.
+/// Returns up to `max_lines` lines logged within [`WINDOW`] of `wall` (Unix milliseconds), in log order. Prefers error
+/// lines, then those closest in time. A line without a timestamp inherits that of the previous line.
 fn lines_in_window(text: &str, wall: i64, max_lines: usize) -> Vec<String> {
     let mut time = None;
     let candidates = text.lines().enumerate().filter_map(|(number, line)| {

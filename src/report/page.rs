@@ -44,7 +44,7 @@ pub fn page(run_dir: &Path) -> Result<String, RunDirError> {
     Ok(html(&collector.data(run_dir, progress), &run.plan.scenario))
 }
 
-/// Embeds the data in the page. `<` is escaped, so that text from a node cannot close the script element.
+/// Returns the HTML report with `data` embedded as JSON. Escapes `<`, so that node output cannot close the script tag.
 pub(super) fn html(data: &impl Serialize, scenario: &str) -> String {
     let json = serde_json::to_string(data).expect("data have only text keys and finite numbers");
     let json = json.replace('<', "\\u003c");

@@ -10,9 +10,9 @@ use crate::ui::paint;
 
 /// Maximum number of non-passing runs listed per scenario.
 const MAX_LISTED: usize = 10;
-/// Maximum line width, except for lines with a path.
+/// Maximum line width of the summary of repeated runs, in columns. Lines with a path may be longer.
 const WIDTH: usize = 100;
-/// Maximum number of lines of seeds.
+/// Maximum number of lines that the summary uses to list the seeds of a scenario's runs.
 const MAX_SEED_LINES: usize = 10;
 
 /// Renders each scenario's pass rate, timing spread and seeds, and the directories of non-passing runs. The text is

@@ -20,19 +20,19 @@ use trialnet_model::{FORMAT, Plan};
 
 use crate::{junit, page};
 
-/// The scenario's text.
+/// The name of the file with the scenario's text in a run directory.
 pub const SCENARIO: &str = "scenario.toml";
-/// The scenario's hash.
+/// The name of the file with the SHA-256 hash of the scenario's text.
 pub const SCENARIO_HASH: &str = "scenario.sha256";
-/// The plan.
+/// The name of the file with the run's plan (the compiled scenario).
 pub const PLAN: &str = "plan.json";
-/// The records.
+/// The name of the file with the run's records, one JSON object per line.
 pub const RECORDS: &str = "records.jsonl";
-/// The report.
+/// The name of the file with the run's verdict and findings.
 pub const VERDICT: &str = "verdict.json";
-/// The JUnit report.
+/// The name of the file with the run's JUnit report.
 pub const JUNIT: &str = "junit.xml";
-/// The directory of node logs.
+/// The name of the subdirectory of a run directory that holds the nodes' logs.
 pub const LOGS: &str = "logs";
 
 /// The default parent of run directories, relative to the current directory.
@@ -53,9 +53,9 @@ pub enum RunDirError {
     /// The plan or verdict file is invalid.
     #[error("{} is invalid", .path.display())]
     BadPlan {
-        /// The file.
+        /// The path of the rejected file.
         path: PathBuf,
-        /// The cause.
+        /// The JSON parse error.
         source: serde_json::Error,
     },
     /// The records file is missing.
@@ -64,19 +64,19 @@ pub enum RunDirError {
     /// A line is not a valid record.
     #[error("line {line} of {} is not a valid record", .path.display())]
     BadRecord {
-        /// The file.
+        /// The path of the rejected file.
         path: PathBuf,
         /// The line number, from 1.
         line: usize,
-        /// The cause.
+        /// The JSON parse error.
         source: serde_json::Error,
     },
     /// A file was written by an incompatible version.
-    #[error("{} has format {found}, this version reads format {FORMAT}", .path.display())]
+    #[error("{} has format {found}, but this version of trialnet reads format {FORMAT}", .path.display())]
     Format {
-        /// The file.
+        /// The path of the rejected file.
         path: PathBuf,
-        /// Its format.
+        /// The format version that the file declares.
         found: u64,
     },
     /// An I/O error; the source names the file.
@@ -100,7 +100,7 @@ impl RunDirError {
         }
     }
 
-    /// Returns the explanation and remedy.
+    /// Returns help text that explains the error and how to fix it.
     #[must_use]
     pub fn help(&self) -> &'static str {
         trialnet_model::codes::find(self.code()).map_or("", |(_, _, text)| text)
@@ -152,7 +152,7 @@ impl RunDir {
         &self.path
     }
 
-    /// Stores an event.
+    /// Appends a record to the records file or, at the end of the run, writes the verdict and the reports.
     ///
     /// # Errors
     /// On an I/O error.
@@ -209,7 +209,7 @@ pub fn relative_path(path: &Path) -> PathBuf {
     path.strip_prefix(&current).unwrap_or(path).to_owned()
 }
 
-/// Allocates run directories for `--run-dir`.
+/// Chooses a distinct directory for each run under the path given with `--run-dir`.
 #[derive(Clone, Debug)]
 pub struct RunDirAllocator {
     base: PathBuf,
@@ -417,7 +417,9 @@ mod tests {
         let error = records(&path).unwrap_err();
         assert_eq!(error.code(), "run-dir/format");
         assert!(
-            error.to_string().ends_with("has format 9, this version reads format 2"),
+            error
+                .to_string()
+                .ends_with("has format 9, but this version of trialnet reads format 2"),
             "{error}"
         );
     }

@@ -20,23 +20,23 @@ const MAX_LINE_BYTES: usize = 16 * 1024 * 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RunProgress {
-    /// In progress.
+    /// The run is still in progress.
     Live,
-    /// Finished with a verdict.
+    /// The run has finished and written its verdict.
     Finished,
-    /// Terminated without a verdict.
+    /// The run's process exited without writing a verdict.
     Incomplete,
 }
 
 /// An open run directory, with a read position in its records.
 #[derive(Debug)]
 pub struct StoredRun {
-    /// The directory.
+    /// The path of the run directory.
     pub path: PathBuf,
     /// The run's plan.
     pub plan: Plan,
     records: BufReader<fs::File>,
-    /// The beginning of the next line, if the run has not completed it yet.
+    /// The bytes read so far of a record line that the run has not finished writing.
     line: Vec<u8>,
     lines_read: usize,
 }

@@ -23,21 +23,21 @@ use crate::logs::{self, Excerpt};
 use crate::run_dir::RECORDS;
 use crate::ui::paint;
 
-/// Maximum line width, except for lines with a path or a command.
+/// Maximum line width of the run summary, in columns. Lines with a path or a command may be longer.
 const WIDTH: usize = 100;
-/// Labels are padded to this width, after two spaces.
+/// Width of the summary's label column, in characters, excluding the two spaces of indentation.
 const LABEL: usize = 12;
-/// The width left for the text after a label.
+/// Width of the summary's text column, which follows the label column, in characters.
 const TEXT: usize = WIDTH - LABEL - 4;
-/// Maximum number of steps listed. Longer scenarios show the steps around the first one that is not ok.
+/// Maximum number of steps in the summary. Longer scenarios show the steps around the first one that did not pass.
 const MAX_STEPS: usize = 8;
-/// Maximum number of faults listed.
+/// Maximum number of faults listed in the run summary.
 const MAX_FAULTS: usize = 9;
-/// Maximum number of halts listed.
+/// Maximum number of chain halts listed in the run summary.
 const MAX_HALTS: usize = 2;
-/// Number of log lines shown.
+/// Number of lines from the end of a node's logs that the summary of a failed run shows.
 const TAIL_LINES: usize = 5;
-/// Maximum number of log files listed.
+/// Maximum number of a node's log files that the summary of a failed run lists.
 const LOG_FILES: usize = 2;
 
 /// Renders the summary of a run of the scenario `file` as colored text, without a trailing newline.
@@ -104,7 +104,7 @@ fn reproduce_command(file: &Path, report: &Report, plan: &Plan) -> String {
     format!("trialnet run {}{only}{seed}{backend}", quote(&file.to_string_lossy()))
 }
 
-/// A summary under construction.
+/// Builds the lines of a run's terminal summary.
 struct Summary<'a> {
     report: &'a Report,
     plan: &'a Plan,
@@ -245,7 +245,7 @@ impl Summary<'_> {
         }
     }
 
-    /// Adds the counts of all other findings by code, most severe first.
+    /// Adds a row that counts the findings other than the most severe one, by code and most severe first.
     fn push_other_findings(&mut self) {
         let others = self.report.findings.iter().skip(1);
         let counts = others
@@ -354,7 +354,7 @@ fn format_upgrade(UpgradeReport { id, to, nodes, .. }: &UpgradeReport) -> String
         names(|one| !one.rollback && one.failed_ms.is_some()).map(|names| format!("failed on {names}")),
         names(|one| one.rollback && one.gated_ms.is_some()).map(|names| format!("rolled back: {names}")),
         names(|one| one.rollback && one.failed_ms.is_some()).map(|names| format!("rollback failed: {names}")),
-        names(|one| one.gated_ms.or(one.failed_ms).is_none()).map(|names| format!("gate not passed: {names}")),
+        names(|one| one.gated_ms.or(one.failed_ms).is_none()).map(|names| format!("upgrade gate not passed: {names}")),
     ];
     format!("{id}: {}", parts.iter().flatten().join("; "))
 }
@@ -380,7 +380,7 @@ fn format_fault(fault: &FaultReport) -> String {
     let timeline = match (&fault.skipped, parts.iter().flatten().join(", ")) {
         (Some(reason), _) => format!("skipped: {reason}"),
         _ if fault.planned_ms.is_none() => "never injected".to_owned(),
-        (None, timeline) if timeline.is_empty() => "no effect observed".to_owned(),
+        (None, timeline) if timeline.is_empty() => "the fault had no observed effect".to_owned(),
         (None, timeline) => timeline,
     };
     let targets = format_node_names(&fault.targets);

@@ -19,11 +19,11 @@ use crate::ui::{LiveStatus, Ui, paint};
 use crate::view::{View, phase_name};
 use crate::{finding, summary};
 
-/// Interval for printing heights when there is no live status.
+/// Interval at which the nodes' heights are printed when there is no live status, as in CI.
 const HEARTBEAT_INTERVAL: Ms = Ms::secs(10);
 /// Minimum interval between redraws of the live status.
 const REDRAW: Ms = Ms(100);
-/// Maximum length of the details in a line, in characters.
+/// Maximum length of the detail text (an error or node output) in a progress line, in characters.
 const DETAIL_WIDTH: usize = 160;
 /// Maximum length of each part of a finding's message, in characters.
 const FINDING_WIDTH: usize = 2 * DETAIL_WIDTH;
@@ -33,7 +33,7 @@ pub struct Terminal {
     ui: Ui,
     /// The scenario file, for the command that reproduces the run.
     file: PathBuf,
-    /// The text before each line.
+    /// The scenario's name, printed before each line to tell concurrent runs apart; empty if not needed.
     prefix: String,
     view: View,
     live: Option<LiveStatus>,
@@ -58,7 +58,7 @@ impl Terminal {
         }
     }
 
-    /// Shows an event of the run in `run_dir`.
+    /// Prints an event of the run and updates the live status. `run_dir` is used for the final summary.
     pub fn event(&mut self, run_dir: &Path, event: &Event) {
         match event {
             Event::Record(timed) => {
@@ -165,7 +165,7 @@ fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
         Record::Tx { id, event } => format!("transaction {id} {}", describe_tx(view, id, event)?),
         Record::Interrupted { signal } => {
             let label = paint::warn("interrupted");
-            format!("{label} by {signal}: reverting faults and cleaning up; a second signal kills")
+            format!("{label} by {signal}: reverting faults and cleaning up; a second signal kills trialnet")
         }
         Record::Observer { connected, detail } if *connected => format!("observing from inside the cluster; {detail}"),
         Record::Observer { detail, .. } => {

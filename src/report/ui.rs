@@ -25,12 +25,12 @@ const REDRAW_HZ: u8 = 10;
 /// When to use color.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Color {
-    /// On a terminal, unless `NO_COLOR` is set.
+    /// Use color on a terminal, unless `NO_COLOR` is set.
     #[default]
     Auto,
-    /// Always, even in files and pipes.
+    /// Always use color, even in files and pipes.
     Always,
-    /// Never.
+    /// Never use color.
     Never,
 }
 
@@ -42,11 +42,11 @@ pub enum Color {
 pub struct Ui {
     out: Stream,
     err: Stream,
-    /// The live statuses; `None` unless stderr is a capable terminal outside CI.
+    /// The status lines that are redrawn in place for each run; `None` unless stderr is a capable terminal outside CI.
     bars: Option<MultiProgress>,
 }
 
-/// Writes a line, given without its newline.
+/// A function that writes one line to stdout or stderr and appends the newline.
 type Stream = Arc<dyn Fn(&str) + Send + Sync>;
 
 impl Ui {
@@ -99,7 +99,7 @@ impl Ui {
     }
 }
 
-/// The three lines of a live status, cleared on drop.
+/// A run's three status lines (phase, nodes, faults), which are redrawn in place and cleared on drop.
 pub(crate) struct LiveStatus {
     bars: [ProgressBar; 3],
     all: MultiProgress,

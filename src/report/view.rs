@@ -12,25 +12,25 @@ use trialnet_model::{Ms, Node, NodeName, Plan, Start};
 
 use crate::describe::{count, ellipsize, fault_kind_name, format_node_names, format_seconds, keyword, title};
 
-/// Networks up to this size are shown node by node.
+/// The live status lists each node separately if the network has at most this many nodes.
 const FEW_NODES: usize = 6;
-/// Maximum number of distinct heights shown; nodes at lower heights are grouped.
+/// Maximum number of distinct heights in the live status; nodes at lower heights are only counted.
 const MAX_HEIGHTS: usize = 3;
 
 /// The displayed state of a run.
 pub(crate) struct View {
     pub(crate) plan: Plan,
-    /// The phase; `None` before the first.
+    /// The run's current phase; `None` until the first phase begins.
     pub(crate) phase: Option<Phase>,
-    /// The last record's time.
+    /// The time of the latest record, measured from the start of the run.
     pub(crate) now: Ms,
     ready: Option<Ms>,
     nodes: IndexMap<NodeName, NodeView>,
     /// The faults that are active or whose revert is not verified, in the order of their injection.
     faults: IndexMap<String, FaultView>,
-    /// The running steps and their start times.
+    /// The start time of each running step, by step index.
     pub(crate) steps: BTreeMap<usize, Ms>,
-    /// The steps with findings, and the most severe class of each.
+    /// The most severe finding class of each step that has findings, by step index.
     pub(crate) failed: BTreeMap<usize, Class>,
     /// The IDs of the transactions that some node reports as committed.
     pub(crate) committed: BTreeSet<String>,
@@ -42,7 +42,7 @@ struct NodeView {
     height: u64,
     /// The version that the node was upgraded or rolled back to, if any.
     version: Option<String>,
-    /// When its process last started or exited. Responses to earlier requests come from the previous process.
+    /// When the node's process last started or exited, or its data was wiped. Responses to earlier requests are stale.
     changed: Ms,
 }
 
@@ -63,7 +63,7 @@ enum NodeState {
 struct FaultView {
     targets: Vec<NodeName>,
     since: Ms,
-    /// The text after the fault's age.
+    /// A status suffix such as ", reverting", shown after the time since the fault's injection.
     note: &'static str,
 }
 
@@ -142,7 +142,7 @@ impl View {
         self.faults.insert(id.to_owned(), FaultView { targets, since, note });
     }
 
-    /// Formats the current time: relative to *ready* with a `+`, or before that, relative to the start.
+    /// Formats the time since the network became ready, with a `+`; until then, the time since the run started.
     pub(crate) fn clock(&self) -> String {
         match self.ready {
             Some(ready) => format!("+{}", self.format_age(ready)),
@@ -216,7 +216,7 @@ impl View {
         let highest = highest.map(|(height, nodes)| format!("height {height}: {}", format_node_names(nodes)));
         let lower: usize = up.values().rev().skip(MAX_HEIGHTS).map(Vec::len).sum();
         let lowest = up.keys().next().filter(|_| lower > 0);
-        let lower = lowest.map(|lowest| format!("down to {lowest}: {}", count(lower, "node")));
+        let lower = lowest.map(|lowest| format!("lower heights, down to {lowest}: {}", count(lower, "node")));
         let others = (others.iter()).map(|(state, nodes)| format!("{}: {}", state.name(), format_node_names(nodes)));
         highest.chain(lower).chain(others).join("; ")
     }

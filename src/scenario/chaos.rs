@@ -17,9 +17,9 @@ use crate::fault_text::write_duration;
 use crate::faults::{delay, packet_loss, partition};
 use crate::random::SeededRng;
 
-/// The resolution of start times.
+/// The resolution of the start times and durations of generated faults.
 const TICK: Ms = Ms(10);
-/// The assumed duration of a restart.
+/// How long the schedule generator assumes that a `restart` fault keeps a node down.
 const RESTART_TIME: Ms = Ms(1_500);
 /// The assumed time for the kubelet to restart a container. Its back-off grows with each restart and would exceed this
 /// after [`MAX_KUBELET_RESTARTS`] restarts.
@@ -28,7 +28,7 @@ const MAX_KUBELET_RESTARTS: usize = 3;
 /// On average, one in this many faults targets several nodes, if the budget allows it.
 const MULTI_NODE_ODDS: u64 = 4;
 
-/// The parameters for generating a schedule.
+/// The parameters for generating a chaos schedule.
 #[derive(Clone, Debug)]
 pub(super) struct ScheduleParams {
     /// The latest start time of a fault, measured from network readiness.
@@ -41,11 +41,11 @@ pub(super) struct ScheduleParams {
     pub(super) kinds: Vec<(Kind, u64)>,
     /// The indices of the nodes that may be targeted.
     pub(super) nodes: Vec<usize>,
-    /// The minimum and maximum latency of a delay.
+    /// The minimum and maximum latency that a `delay` fault adds.
     pub(super) latency: (Ms, Ms),
     /// The minimum and maximum packet loss, in percent.
     pub(super) percent: (u64, u64),
-    /// How long a node still counts as targeted after its fault ends.
+    /// How long a node still counts against the budget after its fault ends, so that it can catch up.
     pub(super) margin: Ms,
     pub(super) budget: Budget,
 }
@@ -80,7 +80,7 @@ struct Drawn {
     duration: Ms,
     /// The latency that a delay adds.
     latency: Ms,
-    /// The percentage of packets that a loss drops.
+    /// The percentage of packets that a `packet_loss` fault drops; 0 for other kinds.
     percent: u64,
     /// Whether a one-way cut drops the targets' outbound traffic instead of their inbound traffic.
     outbound: bool,
@@ -88,13 +88,13 @@ struct Drawn {
 
 /// A fault's claim on its nodes during schedule generation.
 struct Reservation {
-    /// The reserved nodes.
+    /// The indices of the nodes that no other fault may target before `until`.
     nodes: BTreeSet<usize>,
     effects: Vec<Effect>,
     until: Ms,
 }
 
-/// Generates a schedule. A fault that does not fit the budget at its start time is skipped.
+/// Generates a chaos schedule from the plan's seed. Skips a fault that would exceed the budget at its start time.
 pub(super) fn generate_schedule(plan: &Plan, consensus: ConsensusModel, draw: &ScheduleParams) -> Vec<ScheduledFault> {
     let net = net_of(plan, consensus);
     // A separate stream, so that the steps' `pick`s do not affect the schedule.
@@ -177,7 +177,7 @@ pub(super) fn peak_effects(plan: &Plan, schedule: &[ScheduledFault], margin: Ms)
     moments
 }
 
-/// Returns the index of the first fault that may halt the chain, and the reason.
+/// Returns the index of the first scheduled fault that may halt the chain, and the reason; `None` if no fault may.
 pub(super) fn first_quorum_risk(
     plan: &Plan,
     consensus: ConsensusModel,
@@ -196,7 +196,7 @@ pub(super) fn first_quorum_risk(
     })
 }
 
-/// Returns how long a fault is active.
+/// Returns how long a scheduled fault is active: its duration, or else the assumed time for a restart.
 pub(super) fn active_time(fault: &Fault) -> Ms {
     match fault.duration {
         FaultDuration::For(time) => time,
@@ -218,7 +218,7 @@ fn is_at_restart_limit(plan: &Plan, schedule: &[ScheduledFault], node: usize) ->
     schedule.iter().filter(killed).count() >= MAX_KUBELET_RESTARTS
 }
 
-/// Whether `fault` may target `nodes` in addition to the active faults.
+/// Returns whether `fault` on `nodes` would have an effect and, together with the `active` faults, fit the budget.
 fn fits_budget(
     plan: &Plan,
     net: &NetworkModel,

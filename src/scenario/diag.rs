@@ -26,13 +26,13 @@ pub struct Problem {
     pub severity: Severity,
     /// A one-sentence description.
     pub message: String,
-    /// The byte range in the file.
+    /// The byte range of the scenario file that the problem refers to.
     pub span: Range<usize>,
-    /// The label shown at the span.
+    /// The short text shown under the highlighted source range.
     pub label: String,
     /// The suggested fix.
     pub help: Option<String>,
-    /// Related spans, each with its label.
+    /// Other byte ranges of the file that help explain the problem, each with its label.
     pub related: Vec<(Range<usize>, String)>,
 }
 
@@ -45,7 +45,7 @@ pub enum Severity {
     Warning,
 }
 
-/// Options for rendering a report.
+/// Options for rendering [`Diagnostics`] as text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RenderStyle {
     /// Whether to use color. No information is conveyed by color alone.

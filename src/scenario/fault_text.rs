@@ -10,7 +10,7 @@ use crate::fault_type::{FaultStep, FaultType};
 use crate::validate::{Checker, StepContext};
 use crate::{NetworkContext, Options, load_all_text, raw};
 
-/// The network that the examples refer to.
+/// The start of a scenario, with the network that each fault's examples are validated against.
 const EXAMPLE_NETWORK: &str = r#"
 format = 2
 name = "example"
@@ -31,7 +31,7 @@ const EXAMPLE_OPTIONS: Options<'static> = Options {
     capabilities: &UNRESTRICTED,
 };
 
-/// Returns the examples of every fault, each as the action of a step and with the primitives that it lowers to.
+/// Returns each example of every fault type, as the TOML of a step's action and the primitives that it consists of.
 ///
 /// # Panics
 /// If an example is invalid, which the unit tests rule out.
@@ -66,7 +66,7 @@ pub fn examples() -> Vec<(String, Vec<Disruption>)> {
         .collect()
 }
 
-/// Writes a fault as the action of a step. Returns `None` if the language cannot express its links.
+/// Formats a fault as the TOML of a step's action; `None` if the scenario language cannot express its links.
 #[must_use]
 pub fn write_fault(plan: &Plan, fault: &Fault) -> Option<String> {
     let kind = FaultType::find(&fault.keyword)?;

@@ -12,47 +12,47 @@ use crate::raw::{
 };
 use crate::validate::{Checker, StepContext};
 
-/// The parsed keys of one fault, without the shared ones.
+/// The parsed TOML keys that are specific to one fault type, excluding the [`SharedKeys`].
 pub(crate) trait FaultTable {
     /// Validates the fault's own keys and translates them to primitives. Returns `None` if it reported a problem, or if
     /// a required key is empty, which the parser has reported.
     fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered>;
 
-    /// Runs checks that need the resolved targets. Reporting a problem rejects the step.
+    /// Runs the checks that need the fault's resolved targets. Reporting a problem rejects the step.
     fn check(&self, _check: &mut Checker<'_>, _step: &FaultStep<'_>, _fault: &Fault) {}
 }
 
 /// The registration of a fault. Create it with [`FaultType::new`] and pass it to `inventory::submit!`.
 #[derive(Clone, Copy)]
 pub(crate) struct FaultType {
-    /// The key of the fault in a step.
+    /// The TOML key that selects this fault in a step, such as `kill`.
     pub(crate) keyword: &'static str,
-    /// The keys of [`SharedKeys`] that it accepts. They are parsed, documented and applied for it.
+    /// The [`SharedKeys`] that this fault accepts. Common code parses, documents and applies them.
     pub(crate) shared_keys: &'static [&'static str],
-    /// The contents of valid tables for the nodes `validator-0` to `validator-3`: one for each way in which the fault
-    /// is injected. `trialnet faults` lists them, and the unit tests run them.
+    /// Example TOML keys for this fault on the nodes `validator-0` to `validator-3`, one example for each way to inject
+    /// it. `trialnet faults` lists them, and the unit tests run them.
     pub(crate) examples: &'static [&'static str],
-    /// Where `trialnet inject` accepts it.
+    /// The kinds of session in which `trialnet inject` accepts this fault.
     pub(crate) sessions: Sessions,
-    /// Whether `[[chaos.schedule]]` accepts it.
+    /// Whether `[[chaos.schedule]]` accepts this fault.
     pub(crate) in_schedules: bool,
-    /// Whether it ends within its step. It can then run in the background, but cannot be healed.
+    /// Whether the fault ends within its step. Such a fault can run in the background, but cannot be healed.
     pub(crate) transient: bool,
-    /// The key for its duration.
+    /// The TOML key that sets the fault's duration, such as `for` or `down`.
     pub(crate) duration_key: &'static str,
     /// The key under which `shrink` writes the sets of a [`LinkSet::Between`](trialnet_model::LinkSet::Between).
     pub(crate) sets_key: &'static str,
-    /// Set by [`FaultType::new`].
+    /// The documentation, parser and schema of the fault's TOML table. [`FaultType::new`] sets it.
     pub(crate) syntax: Syntax,
 }
 
 inventory::collect!(FaultType);
 
-/// The sessions that accept a fault.
+/// The sessions (networks started by `trialnet up`) in which `trialnet inject` accepts a fault.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sessions {
     All,
-    /// On other backends, the fault would expire when the command exits.
+    /// Only sessions on the local backend. On other backends, the fault would expire when `trialnet inject` exits.
     LocalOnly,
     None,
 }
@@ -147,9 +147,9 @@ tables! {
 
 keywords! {
     OnRestart {
-        /// Applies the fault to the replacement.
+        /// Injects the fault again into the target's new pod or container.
         "reapply" => Self::Reapply,
-        /// Ends the fault for that target.
+        /// Ends the fault for the target whose pod or container was replaced.
         "drop" => Self::Drop,
     }
 }
@@ -158,7 +158,7 @@ keywords! {
 pub(crate) struct FaultStep<'a> {
     pub(crate) kind: &'static FaultType,
     pub(crate) here: &'a StepContext,
-    /// The shared keys. Their `present` list covers the whole table.
+    /// The values of the keys common to all faults. Their `present` list also includes the fault's own keys.
     pub(crate) shared: &'a SharedKeys,
 }
 
@@ -168,25 +168,25 @@ impl FaultStep<'_> {
         &self.here.key
     }
 
-    /// Returns whether the table has this key, even with an invalid value.
+    /// Returns whether the fault's TOML table has this key, even with an invalid value.
     pub(crate) fn has(&self, key: &str) -> bool {
         self.shared.present.has(key)
     }
 }
 
-/// A fault, translated to primitives.
+/// A fault translated (lowered) to primitives, the basic actions that a backend applies.
 #[derive(Default)]
 pub(crate) struct Lowered {
     pub(crate) disruptions: Vec<Disruption>,
-    /// See [`Fault::description`].
+    /// The template of the fault's description in reports; see [`Fault::description`].
     pub(crate) description: String,
-    /// Default: the nodes at both ends of the listed links, or else those that `nodes` and `pick` select.
+    /// The fault's targets. `None` means both ends of the listed links, or else what `nodes` and `pick` select.
     pub(crate) targets: Option<Targets>,
-    /// Default: the value of `for`, or until the fault is healed.
+    /// How long the fault lasts. `None` means the value of `for`, or else until the fault is healed.
     pub(crate) duration: Option<FaultDuration>,
-    /// See [`Fault::component`].
+    /// The one component of each target that the fault acts on; `None` for all components.
     pub(crate) component: Option<String>,
-    /// The setting to report if the backend does not support the primitives. Default: the fault's keyword.
+    /// The setting to report if the backend does not support the primitives; `None` reports the fault's keyword.
     pub(crate) selected_by: Option<At<()>>,
 }
 
@@ -201,12 +201,12 @@ impl Lowered {
     }
 }
 
-/// The table of a fault, as parsed.
+/// The TOML table of a fault, parsed but not yet validated.
 pub(crate) struct ParsedFault {
     pub(crate) kind: &'static FaultType,
     pub(crate) table: Box<dyn FaultTable>,
     pub(crate) shared: SharedKeys,
-    /// See [`Fault::settings`].
+    /// The table's keys other than those for targets, duration and repetition; see [`Fault::settings`].
     pub(crate) settings: BTreeMap<String, Value>,
 }
 

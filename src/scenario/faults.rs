@@ -22,7 +22,7 @@ mod restart;
 pub(crate) mod stop;
 mod stress;
 
-/// What the module of a fault imports.
+/// The imports that the fault modules share.
 mod prelude {
     pub(super) use trialnet_model::codes::scenario as code;
     pub(super) use trialnet_model::*;

@@ -37,7 +37,7 @@ pub struct Options<'a> {
     pub seed: Option<u64>,
     /// The backend that will run the network.
     pub backend: BackendKind,
-    /// The capabilities of that backend.
+    /// The features that the selected backend supports.
     pub capabilities: &'a Capabilities,
 }
 
@@ -46,7 +46,7 @@ pub struct Options<'a> {
 pub struct LoadedScenario {
     /// The compiled plan.
     pub plan: Plan,
-    /// The source text of the plan, with relative paths made absolute. The file may have changed since it was read.
+    /// The scenario text that the plan was compiled from, with relative paths made absolute.
     pub text: String,
     /// The warnings of the file. All runs of a `[matrix]` have the same ones.
     pub warnings: Diagnostics,
@@ -268,9 +268,9 @@ pub struct NetworkContext<'a> {
 /// An active fault of a running network.
 #[derive(Clone, Debug)]
 pub struct ActiveFaultRef<'a> {
-    /// The fault.
+    /// The definition of the injected fault.
     pub fault: &'a Fault,
-    /// The nodes that it still targets.
+    /// The nodes on which the fault is still active.
     pub targets: Vec<NodeName>,
 }
 

@@ -43,7 +43,7 @@ pub struct PlanAnalysis {
 /// A contradiction or a risk in a plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// The step index; also 0 for problems before the first step.
+    /// The index of the step that has the problem; 0 for a problem before the first step.
     pub step: usize,
     /// The error code.
     pub code: &'static str,
@@ -104,14 +104,14 @@ struct Analyzer<'a> {
     /// quorum.
     model_known: bool,
     problems: Vec<Problem>,
-    /// Whether the current undetermined state has already been reported.
+    /// Whether a warning already says that progress cannot be predicted under the current faults, to avoid duplicates.
     undetermined_reported: bool,
-    /// A height that the chain has certainly reached.
+    /// The greatest height that the chain has certainly reached after the steps checked so far.
     known_height: u64,
 }
 
 impl Analyzer<'_> {
-    /// Returns the outlook while the effect of a step applies; `None` if the step has no effect on the quorum.
+    /// Predicts liveness while step `index` is in effect; `None` if the step cannot affect the quorum.
     fn outlook_under(&self, index: usize) -> Option<Outlook> {
         match &self.plan.steps[index].action {
             Action::Fault(Fault {
@@ -214,7 +214,7 @@ impl Analyzer<'_> {
         self.report(step.index, code::ALREADY_DOWN, message, help);
     }
 
-    /// Warns of a step that may cost the quorum when combined with the chaos schedule.
+    /// Warns if a step's faults and those of the chaos schedule together may leave the chain without a quorum.
     fn check_chaos_overlap(&mut self, index: usize) {
         let Some(outlook) = self.outlook_under(index) else {
             return;
@@ -253,11 +253,11 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Checks that no earlier step takes the chain past the height at which the nodes stop.
+    /// Checks that no earlier step takes the chain past `height`, at which the upgrade `id` stops the nodes.
     fn check_stop_height(&mut self, step: &Step, id: &str, height: u64) {
         if self.known_height > height {
             let message = format!(
-                "the nodes of `{id}` stop at height {height}, but earlier steps require at least height {}",
+                "upgrade `{id}` stops its nodes at height {height}, but earlier steps require at least height {}",
                 self.known_height
             );
             let help = format!(
@@ -269,7 +269,7 @@ impl Analyzer<'_> {
         self.known_height = self.known_height.max(height);
     }
 
-    /// Checks that the chain can make progress after each upgrade batch, which the gates require.
+    /// Checks that the chain can make progress after each upgrade batch, as the batch's health check (gate) requires.
     fn check_upgrade_gates(&mut self, step: &Step, upgrade: &Upgrade) {
         if !self.model_known {
             return;
@@ -282,7 +282,7 @@ impl Analyzer<'_> {
             return;
         };
         let message = format!(
-            "`{}` {may} pass its gates, which require the height to increase by {}: {}",
+            "`{}` {may} pass its upgrade gates, which require the height to increase by {}: {}",
             upgrade.id,
             upgrade.gate.blocks,
             self.explain_with_causes(&outlook)
@@ -346,7 +346,7 @@ impl Analyzer<'_> {
         self.report(step.index, code::MAX_UNAVAILABLE, message, help);
     }
 
-    /// Explains an outlook. If it depends on which faults are active, explains both cases.
+    /// Explains a liveness prediction. If it depends on which faults are active, explains both cases.
     fn explain(&self, outlook: &Outlook) -> String {
         if outlook.liveness != Undetermined || outlook.is_inherently_undetermined() {
             return outlook.explanation().to_owned();
@@ -395,7 +395,8 @@ impl Analyzer<'_> {
     }
 }
 
-/// Returns the error code and the verb for a step that needs progress, unless the chain must make progress.
+/// Returns the error code and the message wording ("cannot", "may or may not") for a step that needs new blocks; `None`
+/// if the chain is certain to make progress.
 const fn doubt_about_progress(outlook: &Outlook) -> Option<(&'static str, &'static str)> {
     match outlook.liveness {
         MustProgress => None,

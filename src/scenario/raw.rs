@@ -45,7 +45,7 @@ tables! {
         seed: u64,
         /// Version definitions by name. Only needed for versions that the chain adapter does not know.
         versions: Named<Version>,
-        /// Timeouts.
+        /// Timeouts for starting the network, running the steps and letting nodes catch up.
         timeouts: Timeouts,
         /// Invariants that are checked throughout the run. Each has a safe default.
         invariants: Invariants,
@@ -58,7 +58,7 @@ tables! {
         chaos: Chaos,
         /// Backend-specific settings. Other backends ignore them.
         backend: Backend,
-        /// Observer settings.
+        /// Settings for the observer, which polls the nodes.
         observe: Observe,
         /// Runs the scenario once for each combination of values. Takes lists for `seed` and for dotted keys of
         /// `network`, for example version = ["0.38.17", "0.38.26"] and "groups.validator.count" = [4, 7].
@@ -99,14 +99,14 @@ tables! {
         link_faults: LinkFaults,
     }
 
-    /// Observer settings.
+    /// Settings for the observer, which polls the nodes.
     Observe "`observe`" {
         /// Where the observer runs: "host" (default) in the trialnet process, or "cluster" in a pod next to the
         /// nodes.
         from: ObserveFrom,
     }
 
-    /// Timeouts.
+    /// Timeouts for starting the network, running the steps and letting nodes catch up.
     Timeouts "`timeouts`" {
         /// Timeout from starting the first process until every node responds and the first block exists. Default:
         /// 2m.
@@ -133,13 +133,13 @@ tables! {
         verdict: Verdict = required,
         /// Code of a finding that must be reported.
         code: String,
-        /// The node that the finding must refer to.
+        /// The node that the expected finding must refer to.
         node: String,
-        /// Text that the finding's observed value must contain.
+        /// Text that the expected finding's observed value must contain.
         message_contains: String,
-        /// Allows no other findings, and requires every step without a finding to succeed.
+        /// Allows no findings besides the expected one, and requires every step without a finding to succeed.
         only: bool,
-        /// Implies `only`, but also allows findings with these codes on the same node.
+        /// Codes of further findings that are allowed on the same node as the expected finding. Implies `only`.
         allowed_codes: Vec<At<String>>,
     }
 }
@@ -164,18 +164,19 @@ keywords! {
     }
 
     LinkFaults {
-        /// By TCP proxies inside the pods. Needs no privileges, but the nodes must dial only the peer addresses that
-        /// trialnet gives them.
+        /// TCP proxies inside the pods inject link faults. Needs no privileges, but the nodes must dial only the peer
+        /// addresses that trialnet gives them.
         "proxies" => Self::Proxies,
-        /// By the privileged node agent, in all packets between two pods. Works with peer discovery, UDP and QUIC.
+        /// The privileged node agent applies link faults to all packets between two pods. Works with peer discovery,
+        /// UDP and QUIC.
         "packets" => Self::Packets,
     }
 
     ObserveFrom {
-        /// In the trialnet process.
+        /// The observer runs in the trialnet process.
         "host" => Self::Host,
-        /// In a pod in the run's namespace. It queries the nodes directly, so it keeps working during an API server
-        /// outage.
+        /// The observer runs in a pod in the run's namespace. It queries the nodes directly, so it keeps working during
+        /// an API server outage.
         "cluster" => Self::Cluster,
     }
 
@@ -198,7 +199,7 @@ keywords! {
         "max-lag" => Self::MaxLag,
         /// No node exits or restarts unless a step caused it.
         "restarts" => Self::Restarts,
-        /// Every height is compared on at least two nodes.
+        /// The block at every height is compared between at least two nodes.
         "coverage" => Self::Coverage,
     }
 
@@ -213,7 +214,7 @@ keywords! {
         "infrastructure" => Self::Infrastructure,
         /// The run was interrupted.
         "interrupted" => Self::Interrupted,
-        /// Evidence is missing, for an unknown reason.
+        /// The run produced too little evidence for a verdict, and the cause is unknown.
         "inconclusive" => Self::Inconclusive,
         /// All checks were evaluated and passed.
         "passed" => Self::Passed,

@@ -21,19 +21,19 @@ pub(super) type Nodes = BTreeSet<usize>;
 pub(super) struct Timeline {
     /// Nodes that have been started.
     pub(super) started: Nodes,
-    /// Lower bound on the elapsed time.
+    /// Lower bound on the time since the network became ready.
     pub(super) elapsed: Ms,
     /// All faults planned so far.
     pub(super) faults: Vec<TrackedFault>,
 }
 
-/// A fault on the timeline.
+/// A fault from an earlier step, with the state that validation tracks for it.
 #[derive(Clone, Debug)]
 pub(super) struct TrackedFault {
     pub(super) fault: Fault,
     /// The fault's targets, minus those that a `start` step has brought back.
     pub(super) targets: Nodes,
-    /// Nodes that this fault excludes from steps that omit `nodes`.
+    /// Nodes that this fault makes unhealthy. Later steps that omit `nodes` do not select them.
     pub(super) impaired: Nodes,
     /// [`Timeline::elapsed`] when the injection was verified.
     pub(super) since: Ms,
@@ -41,7 +41,7 @@ pub(super) struct TrackedFault {
     pub(super) repeat_span: Ms,
     /// Whether the fault has definitely ended.
     pub(super) ended: bool,
-    /// Ms within which Kubernetes restarts the targets. `None` if it does not restart them.
+    /// Time within which Kubernetes restarts the targets; `None` if it does not restart them.
     pub(super) restart_timeout: Option<Ms>,
 }
 
@@ -89,7 +89,7 @@ impl Timeline {
         &self.started - &impaired.copied().collect()
     }
 
-    /// Returns the started nodes that are not waiting for another `start`.
+    /// Returns the started nodes, except those that a `kill` or `stop` may still be keeping down.
     pub(super) fn running_nodes(&self) -> Nodes {
         let dead = self.active_faults().filter(|tracked| tracked.is_ended_by_start());
         &self.started - &dead.flat_map(|tracked| &tracked.targets).copied().collect()
@@ -265,7 +265,7 @@ impl Checker<'_> {
         self.reject(code::PICK, &selector.at, message, "targets the current leader", help)
     }
 
-    /// Resolves a fault's `nodes` and `pick` to its targets. With `not_paused`, they must also not be paused.
+    /// Resolves a fault's `nodes` and `pick` to its targets. With `not_paused`, paused targets are rejected too.
     pub(super) fn resolve_targets(&mut self, step: &FaultStep<'_>, not_paused: bool) -> Option<Targets> {
         let (nodes, pick) = (step.shared.nodes.as_ref(), step.shared.pick.as_ref());
         let healthy = self.timeline.healthy_nodes();
@@ -322,7 +322,8 @@ impl Checker<'_> {
                     names.len(),
                     list(&names, 12)
                 );
-                let help = "only selected nodes that are started and cannot have an active fault are candidates";
+                let help =
+                    "`pick` chooses only among selected nodes that are started and certainly have no active fault";
                 return self.reject(code::PICK, &keyword.at, message, "too many", help);
             }
             _ => {
@@ -423,7 +424,7 @@ impl Checker<'_> {
         self.plan.node_names(nodes)
     }
 
-    /// Lists the first few of these nodes, for a message.
+    /// Formats the names of up to six of `nodes` for an error message.
     pub(super) fn list(&self, nodes: &Nodes) -> String {
         list(&self.names(nodes), 6)
     }

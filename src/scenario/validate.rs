@@ -103,16 +103,16 @@ pub(super) struct Checker<'a> {
     quorum_inputs_valid: bool,
     /// The plan under construction. Complete only if there are no problems.
     pub(super) plan: Plan,
-    /// The chain, or `None` if it is unknown.
+    /// The adapter for the scenario's chain; `None` if `chain` is missing or invalid.
     pub(super) chain: Option<&'static dyn Chain>,
     /// Whether the node list is complete, so that an unknown node name is an error.
     pub(super) nodes_known: bool,
     pub(super) timeline: Timeline,
     /// Nodes that a step used before they were started.
     pub(super) used_before_start: Nodes,
-    /// The steps that can be referred to.
+    /// The steps that have an ID by which other steps can refer to them.
     ids: Vec<NamedStep>,
-    /// The step that is being checked.
+    /// The index of the step that is being checked.
     current: usize,
     /// Span of each step in the plan.
     spans: Vec<Span>,
@@ -129,12 +129,12 @@ pub(super) struct Checker<'a> {
     configs: Vec<(Option<String>, At<raw::Config>)>,
 }
 
-/// The step that is being checked.
+/// The ID, action and modifiers of the step that is being checked.
 #[derive(Clone, Debug)]
 pub(super) struct StepContext {
     /// The step's ID, or `step-N`.
     pub(super) id: String,
-    /// The action's key.
+    /// The TOML key of the step's action, such as `kill` or `expect`.
     pub(super) action: &'static str,
     /// Span of the action's key.
     pub(super) key: Span,
@@ -298,7 +298,7 @@ impl<'a> Checker<'a> {
         });
     }
 
-    /// Reports an error.
+    /// Records an error at the span `at` of the scenario file.
     pub(crate) fn report(
         &mut self,
         code: &'static str,
@@ -382,7 +382,7 @@ impl<'a> Checker<'a> {
         Err(self.problems)
     }
 
-    /// Returns whether an earlier rejected step may have been one of these actions.
+    /// Returns whether an earlier invalid step may have been one of `actions`, so that follow-on errors can be omitted.
     pub(super) fn may_have_rejected(&self, actions: &[&str]) -> bool {
         let fits = |action: &&str| action.is_empty() || actions.contains(action);
         self.rejected_actions.iter().any(fits)

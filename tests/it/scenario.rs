@@ -572,7 +572,7 @@ fn a_background_upgrade_plan_must_cover_a_quorum() {
     let diagnostics = load("plan", &text("'validator-0', 'validator-1'"), Some(seed()))
         .unwrap_err()
         .to_string();
-    assert!(diagnostics.contains("pass its gates"), "{diagnostics}");
+    assert!(diagnostics.contains("pass its upgrade gates"), "{diagnostics}");
 }
 
 fn load_steps(steps: &str) -> Result<LoadedScenario, Diagnostics> {

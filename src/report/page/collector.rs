@@ -18,26 +18,27 @@ use crate::run_dir::RunDirError;
 use crate::stored_run::{RunProgress, StoredRun};
 use crate::view::phase_name;
 
-/// Maximum number of points across all curves; more could not be distinguished.
+/// Maximum number of points across the height curves of all nodes; a chart cannot show more detail.
 const MAX_POINTS: usize = 60_000;
 /// Maximum number of block intervals in the page; more are downsampled.
 const MAX_BLOCKS: usize = 20_000;
-/// Maximum number of curve segments across all nodes; also applies to RPC failures and to process events. Bounds the
-/// page size when nodes flap.
+/// Maximum number of height curve segments across all nodes, and likewise of RPC failures and of process events. Bounds
+/// the page size when nodes flap.
 const MAX_SEGMENTS: usize = 20_000;
-/// Interval between checks of how long the quorum height is known to be unchanged, in milliseconds.
+/// Interval in milliseconds at which the collector asks the judge until when the quorum height is confirmed unchanged.
 const STALL_CHECK_INTERVAL: i64 = 500;
 /// Maximum number of findings with log excerpts.
 const MAX_EXCERPTS: usize = 20;
-/// Excerpt sizes: lines per log for a finding about one node; lines per log and number of nodes for a network-wide
-/// finding.
+/// Lines per log file in the excerpt for a finding about one node. The next two constants apply to network-wide
+/// findings.
 const NODE_LOG_LINES: usize = 14;
 const NETWORK_LOG_LINES: usize = 5;
 const NETWORK_LOG_NODES: usize = 4;
-/// The finding that the judge reports for every run until its last record.
+/// The code of the finding that the judge reports for every run until it has seen the run's last record.
 const INCOMPLETE_CODE: &str = "run/incomplete";
 
-/// The input of `page.js`. Times are in milliseconds from *ready*, or from the start if the network never became ready.
+/// The data that the HTML report's script draws. Times are in milliseconds from network readiness, or from the start of
+/// the run if the network never became ready.
 #[derive(Debug, Serialize)]
 pub(crate) struct PageData {
     trialnet: String,
@@ -45,20 +46,20 @@ pub(crate) struct PageData {
     scenario: String,
     description: Option<String>,
     backend: BackendKind,
-    /// A string, because JavaScript would round the number.
+    /// The run's seed, as a string because JavaScript would round the number.
     seed: String,
-    /// The Unix time of time 0, in milliseconds.
+    /// The Unix time in milliseconds from which the other times are measured.
     wall: i64,
     progress: RunProgress,
-    /// The current or last phase.
+    /// The name of the run's current or last phase; `None` before the first phase.
     phase: Option<String>,
     ready: bool,
     start: i64,
     end: i64,
-    /// The start times of settling and (next field) teardown.
+    /// When the recovery check after the last step (the settling phase) started; `None` if it has not.
     settling: Option<i64>,
     teardown: Option<i64>,
-    /// The poll interval.
+    /// The interval at which trialnet polls each node, in milliseconds.
     poll: u64,
     report: Report,
     /// Descriptions of the faults that have started, by ID.
@@ -78,12 +79,12 @@ pub(crate) struct PageData {
     blocks: Vec<i64>,
     /// The longest observed stall between *ready* and teardown, as (start, duration).
     longest_stall: Option<(i64, i64)>,
-    /// The downsampling factor of `blocks`.
+    /// `blocks` contains only every n-th increase of the quorum height; this is n.
     block_stride: usize,
     /// Each validator set, as (start time, voting powers).
     validators: Vec<(i64, BTreeMap<String, u64>)>,
     load: Vec<LoadPoint>,
-    /// Delays of trialnet itself, as flattened (time, delay) pairs.
+    /// How late trialnet's own polls of the nodes were, as flattened (time, delay in milliseconds) pairs.
     poll_delays: Vec<i64>,
 }
 
@@ -104,7 +105,7 @@ pub(crate) struct Collector {
     tracks: BTreeMap<NodeName, Track>,
 }
 
-/// The data about the whole network.
+/// The HTML report's network-wide data. Times are in milliseconds from the start of the run.
 #[derive(Default)]
 pub(crate) struct Timeline {
     /// The version of trialnet, the run ID and the Unix time of the start.
@@ -116,12 +117,12 @@ pub(crate) struct Timeline {
     pub(crate) teardown: Option<i64>,
     /// Each new quorum height, with its time.
     quorum: Vec<(i64, u64)>,
-    /// The time up to which the quorum height is known, and (next field) when that was last checked.
+    /// The time up to which the quorum height is known.
     observed_until: i64,
     last_check: i64,
     /// The intervals in which the quorum height was unknown, in ascending order.
     unobserved: Vec<(i64, i64)>,
-    /// The voting powers over time, and (next field) the height for which the last ones were reported.
+    /// Each validator set, as (start time, voting power by node name).
     validators: Vec<(i64, BTreeMap<String, u64>)>,
     validators_height: Option<u64>,
     load: Vec<LoadPoint>,
@@ -145,7 +146,8 @@ impl Timeline {
         })
     }
 
-    /// Marks the quorum height as known at `until`, and records any gap before that.
+    /// Marks the quorum height as known at time `until`. Records the time since the last mark as unobserved if it
+    /// exceeds [`GAP`].
     fn mark_observed(&mut self, until: i64) {
         if self.teardown.is_some() {
             return;
@@ -297,7 +299,8 @@ impl Collector {
         stalls.max_by_key(|(_, time)| *time).filter(|(_, time)| *time > 0)
     }
 
-    /// Returns the downsampling bucket width in milliseconds. It is a power of two, so that drawn points rarely change.
+    /// Returns the width in milliseconds of the time buckets for downsampling the height curves. It is a power of two,
+    /// so that drawn points rarely change.
     pub(super) fn bucket_width(&self) -> i64 {
         let buckets = (MAX_POINTS / self.tracks.len().max(1)).clamp(100, 2000);
         let width = self.timeline.now / i64::try_from(buckets).unwrap_or(1);
@@ -309,7 +312,7 @@ impl Collector {
         (MAX_SEGMENTS / self.tracks.len().max(1)).clamp(50, 2000)
     }
 
-    /// Returns log excerpts around `wall` from `node` or, if it is `None`, from the validators that lag the most.
+    /// Returns log lines around `wall` (Unix milliseconds) from `node` or, for `None`, from the slowest validators.
     fn logs(&self, run_dir: &Path, node: Option<&str>, wall: i64) -> Vec<Excerpt> {
         if let Some(node) = node {
             return logs::around(run_dir, node, wall, NODE_LOG_LINES);
@@ -322,7 +325,7 @@ impl Collector {
             .collect()
     }
 
-    /// Returns the judge's report, adjusted for display.
+    /// Returns the judge's report with the steps' display titles. For a live run, omits the `run/incomplete` finding.
     fn report(&self, progress: RunProgress) -> Report {
         let mut report = self.judge.report();
         if progress == RunProgress::Live {

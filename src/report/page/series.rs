@@ -5,11 +5,11 @@ use trialnet_model::Ms;
 
 /// JavaScript's `Number.MAX_SAFE_INTEGER`.
 const MAX_SAFE_INTEGER: u64 = (1 << 53) - 1;
-/// Upper bound for times; the sum of two is still a valid JavaScript date.
+/// Upper bound for times in milliseconds, chosen so that the sum of two times is still a valid JavaScript date.
 pub(super) const MAX_TIME: i64 = 1 << 51;
 /// Maximum number of validator sets, and of version and power changes per node. The latest are kept.
 const MAX_HISTORY: usize = 200;
-/// Three heartbeat intervals. A longer time without a response counts as unobserved.
+/// The longest time without a response, in milliseconds, for which a node still counts as observed (three heartbeats).
 pub(super) const GAP: i64 = 3000;
 
 /// Converts a time to a signed number of at most [`MAX_TIME`].
@@ -30,7 +30,7 @@ pub(super) fn push_change<T: Clone + PartialEq>(history: &mut Vec<(i64, T)>, at:
     }
 }
 
-/// Returns a history with its times relative to `zero`.
+/// Returns a copy of the (time, value) pairs with `zero` subtracted from each time.
 pub(super) fn shifted<T: Clone>(history: &[(i64, T)], zero: i64) -> Vec<(i64, T)> {
     history.iter().map(|(at, value)| (at - zero, value.clone())).collect()
 }

@@ -9,7 +9,7 @@ use trialnet_model::{Node, NodeName, Role, crash};
 use super::series::{GAP, downsample, flatten_curve, merge_to_limit, ms, push_change, shifted};
 use crate::describe::describe_exit;
 
-/// A node in the input of `page.js`.
+/// The data about one node that the HTML report's script draws.
 #[derive(Debug, Serialize)]
 pub(super) struct NodeData {
     name: NodeName,
@@ -41,7 +41,7 @@ type ProcessEvent = (i64, String, u32);
 #[derive(Debug, Default)]
 pub(super) struct Track {
     segments: Vec<Segment>,
-    /// When the last sample was requested.
+    /// When the node's last successful poll was sent, in milliseconds from the start of the run.
     last_sample: Option<i64>,
     /// Latency histogram: the number of responses for each duration in milliseconds.
     latencies: BTreeMap<u32, u64>,
@@ -50,11 +50,11 @@ pub(super) struct Track {
     versions: Vec<(i64, String)>,
     failures: Vec<FailureSpan>,
     events: Vec<ProcessEvent>,
-    /// The number of starts of each component.
+    /// The number of process starts of each of the node's components, by component name.
     starts: BTreeMap<String, u64>,
 }
 
-/// A gap-free segment of a curve.
+/// A part of a node's height curve during which the node was observed without interruption.
 #[derive(Debug, Default)]
 pub(super) struct Segment {
     points: Vec<(i64, u64)>,
@@ -63,7 +63,7 @@ pub(super) struct Segment {
 }
 
 impl Track {
-    /// Adds a response. `width` is the width of a downsampling bucket, and `max_len` the limit on segments.
+    /// Adds a successful poll. `width` is the downsampling bucket width in milliseconds; `max_len` limits the segments.
     pub(super) fn add_sample(&mut self, sample: &Sample, width: i64, max_len: usize) {
         let at = ms(sample.sent);
         let mut is_new_segment = self.last_sample.is_none_or(|last| at - last > GAP);

@@ -71,8 +71,8 @@ impl Read for Rate {
     }
 }
 
-/// The range that probes can verify. Below it, the initial burst dominates the measurement. Above it, a small host
-/// cannot send enough datagrams.
+/// The lowest rate limit that a probe can verify, in bits per second; below it, the initial burst dominates the
+/// measurement. Above `MAX_RATE`, a small host cannot send enough datagrams.
 const MIN_RATE: u64 = 100_000;
 
 const MAX_RATE: u64 = 100_000_000;

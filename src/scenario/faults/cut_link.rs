@@ -51,7 +51,7 @@ fn require_disjoint(check: &mut Checker<'_>, first: &At<Selectors>, second: &At<
     None
 }
 
-/// Resolves one list. For an empty list, `Checker::select` would advise omitting the key, which is required here.
+/// Resolves one list of `between`. Rejects an empty list itself, as `Checker::select` would advise omitting the key.
 fn select_set(check: &mut Checker<'_>, set: &At<Selectors>) -> Option<Nodes> {
     if set.is_empty() {
         let message = "an empty list in `between` selects no nodes";

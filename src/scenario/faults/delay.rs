@@ -78,7 +78,7 @@ const MAX_LATENCY: Ms = Ms::secs(60);
 /// A pair of region indices, lower first. Equal indices denote the links within one region.
 type RegionPair = (usize, usize);
 
-/// Returns a uniform delay of these links.
+/// Returns a fault that adds the same latency and jitter to each of `links`.
 pub(crate) fn lower(links: LinkSet, latency: Ms, jitter: Ms) -> Lowered {
     Lowered::new(
         Disruption::Link(links, Impairment::Delay { latency, jitter }),
@@ -103,7 +103,7 @@ impl Delay {
         check.duration_or(&self.jitter, Ms(0)..=latency, Ms(0))
     }
 
-    /// Lowers the links between regions to one delay for each distinct latency.
+    /// Translates the latencies between regions to primitives: one delay for each distinct latency.
     fn between_regions(
         &self,
         check: &mut Checker<'_>,

@@ -44,7 +44,8 @@ impl FaultTable for DiskFill {
         });
         let (message, label, help) = if check.plan.network.persistence != Persistence::Memory {
             (
-                "`disk_fill` requires a size-limited volume; this one may share the cluster node's disk".to_owned(),
+                "`disk_fill` requires a size-limited volume; the targets' volumes may share the cluster node's disk"
+                    .to_owned(),
                 "volume is not size-limited",
                 "use `persistence = \"memory\"`, which gives each node a memory-backed volume of the size `storage` in \
                  `[backend.kubernetes]`",

@@ -71,7 +71,7 @@ impl FaultTable for Kill {
 }
 
 impl Kill {
-    /// Reports the keys that do not apply to the method.
+    /// Reports the keys of a `kill` that conflict with its `method` or with each other.
     fn check_conflicts(&self, check: &mut Checker<'_>, step: &FaultStep<'_>, method: Method) {
         let mut forbid =
             |key: Option<&Span>, message: &str, help: &str| key.and_then(|key| reject::<()>(check, key, message, help));
@@ -152,7 +152,7 @@ fn is_whole_node(check: &mut Checker<'_>, name: &At<String>) -> Option<bool> {
 /// Validates a deletion's grace period: whole seconds, at least one.
 fn grace_period(check: &mut Checker<'_>, grace: &At<Ms>) -> Option<Ms> {
     if grace.value == Ms(0) {
-        let help = "use `method = \"force-delete\"` if that is intended; it can run two instances of a validator";
+        let help = "to force the deletion, use `method = \"force-delete\"`; it can run two instances of a validator";
         return reject(check, &grace.at, "a grace period of zero is a force deletion", help);
     }
     if !grace.value.0.is_multiple_of(1000) {
@@ -166,7 +166,7 @@ fn reject<T>(check: &mut Checker<'_>, at: &Span, message: &str, help: &str) -> O
     check.reject(code::KILL, at, message, "invalid for this `kill`", help)
 }
 
-/// The method that a `kill` uses.
+/// How a `kill` fault terminates a node: by killing its process or by removing its pod.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Method {
     Process,

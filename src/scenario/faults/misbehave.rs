@@ -6,10 +6,10 @@ use super::prelude::*;
 use crate::diag::did_you_mean;
 
 tables! {
-    /// Makes devnodes misbehave.
+    /// Makes nodes of the built-in `devnode` chain behave incorrectly, as `behavior` specifies.
     Misbehave "`misbehave`" {
-        /// The behavior: a keyword, for some followed by `=VALUE` or `:PEER+PEER`, and optionally `@HEIGHT` to
-        /// start at a height. `trialnet explain` lists them.
+        /// The misbehavior's keyword, such as "silent". Some keywords take `=VALUE` or `:PEER+PEER`. Append `@HEIGHT`
+        /// to start at a height. `trialnet explain` lists the keywords.
         behavior: String = required,
     }
 }

@@ -32,7 +32,7 @@ impl FaultTable for PacketLoss {
     }
 }
 
-/// Returns a loss of `percent` percent of the packets on these links.
+/// Returns a fault that drops `percent` percent of the packets on `links`.
 pub(crate) fn lower(links: LinkSet, percent: f64) -> Lowered {
     let description = format!("drop {percent} % of packets on {{links}} each way");
     Lowered::new(Disruption::Link(links, Impairment::Loss { percent }), description)

@@ -52,7 +52,7 @@ impl FaultTable for Partition {
     }
 }
 
-/// Returns a cut of these links.
+/// Returns a fault that cuts `links`: in both directions or, with `one_way`, from the first side to the second.
 pub(crate) fn lower(links: LinkSet, one_way: bool) -> Lowered {
     if one_way {
         let description = "partition {links}, one-way from the first side to the second";
@@ -62,7 +62,7 @@ pub(crate) fn lower(links: LinkSet, one_way: bool) -> Lowered {
     }
 }
 
-/// Resolves the sides, which must be disjoint and cover every node.
+/// Resolves the sides of a partition to nodes. The sides must be disjoint and cover every node.
 fn resolve_sides(
     check: &mut Checker<'_>,
     given: &At<Vec<At<Selectors>>>,

@@ -9,7 +9,8 @@ use trialnet_model::{
 use super::SHORT_STEP;
 use super::timeline::{FOREVER, millis};
 
-/// Returns the minimum and maximum time from the start to each point.
+/// Returns the minimum and maximum milliseconds from network readiness to each point of the step sequence: point 0,
+/// then the start and the end of each step.
 pub(super) fn points(plan: &Plan) -> Vec<(i64, i64)> {
     let mut now = (0, 0);
     let mut points = vec![now];
@@ -28,7 +29,7 @@ pub(super) fn points(plan: &Plan) -> Vec<(i64, i64)> {
     points
 }
 
-/// Returns the minimum and maximum time that a step waits for its `when`.
+/// Returns the minimum and maximum time that a step waits for its `when` condition, in milliseconds.
 pub(super) fn delay(step: &Step) -> (i64, i64) {
     match &step.when {
         None => (0, 0),
@@ -37,7 +38,7 @@ pub(super) fn delay(step: &Step) -> (i64, i64) {
     }
 }
 
-/// Returns the minimum and maximum duration of a step.
+/// Returns the minimum and maximum duration of a step, in milliseconds.
 fn duration(plan: &Plan, step: &Step) -> (i64, i64) {
     let exactly = |duration: Ms| (millis(duration), millis(duration));
     let starts_nodes =

@@ -104,7 +104,7 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Returns whether the block time is known. It is approximate, so checks allow for twice the block rate.
+    /// Returns whether the block time can be trusted: the consensus model is known and the pods are not attached.
     fn has_known_block_time(&self) -> bool {
         self.model_known && self.plan.network.attach.is_none()
     }
@@ -131,7 +131,7 @@ impl Analyzer<'_> {
         true
     }
 
-    /// Warns of a height bound that no run can exceed. Returns whether it did.
+    /// Warns of an `at_most` height that the chain cannot exceed before the run times out. Returns whether it warned.
     fn report_vacuous_bound(&mut self, step: &Step, expect: &Expect) -> bool {
         let (block, run) = (self.plan.network.block_time, self.plan.timeouts.run);
         let Condition::Height(Bounds {
@@ -179,7 +179,7 @@ impl Analyzer<'_> {
                 Window::Never,
             ) if least <= known => (
                 format!("this expectation always fails: the chain has reached at least height {known} by this step"),
-                "use a greater height as the one that must never be reached",
+                "raise `at_least` to a height that the chain has not reached yet",
             ),
             _ => return false,
         };
@@ -258,7 +258,7 @@ impl Analyzer<'_> {
                 list_names(&ids)
             ),
             format!(
-                "add {} before this step, or expect recovery from that fault instead",
+                "add {} before this step, or expect recovery from the fault that is still active",
                 format_heal(&ids)
             ),
         );
@@ -319,8 +319,8 @@ impl Analyzer<'_> {
         self.check_progress_time(step, required, &intervals, whole, (at_best, at_worst.max(0)));
     }
 
-    /// Reports too little progress. `span` is the length of the expectation; the pair is the time for which the chain
-    /// makes progress in it, in the best and the worst case. All are in milliseconds.
+    /// Reports a step for which the chain may not make progress long enough. `span` is the length of the step's time
+    /// window; `at_best` and `at_worst` are how long the chain makes progress in it. All are in milliseconds.
     fn check_progress_time(
         &mut self,
         step: &Step,
@@ -336,7 +336,7 @@ impl Analyzer<'_> {
         let Some(halted) = last(MustHalt).or_else(|| outlooks().next()) else {
             return;
         };
-        let needs = format!("it needs {min_time} of progress, but within {within} the chain");
+        let needs = format!("the step needs {min_time} of progress, but within {within} the chain");
         if !is_enough(at_best) {
             let reason = match at_best {
                 0 => "the chain is halted until the timeout".to_owned(),

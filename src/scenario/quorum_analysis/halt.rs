@@ -9,7 +9,7 @@ use super::timeline::{self, Activity, Outlook, Viewpoint};
 use super::{Analyzer, ms};
 
 impl Analyzer<'_> {
-    /// Checks a step that changes the active faults, the running nodes or the voting powers.
+    /// Reports an undeclared or unpredictable halt after a step that changes faults, running nodes or voting powers.
     pub(super) fn check_state_change(&mut self, index: usize) {
         if !self.model_known {
             return;
@@ -40,7 +40,7 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Returns whether a later `expect.halt` declares the halt before it can end.
+    /// Returns whether an `expect.halt` follows step `index` before the halt that this step causes has certainly ended.
     fn is_halt_declared(&self, index: usize) -> bool {
         for later in index + 1..self.plan.steps.len() {
             if self.timeline.before(later).liveness == MustProgress {

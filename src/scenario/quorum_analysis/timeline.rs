@@ -27,7 +27,7 @@ pub(super) fn millis(duration: Ms) -> i64 {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Viewpoint {
     point: usize,
-    /// Only steps with a lower index have an effect.
+    /// The index of the first step whose effects are ignored; only earlier steps count.
     horizon: usize,
     /// The background step being checked, if any. The analysis must not assume that this step succeeds.
     checked_step: Option<usize>,
@@ -52,7 +52,7 @@ impl Viewpoint {
         }
     }
 
-    /// The start of a step's `when` wait, with the same horizon as the running step.
+    /// The start of a step's `when` wait. It sees the effects of the same steps as [`Self::during`].
     pub(super) const fn waiting(step: &Step) -> Self {
         Self {
             point: 2 * step.index,
@@ -88,7 +88,7 @@ pub(super) enum Activity {
     Certainly,
 }
 
-/// The quorum analysis of one point in time.
+/// The prediction of whether the chain makes progress at one point in time, with its best and worst case.
 #[derive(Clone, Debug)]
 pub(super) struct Outlook {
     pub(super) liveness: ExpectedLiveness,
@@ -96,9 +96,9 @@ pub(super) struct Outlook {
     pub(super) best_case: QuorumAnalysis,
     /// The result with the possibly active effects added.
     pub(super) worst_case: QuorumAnalysis,
-    /// Indices of the segments that are certainly active.
+    /// Indices into `Timeline::segments` of the effects that are certainly active.
     pub(super) certain: Vec<usize>,
-    /// Indices of the segments that are possibly active.
+    /// Indices into `Timeline::segments` of the effects that may or may not be active.
     pub(super) possible: Vec<usize>,
 }
 
@@ -117,26 +117,26 @@ impl Outlook {
     }
 }
 
-/// An effect that is active for a time span: a fault, a fault on a subset of its targets, or a node that has not
+/// A time span in which something affects the quorum: a fault on all or some of its targets, or a node that has not
 /// started.
 struct Segment {
-    /// The fault's step; `None` for a node that waits for a `start` step.
+    /// The index of the step that injects the fault; `None` for a node that waits for a `start` step.
     step: Option<usize>,
     effects: Vec<Effect>,
     /// Whether the effects are certain while the segment is active.
     certain: bool,
-    /// The points between which the segment begins; `None` if it is active from the start.
+    /// The earliest and latest point of the step sequence at which the segment begins; `None` if active from the start.
     begins: Option<(usize, usize)>,
-    /// The events that can end the segment; the first one does.
+    /// The events that can end the segment. It ends at whichever occurs first.
     ends: Vec<EndEvent>,
 }
 
-/// An event that ends a segment.
+/// An event that ends a [`Segment`], such as a fault's expiry or a `heal` step.
 struct EndEvent {
     /// The step that ends the segment; the fault's own step if the fault expires.
     step: usize,
     cause: EndCause,
-    /// A point and an offset from it in milliseconds; `None` if no earliest time is known.
+    /// The event's earliest time, as a point of the step sequence and an offset in milliseconds; `None` if unknown.
     earliest: Option<(usize, i64)>,
     latest: (usize, i64),
 }
@@ -145,7 +145,7 @@ struct EndEvent {
 enum EndCause {
     /// The fault expires.
     Time,
-    /// A `heal` or `start` step.
+    /// Another step, such as `heal` or `start`, ends the fault.
     Step,
     /// The `expect.recovery` at this step index passes, which implies that the fault has ended.
     Recovery(usize),
@@ -153,38 +153,38 @@ enum EndCause {
 
 pub(super) struct Timeline<'a> {
     plan: &'a Plan,
-    /// The network model after each number of voting power changes, starting with zero.
+    /// The network model at each stage: element `n` applies after the first `n` voting power changes.
     nets: Vec<NetworkModel>,
     /// The step index of each voting power change.
     changes: Vec<usize>,
     segments: Vec<Segment>,
-    /// The minimum and maximum time from the start to each point, in milliseconds.
+    /// The minimum and maximum milliseconds from network readiness to each point (start or end of a step).
     point_times: Vec<(i64, i64)>,
     /// The sets of effects that the chaos schedule may have active at any time, excluding the empty set.
     chaos_effects: Vec<Vec<Effect>>,
     cache: RefCell<HashMap<CacheKey, QuorumAnalysis>>,
 }
 
-/// An index into `nets`, one into `chaos_effects`, and the active segments.
+/// The key of a cached quorum calculation: indices into the `nets`, `chaos_effects` and `segments` of a [`Timeline`].
 type CacheKey = (usize, Option<usize>, Vec<usize>);
 
 impl<'a> Timeline<'a> {
-    /// Evaluates the time `offset` milliseconds after the viewpoint.
+    /// Predicts whether the chain makes progress `offset` milliseconds after the viewpoint.
     pub(super) fn outlook(&self, view: Viewpoint, offset: i64) -> Outlook {
         self.evaluate_at(view, offset, &self.activities(view, offset, None))
     }
 
-    /// Evaluates the start of a step.
+    /// Predicts whether the chain makes progress at the start of a step.
     pub(super) fn before(&self, step: usize) -> Outlook {
         self.outlook(Viewpoint::before(step), 0)
     }
 
-    /// Evaluates the end of a step.
+    /// Predicts whether the chain makes progress at the end of a step.
     pub(super) fn after(&self, step: usize) -> Outlook {
         self.outlook(Viewpoint::after(step), 0)
     }
 
-    /// Returns the activity of each segment. `forced` overrides it for the segments of one step.
+    /// Returns whether each segment is active `offset` ms after `view`. `forced` overrides one step's segments.
     fn activities(&self, view: Viewpoint, offset: i64, forced: Option<(usize, Activity)>) -> Vec<Activity> {
         let activity = |segment: &Segment| match forced {
             Some((step, activity)) if segment.step == Some(step) => activity,
@@ -193,12 +193,12 @@ impl<'a> Timeline<'a> {
         self.segments.iter().map(activity).collect()
     }
 
-    /// Evaluates the viewpoint with the fault of step `fault` forced to be active.
+    /// Predicts liveness at the viewpoint, assuming that the fault of step `fault` is active.
     pub(super) fn outlook_with(&self, view: Viewpoint, fault: usize) -> Outlook {
         self.evaluate_at(view, 0, &self.activities(view, 0, Some((fault, Activity::Certainly))))
     }
 
-    /// Evaluates a step that changes voting powers, after `done` of its changes have taken effect.
+    /// Predicts liveness during a step that changes voting powers, after `done` of its changes have taken effect.
     pub(super) fn outlook_after_changes(&self, step: usize, done: usize) -> Outlook {
         let view = Viewpoint::before(step);
         let activities = self.activities(view, 0, None);
@@ -206,7 +206,7 @@ impl<'a> Timeline<'a> {
         self.evaluate_versions(version..=version, &activities)
     }
 
-    /// Evaluates the worst case at the viewpoint with one additional effect.
+    /// Calculates the quorum at the viewpoint with all possibly active faults plus `effect`.
     pub(super) fn evaluate_with(&self, view: Viewpoint, effect: Effect) -> QuorumAnalysis {
         let outlook = self.outlook(view, 0);
         let segments = outlook.certain.iter().chain(&outlook.possible);
@@ -216,8 +216,8 @@ impl<'a> Timeline<'a> {
         evaluate(&self.nets[version], &effects)
     }
 
-    /// Evaluates the time at which the nodes of an upgrade by proposal are running again, even for a background step.
-    /// Nodes that the proposal stops but the step does not upgrade stay down.
+    /// Predicts liveness once the nodes of a governance upgrade are running again, even for a background step. Nodes
+    /// that the proposal stops but the step does not upgrade stay down.
     pub(super) fn outlook_after_proposal(&self, step: usize) -> Outlook {
         let view = Viewpoint::after(step);
         let mut activities = self.activities(view, 0, None);
@@ -239,7 +239,7 @@ impl<'a> Timeline<'a> {
         (alone.liveness == ExpectedLiveness::MustProgress).then(|| outlook.worst_case.explanation.clone())
     }
 
-    /// Splits a time span into intervals with a constant outlook.
+    /// Splits `from..to` (milliseconds after `view`) into intervals in which the liveness prediction is constant.
     pub(super) fn intervals(&self, view: Viewpoint, from: i64, to: i64) -> Vec<(i64, i64, Outlook)> {
         let boundaries = self.boundaries(view, from, to);
         boundaries
@@ -248,7 +248,7 @@ impl<'a> Timeline<'a> {
             .collect()
     }
 
-    /// Splits a time span into intervals with a constant outlook, treating the fault of step `fault` as inactive.
+    /// Like [`Self::intervals`], but treats the fault of step `fault` as inactive.
     pub(super) fn intervals_without(
         &self,
         view: Viewpoint,
@@ -267,7 +267,7 @@ impl<'a> Timeline<'a> {
         boundaries.windows(2).map(outlook).collect()
     }
 
-    /// Returns the offsets in a span at which the outlook may change, including both ends.
+    /// Returns the milliseconds after `view` at which the liveness prediction may change, including `from` and `to`.
     fn boundaries(&self, view: Viewpoint, from: i64, to: i64) -> Vec<i64> {
         let mut boundaries = BTreeSet::from([from]);
         for segment in self
@@ -308,7 +308,7 @@ impl<'a> Timeline<'a> {
         all.find(|(_, known)| *known == id).map(|(step, _)| step)
     }
 
-    /// Returns whether any segment of a step's fault is active.
+    /// Returns whether a step's fault is active on any of its targets, `offset` milliseconds after `view`.
     pub(super) fn fault_activity(&self, step: usize, view: Viewpoint, offset: i64) -> Activity {
         let segments = self.segments.iter().filter(|segment| segment.step == Some(step));
         segments
@@ -317,7 +317,7 @@ impl<'a> Timeline<'a> {
             .unwrap_or(Activity::Inactive)
     }
 
-    /// Returns the earliest and latest end of the last segment of a step's fault.
+    /// Returns the earliest and latest end of a step's fault on its last target, in milliseconds from `view`.
     pub(super) fn fault_end(&self, step: usize, view: Viewpoint) -> (i64, i64) {
         let ends = self
             .segments
@@ -328,7 +328,7 @@ impl<'a> Timeline<'a> {
             .unwrap_or((-FOREVER, -FOREVER))
     }
 
-    /// Returns the minimum and maximum time from one point to another.
+    /// Returns the minimum and maximum time from one viewpoint to another, in milliseconds.
     pub(super) fn time_between(&self, from: Viewpoint, to: Viewpoint) -> (i64, i64) {
         self.time_to_point(from, to.point)
     }
@@ -393,7 +393,7 @@ impl<'a> Timeline<'a> {
         self.evaluate_versions(versions, activities)
     }
 
-    /// Evaluates the best and worst case over a range of network versions (indices into `nets`).
+    /// Predicts liveness over all validator sets that may be in effect. `versions` are their indices into `nets`.
     fn evaluate_versions(&self, versions: RangeInclusive<usize>, activities: &[Activity]) -> Outlook {
         let counts = |segment: usize, activity: Activity| {
             !self.segments[segment].effects.is_empty() && activities[segment] == activity

@@ -49,7 +49,7 @@ tables! {
         at_least: u64,
         /// Maximum height.
         at_most: u64,
-        /// Nodes to check.
+        /// Nodes whose heights are checked. Default: the quorum height is checked instead.
         nodes: Selectors,
         ..window: WindowKeys,
     }
@@ -57,9 +57,9 @@ tables! {
     /// Expects the quorum height to grow by a number of blocks from the start of the step. If the step starts during a
     /// fault, only blocks committed while that fault is active count.
     Progress "`progress`" {
-        /// Number of blocks, at least 1.
+        /// Number of new blocks that the chain must commit, at least 1.
         blocks: u64 = required,
-        /// Timeout.
+        /// Time within which the expectation must be met.
         within: Ms = required,
     }
 
@@ -73,13 +73,13 @@ tables! {
 
     /// Expects all targets of a fault (for a partition, all nodes) to catch up.
     Recovery "`recovery`" {
-        /// ID of the fault.
+        /// ID of the fault whose targets must recover.
         of: String = required,
-        /// Timeout.
+        /// Time within which the expectation must be met.
         within: Ms = required,
     }
 
-    /// Checks that a number is within bounds.
+    /// Checks that each node's lag, peer count or restart count is within bounds.
     ExpectNumber "this expectation" {
         /// Minimum value.
         at_least: u64,
@@ -92,7 +92,7 @@ tables! {
 
     /// Checks the version that nodes report.
     ExpectVersion "`version`" {
-        /// The exact version string.
+        /// The exact version string that the nodes must report.
         is: String = required,
         /// Nodes to check. Default: all started nodes without an active fault.
         nodes: Selectors,
@@ -101,9 +101,9 @@ tables! {
 
     /// Checks the validator set that nodes report.
     Validators "`validators`" {
-        /// Number of validators.
+        /// Expected number of validators.
         count: u64,
-        /// Voting power by node name.
+        /// Expected voting power by node name.
         powers: Named<u64>,
         /// Nodes to query. Default: all started nodes without an active fault.
         nodes: Selectors,
@@ -126,7 +126,7 @@ tables! {
     ExpectTx "`tx`" {
         /// ID of the `tx` step.
         of: String = required,
-        /// Timeout.
+        /// Time within which the expectation must be met.
         within: Ms = required,
     }
 

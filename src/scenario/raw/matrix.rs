@@ -16,17 +16,17 @@ use trialnet_model::codes::scenario as code;
 use super::{Definitions, Input, Read, to_json};
 use crate::diag::{Problem, did_you_mean};
 
-/// Maximum number of runs per file.
+/// Maximum number of runs that a `[matrix]` may expand to.
 const MAX_RUNS: usize = 256;
 
-/// One run of a file.
+/// One run of a scenario file: one combination of the `[matrix]` values, or the whole file if it has no matrix.
 #[derive(Clone, Debug)]
 pub(crate) struct Case<'i> {
     /// Suffix for the scenario's name, for example `0-38-17-validator-4`. Empty without a matrix.
     pub(crate) suffix: String,
     /// The matrix values of this run, by dotted key.
     pub(crate) values: IndexMap<String, serde_json::Value>,
-    /// The document with these values inserted and the matrix removed.
+    /// The scenario's TOML document, with this run's matrix values inserted and `[matrix]` removed.
     pub(crate) root: DeTable<'i>,
 }
 
@@ -141,7 +141,7 @@ fn check(root: &DeTable<'_>, key: &Range<usize>, axes: &[Axis<'_>], out: &mut Ve
         }
         let json_values: Vec<serde_json::Value> = values.iter().map(|value| to_json(value.get_ref())).collect();
         if let Some(duplicate) = (1..json_values.len()).find(|at| json_values[..*at].contains(&json_values[*at])) {
-            let help = "to run the same case several times, use `trialnet run --repeat N`";
+            let help = "to run the same combination several times, use `trialnet run --repeat N`";
             out.push(problem(
                 &values[duplicate].span(),
                 format!("duplicate matrix value {}", json_values[duplicate]),

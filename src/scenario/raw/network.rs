@@ -54,8 +54,8 @@ tables! {
         /// Listening ports by name. Default: { rpc = 8545 }. Peers dial the `p2p` port; without it, the nodes are
         /// not connected to each other.
         ports: Named<u64>,
-        /// Template for one peer, using `{address}` (or `{ip}` and `{port}`), `{name}`, `{index}` and `{enode}`.
-        /// Default: "{address}".
+        /// Template for each entry of `{peers}`, using `{address}` (or `{ip}` and `{port}`), `{name}`, `{index}` and
+        /// `{enode}`. Default: "{address}".
         peer: String,
         /// Separator between the peers in `{peers}`. Default: ",".
         separator: String,
@@ -179,7 +179,7 @@ tables! {
         memory_limit: String,
     }
 
-    /// Definition of a version.
+    /// The binary or image that a named version of the node software runs.
     Version "a version" {
         /// Name of a binary on PATH, or a path to one. Backends that run containers build an image from it unless
         /// `image` is set.
@@ -190,7 +190,7 @@ tables! {
         program: String,
         /// Numeric ID of the user that runs the binary in the container. Default: 1000.
         user: u64,
-        /// The version string that these nodes report over RPC.
+        /// The version string that nodes of this version report over RPC.
         reported_version: String,
     }
 }
@@ -217,11 +217,11 @@ keywords! {
     }
 
     HeightFormat {
-        /// 16
+        /// A JSON number, such as 16.
         "number" => Self::Number,
-        /// "16"
+        /// A decimal string, such as "16".
         "decimal" => Self::Decimal,
-        /// "0x10"
+        /// A hexadecimal string, such as "0x10".
         "hex" => Self::Hex,
     }
 
@@ -257,9 +257,9 @@ keywords! {
     }
 
     Keys {
-        /// Derived from the seed by trialnet.
+        /// Trialnet derives the validator keys from the run's seed.
         "seed" => Self::Seed,
-        /// Generated once by the chain's binary, where the node runs. The keys survive every kill and never leave the
+        /// The chain's binary generates the keys once, where the node runs. They survive every kill and never leave the
         /// node.
         "in-place" => Self::InPlace,
     }

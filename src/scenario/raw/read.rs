@@ -21,7 +21,7 @@ pub(crate) struct At<T> {
 }
 
 impl<T> At<T> {
-    /// Returns another value with the same spans.
+    /// Returns `value` with the source spans of `self`.
     pub(crate) fn with<U>(&self, value: U) -> At<U> {
         let (key, at) = (self.key.clone(), self.at.clone());
         At { key, at, value }
@@ -75,7 +75,7 @@ pub(crate) trait Read: Sized {
 /// A TOML value to parse, with its key and spans.
 #[derive(Clone, Debug)]
 pub(crate) struct Input<'a, 'i> {
-    /// The key, for messages.
+    /// The name of the value's TOML key, for error messages.
     pub(crate) name: &'a str,
     /// Span of the key.
     pub(crate) key: Span,
@@ -163,7 +163,7 @@ pub(crate) fn parse_document<'i>(source: &'i str, out: &mut Vec<Problem>) -> Opt
     Some(root.into_inner())
 }
 
-/// Reads a whole document.
+/// Parses the root table of a TOML document as a `T`. Adds any problems to `out`.
 pub(crate) fn read<T: Read>(root: DeTable<'_>, out: &mut Vec<Problem>) -> Option<T> {
     let from = Input {
         name: "the scenario",
@@ -200,7 +200,7 @@ fn report_syntax_errors(source: &str, errors: &[toml::de::Error], out: &mut Vec<
     }
 }
 
-/// The keys and values of format 1, each with its name in format 2.
+/// The keys and values that scenario format 2 renamed, as (old name, new name).
 const RENAMED: &[(&str, &str)] = &[
     ("about", "description"),
     ("limits", "timeouts"),
@@ -279,8 +279,8 @@ const MISPLACED_KEYS: &[(&str, &str, &str)] = &[(
 
 /// Keys reserved for a future version, with their planned effect.
 const RESERVED_KEYS: &[(&str, &str)] = &[
-    ("clock", "it will shift a node's clock"),
-    ("disk", "it will fill or slow a node's disk"),
+    ("clock", "the key is reserved for shifting a node's clock"),
+    ("disk", "the key is reserved for filling or slowing a node's disk"),
 ];
 
 pub(crate) fn missing_key(from: &Input<'_, '_>, title: &str, key: &str, known: &[&str]) -> Problem {

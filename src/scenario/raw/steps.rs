@@ -13,7 +13,7 @@ tables! {
         id: String,
         /// Human-readable name.
         name: String,
-        /// Delays the step.
+        /// A condition that must be met before the step starts.
         when: When,
         /// Continues with the next step even if this one fails. For `expect` and `upgrade`.
         r#continue: bool,
@@ -65,7 +65,7 @@ tables! {
         after: Ms,
         /// ID of a background `upgrade` to wait on. Requires `nodes_done`.
         progress_of: String,
-        /// Number of upgraded nodes that must have passed the gate. Requires `progress_of`.
+        /// Number of nodes that must have been upgraded and passed the upgrade's `gate`. Requires `progress_of`.
         nodes_done: u64,
     }
 
@@ -74,7 +74,7 @@ tables! {
     /// until the last fault ends. A fault that would exceed the budget when it is due is skipped, and the reason is
     /// recorded.
     Chaos "`chaos`" {
-        /// Length of the period in which faults start.
+        /// How long after the network is ready new faults may start.
         duration: Ms,
         /// Mean interval between the starts of consecutive faults, at least 50ms.
         every: Ms,
@@ -82,7 +82,7 @@ tables! {
         r#for: Vec<At<Ms>>,
         /// Fault kinds with their weights, for example { kill = 2, pause = 1 }. Default: equal weights.
         kinds: Kinds,
-        /// Candidate targets. Default: all nodes that start with the network.
+        /// Nodes that generated faults may target. Default: all nodes that start with the network.
         nodes: Selectors,
         /// How many nodes may have a fault at the same time: "f" (default) for as many as consensus tolerates, or a
         /// count such as "1". A count is capped at f unless `allow_halt = true`.
@@ -201,7 +201,7 @@ tables! {
     Gate "`gate`" {
         /// Number of blocks by which the quorum height must grow, at least 1. Default: 2.
         blocks: u64,
-        /// Timeout, measured from when the upgraded nodes respond. Default: `timeouts.start`.
+        /// Timeout for passing the gate, measured from when the upgraded nodes respond. Default: `timeouts.start`.
         within: Ms,
     }
 
@@ -224,7 +224,7 @@ tables! {
         /// Unjails these validators, which must be back online, and restores their voting power. Can only be
         /// combined with `within`.
         unjail: Selectors,
-        /// Timeout for all changes together. Default: `timeouts.start`.
+        /// Timeout for all validator changes of this step together. Default: `timeouts.start`.
         within: Ms,
     }
 
@@ -268,7 +268,7 @@ tables! {
     Load "`load`" {
         /// Transactions per second: greater than 0, at most 10000.
         rate: f64 = required,
-        /// Duration.
+        /// How long to send transactions.
         r#for: Ms = required,
         /// Transaction size in bytes, from 32 to 65536. Default: 64.
         size: u64,
@@ -318,20 +318,20 @@ tables! {
     Join "`join`" {
         /// ID of the background step.
         id: String = required,
-        /// Timeout.
+        /// Maximum time to wait for the background step.
         within: Ms = required,
     }
 }
 
 keywords! {
     Strategy {
-        /// One node at a time.
+        /// Upgrades one node at a time.
         "rolling" => Self::Rolling,
-        /// `batch` nodes at a time.
+        /// Upgrades `batch` nodes at a time.
         "batch" => Self::Batch,
-        /// One node first, then `batch` nodes at a time.
+        /// Upgrades one node first, then `batch` nodes at a time.
         "canary" => Self::Canary,
-        /// All nodes at the same time.
+        /// Upgrades all nodes at the same time.
         "all-at-once" => Self::AllAtOnce,
         /// All nodes exit after the block at `height`, using the chain's halt-height setting, and restart upgraded.
         "at-height" => Self::AtHeight,

@@ -8,7 +8,7 @@ use crate::diag::{Problem, Span};
 /// The schemas of all tables, by name.
 pub(crate) type Definitions = Map<String, Value>;
 
-/// One key of a table.
+/// The definition of one key of a scenario table: its name, documentation and JSON schema.
 pub(crate) struct Field {
     pub(crate) key: &'static str,
     pub(crate) doc: &'static str,
@@ -18,9 +18,9 @@ pub(crate) struct Field {
 
 /// The name and the documentation of a table.
 pub(crate) trait Table {
-    /// The name in the schema and the reference.
+    /// The table's name in the JSON schema and the reference documentation.
     const NAME: &str;
-    /// The name in diagnostics.
+    /// How error messages refer to the table.
     const TITLE: &str;
     const DOC: &str;
 }
@@ -57,7 +57,7 @@ impl PresentKeys {
     }
 }
 
-/// Returns the keys of a group.
+/// Returns the names of the TOML keys that `T` defines.
 pub(crate) fn keys_of<T: Fields>() -> Vec<&'static str> {
     T::fields().iter().map(|field| field.key).collect()
 }

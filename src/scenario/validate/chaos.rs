@@ -11,7 +11,7 @@ use crate::raw::{At, OptionalKey as _};
 use crate::select::Timeline;
 use crate::{chaos, raw};
 
-/// Default ranges for fault duration, latency and packet loss.
+/// Default minimum and maximum duration of a generated fault.
 const DEFAULT_DURATION: (Ms, Ms) = (Ms(500), Ms(3_000));
 const DEFAULT_LATENCY: (Ms, Ms) = (Ms(20), Ms(200));
 const DEFAULT_PERCENT: (u64, u64) = (5, 20);
@@ -85,7 +85,7 @@ impl Checker<'_> {
         })
     }
 
-    /// Validates the parameters and generates a schedule. Returns it with the node budget and the margin.
+    /// Generates a chaos schedule from `[chaos]`. Also returns the limit on concurrent targets, if any, and `margin`.
     fn generated_schedule(
         &mut self,
         raw: &At<raw::Chaos>,
@@ -265,7 +265,7 @@ impl Checker<'_> {
         Some(most)
     }
 
-    /// Validates an explicit schedule.
+    /// Validates `chaos.schedule`. Returns its faults, the limit on concurrent targets, if any, and a margin of zero.
     fn explicit_schedule(
         &mut self,
         raw: &At<raw::Chaos>,
@@ -333,7 +333,7 @@ impl Checker<'_> {
         Some(ScheduledFault { at: at?, fault })
     }
 
-    /// Checks that a scheduled fault has statically known targets, ends on its own, and can be shrunk.
+    /// Checks that a scheduled fault has statically known targets, ends on its own, and works with `trialnet shrink`.
     fn require_schedule_support(&mut self, key: &Span, parsed: &ParsedFault, fault: &Fault) -> Option<()> {
         let ends = match fault.duration {
             FaultDuration::For(_) | FaultDuration::Immediate => true,
@@ -342,7 +342,7 @@ impl Checker<'_> {
             FaultDuration::UntilHealed => false,
         };
         if parsed.shared.present.has("regions") {
-            let help = "move this delay to a step; scheduled delays are added on top of it";
+            let help = "move this delay to a step; the schedule's delays then add to its latency";
             self.reject_chaos(key, "`regions` is not supported in a schedule", help)
         } else if matches!(fault.targets, Targets::Leader { .. }) {
             let message = "a scheduled fault cannot target the leader: its targets must be known before the run";

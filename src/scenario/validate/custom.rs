@@ -14,7 +14,7 @@ use super::Checker;
 use crate::diag::{Span, did_you_mean};
 use crate::raw::{self, At, BuiltinDialect, Config, Json, Named, OptionalKey as _};
 
-/// Default RPC port.
+/// The RPC port of a custom chain whose `ports` does not set one.
 const DEFAULT_RPC_PORT: u16 = 8545;
 
 impl Checker<'_> {
@@ -422,7 +422,7 @@ impl Checker<'_> {
         } else {
             return Some(());
         };
-        let help = "remove this, or send transactions with an external tool during the run";
+        let help = "remove this key, or send transactions with an external tool during the run";
         self.reject_on_chain(at, message, help)
     }
 }

@@ -48,7 +48,7 @@ impl Checker<'_> {
         Some(Action::Expect(expect))
     }
 
-    /// Validates a condition. Its field is empty if it failed to parse.
+    /// Validates the condition that `keyword` names in an `expect`. Returns `None` if it is invalid or failed to parse.
     fn condition(&mut self, here: &StepContext, keyword: &str, expect: &raw::Expect) -> Option<Expect> {
         let queried = [
             ("peers", RpcData::Peers),
@@ -119,7 +119,7 @@ impl Checker<'_> {
         None
     }
 
-    /// Completes an expectation on nodes. Checks the other keys even if the condition is invalid (`None`).
+    /// Builds an expectation from a condition, `nodes` and a time window. Validates both even if `condition` is `None`.
     fn on_nodes(
         &mut self,
         here: &StepContext,
@@ -143,7 +143,7 @@ impl Checker<'_> {
         })
     }
 
-    /// Completes an expectation that has only a timeout. Checks it even if the condition is invalid (`None`).
+    /// Builds an expectation from a condition and a `within` timeout. Validates `within` even if `condition` is `None`.
     fn within(&mut self, condition: Option<Condition>, within: &Option<At<Ms>>) -> Option<Expect> {
         let window = Window::Within(self.check_timeout(within)?);
         Some(Expect {

@@ -133,8 +133,8 @@ impl Checker<'_> {
         self.reject(code, &pick.at, message, "not known until run time", help)
     }
 
-    /// Passes the links that `nodes` and `pick`, or `between`, select to `lower`. Checks those keys even if `lower` is
-    /// `None` because the fault's own keys are invalid.
+    /// Selects a link fault's links from `nodes` and `pick`, or from `between`, and builds the fault with `lower`.
+    /// Validates the selection even if `lower` is `None` because the fault's own keys are invalid.
     pub(crate) fn impair_links(
         &mut self,
         step: &FaultStep<'_>,
@@ -228,7 +228,7 @@ impl Checker<'_> {
         self.report(code::ON_RESTART, &setting.at, message, &label, help);
     }
 
-    /// Checks a fault on cluster nodes.
+    /// Checks that a fault on cluster nodes is compatible with `keys`, `persistence` and the other active faults.
     fn check_kube_nodes(&mut self, step: &FaultStep<'_>, fault: &Fault) {
         if self.plan.network.keys == Keys::InPlace {
             let message =

@@ -25,7 +25,7 @@ impl Checker<'_> {
         }
         let jailing = self.chain?.capabilities().jailing;
         if !jailing.is_some_and(|jailing| jailing.has_fast_jailing(&self.plan.network)) {
-            let message = "this chain does not jail validators soon enough to wait for it";
+            let message = "this chain does not jail offline validators soon enough for a step to wait for the jailing";
             let help = "on a Cosmos SDK chain, shorten the signing window: set \
                  `\"genesis.app_state.slashing.params.signed_blocks_window\" = \"10\"` under [network.config]";
             let label = "jailing is not available";

@@ -138,7 +138,7 @@ impl Checker<'_> {
         self.reject(code::POWER, at, message, "weighted voting is not supported", help)
     }
 
-    /// Reports a change that has no effect or would halt the chain.
+    /// Reports a voting power change that has no effect or would halt the chain.
     fn check_power_change(&mut self, request: &RequestedChange, name: &str) -> Option<()> {
         self.require_not_jailed(request.node, &request.at)?;
         let before = self.powers[request.node];

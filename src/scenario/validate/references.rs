@@ -10,14 +10,14 @@ use crate::diag::{Problem, Span, did_you_mean};
 use crate::fault_type::FaultType;
 use crate::raw::{self, At, OptionalKey as _};
 
-/// A step that can be referred to.
+/// A step with an ID by which other steps can refer to it.
 #[derive(Clone, Debug)]
 pub(super) struct NamedStep {
     pub(super) id: String,
     /// Span of the ID, or of the action if the step has no explicit ID.
     pub(super) at: Span,
     pub(super) index: usize,
-    /// The action's key.
+    /// The TOML key of the step's action, such as `kill` or `expect`.
     pub(super) action: String,
     pub(super) background: bool,
     /// Whether the step is a `never` expectation, which lasts until the end of the run.
@@ -36,7 +36,7 @@ pub(crate) enum RefKind {
     Background,
     /// An upgrade in the background.
     BackgroundUpgrade,
-    /// Any upgrade.
+    /// An `upgrade` step, in the foreground or the background.
     AnyUpgrade,
     Snapshot,
 }

@@ -9,7 +9,7 @@ use crate::fault_type::FaultStep;
 use crate::quorum_analysis::max_injection_time;
 use crate::raw::At;
 
-/// Maximum value of `times`.
+/// Maximum number of injections of a repeated fault (the `times` key).
 const MAX_TIMES: u64 = 1000;
 
 /// The number of injections after the first, and the interval between their starts. The default is no repetition.

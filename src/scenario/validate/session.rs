@@ -61,8 +61,8 @@ impl<'a> Checker<'a> {
         check
     }
 
-    /// Returns why an action needs a full run, and optionally specific help. `ran` is the set of nodes that were
-    /// already started.
+    /// Returns why an action works only in `trialnet run`, with optional help; `None` if it also works in a session.
+    /// `ran` is the set of nodes that were already started.
     fn reason_to_require_run(
         &self,
         action: &Action,
@@ -76,10 +76,10 @@ impl<'a> Checker<'a> {
         };
         match action {
             Action::Fault(fault) if in_pods && fault.impact().drops_packets => {
-                Some(("packet rules expire unless a run renews them", None))
+                Some(("packet-level faults expire unless `trialnet run` renews them", None))
             }
             Action::Fault(fault) if fault.impact().on_links && self.plan.has_packet_links() => Some((
-                "packet rules expire unless a run renews them",
+                "packet-level faults expire unless `trialnet run` renews them",
                 Some("write a scenario and `trialnet run` it, or start the network without `link_faults`"),
             )),
             Action::Fault(fault) if fault.on_restart == OnRestart::Drop => Some((

@@ -11,7 +11,7 @@ use crate::fault_type::FaultType;
 use crate::raw::{self, At, Named, OptionalKey as _};
 use crate::select::Nodes;
 
-/// All action keys.
+/// The TOML keys of all actions that a step can have, sorted.
 pub(super) static ACTIONS: LazyLock<Vec<&str>> = LazyLock::new(|| {
     let keys = raw::keys_of::<raw::Step>().into_iter();
     let mut actions: Vec<&str> = keys.filter(|key| !COMMON_KEYS.contains(key)).collect();
@@ -231,7 +231,7 @@ impl Checker<'_> {
         })
     }
 
-    /// Validates a step's action. Its field is empty if it failed to parse.
+    /// Validates a step's action. Returns `None` if it is invalid or failed to parse.
     pub(super) fn action(&mut self, here: &StepContext, step: &raw::Step) -> Option<Action> {
         if FaultType::find(here.action).is_some() {
             return self.fault(here, step.fault.0.as_ref()?);

@@ -210,7 +210,7 @@ impl Checker<'_> {
         Some(TxBody::Code(self.hex_digits(code)?))
     }
 
-    /// Validates a call. Earlier steps must deploy the contract and wait for the deployment.
+    /// Validates a contract call. Earlier steps must deploy the contract and wait for the deployment.
     fn contract_call(&mut self, call: &At<String>, input: Option<&At<String>>) -> Option<Call> {
         self.require_contracts(call)?;
         self.resolve_ref(call, RefKind::Tx)?;

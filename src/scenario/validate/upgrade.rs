@@ -12,9 +12,9 @@ use crate::diag::Problem;
 use crate::raw::{self, At, Named, OptionalKey as _, Selectors};
 use crate::select::Nodes;
 
-/// Default number of blocks that the chain must produce after each batch.
+/// Default number of blocks that the chain must produce after each upgrade batch.
 pub(super) const DEFAULT_GATE_BLOCKS: u64 = 2;
-/// Upper bound for batch sizes and gate blocks.
+/// Upper bound for an upgrade's `batch`, `max_unavailable` and `gate.blocks`.
 const MAX_COUNT: u64 = 1_000_000;
 
 impl Checker<'_> {
@@ -99,7 +99,7 @@ impl Checker<'_> {
         settings
     }
 
-    /// Advances the timeline by the pauses between batches.
+    /// Adds the pauses between an upgrade's batches to the scenario's minimum elapsed time.
     fn advance_by_pauses(&mut self, here: &StepContext, upgrade: &Upgrade) {
         let pauses = upgrade.batches.len().saturating_sub(1) as u64;
         self.advance_time(here, upgrade.pause * pauses);
@@ -159,9 +159,9 @@ impl Checker<'_> {
                     .upgrades()
                     .any(|(_, other)| other.id == last && other.keys.is_some())
                 {
-                    "a key has moved since then; use an `upgrade` to the previous version instead".to_owned()
+                    "a later step moved a validator key; use an `upgrade` to the previous version instead".to_owned()
                 } else {
-                    format!("roll that back first: `rollback = {{ of = \"{last}\" }}`")
+                    format!("roll back the later step first: `rollback = {{ of = \"{last}\" }}`")
                 };
                 let label = "not the node's most recent upgrade";
                 return self.reject(code::UPGRADE, &of.at, message, label, help);
@@ -369,8 +369,8 @@ impl Checker<'_> {
         Some(self.plan_fault(fault, Repetition::default()))
     }
 
-    /// Validates the height at which the nodes exit. It is set in their initial configuration, or by their previous
-    /// upgrade.
+    /// Validates the height at which the nodes of an "at-height" upgrade exit. The nodes receive it in their initial
+    /// configuration, or with their previous upgrade.
     fn halt_height(&mut self, here: &StepContext, height: Option<&At<u64>>, upgraded: &Nodes) -> Option<u64> {
         let chain = self.chain?;
         let Some(key) = chain.info().halt_key else {
@@ -396,7 +396,7 @@ impl Checker<'_> {
                 earlier.is_none() && own.insert(key.to_owned(), height.into()).is_some()
             };
             if already_set {
-                let help = "remove that key; this step sets it";
+                let help = "remove the halt height from `config`; this step sets it";
                 let message = format!("the configuration of `{name}` already sets `{key}`");
                 return self.reject(code::UPGRADE, &place.at, message, "conflicting halt height", help);
             }

@@ -30,7 +30,7 @@ impl Checker<'_> {
             Condition::Lag(bounds) | Condition::Restarts(bounds) if expect.window == Window::Never => {
                 (bounds.at_least.unwrap_or(0) == 0).then(|| {
                     (
-                        "this always fails: every node starts at 0, which `never` forbids here".to_owned(),
+                        "this always fails: every node's count starts at 0, which `never` forbids here".to_owned(),
                         "set `at_least` to the lowest forbidden value".to_owned(),
                     )
                 })

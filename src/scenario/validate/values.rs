@@ -29,7 +29,7 @@ impl Checker<'_> {
         found
     }
 
-    /// Checks a name that is used as part of other names. Returns whether it is valid.
+    /// Returns whether `name` is a DNS-style label of at most `longest` characters, and reports it otherwise.
     pub(crate) fn check_name(&mut self, what: &str, name: &At<String>, longest: usize) -> bool {
         let valid = name.len() <= longest
             && name.starts_with(|first: char| first.is_ascii_lowercase())
@@ -138,7 +138,7 @@ impl Checker<'_> {
             .map_or(Some(self.plan.timeouts.start), |time| self.check_timeout(time))
     }
 
-    /// Returns the problem that `subject`, which states a duration, exceeds `timeouts.run`.
+    /// Returns the error for exceeding `timeouts.run`. `subject` starts the message and says what takes how long.
     pub(super) fn run_timeout_problem(&self, at: &Span, subject: &str, help: &str) -> Problem {
         let message = format!("{subject}, but `timeouts.run` is {}", self.plan.timeouts.run);
         let problem = Problem::new(code::RUN_TIMEOUT, at, message)

@@ -425,9 +425,9 @@ fn progress_needs_time_after_a_halt() {
     then(3, 16).assert_rejected(
         2,
         code::UNDETERMINED,
-        "`expect.progress` may fail: it needs 1.5s of progress, but within 16s the chain may make progress for only \
-         1s: `a` may be active: if so, 20 of 40 voting power online (27 needed); if not, 40 of 40 voting power online \
-         (27 needed)",
+        "`expect.progress` may fail: the step needs 1.5s of progress, but within 16s the chain may make progress for \
+         only 1s: `a` may be active: if so, 20 of 40 voting power online (27 needed); if not, 40 of 40 voting power \
+         online (27 needed)",
         "add `heal = [\"a\"]` before this step, wait for the fault to end with `expect.recovery`, or allow more time",
     );
     then(4, 16).assert_codes(&[(2, code::CONTRADICTION)]);

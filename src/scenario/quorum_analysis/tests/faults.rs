@@ -596,7 +596,7 @@ fn recovery_needs_a_target_without_other_faults() {
         3,
         code::NO_ELIGIBLE_NODES,
         "recovery from `a` cannot be observed: all of its targets are still affected by `b`",
-        "add `heal = [\"b\"]` before this step, or expect recovery from that fault instead",
+        "add `heal = [\"b\"]` before this step, or expect recovery from the fault that is still active",
     );
     both(sample::PAUSE, &[1], UNTIL_HEALED).assert_accepted();
     // Nodes that are only slowed down must still recover.

@@ -87,7 +87,7 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    /// Returns the effects of a fault whose leader target is not resolved yet, and whether they are certain.
+    /// Returns a fault's effects on the quorum, and whether they are certain. Any candidate may be the leader.
     fn planned_effects(&self, step: &Step, fault: &Fault) -> (Vec<Effect>, bool) {
         let targets: Vec<usize> = self.plan.node_indices(fault.targets.nodes());
         let (effects, impact) = (effects_of(self.plan, fault, &targets), fault.impact());
@@ -344,7 +344,7 @@ fn worst_chaos_effects(plan: &Plan) -> Vec<Vec<Effect>> {
     }
 }
 
-/// Returns the end event for a step that ends faults while it runs.
+/// Returns the event by which `step` ends a fault, at some time between the step's start and its end.
 fn ended_by(step: usize) -> EndEvent {
     EndEvent {
         step,
