@@ -34,7 +34,7 @@ pub trait Deployer: Send + Sync {
     /// Reserves addresses, ports and mount paths for all nodes, before any file is rendered. Called once.
     async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError>;
 
-    /// Runs a job to completion.
+    /// Runs a chain's setup command to completion, and returns its output.
     async fn run_job(&self, job: &Job) -> Result<JobOutput, InfraError>;
 
     /// Checks that the binaries are available for the specs that [`ProcessOp::Replace`] may receive later.
@@ -158,7 +158,7 @@ pub trait Nodes: Send + Sync {
     /// Returns a TCP address on the host that reaches a port of a node, through a port-forward if the node is remote.
     fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError>;
 
-    /// Returns the path of a component's log file in the run directory. It covers all generations.
+    /// Returns the path of a component's log file in the run directory. It covers all restarts of the component.
     fn log(&self, node: &str, component: &str) -> PathBuf;
 
     /// Resolves when the node's [log files](Self::log) hold everything that it has written so far. The error is the
@@ -219,7 +219,7 @@ pub trait Links: Send + Sync {
 /// The desired state of all links.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LinkState {
-    /// The links that are cut or delayed.
+    /// The links that are cut or delayed, each with its latency.
     pub shapes: Vec<LinkShape>,
     /// The packet loss and rate limits, by direction and regardless of which node dialed.
     pub packets: Vec<PacketShape>,
@@ -304,11 +304,11 @@ pub trait ClusterFaults: Send + Sync {
 /// A disruption of cluster nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KubeNodeDisruption {
-    /// Cordon them and evict the nodes' pods. An eviction that the disruption budget blocks is retried for this long.
+    /// Cordons the cluster nodes and evicts the targets' pods, retrying blocked evictions for this long.
     Drain(Ms),
-    /// Mark them unschedulable; running pods stay.
+    /// Marks the cluster nodes unschedulable; running pods stay.
     Cordon,
-    /// Stop or pause them.
+    /// Stops or pauses the cluster nodes.
     Fail(Outage),
 }
 

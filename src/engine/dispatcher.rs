@@ -16,7 +16,7 @@ use trialnet_model::{Ms, NodeName, Plan};
 
 use self::backlog::{Backlog, Input};
 
-/// The capacity of the channels from the observer.
+/// The capacity, in messages, of the channels from the observer to the dispatcher.
 const OBSERVER_BUFFER: usize = 1024;
 
 /// A function that the dispatcher runs once it has processed all earlier records.
@@ -103,7 +103,7 @@ impl EngineHandle {
         });
     }
 
-    /// Stops waiting for the in-cluster observer.
+    /// Tells the dispatcher to stop holding back records and queries for a lagging in-cluster observer.
     pub(crate) fn release_observer(&self) {
         drop(self.messages.send(Input::ReleaseObserver));
     }
@@ -186,7 +186,7 @@ async fn receive<T>(response: oneshot::Receiver<T>) -> T {
     }
 }
 
-/// Owns the run's state.
+/// Timestamps each record of a run, and passes it to the judge and the reporters.
 pub(crate) struct Dispatcher<'a> {
     judge: Judge,
     clock: Clock,

@@ -38,10 +38,10 @@ const RESOURCE_POLL: Ms = Ms::secs(1);
 const ABORTED_READ_TIMEOUT: Ms = Ms::secs(3);
 /// The interval between lease renewals; leases expire after ten seconds.
 const RENEW_INTERVAL: Ms = Ms::secs(2);
-/// How far the judge, which processes records sequentially, may lag.
+/// The extra time to wait beyond `timeouts.settle`, because the judge may be behind in processing records.
 const JUDGE_LAG: Ms = Ms::secs(5);
 
-/// Descriptions of the resources that teardown could not remove and, if the network was left running, its inputs.
+/// The resources that teardown could not remove and, if the network was left running, its [`RenderInputs`].
 type Remains = (Vec<String>, Option<RenderInputs>);
 
 /// The driver of a run, shared by the step task and teardown.
@@ -59,7 +59,7 @@ pub(crate) struct RunDriver {
     pub(crate) keep: Keep,
     /// Whether to leave the network running once it is ready.
     pub(crate) detach: bool,
-    /// Set when the nodes have been started.
+    /// The running network; set once the nodes have been started.
     pub(crate) network: OnceLock<Arc<Network>>,
 }
 
@@ -197,7 +197,7 @@ impl RunDriver {
             let failure = StepFailure::unmet(
                 "run/timeout",
                 expected,
-                "it did not; raise timeouts.run or shorten the steps",
+                "the steps are still running; raise timeouts.run or shorten the steps",
             );
             engine.record(Record::Step {
                 step: network.current_step.load(Ordering::Relaxed),
@@ -329,7 +329,7 @@ impl RunDriver {
     }
 }
 
-/// Renews the faults' leases until that fails.
+/// Renews the faults' leases periodically, until a renewal fails; then records the error.
 async fn renew_leases(nodes: Arc<dyn Nodes>, engine: EngineHandle) {
     loop {
         if let Err(error) = nodes.renew_leases().await {

@@ -57,7 +57,7 @@ pub(crate) enum FaultError {
     Stopped,
 }
 
-/// The result of an operation that has begun. The operation continues if this is dropped.
+/// The future result of an injection, recheck or revert. The operation continues if the future is dropped.
 pub(crate) type Outcome<T = ()> = BoxFuture<'static, Result<T, FaultError>>;
 
 /// The owner of the active faults.
@@ -68,9 +68,9 @@ pub(crate) struct FaultController {
     /// The injections and reverts in progress.
     pub(crate) changes: Changes,
     state: Mutex<State>,
-    /// All work that awaits the backend or a timer.
+    /// The controller's background tasks, which await the backend or a timer.
     jobs: TaskTracker,
-    /// Ends all jobs.
+    /// Cancelling this ends all of the controller's background tasks.
     stop: CancellationToken,
 }
 
@@ -102,7 +102,7 @@ impl FaultController {
         lock(&self.state).to_fault_set()
     }
 
-    /// Changes the state as one operation.
+    /// Changes the controller's state under its lock, then updates which faults are masked by others.
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = lock(&self.state);
         let result = change(&mut state);
@@ -110,7 +110,7 @@ impl FaultController {
         result
     }
 
-    /// Runs a job until it ends or the controller stops. A panic is recorded.
+    /// Spawns a task that runs until it ends or the controller stops. A panic is recorded as an error.
     fn spawn<T, Job>(self: &Arc<Self>, job: impl FnOnce(Arc<Self>) -> Job) -> Outcome<T>
     where
         T: Send + 'static,
@@ -129,7 +129,7 @@ impl FaultController {
         async { task.await.ok().flatten().unwrap_or(Err(FaultError::Stopped)) }.boxed()
     }
 
-    /// Runs a job whose result no caller needs.
+    /// Spawns a task whose result no caller needs; a failure is only logged.
     fn detach<Job>(self: &Arc<Self>, job: impl FnOnce(Arc<Self>) -> Job)
     where
         Job: Future<Output = Result<(), FaultError>> + Send + 'static,
@@ -145,7 +145,7 @@ impl FaultController {
         self.engine.record_evidence(fault.id(), state, &fault.targets, evidence);
     }
 
-    /// Records a failure of the backend, and passes it on.
+    /// Records a backend error, and returns it as a [`FaultError`].
     pub(crate) fn report(&self, error: InfraError) -> FaultError {
         self.engine.record(error.clone());
         error.into()

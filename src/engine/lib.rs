@@ -39,7 +39,7 @@ pub struct Setup<'a> {
     pub plan: Arc<Plan>,
     /// The run's unique ID.
     pub run: String,
-    /// The backend.
+    /// The backend that creates and removes the nodes.
     pub deployer: Arc<dyn Deployer>,
     /// The channel for records from the backend (process starts and exits, errors) and from the engine. Sharing one
     /// channel keeps a cause ahead of its effect, whichever side reports each.
@@ -61,21 +61,21 @@ pub struct Setup<'a> {
 /// Whether to keep the node homes after the run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Keep {
-    /// Remove them.
+    /// Always remove the nodes' home directories.
     #[default]
     Never,
-    /// Keep them unless the scenario passed or was interrupted.
+    /// Keep the nodes' home directories unless the run passed or was interrupted.
     OnFailure,
-    /// Keep them.
+    /// Always keep the nodes' home directories.
     Always,
 }
 
 /// A handle that cancels a run. Clones cancel the same run.
 #[derive(Clone, Debug, Default)]
 pub struct Cancel {
-    /// Revert faults and tear down.
+    /// Cancelling this reverts the faults and tears the network down gracefully.
     pub stop: CancellationToken,
-    /// Tear down at once, without grace.
+    /// Cancelling this tears the network down at once, without a grace period.
     pub kill: CancellationToken,
     reason: Arc<std::sync::OnceLock<String>>,
 }

@@ -19,7 +19,7 @@ use crate::network::Network;
 /// The timeout for reading the logs to their end.
 pub(super) const READ_TIMEOUT: Ms = Ms::secs(120);
 
-/// The search of all logs of a run.
+/// Searches the nodes' logs for expected lines, fatal errors and exhausted resources during a run.
 pub(super) struct Logs {
     reader: Reader,
     ops: NodeOps,
@@ -43,7 +43,7 @@ fn expected_texts<'a>(plan: &'a Plan, node: &'a NodeName) -> impl Iterator<Item 
 }
 
 impl Logs {
-    /// Starts the search, which runs until the network is removed.
+    /// Starts searching the nodes' logs, until the network is removed.
     pub(super) fn start(network: &Network, clock: Clock) -> Self {
         let Network {
             plan,

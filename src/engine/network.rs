@@ -43,12 +43,12 @@ pub(crate) struct Network {
     pub(crate) current_step: AtomicUsize,
     /// The consensus keys that are not derived from the seed.
     pub(crate) keys: Mutex<ExternalKeys>,
-    /// The loads that have begun.
+    /// The transaction loads that have begun.
     pub(crate) loads: Mutex<Vec<LoadTracker>>,
     /// The repeated faults, by the ID of the first occurrence.
     pub(crate) series: Mutex<BTreeMap<String, Series>>,
     pub(crate) revisions: Mutex<Revisions>,
-    /// The powers that `tx` steps have requested and that are not known to be in effect yet.
+    /// The voting powers that `tx` steps have requested and that are not known to be in effect yet, by node.
     pub(crate) pending_powers: Mutex<BTreeMap<NodeName, u64>>,
 }
 

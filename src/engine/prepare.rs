@@ -21,7 +21,7 @@ use crate::faults::all_links;
 /// The spec of each node after each upgrade, by upgrade ID; [`INITIAL`] keys the initial spec.
 pub(crate) type UpgradeSpecs = BTreeMap<(NodeName, String), NodeSpec>;
 
-/// The upgrade ID that stands for the initial state.
+/// The upgrade ID that stands for a node's state before any upgrade.
 pub(crate) const INITIAL: &str = "";
 
 const RENDER_FAILED: &str = "cannot generate the nodes' files";
@@ -30,7 +30,7 @@ const RENDER_FAILED: &str = "cannot generate the nodes' files";
 #[derive(Default)]
 pub(crate) struct Prepared {
     pub(crate) rendered: Rendered,
-    /// `None` for attached pods.
+    /// The inputs from which the nodes' files were rendered; `None` for attached pods.
     pub(crate) inputs: Option<RenderInputs>,
     pub(crate) upgrade_specs: UpgradeSpecs,
 }
@@ -166,8 +166,8 @@ pub fn node_requests(plan: &Plan, chain: &dyn Chain) -> Vec<NodeRequest> {
     requests.collect()
 }
 
-/// Renders each upgraded node after each upgrade, including the settings of earlier ones. `render` renders the nodes of
-/// a plan.
+/// Returns each upgraded node's spec after each upgrade, including the settings of earlier upgrades. `render` generates
+/// the node specs of a plan.
 ///
 /// # Errors
 /// Rendering fails.

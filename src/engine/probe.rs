@@ -28,9 +28,9 @@ use crate::backend::NodeOps;
 /// processes).
 pub(crate) const VERIFY_TIMEOUT: Ms = Ms::secs(5);
 
-/// The interval between attempts.
+/// The interval between the attempts of a probe.
 const POLL_INTERVAL: Ms = Ms(20);
-/// The number of failed attempts that make a failure conclusive.
+/// The number of failed attempts after which a probe's failure is conclusive.
 const CONCLUSIVE_ATTEMPTS: u32 = 3;
 
 /// Probes the nodes and links of a run.
@@ -39,7 +39,7 @@ pub(crate) struct Prober {
     pub(crate) rpc: BTreeMap<NodeName, Rpc>,
     /// The handshake bytes that a probe sends to each node's P2P port to get a response.
     pub(crate) handshakes: Handshakes,
-    /// The packet rules that may be in force.
+    /// The packet loss and rate limit rules that may currently apply.
     pub(crate) rules: ActiveRules,
 }
 
@@ -94,7 +94,7 @@ impl ProbeFailure {
         }
     }
 
-    /// Returns the fault state that this implies; `None` if inconclusive.
+    /// Returns the fault state that this failure implies; `None` if the probe was inconclusive.
     pub(crate) fn state(&self) -> Option<FaultState> {
         match (self.mismatches, self.collateral.is_empty()) {
             (0, _) => None,
@@ -149,7 +149,7 @@ impl Attempts {
         }
     }
 
-    /// Counts a failed attempt, and waits for the next one. Returns `false` if there is none.
+    /// Counts a failed attempt, and waits for the next one. Returns `false` if the probe should give up.
     async fn wait_for_next(&mut self, mismatches: u32) -> bool {
         if mismatches == 0 {
             self.mismatches = 0;

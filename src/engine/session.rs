@@ -94,7 +94,7 @@ impl SessionClient {
         Some(target.endpoint.address)
     }
 
-    /// Returns the node operations.
+    /// Returns the backend's operations on the network's nodes.
     #[must_use]
     pub fn ops(&self) -> &NodeOps {
         &self.network.ops

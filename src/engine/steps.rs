@@ -56,7 +56,7 @@ impl From<InfraError> for Abort {
 /// The failure of a step.
 #[derive(Debug)]
 pub(crate) enum StepFailure {
-    /// The judge has a finding.
+    /// The judge has already reported the failure as a finding.
     Judged,
     /// Trialnet could not perform the action.
     Infra {
@@ -252,7 +252,7 @@ impl Network {
                     .wait_until(within, move |judge| judge.upgraded_count(&of) >= nodes)
                     .await
                 {
-                    return Err(StepFailure::unmet("run/when", expected, "fewer have"));
+                    return Err(StepFailure::unmet("run/when", expected, "fewer nodes have passed"));
                 }
             }
             StartCondition::Height { height, within } => {

@@ -13,17 +13,17 @@ use std::sync::LazyLock;
 
 use regex::bytes::{RegexSet, RegexSetBuilder};
 
-/// How many of the last lines are reported as they are.
+/// How many of a log's last lines are reported verbatim.
 const TAIL_LINES: usize = 20;
-/// How many lines other than stack frames may follow a [`Kind::Crash`].
+/// How many lines, excluding stack frames, may follow a [`Kind::Crash`] line that still counts as the cause.
 const CRASH_DISTANCE: usize = 200;
-/// How many lines other than stack frames may follow a [`Kind::Error`], which a process may have survived.
+/// How many lines, excluding stack frames, may follow a [`Kind::Error`] line that still counts as the cause.
 const ERROR_DISTANCE: usize = 30;
 /// How many consecutive indented lines are kept: enough for a nested message, but not for a stack trace.
 const INDENTED_LINES: usize = 4;
-/// Longer lines are truncated, in bytes.
+/// The length in bytes at which a log line is truncated.
 const LINE_BYTES: usize = 2048;
-/// The length of a line in a message, in characters.
+/// The maximum length of a log line that is quoted as a cause, in characters.
 const MESSAGE_CHARS: usize = 400;
 /// The sizes of the file suffixes that are searched, in bytes. A larger one is read only if stack frames fill the
 /// smaller one.
@@ -38,12 +38,12 @@ enum Kind {
     Error,
 }
 
-/// Where the message is, relative to the line that matches.
+/// Where the cause of a crash is, relative to the log line that matches a pattern.
 #[derive(Clone, Copy)]
 enum Message {
-    /// On that line.
+    /// On the matching line.
     Line,
-    /// On that line and the next one.
+    /// On the matching line and the next one.
     LineAndNext,
     /// On the next line that is not indented.
     NextUnindented,
@@ -52,7 +52,7 @@ enum Message {
 use Kind::{Crash, Error};
 use Message::{Line, LineAndNext, NextUnindented};
 
-/// The lines that state a cause. The first row that matches a line applies.
+/// Patterns for the log lines that state why a process exited. The first row that matches a line applies.
 const PATTERNS: &[(&str, Kind, Message)] = &[
     // Go
     (r"^(panic|fatal error): |^SIG[A-Z]+: ", Crash, Line),
@@ -119,7 +119,7 @@ pub struct ExitLog {
 }
 
 impl ExitLog {
-    /// Reads output that is complete.
+    /// Creates a log from the complete output of a process.
     #[must_use]
     pub fn from_bytes(output: &[u8]) -> Self {
         let mut log = Self::default();

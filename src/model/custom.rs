@@ -10,47 +10,47 @@ use serde_json::Value;
 pub struct Custom {
     /// The arguments of each node's binary. An argument that contains `{peer}` is repeated for each peer.
     pub args: Vec<String>,
-    /// Its environment.
+    /// The environment variables of each node's binary.
     pub env: BTreeMap<String, String>,
     /// File contents by path relative to the node's home, written at each start.
     pub files: BTreeMap<String, String>,
     /// The ports that a node listens on, by name; always includes `rpc`.
     pub ports: BTreeMap<String, u16>,
-    /// The format of a peer in `{peer}` and `{peers}`.
+    /// The template for one peer's address in the `{peer}` and `{peers}` placeholders.
     pub peer: String,
-    /// The separator in `{peers}`.
+    /// The text between two peers in the `{peers}` placeholder.
     pub separator: String,
     /// The handshake that makes a node respond on its `p2p` port: text, or hex bytes after `0x`. Empty if the node
     /// speaks first.
     pub handshake: String,
-    /// The RPC dialect.
+    /// The RPC protocol with which trialnet queries the nodes.
     pub dialect: Dialect,
 }
 
 /// The placeholders allowed in `args`, `env` and `files` besides the port names, with descriptions.
 pub const PLACEHOLDERS: [(&str, &str); 12] = [
     ("name", "the node's name"),
-    ("index", "its index in the network, from 0"),
-    ("ip", "the address that it must listen on"),
-    ("home", "its home directory, which outlives the process"),
-    ("version", "the name of its version"),
+    ("index", "the node's index in the network, from 0"),
+    ("ip", "the address that the node must listen on"),
+    ("home", "the node's home directory, which outlives the process"),
+    ("version", "the name of the node's version"),
     ("chain_id", "an ID that is unique to the run"),
     ("seed", "the seed of the run"),
     ("block_time_s", "the block interval in seconds, such as 1 or 0.5"),
     ("block_time_ms", "the block interval in milliseconds"),
     ("nodekey", "the node's secp256k1 private key, 32 bytes in hex"),
-    ("peers", "the peers that it dials, each formatted by `peer`"),
+    ("peers", "the peers that the node dials, each formatted by `peer`"),
     ("peer", "one peer; the argument is repeated for each"),
 ];
 
 /// The placeholders allowed in `peer`.
 pub const PEER_PLACEHOLDERS: [(&str, &str); 6] = [
     ("address", "the address at which this node reaches the peer, as IP:PORT"),
-    ("ip", "the IP of that address"),
-    ("port", "the port of that address"),
+    ("ip", "the IP address at which this node reaches the peer"),
+    ("port", "the port at which this node reaches the peer"),
     ("name", "the peer's name"),
-    ("index", "its index in the network, from 0"),
-    ("enode", "the public key of its `{nodekey}`, 64 bytes in hex"),
+    ("index", "the peer's index in the network, from 0"),
+    ("enode", "the public key of the peer's `{nodekey}`, 64 bytes in hex"),
 ];
 
 /// The RPC dialect of a custom chain's nodes.
@@ -73,15 +73,15 @@ pub struct RpcQueries {
     pub headers: BTreeMap<String, String>,
     /// The format of heights in requests.
     pub numbers: HeightFormat,
-    /// The latest height.
+    /// The query for the node's latest height.
     pub height: RpcQuery,
-    /// The block of a height.
+    /// The query for the block at a given height.
     pub block: Option<BlockQuery>,
-    /// The number of peers, or a list of them.
+    /// The query for the number of peers, or for a list of them.
     pub peers: Option<RpcQuery>,
-    /// Whether the node is catching up; `false` or a missing value means that it is not.
+    /// The query for whether the node is catching up; `false` or a missing value means that it is not.
     pub syncing: Option<RpcQuery>,
-    /// The node's version string.
+    /// The query for the node's version string.
     pub version: Option<RpcQuery>,
 }
 
@@ -89,33 +89,33 @@ pub struct RpcQueries {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum HeightFormat {
-    /// `16`
+    /// A JSON number: `16`.
     #[default]
     Number,
-    /// `"16"`
+    /// A decimal string: `"16"`.
     Decimal,
-    /// `"0x10"`
+    /// A hexadecimal string: `"0x10"`.
     Hex,
 }
 
 /// A request, and the location of the value in its response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RpcQuery {
-    /// The request.
+    /// The RPC request to send to the node.
     pub request: RpcRequest,
     /// A JSON pointer (RFC 6901) into a method's result or a GET's response body. Empty for the whole value.
     pub at: String,
 }
 
-/// A request, in which `{height}` is a placeholder.
+/// An RPC request to a node. `{height}` in it stands for the queried block height.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RpcRequest {
     /// A JSON-RPC 2.0 call.
     Call {
-        /// The method.
+        /// The name of the JSON-RPC method.
         method: String,
-        /// Its parameters: a list, or a table of named ones.
+        /// The method's parameters: a list, or a table of named ones.
         params: Value,
     },
     /// A GET of this path.
@@ -127,11 +127,11 @@ pub enum RpcRequest {
 pub struct BlockQuery {
     /// The request; a `null` response means that the node has no such block.
     pub request: RpcRequest,
-    /// A JSON pointer to its hash.
+    /// A JSON pointer to the block's hash in the response.
     pub hash: String,
-    /// A JSON pointer to its parent's hash.
+    /// A JSON pointer to the parent block's hash; `None` if the chain does not report it.
     pub parent: Option<String>,
-    /// A JSON pointer to the state after it.
+    /// A JSON pointer to the application state after the block; `None` if the chain does not report it.
     pub state: Option<String>,
 }
 

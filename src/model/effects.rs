@@ -76,7 +76,7 @@ pub fn net_of(plan: &Plan, consensus: ConsensusModel) -> NetworkModel {
     }
 }
 
-/// Returns the network at genesis and after each voting power change ([`Plan::power_changes`]).
+/// Returns the network model at genesis and after each voting power change ([`Plan::power_changes`]).
 #[must_use]
 pub fn nets_of(plan: &Plan, consensus: ConsensusModel) -> Vec<NetworkModel> {
     let mut nets = vec![net_of(plan, consensus)];

@@ -13,7 +13,7 @@ pub const BACKEND: &str = "TRIALNET_BACKEND";
 pub const STATE_DIR: &str = "TRIALNET_STATE_DIR";
 /// A tracing-subscriber filter for trialnet's own log on stderr, for example `trialnet=debug`.
 pub const LOG: &str = "TRIALNET_LOG";
-/// `1` makes tests update the generated files that they compare against.
+/// If set to `1`, tests update the generated files that they compare against.
 pub const BLESS: &str = "TRIALNET_BLESS";
 /// The default seed, used without `--seed`.
 pub const SEED: &str = "TRIALNET_SEED";
@@ -25,7 +25,7 @@ pub const EXPIRY: &str = "TRIALNET_EXPIRY";
 pub const LEASE: &str = "TRIALNET_LEASE";
 /// The node image of the kind clusters that trialnet creates, unless the scenario sets one.
 pub const NODE_IMAGE: &str = "TRIALNET_NODE_IMAGE";
-/// kind's own variable: the container engine for its nodes, if not docker.
+/// kind's variable for the container engine that runs its cluster nodes; docker if unset.
 pub const KIND_PROVIDER: &str = "KIND_EXPERIMENTAL_PROVIDER";
 /// The base of the state directory if [`STATE_DIR`] is unset.
 pub const XDG_RUNTIME_DIR: &str = "XDG_RUNTIME_DIR";
@@ -33,7 +33,7 @@ pub const XDG_RUNTIME_DIR: &str = "XDG_RUNTIME_DIR";
 pub const NO_COLOR: &str = "NO_COLOR";
 /// Set by CI services. Selects plain lines instead of a live progress display.
 pub const CI: &str = "CI";
-/// `dumb` means a terminal without cursor movement, and selects plain lines.
+/// The terminal type. `dumb` (no cursor movement) selects plain lines instead of a live progress display.
 pub const TERM: &str = "TERM";
 
 /// The user-facing variables with their descriptions, for `--help`.
@@ -56,9 +56,9 @@ pub const TABLE: [(&str, &str); 9] = [
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{name} is {value:?}, expected {expected}")]
 pub struct EnvError {
-    /// The variable.
+    /// The variable's name.
     pub name: &'static str,
-    /// Its value.
+    /// The invalid value.
     pub value: String,
     /// A description of the valid values.
     pub expected: &'static str,
@@ -82,7 +82,7 @@ pub fn requires(prerequisite: &str) -> bool {
     var(REQUIRE).is_some_and(|list| list_contains(&list, prerequisite))
 }
 
-/// Reads [`BACKEND`].
+/// Returns the backend for scenario tests from [`BACKEND`]; local if unset.
 ///
 /// # Errors
 /// If the value is neither `local` nor `kubernetes`.
@@ -90,25 +90,25 @@ pub fn backend() -> Result<BackendKind, EnvError> {
     var(BACKEND).map_or(Ok(BackendKind::Local), parse_backend)
 }
 
-/// Reads [`STATE_DIR`].
+/// Returns the directory of the run registry from [`STATE_DIR`], if set.
 #[must_use]
 pub fn state_dir() -> Option<PathBuf> {
     var(STATE_DIR).map(PathBuf::from)
 }
 
-/// Reads [`LOG`].
+/// Returns the filter for trialnet's own log from [`LOG`], if set.
 #[must_use]
 pub fn log_filter() -> Option<String> {
     var(LOG)
 }
 
-/// Reads [`NODE_IMAGE`].
+/// Returns the node image for new kind clusters from [`NODE_IMAGE`], if set.
 #[must_use]
 pub fn node_image() -> Option<String> {
     var(NODE_IMAGE)
 }
 
-/// Reads [`EXPIRY`].
+/// Returns the lifetime of a namespace without its reaper from [`EXPIRY`], if set.
 ///
 /// # Errors
 /// If the value is not a whole number of seconds from 1 to 86400.
@@ -116,7 +116,7 @@ pub fn expiry() -> Result<Option<Ms>, EnvError> {
     seconds(EXPIRY)
 }
 
-/// Reads [`LEASE`].
+/// Returns the duration of a fault lease from [`LEASE`], if set.
 ///
 /// # Errors
 /// If the value is not a whole number of seconds from 1 to 86400.
@@ -124,19 +124,19 @@ pub fn lease() -> Result<Option<Ms>, EnvError> {
     seconds(LEASE)
 }
 
-/// Reads [`KIND_PROVIDER`]; the default is `docker`.
+/// Returns kind's container engine from [`KIND_PROVIDER`]; the default is `docker`.
 #[must_use]
 pub fn kind_provider() -> String {
     var(KIND_PROVIDER).unwrap_or_else(|| "docker".to_owned())
 }
 
-/// Returns whether [`BLESS`] is `1`.
+/// Returns whether tests should update generated files, that is, whether [`BLESS`] is `1`.
 #[must_use]
 pub fn bless() -> bool {
     var(BLESS).as_deref() == Some("1")
 }
 
-/// Reads [`SEED`].
+/// Returns the default seed from [`SEED`], if set.
 ///
 /// # Errors
 /// If the value is not a whole number from 0 to 2^64-1.

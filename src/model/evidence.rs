@@ -31,7 +31,7 @@ pub enum Evidence {
     },
     /// The node's pod or container was replaced.
     Replaced { node: NodeName, replacement: Replacement },
-    /// Trialnet killed a component that had not exited `after` losing its application.
+    /// Trialnet killed a component that was still running `after` this time without its application process.
     Killed {
         node: NodeName,
         component: String,
@@ -52,13 +52,13 @@ pub enum Evidence {
         component: String,
         write_error: Option<String>,
     },
-    /// A devnode accepted a misbehavior, and the chain has reached the height at which that begins.
+    /// A devnode accepted a misbehavior, and the chain has reached the misbehavior's start height.
     Misbehaving {
         node: NodeName,
         behavior: String,
         height: u64,
     },
-    /// This many nodes have halted and still respond.
+    /// This many `nodes` have halted at an upgrade's `height` and still respond to RPC.
     Halted { nodes: usize, height: u64 },
     /// For `duration`, no byte passed over a new connection on each of the `links`, or over the `open_connections`.
     Cut {
@@ -70,9 +70,9 @@ pub enum Evidence {
     Open { links: usize },
     /// This many links outside the fault's scope deliver bytes.
     Spared { links: usize },
-    /// The probe of this many links was inconclusive.
+    /// The probe of this many `links` was inconclusive, for this `reason`.
     Unchecked { links: usize, reason: String },
-    /// The `median` time to the first byte, and the range that the requested delays explain.
+    /// The `median` time to the first byte on delayed links, and the range that the `requested` delays explain.
     Delay {
         median: Ms,
         connections: usize,
@@ -90,7 +90,7 @@ pub enum Evidence {
     Throttled { median: u64, directions: usize, limit: u64 },
     /// The `median` throughput after a rate `limit` was lifted, both in bits per second.
     Unthrottled { median: u64, directions: usize, limit: u64 },
-    /// Other faults hide the effect, because they keep these nodes down or paused; if empty, an end of each link.
+    /// Other faults hide this fault's effect: they keep these `nodes` (if empty, an end of each link) down or paused.
     Masked { nodes: Vec<NodeName> },
 }
 

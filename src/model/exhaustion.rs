@@ -34,7 +34,7 @@ impl Resource {
         })
     }
 
-    /// The code of the finding that reports its exhaustion.
+    /// Returns the code of the finding that reports that this resource is exhausted.
     #[must_use]
     pub const fn code(self) -> InfraCode {
         match self {
@@ -44,7 +44,7 @@ impl Resource {
         }
     }
 
-    /// Its name in messages.
+    /// Returns the resource's name for messages.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

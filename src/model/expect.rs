@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Ms, NodeName};
 
-/// An expectation.
+/// The content of an `expect` step: a condition that must hold on some nodes within a time window.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Expect {
-    /// The condition.
+    /// What must be true of the nodes or the chain.
     pub condition: Condition,
     /// The nodes to check; `None` for all started nodes without a declared fault at evaluation time.
     pub nodes: Option<Vec<NodeName>>,
@@ -17,12 +17,12 @@ pub struct Expect {
     pub window: Window,
 }
 
-/// The scope of an expectation.
+/// The nodes that an expectation applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpectScope<'a> {
     /// The network as a whole.
     Network,
-    /// These nodes.
+    /// The nodes that the expectation lists.
     Nodes(&'a [NodeName]),
     /// The started nodes without a declared fault at evaluation time.
     Unaffected,
@@ -58,9 +58,9 @@ pub enum Window {
 /// The expected range of a number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bounds {
-    /// Inclusive.
+    /// The inclusive lower bound, if any.
     pub at_least: Option<u64>,
-    /// Inclusive.
+    /// The inclusive upper bound, if any.
     pub at_most: Option<u64>,
 }
 
@@ -68,35 +68,35 @@ pub struct Bounds {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Condition {
-    /// Each node's height; without `nodes`, the quorum's height Q.
+    /// Each listed node's height or, without `nodes`, the quorum height (the height that a quorum has reached).
     Height(Bounds),
-    /// Q grows by this many blocks from the step's start, while the faults that were active then are still active.
+    /// The quorum height grows by `blocks` from the step's start, before any fault that was then active ends.
     Progress {
-        /// The number of blocks.
+        /// The number of new blocks required.
         blocks: u64,
     },
     /// No node makes progress; the scenario reference has the exact definition.
     Halt {
-        /// The fault that causes it.
+        /// The ID of the fault that causes the halt.
         of: String,
     },
     /// The targets of a fault have caught up.
     Recovery {
-        /// The fault.
+        /// The ID of the fault whose targets must catch up.
         of: String,
     },
-    /// Blocks behind Q.
+    /// The number of blocks that a node is behind the quorum height.
     Lag(Bounds),
     /// Number of peers.
     Peers(Bounds),
     /// The version string that the node reports.
     Version {
-        /// The exact string.
+        /// The exact version string that the node must report.
         is: String,
     },
     /// The validator set as the nodes report it.
     Validators {
-        /// The number of validators.
+        /// The expected number of validators; `None` for any.
         count: Option<u64>,
         /// Power by node name; the set may have other members unless `count` excludes that.
         powers: BTreeMap<NodeName, u64>,
@@ -110,7 +110,7 @@ pub enum Condition {
     Restarts(Bounds),
     /// The transaction of a `tx` step is committed, once, and on every node.
     Tx {
-        /// The `tx` step.
+        /// The ID of the `tx` step that sent the transaction.
         of: String,
     },
     /// At one common block, the balances add up to the supply under the chain's rules, and to the same total on every
@@ -145,9 +145,9 @@ pub enum Invariant {
     ParentLink,
     /// Safety: a side without quorum makes no progress.
     Minority,
-    /// Liveness: `max_stall`.
+    /// Liveness: the chain never stalls for longer than `max_stall`.
     MaxStall,
-    /// Liveness: `max_lag`.
+    /// Liveness: no node is more than `max_lag` blocks behind the quorum height.
     MaxLag,
     /// Liveness: no exit or restart that no step caused.
     Restarts,

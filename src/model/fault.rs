@@ -19,7 +19,7 @@ use crate::{Ms, NodeName};
 /// A fault as planned.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Fault {
-    /// Unique; the step's id.
+    /// The fault's unique ID; for a step's fault, the step's ID.
     pub id: String,
     /// The scenario keyword, for display. No behavior depends on it.
     pub keyword: String,
@@ -30,7 +30,7 @@ pub struct Fault {
     pub disruptions: Vec<Disruption>,
     /// The targets; for a partition, all nodes that lose a link.
     pub targets: Targets,
-    /// When it ends.
+    /// When the fault ends.
     pub duration: FaultDuration,
     /// For a kill, the only component to kill in each target; `None` for all.
     #[serde(default)]
@@ -41,7 +41,7 @@ pub struct Fault {
     /// The behavior when a target's pod or container is replaced.
     #[serde(default, skip_serializing_if = "OnRestart::is_reapply")]
     pub on_restart: OnRestart,
-    /// The keys of its scenario table, except for its targets and timing, so that `shrink` can write it again.
+    /// The fault's scenario keys other than targets and timing, from which `trialnet shrink` rewrites the scenario.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, serde_json::Value>,
 }
@@ -130,11 +130,11 @@ impl Fault {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Targets {
-    /// These nodes.
+    /// A fixed list of nodes.
     Nodes(Vec<NodeName>),
     /// The current proposer if it is in `among`; otherwise the next proposer that is.
     Leader {
-        /// The nodes that qualify.
+        /// The nodes that may be chosen as the target.
         among: Vec<NodeName>,
     },
 }
@@ -153,13 +153,13 @@ impl Targets {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FaultDuration {
-    /// This long after its effect was verified.
+    /// The fault ends this long after its effect was verified.
     For(Ms),
     /// At `heal`, at a `start` of its targets, or at the end of the run.
     UntilHealed,
     /// When Kubernetes restarts the targets: see [`Plan::auto_restarts`](crate::Plan::auto_restarts).
     UntilKubeletRestart,
-    /// Immediately (a restart).
+    /// As soon as it is injected: a restart stops the nodes and starts them again.
     Immediate,
 }
 
@@ -175,7 +175,7 @@ pub enum OnRestart {
 }
 
 impl OnRestart {
-    /// Returns whether this is the default.
+    /// Returns whether this is the default, [`Self::Reapply`].
     #[must_use]
     pub const fn is_reapply(&self) -> bool {
         matches!(self, Self::Reapply)
@@ -185,7 +185,7 @@ impl OnRestart {
 /// A later occurrence of a repeated fault.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Repeat {
-    /// The index of the step, which injects the first occurrence.
+    /// The index of the step that injects the first occurrence.
     pub step: usize,
     /// The start time, relative to the verification of the first occurrence.
     pub after: Ms,
@@ -205,16 +205,16 @@ pub struct Chaos {
     pub allow_halt: bool,
     /// The maximum number of concurrent targets; `None` for as many as consensus tolerates.
     pub max_targets: Option<usize>,
-    /// How long after its end the generator counted a fault as active; 0 for an explicit schedule.
+    /// How long after a fault's end the schedule generator still counted it as active; 0 for an explicit schedule.
     pub margin: Ms,
 }
 
 /// A fault of a chaos schedule. It has fixed targets and ends automatically.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ScheduledFault {
-    /// The start time, relative to *ready*.
+    /// The start time, relative to when the network became ready.
     pub at: Ms,
-    /// The fault.
+    /// The fault to inject.
     pub fault: Fault,
 }
 
@@ -225,7 +225,7 @@ pub struct Stress {
     pub cpu: u32,
     /// The memory to hold, in bytes.
     pub memory: u64,
-    /// The fill level of the first volume.
+    /// How full the stressor keeps the node's first volume; `None` to leave the volume alone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fill: Option<Fill>,
     /// Whether the stressor ends when the container is replaced.
@@ -233,7 +233,7 @@ pub struct Stress {
     pub drops: bool,
 }
 
-/// Formats a rate in scenario syntax: `1mbit`, `500kbit`.
+/// Formats a rate in bits per second in scenario syntax: `1mbit`, `500kbit`.
 #[must_use]
 pub fn format_rate(rate: u64) -> String {
     if rate.is_multiple_of(1_000_000) {

@@ -31,7 +31,7 @@ pub struct Kubernetes {
     pub pull_secrets: Vec<PullSecret>,
     /// Hard limits that override those computed for the namespace's ResourceQuota, for example `requests.cpu`.
     pub quota: BTreeMap<String, String>,
-    /// Where the observer runs.
+    /// Where the observer, which polls the nodes over RPC, runs.
     pub observe: ObserveFrom,
     /// How cuts and delays are injected.
     #[serde(skip_serializing_if = "LinkFaults::is_default")]
@@ -58,9 +58,9 @@ impl LinkFaults {
 /// A Secret with registry credentials.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PullSecret {
-    /// Its namespace.
+    /// The Secret's namespace.
     pub namespace: String,
-    /// Its name.
+    /// The Secret's name.
     pub name: String,
 }
 
@@ -106,7 +106,7 @@ pub enum PullPolicy {
     Never,
 }
 
-/// Where the observer runs.
+/// Where the observer, which polls the nodes over RPC, runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ObserveFrom {
@@ -120,19 +120,19 @@ pub enum ObserveFrom {
 /// The operations that need the node agent, because they cannot be done inside the pods.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AgentRequirements {
-    /// Dropping packets.
+    /// Whether the node agent must drop packets.
     pub packets: bool,
-    /// Delaying packets.
+    /// Whether the node agent must delay packets.
     pub delays: bool,
-    /// Rate limiting.
+    /// Whether the node agent must limit bandwidth.
     pub rates: bool,
-    /// Making volumes read-only.
+    /// Whether the node agent must make volumes read-only.
     pub locks: bool,
-    /// Pausing processes.
+    /// Whether the node agent must pause processes.
     pub pauses: bool,
-    /// Killing processes.
+    /// Whether the node agent must kill processes.
     pub kills: bool,
-    /// CPU stress.
+    /// Whether the node agent must run CPU stressors.
     pub stresses: bool,
 }
 
@@ -165,7 +165,7 @@ pub struct Attach {
 pub struct AttachGroup {
     /// A label selector, applied in addition to the network's.
     pub selector: String,
-    /// The nodes.
+    /// The names of the group's nodes, to which the matching pods are assigned.
     pub nodes: Vec<NodeName>,
 }
 

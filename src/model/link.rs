@@ -20,7 +20,7 @@ pub struct LinkId {
 /// The state of a link, computed from the active faults.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkShape {
-    /// The link.
+    /// The link that is cut or delayed.
     pub link: LinkId,
     /// Whether both directions are blocked. As with a packet-level cut, bytes are held back and delivered when the link
     /// heals.
@@ -57,7 +57,7 @@ impl From<Ms> for LinkProbeOptions {
 /// The result of probing a link independently of the injector.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkEvidence {
-    /// The link.
+    /// The probed link.
     pub link: LinkId,
     /// The time to the first byte of a new connection; `None` on timeout.
     pub first_byte: Option<Ms>,
@@ -73,9 +73,9 @@ pub struct LinkEvidence {
 /// The rules for packets from one node to another, computed from the active faults.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PacketShape {
-    /// The sender.
+    /// The sending node.
     pub from: NodeName,
-    /// The receiver.
+    /// The receiving node.
     pub to: NodeName,
     /// The probability of losing each packet, from 0 to 1.
     pub loss: f64,
@@ -87,17 +87,17 @@ pub struct PacketShape {
 /// The result of a packet probe from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PacketEvidence {
-    /// The sender.
+    /// The sending node.
     pub from: NodeName,
-    /// The receiver.
+    /// The receiving node.
     pub to: NodeName,
     /// Datagrams sent.
     pub sent: u32,
     /// Datagrams received.
     pub received: u32,
-    /// The time until all were sent.
+    /// How long it took to send all datagrams.
     pub took: Ms,
-    /// The time until the received ones were counted.
+    /// The time from the start of the probe until the received datagrams were counted.
     pub counted: Ms,
 }
 
@@ -108,7 +108,7 @@ pub struct ProbeBurst {
     pub count: u32,
     /// Payload size in bytes.
     pub size: u32,
-    /// The time over which they are sent; `None` to send slowly enough for any queue.
+    /// The time over which the datagrams are sent; `None` to send slowly enough for any queue.
     pub spread: Option<Ms>,
 }
 

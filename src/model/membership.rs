@@ -9,13 +9,13 @@ use super::{Ms, NodeName};
 pub struct Membership {
     /// The step's id or `step-N`.
     pub id: String,
-    /// The mechanism of the changes.
+    /// Whether the changes are requested directly, or result from jailing or unjailing.
     #[serde(default, skip_serializing_if = "ChangeMethod::is_request")]
     pub by: ChangeMethod,
     /// The changes in order. Each takes effect before the next is requested, so that every intermediate validator set
     /// is known in advance.
     pub changes: Vec<PowerChange>,
-    /// The nodes to which requests may be sent.
+    /// The nodes to which the transactions or votes for the changes may be sent.
     pub through: Vec<NodeName>,
     /// The timeout for all changes to appear in the chain's validator set.
     pub within: Ms,
@@ -35,7 +35,7 @@ pub enum ChangeMethod {
 }
 
 impl ChangeMethod {
-    /// Returns whether this is the default.
+    /// Returns whether this is the default, [`Self::Request`].
     #[must_use]
     pub const fn is_request(&self) -> bool {
         matches!(self, Self::Request)

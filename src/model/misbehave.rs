@@ -55,12 +55,12 @@ macro_rules! misbehaviours {
 misbehaviours! {
     // Consensus.
     StallAsProposer = "stall-as-proposer", Value::None, Forbidden, false,
-        "never proposes in its turn, but votes normally",
-        "Each of its turns costs the other validators a round. One such node slows the chain down but violates no \
-         invariant.";
+        "the node never proposes in its turn, but votes normally",
+        "Each of the node's turns to propose costs the other validators a round. One such node slows the chain down \
+         but violates no invariant.";
     Silent = "silent", Value::None, Forbidden, true,
         "signs and sends no votes, but still proposes and follows the chain",
-        "Its voting power is missing as if the node were down. If a third or more of the power is silent, the chain \
+        "The node's voting power is missing as if it were down. If a third or more of the power is silent, the chain \
          halts, which is reported as `liveness/stall`.";
     WithholdVotes = "withhold-votes", Value::None, Required, true,
         "withholds its votes from the named peers; other peers do not forward them",
@@ -72,14 +72,14 @@ misbehaviours! {
          afterwards.";
     DelayVotes = "delay-votes", Value::Time(Duration::from_millis(300)), Allowed, false,
         "delays its votes to all peers or to the named ones",
-        "`delay-votes=300ms`, `delay-votes=1s:validator-1`. Blocks are slower whenever its vote is needed.";
+        "`delay-votes=300ms`, `delay-votes=1s:validator-1`. Blocks are slower whenever the node's vote is needed.";
     DelayProposals = "delay-proposals", Value::Time(Duration::from_millis(300)), Allowed, false,
         "delays its proposals to all peers or to the named ones",
         "`delay-proposals=300ms`. If the delay exceeds the propose timeout, each of its turns costs a round.";
     EquivocateVotes = "equivocate-votes", Value::None, Allowed, true,
         "votes for the block, but sends nil votes to the named peers or to every second peer",
-        "Honest nodes detect this and log \"voted twice\". With less than a third of the power it cannot violate \
-         safety, but the chain may need more rounds.";
+        "Honest nodes detect the conflicting votes and log \"voted twice\". With less than a third of the power it \
+         cannot violate safety, but the chain may need more rounds.";
     EquivocateProposals = "equivocate-proposals", Value::None, Allowed, false,
         "proposes a different block to the named peers or to every second peer",
         "The votes are split in its turns, so each turn may cost a round. With less than a third of the power it \
@@ -103,14 +103,14 @@ misbehaviours! {
          `safety/fork`.";
     CommitAlone = "commit-alone", Value::None, Forbidden, true,
         "commits blocks on its own, as if it were the only validator",
-        "It commits blocks that no other validator voted for. This is reported as `safety/fork`, or as \
+        "The node commits blocks that no other validator voted for. This is reported as `safety/fork`, or as \
          `safety/minority-growth` on a side of a partition that has no quorum.";
     Freeze = "freeze", Value::None, Forbidden, true,
         "consensus and gossip stop and no messages are forwarded; the RPC still responds",
-        "It stays at its height, which is reported as `liveness/lag`.";
+        "The node stays at its height, which is reported as `liveness/lag`.";
     Lag = "lag", Value::None, Forbidden, true,
         "stops following and voting, still forwards messages, and claims not to be catching up",
-        "It stays at its height, which is reported as `liveness/lag` regardless of the status that it claims.";
+        "The node stays at its height, which is reported as `liveness/lag` regardless of the status that it claims.";
     Deadlock = "deadlock", Value::Pair(0, 1), Forbidden, true,
         "stops permanently once its links to two validators close within one second",
         "`deadlock=1+4` names the validators by their zero-based index in the genesis. Consensus on this node stops \
@@ -182,7 +182,7 @@ misbehaviours! {
         "A `stop`, a `restart` and the end of a run kill it after their grace period, so no process is left behind.";
     CrashOnTerm = "crash-on-term", Value::None, Forbidden, false,
         "the process crashes on SIGTERM",
-        "It exits with code 13 on SIGTERM. Its committed blocks are intact after a restart.";
+        "The process exits with code 13 on SIGTERM. Its committed blocks are intact after a restart.";
     LeakMemory = "leak-memory", Value::Count(8), Forbidden, false,
         "the process leaks the given number of MiB with each block",
         "`leak-memory=8`. In a container with a `memory_limit` the kernel eventually kills it, which is reported as \
@@ -219,7 +219,7 @@ pub enum Value {
     Shift(bool, Duration),
     /// Two validators, by their zero-based index in the genesis.
     Pair(usize, usize),
-    /// Letters, digits, dots, dashes and underscores.
+    /// A word of letters, digits, dots, dashes and underscores, such as a version or a chain ID.
     Token(Cow<'static, str>),
 }
 
@@ -236,7 +236,7 @@ enum PeerRule {
 pub struct Spec {
     /// The kind of misbehavior.
     pub kind: Misbehaviour,
-    /// The parameter.
+    /// The misbehavior's parameter, which follows `=` in the spec.
     pub value: Value,
     /// The names of the target peers. Empty means all peers.
     pub peers: Vec<String>,
@@ -397,7 +397,7 @@ impl FromStr for Spec {
         let at = match height.map(str::parse::<u64>) {
             None => None,
             Some(_) if kind.is_startup_only() => {
-                let help = "it applies from the start of the process".to_owned();
+                let help = "this misbehavior applies from the start of the process".to_owned();
                 return Err(fail(format!("`{name}` takes no height"), help));
             }
             Some(Ok(height)) if height > 0 => Some(height),

@@ -13,7 +13,7 @@ pub type NodeName = String;
 /// The network as the scenario describes it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Network {
-    /// The name of the chain.
+    /// The name of the chain adapter, such as `cometbft` or `custom`.
     pub chain: String,
     /// The consensus model.
     #[serde(default)]
@@ -59,9 +59,9 @@ pub enum RpcData {
     Parents,
     /// The application's state after a block.
     States,
-    /// Its peers.
+    /// The node's peers.
     Peers,
-    /// Its version string.
+    /// The node's version string.
     Version,
     /// The validator set.
     Validators,
@@ -122,15 +122,15 @@ impl Network {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct App {
-    /// A name on PATH, or a path; see [`Version::binary`].
+    /// The application's binary: a name on PATH, or a path; see [`Version::binary`].
     pub binary: Option<String>,
-    /// An image; see [`Version::image`].
+    /// The application's container image; see [`Version::image`].
     pub image: Option<String>,
     /// The binary's name or path in the image; `None` to use `binary`. The image's entry point is never used.
     pub program: Option<String>,
-    /// Its arguments; `{socket}` stands for the path of the socket.
+    /// The application's arguments; `{socket}` stands for the path of its Unix socket.
     pub args: Vec<String>,
-    /// Its environment.
+    /// The application's environment variables.
     pub env: BTreeMap<String, String>,
 }
 
@@ -155,27 +155,27 @@ pub enum Keys {
 /// One node of the network.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Node {
-    /// Its unique name.
+    /// The node's unique name.
     pub name: NodeName,
-    /// Its group in the scenario.
+    /// The name of the node's group in the scenario.
     pub group: String,
-    /// Its role in consensus.
+    /// Whether the node is a validator or a full node.
     pub role: Role,
     /// Voting power in the genesis; 0 for non-validators.
     pub power: u64,
-    /// Its initial version; a key of [`Plan::versions`](crate::Plan::versions).
+    /// The node's initial version; a key of [`Plan::versions`](crate::Plan::versions).
     pub version: String,
     /// Configuration keys that override the network's.
     pub config: BTreeMap<String, serde_json::Value>,
-    /// Whether it starts with the network.
+    /// Whether the node starts with the network or in a `start` step.
     pub start: Start,
-    /// How it catches up.
+    /// Whether the node catches up by block sync or by state sync.
     #[serde(default, skip_serializing_if = "SyncMode::is_blocks")]
     pub sync: SyncMode,
-    /// Its pod's requests and limits; ignored on the local backend.
+    /// The requests and limits of the node's pod; ignored on the local backend.
     #[serde(default)]
     pub resources: Resources,
-    /// The node whose initial consensus key it shares; `None` if it uses its own.
+    /// The node whose initial consensus key this node signs with; `None` if it uses its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signs_as: Option<NodeName>,
 }
@@ -194,7 +194,7 @@ impl Node {
 pub enum Role {
     /// Votes with its power.
     Validator,
-    /// Follows and relays.
+    /// Follows the chain and relays messages, but does not vote.
     Full,
 }
 
@@ -264,16 +264,16 @@ impl Persistence {
 /// The definition of a named version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Version {
-    /// A name on PATH, or a path. If it exists, a backend that runs images builds an image from it.
+    /// The chain's binary: a name on PATH, or a path. If it exists, container backends build an image from it.
     pub binary: Option<String>,
-    /// An image, for backends that run images. On those, `binary` is `None` if the scenario sets an image.
+    /// The image for container backends. If the scenario sets one, `binary` is `None` on those backends.
     pub image: Option<String>,
-    /// The binary's name or path in that image; `None` for that of the chain's default image.
+    /// The binary's name or path in `image`; `None` for the same as in the chain's default image.
     #[serde(default)]
     pub program: Option<String>,
-    /// The user that runs it in that image; `None`: 1000.
+    /// The user ID that runs the binary in `image`; `None` for 1000.
     #[serde(default)]
     pub user: Option<u32>,
-    /// The version string that its nodes report over RPC.
+    /// The version string that nodes of this version report over RPC; `None` if unknown.
     pub reported_version: Option<String>,
 }

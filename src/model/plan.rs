@@ -21,7 +21,7 @@ pub const MAX_API_OUTAGE: Ms = Ms::secs(45);
 /// A valid scenario with resolved targets, defaults and the results of the quorum analysis.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
-    /// Always [`FORMAT`].
+    /// The format version of the plan; always [`FORMAT`].
     pub format: u32,
     /// The scenario's `name`.
     pub scenario: String,
@@ -38,7 +38,7 @@ pub struct Plan {
     pub network: Network,
     /// The versions that the plan uses, by name.
     pub versions: IndexMap<String, Version>,
-    /// The timeouts.
+    /// The timeouts for starting the network, running the steps and recovering.
     pub timeouts: Timeouts,
     /// The properties that are checked throughout the run.
     pub invariants: Invariants,
@@ -75,27 +75,27 @@ pub enum BackendKind {
 /// The timeouts of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timeouts {
-    /// From the first process start until every node responds and a block exists.
+    /// The limit from the first process start until every node responds and a block exists.
     pub start: Ms,
-    /// From *ready* to the end of the last step.
+    /// The limit from when the network is ready to the end of the last step.
     pub run: Ms,
-    /// For a started node to catch up, and for the recovery after the last step.
+    /// The limit for a started node to catch up, and for the network to recover after the last step.
     pub settle: Ms,
 }
 
 /// The outcome that a test runner expects of a scenario.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
-    /// The verdict.
+    /// The expected verdict.
     pub verdict: verdict::Verdict,
-    /// A finding with this code.
+    /// The code of a finding that the run must produce, if any.
     pub code: Option<String>,
-    /// … on this node.
+    /// The node that the expected finding must name, if any.
     pub node: Option<NodeName>,
-    /// … whose observed text contains this.
+    /// Text that the expected finding's `observed` field must contain, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message_contains: Option<String>,
-    /// The other codes allowed on that node; if set, every step without a finding must succeed. `None` allows anything.
+    /// The other finding codes allowed on `node`; `None` allows any. If set, steps without a finding must succeed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed_codes: Option<Vec<String>>,
 }
@@ -106,15 +106,15 @@ pub const STOP_GRACE: Ms = Ms::secs(10);
 pub const REMOVAL_TIMEOUT: Ms = Ms::secs(15);
 /// How long a drain retries evictions that the disruption budget blocks.
 pub const DRAIN_TIMEOUT: Ms = Ms::secs(30);
-/// The timeout for a cluster node to fail.
+/// How long a cluster node may take to stop or pause in a `node_failure` fault.
 pub const OUTAGE_TIMEOUT: Ms = Ms::secs(15);
 /// How long a drain that is expected to be blocked must stay blocked.
 pub const BLOCKED_DRAIN_TIME: Ms = Ms::secs(10);
 /// The extra time that each occurrence of a repeated fault gets for verifying its effect and its revert.
 pub const REPEAT_MARGIN: Ms = Ms::secs(1);
-/// See [`Plan::max_repeat_delay`].
+/// How late a repetition of a fault may be, unless Kubernetes restarts its targets.
 const MAX_REPEAT_DELAY: Ms = Ms::secs(5);
-/// How long a `pick = "leader"` may wait for a proposer that qualifies.
+/// How long a fault with `pick = "leader"` may wait until one of its candidates is the proposer.
 pub const LEADER_TIMEOUT: Ms = Ms::secs(30);
 
 /// The result of the quorum analysis for one step.
@@ -203,7 +203,7 @@ impl Plan {
         })
     }
 
-    /// Returns the whole-run load, which is stored as the last step.
+    /// Returns the transaction load that lasts for the whole run, if any. It is stored as the last step.
     #[must_use]
     pub fn whole_run_load(&self) -> Option<&Step> {
         let whole = |step: &&Step| matches!(&step.action, Action::Load(load) if load.duration.is_none());
@@ -314,7 +314,7 @@ impl Plan {
         needs
     }
 
-    /// Whether the node agent injects all link faults into packets, instead of proxies into connections.
+    /// Returns whether link faults are applied to packets by the node agent, instead of by TCP proxies.
     #[must_use]
     pub fn has_packet_links(&self) -> bool {
         self.network.attach.is_some() || self.kubernetes.link_faults == LinkFaults::Packets

@@ -9,22 +9,22 @@ use crate::Ms;
 /// The state of a node, as the operating system reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeState {
-    /// By component, in the spec's order.
+    /// The state of each of the node's processes, in the order of its `NodeSpec`.
     pub components: Vec<ComponentState>,
 }
 
 /// The state of a component's process, as the operating system reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ComponentState {
-    /// Its name.
+    /// The component's name.
     pub name: String,
-    /// The PID of the latest generation, if any.
+    /// The PID of the most recently started process, if any.
     pub pid: Option<u32>,
-    /// The number of generations (starts) so far.
+    /// How many times the component has been started.
     pub generation: u32,
-    /// The run state.
+    /// Whether the process is running, paused or gone.
     pub run: RunState,
-    /// Its pod and container; `None` if the backend has no containers.
+    /// The component's pod and container; `None` if the backend has no containers.
     pub container: Option<ContainerIdentity>,
 }
 
@@ -65,7 +65,7 @@ impl fmt::Display for RunState {
 pub struct StressEvidence {
     /// The component's name.
     pub component: String,
-    /// `None` if no stressor is running.
+    /// The stressor's measured usage; `None` if no stressor is running.
     pub observed: Option<StressUsage>,
 }
 
@@ -74,13 +74,13 @@ pub struct StressEvidence {
 pub struct StressUsage {
     /// Threads that were runnable at both the start and the end of the measurement.
     pub busy: u32,
-    /// Total CPU time of those threads.
+    /// The total CPU time of the `busy` threads during the measurement.
     pub used: Ms,
     /// The duration of the measurement.
     pub took: Ms,
     /// Memory in use, in bytes.
     pub memory: u64,
-    /// Usage of the file system of its working directory, in percent.
+    /// How full the file system of the stressor's working directory is, in percent.
     pub full: u8,
 }
 
@@ -90,19 +90,19 @@ pub struct StressUsage {
 pub enum Replacement {
     /// The pod no longer exists.
     PodDeleted {
-        /// The pod that was deleted.
+        /// The UID of the deleted pod.
         old: String,
     },
-    /// Another pod took its place.
+    /// A new pod replaced the node's previous pod.
     PodReplaced {
-        /// The previous pod.
+        /// The UID of the previous pod.
         old: String,
-        /// The current pod.
+        /// The UID of the current pod.
         new: String,
     },
-    /// The node had no pod before.
+    /// A pod was created for a node that had none.
     PodCreated {
-        /// The current pod.
+        /// The UID of the new pod.
         new: String,
     },
     /// The kubelet restarted a container in the same pod.
@@ -131,7 +131,7 @@ impl fmt::Display for Replacement {
 pub struct KubeNodeEvidence {
     /// The cluster node's name.
     pub name: String,
-    /// Its state.
+    /// The cluster node's observed state.
     pub state: KubeNodeState,
 }
 
@@ -139,15 +139,15 @@ pub struct KubeNodeEvidence {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum KubeNodeState {
-    /// It accepts new pods.
+    /// The cluster node accepts new pods.
     Schedulable,
-    /// It accepts no new pods.
+    /// The cluster node accepts no new pods.
     Cordoned,
-    /// It is cordoned, and runs no pod of the network.
+    /// The cluster node is cordoned, and runs no pod of the network.
     Drained,
-    /// Its container has exited.
+    /// The container that runs the kind cluster node has exited.
     Stopped,
-    /// Its container is paused.
+    /// The container that runs the kind cluster node is paused.
     Paused,
 }
 

@@ -293,7 +293,7 @@ impl PowerRange {
     }
 }
 
-/// The maximum number of link traversals to spend on an exact result.
+/// The maximum number of link traversals for enumerating node failures; beyond it, the result is approximated.
 const SEARCH_BUDGET: usize = 20_000_000;
 
 impl NetworkState {
@@ -382,7 +382,7 @@ impl NetworkState {
         range
     }
 
-    /// Returns the exact range when the nodes in `lost` are also down.
+    /// Returns the strongest connected component's power range when the nodes flagged in `lost` are also down.
     fn exact_range(&self, rule: &QuorumRule, lost: &[bool]) -> PowerRange {
         let greatest = |in_play: &dyn Fn(usize) -> bool| {
             let components = self.components(in_play);
@@ -399,8 +399,8 @@ impl NetworkState {
         }
     }
 
-    /// Bounds the range without enumerating combinations, by assuming that the strongest or the weakest uncertain nodes
-    /// fail.
+    /// Estimates the power range without enumerating failures, by assuming that the strongest or the weakest candidates
+    /// of each [`Effect::SomeDown`] fail.
     fn bounds(&self, rule: &QuorumRule) -> PowerRange {
         let uncertain: usize = self.uncertain.iter().map(|(_, count)| *count).sum();
         let at_worst = self

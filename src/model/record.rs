@@ -38,7 +38,7 @@ pub fn json_line(value: &impl Serialize) -> serde_json::Result<Vec<u8>> {
 pub struct TimedRecord {
     /// When the dispatcher received the record, in monotonic milliseconds since the start of the run. Never decreases.
     pub at: Ms,
-    /// The record.
+    /// The event that was recorded.
     pub record: Record,
 }
 
@@ -48,7 +48,7 @@ pub struct TimedRecord {
 pub enum Record {
     /// The first record.
     Begin {
-        /// [`crate::FORMAT`].
+        /// The format version of the records: [`crate::FORMAT`].
         format: u32,
         /// The version of trialnet.
         trialnet: String,
@@ -56,29 +56,29 @@ pub enum Record {
         run: String,
         /// The scenario's name.
         scenario: String,
-        /// The seed.
+        /// The seed of the run's random choices.
         seed: u64,
-        /// The backend.
+        /// The backend that runs the network.
         backend: BackendKind,
-        /// Unix time in milliseconds at `at` = 0, to match the records with the nodes' logs.
+        /// The Unix time of the start of the run, in milliseconds, to match the records with the nodes' logs.
         wall: u64,
     },
     /// The run enters a phase.
     Phase(Phase),
-    /// Time zero of the verdict: the quorum height is at least 1, and every node that starts automatically responds.
+    /// The network is ready: the chain has a block, and every auto-started node responds. Time zero of the verdict.
     Ready,
     /// An event of a node's process.
     Node {
-        /// The node.
+        /// The node whose process or data changed.
         node: NodeName,
-        /// The event.
+        /// What happened to the node.
         event: NodeEvent,
     },
     /// A node responded to the status request.
     Sample(Sample),
     /// A node did not respond to the status request.
     RpcFailure {
-        /// The node.
+        /// The node that did not respond.
         node: NodeName,
         /// When the request was sent.
         sent: Ms,
@@ -90,7 +90,7 @@ pub enum Record {
     /// A node gave an error or an invalid response to a request other than the status request. Repetitions are not
     /// recorded until the request has succeeded again.
     InvalidResponse {
-        /// The node.
+        /// The node that sent the response.
         node: NodeName,
         /// The requested data.
         query: Query,
@@ -99,7 +99,7 @@ pub enum Record {
     },
     /// Headers that a node returned. Each is recorded once per node, unless it changes.
     Headers {
-        /// The node.
+        /// The node that returned the headers.
         node: NodeName,
         /// When the request was sent.
         sent: Ms,
@@ -108,7 +108,7 @@ pub enum Record {
     },
     /// The application state that a node reported for a height.
     AppState {
-        /// The node.
+        /// The node that reported the state.
         node: NodeName,
         /// When the request was sent.
         sent: Ms,
@@ -119,18 +119,18 @@ pub enum Record {
     },
     /// A node's peers, recorded when they change.
     Peers {
-        /// The node.
+        /// The node that reported its peers.
         node: NodeName,
         /// When the request was sent.
         sent: Ms,
         /// The number of peers.
         count: u64,
-        /// Their names (monikers), sorted.
+        /// The peers' names (monikers), sorted.
         names: Vec<String>,
     },
     /// The validator set that a node reports, recorded when it changes.
     Validators {
-        /// The node.
+        /// The node that reported the validator set.
         node: NodeName,
         /// When the request was sent.
         sent: Ms,
@@ -142,9 +142,9 @@ pub enum Record {
     /// A poll was delayed because trialnet, on the host or as a container's supervisor, did not get CPU time. Recorded
     /// if the delay exceeds a tenth of the interval.
     PollDelay {
-        /// The delay.
+        /// How late the poll was.
         by: Ms,
-        /// The intended interval.
+        /// The intended interval between polls.
         interval: Ms,
     },
     /// The connection to the in-cluster observer was established or lost. Observations made while disconnected follow,
@@ -157,9 +157,9 @@ pub enum Record {
     },
     /// A line of a node's log that matches an expectation, a fatal log pattern or an error about an exhausted resource.
     Log {
-        /// The node.
+        /// The node that wrote the line.
         node: NodeName,
-        /// Its component.
+        /// The component (process) of the node that wrote the line.
         component: String,
         /// The pattern that matched.
         pattern: String,
@@ -169,7 +169,7 @@ pub enum Record {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         written: Option<Ms>,
     },
-    /// The logs are being searched for the plan's expectations, and [`Record::LogsRead`] will report how far.
+    /// The engine is searching the nodes' logs for `expect.log` steps; a [`Record::LogsRead`] will follow.
     LogsFollowed,
     /// The logs have been read to their end, and every matching line has been recorded.
     LogsRead {
@@ -180,7 +180,7 @@ pub enum Record {
     },
     /// A step begins or ends.
     Step {
-        /// Its index in the plan.
+        /// The step's index in the plan.
         step: usize,
         /// The step's new state.
         state: StepState,
@@ -203,11 +203,11 @@ pub enum Record {
     Upgrade {
         /// The step's id.
         id: String,
-        /// The node.
+        /// The node that is upgraded or rolled back.
         node: NodeName,
-        /// The version that it ran before; a key of [`crate::Plan::versions`].
+        /// The node's previous version; a key of [`crate::Plan::versions`].
         from: String,
-        /// The version to which it moves.
+        /// The node's new version.
         to: String,
         /// Whether this is a rollback after a failed upgrade.
         rollback: bool,
@@ -240,14 +240,14 @@ pub enum Record {
     Tx {
         /// The step's id.
         id: String,
-        /// The event.
+        /// What happened to the transaction.
         event: TxEvent,
     },
     /// The total balances that a node reports, for an expectation.
     Balances {
-        /// The index of its step in the plan.
+        /// The index of the `expect.balances` step in the plan.
         step: usize,
-        /// The node.
+        /// The node that was queried.
         node: NodeName,
         /// The height of the block after which the balances were read; the same for all nodes.
         height: u64,
@@ -258,15 +258,15 @@ pub enum Record {
     Load {
         /// The step's id.
         id: String,
-        /// Sent so far.
+        /// The number of transactions sent so far.
         sent: u64,
-        /// Accepted so far.
+        /// The number of transactions that nodes have accepted so far.
         accepted: u64,
-        /// Rejected or failed so far.
+        /// The number of transactions that were rejected or failed so far.
         refused: u64,
     },
-    /// A sampled load transaction is being tracked until it is committed: the node that accepted it has responded to a
-    /// first query about it.
+    /// The engine has begun to track one of a load's transactions until it is committed, and the node that accepted it
+    /// has answered a first query about it.
     Followed {
         /// The step's id.
         id: String,
@@ -278,13 +278,13 @@ pub enum Record {
         /// The time from sending to observing the commit; at most 100 ms too high.
         after: Ms,
     },
-    /// One of the judge's deadlines was reached; nothing else happened.
+    /// Advances the judge's clock to one of its deadlines when no other record arrives.
     Tick,
     /// An infrastructure error. The judge turns it into a finding of class *infrastructure*.
     InfraError(InfraError),
     /// Trialnet was asked to stop.
     Interrupted {
-        /// For example `SIGINT`.
+        /// The signal or other reason that stopped the run, for example `SIGINT`.
         signal: String,
     },
     /// The last record. A file without it belongs to an incomplete run.
@@ -359,7 +359,7 @@ pub enum Phase {
     Running,
     /// After the last step: faults are reverted, and recovery is judged.
     Settling,
-    /// Everything is being removed. Later observations are not judged.
+    /// The network is being removed. Later observations are not judged.
     TearingDown,
 }
 
@@ -369,32 +369,32 @@ pub enum Phase {
 pub enum NodeEvent {
     /// A process was started.
     Started {
-        /// The component.
+        /// The name of the component that was started.
         component: String,
-        /// Its process id.
+        /// The process ID.
         pid: u32,
-        /// 1 for the first, counted over the whole run.
+        /// How many times the component has been started in this run, including this time.
         generation: u32,
-        /// The version that it was started with.
+        /// The version that the process runs.
         version: String,
     },
     /// A process exited.
     Exited {
-        /// The component.
+        /// The name of the component that exited.
         component: String,
-        /// Its process id.
+        /// The process ID.
         pid: u32,
-        /// The process generation.
+        /// Which start of the component this process was, from 1.
         generation: u32,
-        /// Its exit code.
+        /// The exit code, if the process exited on its own rather than by a signal.
         code: Option<i32>,
-        /// The signal that terminated it.
+        /// The signal that terminated the process, if any.
         signal: Option<i32>,
-        /// Whether trialnet terminated it, for a step or for teardown.
+        /// Whether trialnet terminated the process, for a step or for teardown.
         requested: bool,
-        /// The last lines of its log, at most 20; empty if the exit was requested.
+        /// The last lines of the process's log, at most 20; empty if trialnet requested the exit.
         tail: Vec<String>,
-        /// The line of its log that states why it exited, if there is one; see [`crate::crash`].
+        /// The log line that states why the process exited, if there is one; see [`crate::crash`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cause: Option<String>,
     },
@@ -417,28 +417,28 @@ pub enum NodeEvent {
 /// A node's response to the status request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
-    /// The node.
+    /// The node that responded.
     pub node: NodeName,
     /// When the request was sent; samples of a node are ordered by it.
     pub sent: Ms,
-    /// The response time.
+    /// How long the node took to respond.
     pub took: Ms,
     /// The latest height; 0 before the first block.
     pub height: u64,
-    /// The hash at that height, upper-case hex; empty before the first block.
+    /// The hash of the latest block, in upper-case hex; empty before the first block.
     pub hash: String,
     /// Whether the node reports that it is catching up.
     pub catching_up: bool,
-    /// The version that it reports.
+    /// The software version that the node reports.
     pub version: String,
-    /// The chain id that it reports.
+    /// The chain ID that the node reports.
     pub chain: String,
 }
 
 /// A block header that a node returned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
-    /// The height.
+    /// The block's height.
     pub height: u64,
     /// The block hash, in upper-case hex.
     pub hash: String,
@@ -456,7 +456,7 @@ pub enum Query {
     Headers,
     /// The application's state after a block.
     AppState,
-    /// Its peers.
+    /// The node's peers.
     Peers,
     /// The validator set.
     Validators,
@@ -487,7 +487,7 @@ pub enum RpcFailure {
 pub enum StepState {
     /// The step is waiting for its `when` condition.
     Waiting,
-    /// Its action begins; expectations count from here.
+    /// The step's action begins; an expectation's time window counts from here.
     Began,
     /// The step has ended. For `expect`, the judge determines the result.
     Ended,
@@ -497,9 +497,9 @@ pub enum StepState {
         code: String,
         /// The resulting verdict class.
         class: crate::verdict::Class,
-        /// The expected state.
+        /// What the step required, as text.
         expected: String,
-        /// The observed state.
+        /// What happened instead, as text.
         observed: String,
     },
 }
@@ -537,11 +537,11 @@ pub enum FaultState {
     ExceededScope,
     /// The fault could not be reverted.
     RevertFailed,
-    /// Healing a fault that has already ended: nothing to do.
+    /// A heal was requested for a fault that had already ended, so nothing was done.
     AlreadyEnded,
     /// A fault of a chaos schedule was skipped because it exceeded the fault budget when it was due.
     Skipped,
-    /// These targets were replaced, which ends the fault for them (`on_restart = "drop"`).
+    /// The fault has ended for these targets, because their pod or container was replaced (`on_restart = "drop"`).
     Dropped,
 }
 
@@ -555,7 +555,7 @@ pub enum UpgradeState {
     Replaced,
     /// The node responds and reports the expected version.
     Verified {
-        /// The version that it reports.
+        /// The version string that the node reports.
         reported_version: String,
     },
     /// The node was given a new genesis and reports that it uses it.
@@ -565,16 +565,16 @@ pub enum UpgradeState {
     },
     /// The node has caught up, and the network has made progress.
     Gated {
-        /// The quorum height at that time.
+        /// The quorum height when the node's batch passed its health check.
         height: u64,
     },
     /// The upgrade failed.
     Failed {
         /// The finding's code.
         code: String,
-        /// The expected state.
+        /// What the upgrade required, as text.
         expected: String,
-        /// The observed state.
+        /// What happened instead, as text.
         observed: String,
     },
 }
@@ -585,12 +585,12 @@ pub enum UpgradeState {
 pub enum MembershipState {
     /// The transaction or vote was submitted.
     Requested {
-        /// The nodes that accepted it.
+        /// The nodes that accepted the transaction or vote.
         through: Vec<NodeName>,
     },
     /// The chain's validator set reflects the change.
     InForce {
-        /// The height that the set belongs to.
+        /// The height of the validator set that shows the change.
         height: u64,
     },
 }
@@ -599,32 +599,32 @@ pub enum MembershipState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TxEvent {
-    /// A node accepted it.
+    /// A node accepted the transaction.
     Accepted {
-        /// The node.
+        /// The node that accepted the transaction.
         node: NodeName,
         /// The transaction's hash, upper-case hex.
         hash: String,
     },
-    /// A node rejected it.
+    /// A node rejected the transaction.
     Refused {
-        /// The node.
+        /// The node that rejected the transaction.
         node: NodeName,
         /// The node's error message.
         reason: String,
     },
-    /// A node reports it as committed.
+    /// A node reports the transaction as committed.
     Committed {
-        /// The node.
+        /// The node that reports the commit.
         node: NodeName,
-        /// The height of the block that includes it.
+        /// The height of the block that includes the transaction.
         height: u64,
         /// The application's result code; 0 is success.
         code: u64,
     },
-    /// A node that had reported it no longer knows it.
+    /// A node that had reported the transaction as committed no longer has it.
     Lost {
-        /// The node.
+        /// The node that lost the transaction.
         node: NodeName,
     },
 }

@@ -13,15 +13,15 @@ use crate::{Ms, NodeName, Resources};
 /// The complete specification of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeSpec {
-    /// Its name.
+    /// The node's name.
     pub name: NodeName,
-    /// Where it runs.
+    /// The cluster and namespace in which the node runs.
     pub placement: Placement,
-    /// Its processes; usually one.
+    /// The node's processes; usually one.
     pub components: Vec<Component>,
-    /// Its volumes by name.
+    /// The names of the node's volumes.
     pub volumes: Vec<String>,
-    /// Whether `apply` starts it.
+    /// Whether the backend starts the node as soon as it creates it.
     pub started: bool,
 }
 
@@ -37,24 +37,24 @@ pub struct Placement {
 /// One process of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Component {
-    /// Its name, unique in the node.
+    /// The component's name, unique in the node.
     pub name: String,
     /// The binary or image to run.
     pub program: Program,
     /// The name of the version, for records.
     pub version: String,
-    /// Its arguments.
+    /// The program's arguments.
     pub args: Vec<String>,
     /// Its environment. Only PATH is inherited from trialnet; HOME and TMPDIR are set per node. In a pod, it extends
     /// the image's environment.
     pub env: BTreeMap<String, String>,
-    /// The names of the ports that it listens on.
+    /// The names of the ports that the process listens on.
     pub ports: Vec<String>,
-    /// Files that it needs.
+    /// The files to write into the node's volumes for this process.
     pub files: Vec<File>,
     /// The user ID; `None` for the current user, or for 1000 in a pod.
     pub user: Option<u32>,
-    /// Its resource requests and limits.
+    /// The resource requests and limits of the component's container.
     pub resources: Resources,
 }
 
@@ -72,11 +72,11 @@ pub enum Program {
         /// An image, for backends that run images. If `binary` is also set and exists on the host, they build an image
         /// from it instead.
         image: Option<String>,
-        /// Its name or path in that image.
+        /// The binary's name or path in `image`.
         program: String,
         /// An installation hint, shown if the binary is missing.
         hint: String,
-        /// The table of the scenario that sets `binary`, `image` and `program`, as messages write it.
+        /// The name of the scenario table that sets `binary`, `image` and `program`, for error messages.
         table: String,
         /// Prefixes of the environment variables that override the binary's flags and files. They are not inherited
         /// from an image.
@@ -98,15 +98,15 @@ impl Program {
 /// A file that a component needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct File {
-    /// The volume that holds it.
+    /// The name of the volume that holds the file.
     pub volume: String,
     /// The path in the volume.
     pub path: PathBuf,
-    /// The content.
+    /// The file's content.
     pub content: Vec<u8>,
-    /// Whether it is a key: mode 0600, never displayed.
+    /// Whether the file holds a private key: it then has mode 0600 and is never displayed.
     pub secret: bool,
-    /// When it is written.
+    /// When the backend writes the file.
     pub write: WritePolicy,
 }
 
@@ -128,17 +128,17 @@ pub struct Job {
     pub name: String,
     /// The binary or image to run.
     pub program: Program,
-    /// Its arguments.
+    /// The program's arguments.
     pub args: Vec<String>,
-    /// Its environment.
+    /// The program's environment variables.
     pub env: BTreeMap<String, String>,
     /// The user ID, as in [`Component`].
     pub user: Option<u32>,
-    /// The timeout.
+    /// How long the job may run.
     pub timeout: Ms,
     /// The node whose location and reserved volumes the job uses; `None` to run anywhere.
     pub node: Option<NodeName>,
-    /// The volumes of that node by name.
+    /// The names of the volumes of `node` that the job uses.
     pub volumes: Vec<String>,
 }
 
@@ -156,18 +156,18 @@ pub const SOCKETS: &str = "socks";
 /// The ports and volumes to reserve for a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRequest {
-    /// The node.
+    /// The node's name.
     pub node: NodeName,
-    /// Its ports by name, with the number that the chain uses by default.
+    /// The node's ports, each with the number that the chain uses by default.
     pub ports: Vec<Port>,
-    /// Its volumes by name.
+    /// The names of the node's volumes.
     pub volumes: Vec<String>,
 }
 
 /// A port that a node listens on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Port {
-    /// For example `p2p`.
+    /// The port's name, for example `p2p`.
     pub name: Cow<'static, str>,
     /// The chain's default number; the backend may assign another.
     pub number: u16,
@@ -186,9 +186,9 @@ impl Port {
 /// The reserved addresses of a network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Addresses {
-    /// By node.
+    /// The addresses of each node, by node name.
     pub nodes: BTreeMap<NodeName, NodeAddresses>,
-    /// The address that the dialing node uses for each link: a proxy, if links can be shaped.
+    /// The address that the dialing node uses for each link: that of a proxy, if proxies inject link faults.
     pub links: BTreeMap<LinkId, SocketAddr>,
 }
 

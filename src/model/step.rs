@@ -7,7 +7,7 @@ use crate::{Expect, Fault, Ms, NodeName, membership, upgrade};
 /// One step of the scenario.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Step {
-    /// Position, from 0.
+    /// The step's position in the plan, from 0.
     pub index: usize,
     /// The name that other steps refer to; faults default to `step-N` (N from 1).
     pub id: Option<String>,
@@ -21,7 +21,7 @@ pub struct Step {
     pub background: bool,
     /// Line in the scenario file, from 1.
     pub line: usize,
-    /// The action.
+    /// What the step does.
     pub action: Action,
 }
 
@@ -29,22 +29,22 @@ pub struct Step {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StartCondition {
-    /// Until the quorum's height is at least `height`; the step fails when that takes longer than `within`.
+    /// Waits until the quorum height is at least `height`; the step fails if that takes longer than `within`.
     Height {
-        /// The height.
+        /// The quorum height to wait for.
         height: u64,
-        /// The timeout.
+        /// How long to wait for the height.
         within: Ms,
     },
-    /// For a duration.
+    /// Waits for this duration.
     After(Ms),
-    /// Until `nodes` nodes of an upgrade have passed their gates; the step fails when that takes longer than `within`.
+    /// Waits until `nodes` nodes of an upgrade have passed their health check; the step fails after `within`.
     Moved {
-        /// The upgrade.
+        /// The ID of the `upgrade` step.
         of: String,
-        /// How many nodes.
+        /// The number of upgraded nodes to wait for.
         nodes: usize,
-        /// The timeout.
+        /// How long to wait for the upgraded nodes.
         within: Ms,
     },
 }
@@ -55,14 +55,14 @@ pub enum StartCondition {
 pub enum Action {
     /// Injects a fault; returns when its effect is verified.
     Fault(Fault),
-    /// Starts nodes: late ones, stopped ones, and those killed `until-start` (which ends that fault).
+    /// Starts nodes that have not run yet, or that a `kill` or `stop` keeps down (which ends that fault).
     Start {
-        /// The nodes.
+        /// The nodes to start.
         nodes: Vec<NodeName>,
     },
     /// Ends faults, and returns when the revert is verified.
     Heal {
-        /// Ids of faults.
+        /// The IDs of the faults to heal.
         faults: Vec<String>,
     },
     /// Corrupts files of nodes that are down; never reverted.
@@ -85,12 +85,12 @@ pub enum Action {
     Join {
         /// The background step's id.
         id: String,
-        /// The timeout.
+        /// How long to wait for the background step.
         within: Ms,
     },
     /// Tries to evict the nodes' pods one at a time, and expects the disruption budget to block each eviction.
     Evict {
-        /// The nodes.
+        /// The nodes whose pods the step tries to evict.
         nodes: Vec<NodeName>,
         /// Whether to act like a drain: cordon their cluster nodes meanwhile, and retry each eviction for
         /// [`BLOCKED_DRAIN_TIME`](crate::BLOCKED_DRAIN_TIME).
@@ -115,12 +115,12 @@ pub struct Load {
     /// The contract call that each transaction makes, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub call: Option<Call>,
-    /// The nodes that receive them, in turn.
+    /// The nodes that receive the transactions, in turn.
     pub nodes: Vec<NodeName>,
 }
 
 impl Load {
-    /// The ID of the whole-run load. It is not a valid step ID.
+    /// The ID of the load that lasts for the whole run. It cannot collide with a step ID.
     pub const WHOLE_RUN_ID: &str = "[load]";
 }
 
@@ -129,9 +129,9 @@ impl Load {
 pub struct Tx {
     /// The step's id or `step-N`.
     pub id: String,
-    /// The payload.
+    /// The transaction's payload.
     pub body: TxBody,
-    /// The node that receives it.
+    /// The node to which the transaction is sent.
     pub node: NodeName,
 }
 
@@ -157,7 +157,7 @@ pub enum TxBody {
 /// A contract call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Call {
-    /// The step that deployed the contract.
+    /// The ID of the `tx` step that deployed the contract.
     pub contract: String,
     /// The call data, in hex.
     pub input: String,
@@ -188,9 +188,9 @@ impl Corrupt {
 /// Snapshots of the data of nodes that are down.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// The id (or `step-N`) of the step that saves them.
+    /// The ID (or `step-N`) of the step that saves the snapshots.
     pub id: String,
-    /// The nodes.
+    /// The nodes whose data is saved or restored.
     pub nodes: Vec<NodeName>,
     /// Whether to restore instead of save; heights may then regress.
     pub restore: bool,

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::NodeName;
 use crate::link::LinkId;
 
-/// The routes that the nodes use at one moment.
+/// The network routes that the nodes use to reach each other at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// The links whose proxy has a connection from a node, open or closed within the last minute. Probes do not count.
@@ -45,13 +45,13 @@ pub enum Transport {
 /// An entry of the kernel's socket table. IPv4-mapped IPv6 addresses are given as IPv4.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Socket {
-    /// Its protocol.
+    /// The socket's protocol.
     pub transport: Transport,
-    /// Its own address.
+    /// The socket's local address.
     pub local: SocketAddr,
     /// The address of the other end; the port is 0 if the socket is not connected.
     pub remote: SocketAddr,
-    /// Its inode; 0 if no process holds it, as in the state `TIME_WAIT`.
+    /// The socket's inode; 0 if no process holds the socket, as in the state `TIME_WAIT`.
     pub inode: u32,
     /// TCP: the bytes received so far. UDP has no such counter: more than 0 once a datagram has arrived.
     pub received: u64,

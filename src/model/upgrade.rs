@@ -11,15 +11,15 @@ use super::{Fault, Ms, NodeName};
 pub struct Upgrade {
     /// The step's id or `step-N`.
     pub id: String,
-    /// The version; a key of [`super::Plan::versions`].
+    /// The target version; a key of [`super::Plan::versions`].
     pub to: String,
-    /// Additional settings that apply from then on.
+    /// The configuration, environment and arguments that the upgrade adds to the nodes.
     #[serde(default, skip_serializing_if = "Settings::is_empty")]
     pub settings: Settings,
-    /// The upgrade that this one rolls back, including its settings.
+    /// The ID of the upgrade that this one rolls back, including its settings; `None` if this is no rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undoes: Option<String>,
-    /// Set if its two nodes swap their consensus keys and signing state.
+    /// Set if the step swaps the consensus keys and signing state of two nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<KeyMove>,
     /// The height at which the nodes exit on their own instead of being stopped.
@@ -32,7 +32,7 @@ pub struct Upgrade {
     pub strategy: Strategy,
     /// The batches, in order.
     pub batches: Vec<Batch>,
-    /// The pause between a batch passing its gate and the next batch.
+    /// The pause between one batch passing its health check and the start of the next.
     pub pause: Ms,
     /// The health check that each batch must pass.
     pub gate: Gate,
@@ -40,8 +40,8 @@ pub struct Upgrade {
     pub on_failure: OnFailure,
     /// The version string that each upgraded node must report.
     pub expect_version: String,
-    /// The maximum number of nodes down at once, which the quorum must tolerate; `None` for the batch size, whatever
-    /// its effect.
+    /// The maximum number of nodes down at once, which the quorum must tolerate. With `None`, a whole batch may be down
+    /// even if that halts the chain.
     pub max_unavailable: Option<usize>,
 }
 
@@ -64,7 +64,7 @@ pub struct Proposal {
     pub plan: String,
     /// The height of the block that every node stores but does not execute.
     pub height: u64,
-    /// The voting period.
+    /// How long the proposal is open for votes.
     pub voting: Ms,
 }
 
@@ -74,9 +74,9 @@ pub struct Proposal {
 pub struct Settings {
     /// The chain's own configuration keys.
     pub config: BTreeMap<String, serde_json::Value>,
-    /// Its environment.
+    /// Additional environment variables.
     pub env: BTreeMap<String, String>,
-    /// Further arguments.
+    /// Additional command-line arguments.
     pub args: Vec<String>,
 }
 
@@ -122,9 +122,9 @@ impl Strategy {
 /// targets while those are down and count in the quorum analysis.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Batch {
-    /// The upgrade to the new version: `ID.1`, `ID.2`, …
+    /// The fault that represents the batch's upgrade, with the ID `ID.1`, `ID.2`, …
     pub forward: Fault,
-    /// The rollback, if needed: `ID.back.1`, …
+    /// The fault that represents the batch's rollback, if one is needed, with the ID `ID.back.1`, …
     pub rollback: Fault,
 }
 
@@ -136,13 +136,13 @@ impl Batch {
     }
 }
 
-/// The health check of a batch: its nodes have caught up, beyond the highest height at the time when they responded,
-/// and the network has made progress.
+/// The health check of an upgraded batch: its nodes exceed the highest height that any node had when they first
+/// responded, and the network makes progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gate {
     /// The number of blocks that the quorum must commit after the nodes respond.
     pub blocks: u64,
-    /// The timeout, from when the nodes respond.
+    /// How long the batch may take to pass, from when its nodes respond.
     pub within: Ms,
 }
 

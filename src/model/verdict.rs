@@ -23,7 +23,7 @@ pub enum Verdict {
     Interrupted,
     /// Evidence is missing and no cause is known.
     Inconclusive,
-    /// Everything was evaluated and held.
+    /// Every expectation and invariant was evaluated, and held.
     Passed,
 }
 
@@ -33,9 +33,9 @@ pub type Class = Verdict;
 /// A problem that the judge found, with its evidence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// Stable, for example `safety/fork`; `trialnet explain` describes it.
+    /// A stable identifier, for example `safety/fork`; `trialnet explain` describes it.
     pub code: String,
-    /// The severity.
+    /// The verdict that this finding alone would give.
     pub class: Class,
     /// The affected node; `None` for the whole network.
     pub node: Option<NodeName>,
@@ -45,19 +45,19 @@ pub struct Finding {
     pub expected: String,
     /// The observed state.
     pub observed: String,
-    /// The start time, in milliseconds from *ready* (negative before it).
+    /// When the problem began, in milliseconds since the network became ready (negative if earlier).
     pub since_ms: i64,
-    /// The IDs of the active faults.
+    /// The IDs of the faults that were active at the time of the finding.
     pub faults: Vec<String>,
     /// The index of the step whose expectation this is about.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<usize>,
 }
 
-/// `verdict.json`. All times are milliseconds from *ready*.
+/// The content of `verdict.json`. All points in time are milliseconds since the network became ready.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Report {
-    /// Always [`super::FORMAT`].
+    /// The format version of the report; always [`super::FORMAT`].
     pub format: u32,
     /// The worst of all findings.
     pub verdict: Verdict,
@@ -65,11 +65,11 @@ pub struct Report {
     pub scenario: String,
     /// The seed that reproduces the targets.
     pub seed: u64,
-    /// The backend.
+    /// The backend that ran the network.
     pub backend: BackendKind,
     /// The coverage of the comparisons between nodes.
     pub coverage: Coverage,
-    /// Worst first, then by time.
+    /// All findings, worst first and then by time.
     pub findings: Vec<Finding>,
     /// The result of each step.
     pub steps: Vec<StepReport>,
@@ -107,15 +107,15 @@ pub struct Coverage {
 /// The result of a step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepReport {
-    /// From 0.
+    /// The step's position in the plan, from 0.
     pub index: usize,
-    /// Its id or name, or a summary of its action.
+    /// The step's ID or name, or a summary of its action.
     pub title: String,
-    /// Its final state.
+    /// The step's final state.
     pub state: StepEnd,
-    /// `None` if it never began.
+    /// When the step began, in milliseconds since the network became ready; `None` if it never began.
     pub began_ms: Option<i64>,
-    /// `None` if it never ended.
+    /// When the step ended, in milliseconds since the network became ready; `None` if it never ended.
     pub ended_ms: Option<i64>,
     /// The last observation, or the reason for the failure.
     pub observed: String,
@@ -125,28 +125,28 @@ pub struct StepReport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StepEnd {
-    /// Done, or its expectation was met.
+    /// The step completed, or its expectation was met.
     Ok,
-    /// Its expectation was not met, or it could not be done.
+    /// The step's expectation was not met, or its action failed.
     Failed,
-    /// It ran, but its expectation could not be evaluated.
+    /// The step ran, but its expectation could not be evaluated.
     Inconclusive,
-    /// The run ended before it, or while it ran.
+    /// The run ended before the step finished.
     NotReached,
 }
 
-/// The timeline of a fault.
+/// The timeline of a fault. Points in time are milliseconds since the network became ready; `None` if not reached.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultReport {
-    /// Its id.
+    /// The fault's ID.
     pub id: String,
     /// The scenario keyword.
     pub kind: String,
-    /// The targets.
+    /// The nodes that the fault acted on.
     pub targets: Vec<NodeName>,
     /// When the step began.
     pub planned_ms: Option<i64>,
-    /// When the injector finished.
+    /// When the backend finished injecting the fault.
     pub injected_ms: Option<i64>,
     /// When an independent probe confirmed the effect.
     pub verified_ms: Option<i64>,
@@ -154,19 +154,19 @@ pub struct FaultReport {
     /// `None` if it was never verified.
     #[serde(default)]
     pub blocks: Option<u64>,
-    /// When a user healed it manually, ahead of schedule.
+    /// When a user healed the fault manually, ahead of schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manual_heal_ms: Option<i64>,
-    /// When the injector reverted it.
+    /// When the backend reverted the fault.
     pub reverted_ms: Option<i64>,
     /// When a probe confirmed the revert.
     pub revert_verified_ms: Option<i64>,
-    /// The time from *revert verified* until the targets caught up.
+    /// The milliseconds from the verification of the revert until the targets caught up.
     pub recovery_ms: Option<u64>,
     /// When the fault was dropped for a target because its pod or container was replaced, by node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub dropped: BTreeMap<NodeName, i64>,
-    /// Why it was skipped: a chaos fault that exceeded the fault budget when it was due.
+    /// Why the fault was skipped, for example because it exceeded the chaos budget; `None` if it was not.
     #[serde(default)]
     pub skipped: Option<String>,
 }
@@ -174,22 +174,22 @@ pub struct FaultReport {
 /// The result of an upgrade.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradeReport {
-    /// Its id.
+    /// The upgrade's ID.
     pub id: String,
-    /// The index of its step.
+    /// The index of the upgrade's step.
     pub step: usize,
-    /// The version.
+    /// The target version.
     pub to: String,
     /// The nodes in upgrade order; a node that was rolled back appears again.
     pub nodes: Vec<MoveReport>,
 }
 
-/// The timeline of one node's version change.
+/// The timeline of one node's version change, in milliseconds since the network became ready.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveReport {
-    /// The node.
+    /// The node that changed its version.
     pub node: NodeName,
-    /// The version that it ran before.
+    /// The node's previous version.
     pub from: String,
     /// The target version.
     pub to: String,
@@ -197,29 +197,29 @@ pub struct MoveReport {
     pub rollback: bool,
     /// When the node was about to be stopped.
     pub begun_ms: i64,
-    /// When it was started with the target version.
+    /// When the node was started with the target version.
     pub replaced_ms: Option<i64>,
-    /// When it responded and reported its version.
+    /// When the node responded and reported its version.
     pub verified_ms: Option<i64>,
-    /// The version string that it reported.
+    /// The version string that the node reported after its restart.
     pub reported_version: Option<String>,
-    /// The genesis that it reported, if it was given a new one.
+    /// The genesis that the node reported, if it was given a new one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub genesis: Option<String>,
-    /// When it passed the gate.
+    /// When the node's batch passed its health check.
     pub gated_ms: Option<i64>,
-    /// When it failed.
+    /// When the node's version change failed; `None` if it did not.
     pub failed_ms: Option<i64>,
 }
 
 /// A period in which nodes ran different versions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MixedReport {
-    /// The versions.
+    /// The versions that ran at the same time.
     pub versions: Vec<String>,
-    /// The start time.
+    /// The start of the period, in milliseconds since the network became ready.
     pub from_ms: i64,
-    /// The end time; `None` if it lasted to the end of the run.
+    /// The end of the period, in milliseconds since the network became ready; `None` if it lasted to the end.
     pub to_ms: Option<i64>,
 }
 

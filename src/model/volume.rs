@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 pub struct VolumeEvidence {
     /// The component's name.
     pub component: String,
-    /// The observed state.
+    /// Whether the component can write to the volume.
     pub observed: Writable,
 }
 
@@ -36,7 +36,7 @@ pub struct Digest {
 pub struct Damage {
     /// The path relative to the node's first volume.
     pub file: String,
-    /// The expected hash; the file is skipped if it differs.
+    /// The file's SHA-256 before the corruption, in hex; the file is skipped if its hash differs.
     pub sha256: String,
     /// The offsets of the bytes to invert.
     pub offsets: Vec<u64>,

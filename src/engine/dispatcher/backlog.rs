@@ -17,12 +17,12 @@ use trialnet_model::record::Record;
 
 use super::{Call, Dispatcher};
 
-/// How long a previously connected observer may send nothing.
+/// How long a previously connected in-cluster observer may send nothing before it counts as lost.
 const OBSERVER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The minimum interval between ticks, which prevents a busy loop.
+/// The minimum interval between the [`Record::Tick`]s that advance the judge's clock; prevents a busy loop.
 const MIN_TICK_INTERVAL: Ms = Ms(5);
 
-/// An input that originates on the host.
+/// A record or request for the dispatcher that originates on the host, not in the in-cluster observer.
 pub(super) enum Input {
     Record(Record),
     Call(Call),
@@ -30,21 +30,21 @@ pub(super) enum Input {
     ReleaseObserver,
 }
 
-/// Whether inputs wait for the observer.
+/// Whether the dispatcher holds back the host's inputs until the in-cluster observer has caught up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
-    /// Inputs pass through: there is no in-cluster observer, or it has not reported yet.
+    /// Inputs are processed immediately: there is no in-cluster observer, or it has not reported yet.
     #[default]
     Direct,
-    /// Inputs are queued.
+    /// Inputs are queued until the observer has reported everything up to their arrival time.
     Buffering,
-    /// Inputs pass through, and the judge's clock is stopped.
+    /// The observer is lost or no longer awaited: inputs are processed immediately, and the judge's clock is stopped.
     Frozen,
-    /// Inputs pass through, and observations are no longer judged.
+    /// Teardown has begun: inputs are processed immediately, and observations are no longer judged.
     Finished,
 }
 
-/// The inputs that wait for the observer.
+/// The host's records and queries that are held back until the in-cluster observer has caught up.
 #[derive(Default)]
 pub(super) struct Backlog {
     state: State,
@@ -97,7 +97,7 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Handles that deadline. Returns whether the run is over.
+    /// Handles the expiry of [`Self::next_deadline`]. Returns whether the run is over.
     pub(super) fn on_deadline(&mut self) -> bool {
         if self.backlog.state != State::Buffering {
             self.process_now(Record::Tick);
@@ -201,7 +201,7 @@ impl Dispatcher<'_> {
         self.flush()
     }
 
-    /// Stops waiting for a lagging observer.
+    /// Stops waiting for a lagging observer, and processes the queued inputs. Returns whether the run is over.
     fn stop_waiting(&mut self) -> bool {
         if self.backlog.state != State::Buffering {
             return false;
@@ -210,7 +210,7 @@ impl Dispatcher<'_> {
         self.flush()
     }
 
-    /// Processes all queued inputs.
+    /// Processes all queued inputs. Returns whether the run is over.
     fn flush(&mut self) -> bool {
         while let Some((at, input)) = self.backlog.waiting.pop_front() {
             if self.handle(input, at) {

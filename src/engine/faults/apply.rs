@@ -79,7 +79,7 @@ impl FaultController {
         Ok(())
     }
 
-    /// Brings `nodes` and the links, on which a fault has ended, into the state that the remaining faults require.
+    /// After a fault has ended, brings `nodes` and the links into the state that the remaining faults require.
     pub(super) async fn restore(
         &self,
         fault: &ActiveFault,
@@ -117,8 +117,8 @@ impl FaultController {
         Ok(())
     }
 
-    /// Applies the state that the backend takes as a whole, if the fault contributes to it: all links, and the
-    /// stressors of `nodes`.
+    /// Sets all links and the stressors of `nodes` to their desired state, if the fault affects them. The backend sets
+    /// each of these for all faults at once.
     pub(super) async fn apply_shared(
         &self,
         fault: &ActiveFault,

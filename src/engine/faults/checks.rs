@@ -23,7 +23,7 @@ const MAX_THROUGHPUT_LATENCY: Ms = Ms(250);
 /// One property that a probe verifies.
 #[derive(Debug)]
 pub(super) enum Check {
-    /// The property holds for each of these nodes.
+    /// The [`NodeCheck`] holds for each of these nodes.
     Nodes(Vec<NodeName>, NodeCheck),
     /// The cluster nodes of this fault are disrupted or, after its revert, schedulable.
     KubeNodes(String),
@@ -31,35 +31,35 @@ pub(super) enum Check {
     Cut(Vec<LinkId>),
     /// A cut has not spread to these links.
     Spared(Vec<LinkId>),
-    /// Each link delivers its first byte, and in less than the given time unless that is zero.
+    /// Each link delivers a first byte within its time limit; a limit of zero means any time.
     Open(Vec<(LinkId, Ms)>),
-    /// The first links are delayed, and the second are not.
+    /// The links in the first list are delayed, and those in the second are not.
     Delayed(Vec<DelayedLink>, Vec<LinkId>, SampleSize),
-    /// Each flow loses as many packets as it should.
+    /// Each direction of a link loses the requested share of packets.
     Loss(Vec<PacketShape>, SampleSize),
-    /// Each flow that has a rate limit keeps to it.
+    /// Each rate-limited direction of a link stays within its limit.
     RateLimits(Vec<PacketShape>),
-    /// Each unimpaired flow exceeds this former rate limit.
+    /// Each unimpaired direction of a link exceeds this former rate limit, in bits per second.
     Unthrottled(Vec<PacketShape>, u64),
 }
 
 /// A property of one node.
 #[derive(Debug)]
 pub(super) enum NodeCheck {
-    /// All its processes are gone, or that of this component.
+    /// All of the node's processes are gone or, if a component is named, only that one.
     Gone(Option<String>),
     Paused,
     Resumed,
     Unreachable,
-    /// It runs and responds.
+    /// The node runs and responds to RPC.
     Responds,
-    /// It runs and responds once trialnet has started the components that exited on their own.
+    /// The node runs and responds once trialnet has started the components that exited on their own.
     Recovers,
     /// The stressor of this fault runs as requested.
     Stressed(String, Stress),
     /// The stressor of this fault is gone.
     Unstressed(String),
-    /// Its volume is read-only if `true`, and otherwise writable.
+    /// The node's volume is read-only if `true`, and otherwise writable.
     ReadOnly(bool),
     Misbehaves(String),
 }
@@ -67,13 +67,13 @@ pub(super) enum NodeCheck {
 /// The occasion on which an active fault is checked. It determines how thorough and how intrusive the checks are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Occasion {
-    /// It has just been injected: full samples, also of the links outside its scope.
+    /// The fault has just been injected: take full samples, also of the links outside its scope.
     Injection,
     /// A regular recheck: no packet flood, which would disturb the chain.
     Periodic,
-    /// It is about to be reverted: only its own links.
+    /// The fault is about to be reverted: check only its own links.
     Final,
-    /// The run has findings, which a changed effect could explain.
+    /// The run has findings, which a change in the fault's effect could explain.
     Finding,
 }
 
@@ -119,7 +119,7 @@ impl<'a> Checks<'a> {
         checks
     }
 
-    /// Returns a check of those remaining targets whose desired state matches.
+    /// Returns `check` for those of the fault's remaining targets whose desired state satisfies `matches`.
     fn on(&self, matches: impl Fn(&DesiredNode) -> bool, check: NodeCheck) -> Check {
         Check::Nodes(self.desired.select(&self.fault.remaining_targets(), matches), check)
     }

@@ -24,7 +24,7 @@ const UNRESPONSIVE_BEHAVIORS: [&str; 7] = [
     "redirect",
 ];
 
-/// The state that the backend must have.
+/// The state of all nodes and links that the active faults require.
 #[derive(Debug, Default)]
 pub(super) struct DesiredState {
     nodes: BTreeMap<NodeName, DesiredNode>,
@@ -50,16 +50,16 @@ pub(super) enum DesiredRunState {
 #[derive(Clone, Debug)]
 pub(super) struct DesiredNode {
     pub(super) run: DesiredRunState,
-    /// Its stressors, by fault ID.
+    /// The node's stressors, by fault ID.
     pub(super) stressors: BTreeMap<String, Stress>,
     pub(super) read_only: bool,
-    /// Its misbehaviors, including those that have not begun yet.
+    /// The node's misbehaviors, including those that have not begun yet.
     pub(super) misbehaviors: Vec<String>,
-    /// It cannot write, and so may have exited.
+    /// Whether the node cannot write to its volume, and so may have exited.
     write_blocked: bool,
-    /// Its containers may be missing, because Kubernetes replaces them or its cluster node has failed.
+    /// Whether the node's containers may be missing, because Kubernetes replaces them or the cluster node failed.
     displaced: bool,
-    /// It may still be down or paused, because the backend has not reverted a fault that has ended.
+    /// Whether the node may still be down or paused, because the backend has not reverted a fault that has ended.
     awaits_revert: bool,
 }
 
@@ -123,22 +123,22 @@ impl DesiredNode {
         self.run == DesiredRunState::Paused
     }
 
-    /// Returns whether it should respond to RPC requests.
+    /// Returns whether the node should respond to RPC requests.
     pub(super) fn responds(&self) -> bool {
         self.is_running() && !self.write_blocked && !self.has_misbehavior(&UNRESPONSIVE_BEHAVIORS)
     }
 
-    /// Returns whether its containers exist, whatever the state of their processes.
+    /// Returns whether the node's containers exist, whatever the state of their processes.
     pub(super) fn has_containers(&self) -> bool {
         self.run != DesiredRunState::Absent && !self.displaced
     }
 
-    /// Returns whether its processes exist, and so have sockets.
+    /// Returns whether the node's processes exist, and so have sockets.
     pub(super) fn has_processes(&self) -> bool {
         (self.is_running() || self.is_paused()) && !self.awaits_revert
     }
 
-    /// Returns whether it should accept connections from its peers.
+    /// Returns whether the node should accept connections from its peers.
     fn accepts_peers(&self) -> bool {
         self.is_running() && !self.awaits_revert && !self.write_blocked && !self.has_misbehavior(&["crash"])
     }
@@ -246,7 +246,7 @@ impl DesiredState {
         links
     }
 
-    /// Returns those of `links` that are live and that no fault affects.
+    /// Returns those of `links` whose ends are both up and that no fault affects.
     pub(super) fn healthy_links(&self, mut links: Vec<LinkId>) -> Vec<LinkId> {
         let is_filtered = |(from, to): (&NodeName, &NodeName)| self.flows.contains_key(&(from.clone(), to.clone()));
         links.retain(|link| !self.shapes.contains_key(link) && !directions([link]).into_iter().any(is_filtered));

@@ -27,21 +27,21 @@ use crate::probe::{ProbeFailure, Probed, poll_until};
 const CORE_EXIT_TIMEOUT: Ms = Ms::secs(3);
 /// The patterns used to look for leftover files in a wiped volume.
 const LEFTOVER_PATTERNS: [&str; 4] = ["*", "*/*", "*/*/*", "*/*/*/*"];
-/// How often to recheck a fault that seems to exceed its scope, if other faults started in the meantime.
+/// How many times to recheck a fault that seems to exceed its scope, if other faults started in the meantime.
 const SCOPE_RECHECKS: u32 = 3;
 
-/// An injection, as it was decided under the controller's lock.
+/// The inputs for injecting and verifying one fault, captured under the controller's lock.
 struct Injection {
     fault: ActiveFault,
     desired: DesiredState,
     routes: Option<RouteCheck>,
     checks: Vec<Check>,
-    /// The number of changes that had begun, including this one.
+    /// The number of injections and reverts that had begun, including this one.
     changes_begun: u64,
 }
 
 impl FaultController {
-    /// Injects a fault on resolved targets. The outcome is known when its effect is verified.
+    /// Injects a fault on resolved targets. The returned future resolves when the effect is verified.
     pub(crate) fn inject(self: &Arc<Self>, fault: Fault, targets: Vec<NodeName>) -> Outcome {
         let mut fault = ActiveFault::new(&self.plan, fault, targets);
         self.record(&fault, FaultState::Planned, "");
@@ -229,7 +229,7 @@ impl FaultController {
         Ok(())
     }
 
-    /// Drops a fault from each target whose pod or container is replaced while it is active.
+    /// Ends a fault for each target whose pod or container is replaced while the fault is active.
     fn watch_replacements(self: &Arc<Self>, fault: ActiveFault) {
         self.detach(|this| async move {
             let pods = this.prober.ops.pods()?;
@@ -280,7 +280,7 @@ impl FaultController {
         }))
     }
 
-    /// Stops and starts the targets, passing through all five fault states.
+    /// Stops and starts the targets, and records each fault state from `Planned` to `RevertVerified`.
     fn restart(self: &Arc<Self>, fault: ActiveFault) -> Outcome {
         let restarting = self.spawn_restart("restart", fault.targets.clone(), |this| this.run_restart(fault.clone()));
         // If the fault belongs to a step, the step reports this.

@@ -10,7 +10,7 @@ use futures::future::Shared;
 use tokio::sync::oneshot;
 use trialnet_model::NodeName;
 
-/// Something that only one job may change at a time.
+/// A part of the network that only one task of the fault controller may change at a time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Resource {
     /// All links, because each call to the backend sets the state of all of them.
@@ -22,7 +22,7 @@ pub(super) enum Resource {
 /// Resolves when a ticket is dropped.
 type Released = Shared<oneshot::Receiver<()>>;
 
-/// The last ticket of each resource.
+/// One queue of pending changes per resource, represented by the last [`Ticket`] issued for that resource.
 #[derive(Default)]
 pub(super) struct Queues(BTreeMap<Resource, Released>);
 
@@ -44,7 +44,7 @@ impl Queues {
         }
     }
 
-    /// Joins the queues of these nodes.
+    /// Returns a ticket for changing these nodes after all earlier changes to them.
     pub(super) fn enter_nodes(&mut self, nodes: &[NodeName]) -> Ticket {
         self.enter(nodes.iter().cloned().map(Resource::Node))
     }

@@ -21,15 +21,14 @@ use crate::probe::VERIFY_TIMEOUT;
 
 /// The interval between rechecks of a fault.
 const RECHECK_INTERVAL: Ms = Ms::secs(10);
-/// How long before expiry a timed fault gets its final check, and that check's timeout. The check needs two link probes
-/// in addition.
+/// How long before expiry a fault gets its final check; allows for [`FINAL_CHECK_TIMEOUT`] and two link probes.
 const FINAL_CHECK_LEAD: Ms = Ms(2000);
 const FINAL_CHECK_TIMEOUT: Ms = Ms(1200);
 /// The timeout for rechecking all faults before teardown.
 const RECHECK_ALL_TIMEOUT: Ms = Ms::secs(3);
-/// The delay of a recheck that is postponed by another change.
+/// How long a recheck is postponed while another injection or revert is in progress.
 const POSTPONE_DELAY: Ms = Ms::secs(1);
-/// The number of consecutive failed attempts that show that the effect is gone.
+/// The number of consecutive failed probe attempts after which a fault's effect counts as gone.
 const MIN_FAILURES: u32 = 2;
 
 /// Counts changes to nodes and links, so that a recheck can tell whether one overlapped it. Clones share the counters.
@@ -49,7 +48,7 @@ impl Default for Changes {
 }
 
 impl Changes {
-    /// Registers a change, which lasts until the returned guard is dropped.
+    /// Marks an injection or a revert as in progress until the returned guard is dropped.
     pub(super) fn begin(&self) -> Change {
         self.0.send_modify(|count| count.begun += 1);
         Change(self.clone())
@@ -170,7 +169,8 @@ impl FaultController {
         })
     }
 
-    /// Records it if a fault's effect has vanished or spread. `changes` is the count when the checks were derived.
+    /// Records a failure if a fault's effect has vanished or spread. `changes` is [`Changes::stable_count`] at the time
+    /// when `checks` were derived.
     async fn recheck_fault(
         self: Arc<Self>,
         fault: ActiveFault,

@@ -26,10 +26,10 @@ use crate::probe::VERIFY_TIMEOUT;
 pub(crate) const RELEASE_TIMEOUT: Ms = Ms::secs(5);
 /// The maximum number of attempts of a revert.
 const REVERT_ATTEMPTS: u32 = 3;
-/// The backoff before the second attempt; doubled before the third.
+/// The wait before the second attempt to revert a fault; doubled before the third.
 const REVERT_BACKOFF: Ms = Ms(300);
 
-/// The revert of a fault, as it was decided under the controller's lock.
+/// The inputs for reverting one fault, captured under the controller's lock.
 struct Revert {
     fault: ActiveFault,
     desired: DesiredState,
@@ -39,8 +39,7 @@ struct Revert {
 }
 
 impl FaultController {
-    /// Checks faults one last time, then reverts them in the given order. The outcome is known when all reverts are
-    /// verified.
+    /// Checks faults one last time, then reverts them in order. The future resolves when all reverts are verified.
     pub(crate) fn heal(self: &Arc<Self>, ids: Vec<String>) -> Outcome {
         let rechecks = self.recheck(
             |id| ids.iter().any(|healed| healed == id),
@@ -59,7 +58,7 @@ impl FaultController {
         self.heal(newest_first.map(|stored| stored.fault.id).collect())
     }
 
-    /// Ends faults, in the given order for each node and for the links.
+    /// Reverts and verifies these faults. Changes to the same node, or to links, happen in the order of `ids`.
     pub(super) fn revert(self: &Arc<Self>, ids: &[String]) -> Outcome {
         let (change, reverts, verifications) = self.update(|state| {
             let reverts: Vec<Revert> = ids.iter().filter_map(|id| self.begin_revert(state, id)).collect();
@@ -357,7 +356,7 @@ impl FaultController {
         }
     }
 
-    /// Reverts one fault, ignoring all others.
+    /// Reverts one fault at teardown, without regard to other active faults.
     async fn release_fault(&self, fault: &ActiveFault, before: &DesiredState) -> Result<(), InfraError> {
         let paused = before.select(&fault.targets, |node| fault.impact.pauses && node.is_paused());
         let releasing = retry_revert(fault.id(), || async {

@@ -23,7 +23,7 @@ const DIAL_TIMEOUT: Ms = Ms::secs(15);
 const POLL_INTERVAL: Ms = Ms(200);
 
 const PROBLEM: &str = "the nodes' traffic does not use the links that the fault acts on";
-/// Short, because findings are truncated.
+/// The advice for traffic that bypasses the link proxies. It is short, because findings are truncated.
 const REMEDY: &str =
     "turn off peer discovery, UDP and QUIC, or run on Kubernetes with `backend.kubernetes.link_faults = \"packets\"`";
 
@@ -32,7 +32,7 @@ pub(super) struct RouteCheck {
     plan: Arc<Plan>,
     /// The nodes whose sockets are read.
     nodes: Vec<NodeName>,
-    /// The pairs that the fault should affect, but does not if their traffic is direct. Each is listed both ways.
+    /// The pairs of nodes that escape the fault if they bypass the link proxies. Each is listed both ways.
     exposed: BTreeSet<(NodeName, NodeName)>,
     /// The fault's proxied links that could carry traffic: both ends run, and no other fault cuts them.
     usable: Vec<LinkId>,
@@ -115,7 +115,7 @@ impl RouteCheck {
         }
     }
 
-    /// Reads the sockets once. A node may fall back on a direct route only after the fault has affected it.
+    /// Checks once that no node bypasses the link proxies, which a node may begin to do after the injection.
     ///
     /// # Errors
     /// The nodes bypass a link. Sockets that cannot be read are no evidence of that.
@@ -163,7 +163,7 @@ impl RouteCheck {
         !syncs_state && self.exposed.contains(&(from.clone(), to.clone()))
     }
 
-    /// Names the links on which traffic is still missing.
+    /// Describes the fault's links that the nodes should use but do not; `None` if there are none.
     ///
     /// Not every pair has to connect: a chain may limit its peers, and keeps one connection per pair whichever side
     /// dialled. But one of the fault's pairs must use a proxy, and no target may do without proxies altogether.

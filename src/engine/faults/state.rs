@@ -28,9 +28,9 @@ pub struct FaultSet {
 pub struct StoredFault {
     /// The fault. Its expiry timer does not survive the controller that injected it.
     pub fault: Fault,
-    /// Its targets.
+    /// The fault's resolved target nodes.
     pub targets: Vec<NodeName>,
-    /// The targets that a `start` has restarted since.
+    /// The targets that a `start` has started again since the injection.
     pub started: BTreeSet<NodeName>,
 }
 
@@ -55,20 +55,20 @@ pub(super) struct ActiveFault {
     pub(super) fault: Arc<Fault>,
     pub(super) impact: Impact,
     pub(super) targets: Vec<NodeName>,
-    /// Its link disruptions.
+    /// The fault's link disruptions, each with the links that it covers.
     pub(super) impaired: Arc<[ImpairedLinks]>,
     /// Whether Kubernetes restarts the targets automatically.
     pub(super) auto_restarts: bool,
-    /// The targets that a `start` step has restarted since.
+    /// The targets that a `start` step has started again since the injection.
     pub(super) started: BTreeSet<NodeName>,
-    /// The targets for which it ended because their pod or container was replaced.
+    /// The targets for which the fault ended because their pod or container was replaced.
     pub(super) dropped: BTreeSet<NodeName>,
-    /// Whether its effect was verified.
+    /// Whether a probe has verified the fault's effect.
     pub(super) verified: bool,
-    /// Whether other faults have masked its entire effect since it was injected.
+    /// Whether other faults have hidden this fault's entire effect ever since its injection.
     pub(super) masked: bool,
     pub(super) expires: Option<Instant>,
-    /// Cancelled when it leaves the set of active faults.
+    /// Cancelled when the fault leaves the set of active faults.
     pub(super) ended: CancellationToken,
 }
 
@@ -114,23 +114,23 @@ impl ActiveFault {
         &self.fault.id
     }
 
-    /// Returns the targets for which it has not been dropped.
+    /// Returns the targets for which the fault has not ended through a pod or container replacement.
     pub(super) fn remaining_targets(&self) -> Vec<NodeName> {
         let remaining = self.targets.iter().filter(|node| !self.dropped.contains(*node));
         remaining.cloned().collect()
     }
 
-    /// Returns whether it keeps its targets down until trialnet starts them.
+    /// Returns whether the fault keeps its targets down until trialnet starts them.
     pub(super) fn keeps_down(&self) -> bool {
         self.impact.keeps_dead && !self.auto_restarts
     }
 
-    /// Returns whether it has not been dropped for either end of a link.
+    /// Returns whether the fault still applies between two nodes, because neither is in `dropped`.
     pub(super) fn remains_between(&self, one: &str, other: &str) -> bool {
         !self.dropped.contains(one) && !self.dropped.contains(other)
     }
 
-    /// Returns the links that one of its disruptions still affects.
+    /// Returns the links that one of the fault's disruptions still affects.
     pub(super) fn links_of<'a>(&'a self, impaired: &'a ImpairedLinks) -> impl Iterator<Item = &'a LinkId> {
         impaired
             .links
@@ -138,7 +138,7 @@ impl ActiveFault {
             .filter(|link| self.remains_between(&link.from, &link.to))
     }
 
-    /// Returns the links that it still affects with a matching impairment.
+    /// Returns the links that the fault still affects with an impairment that satisfies `matches`.
     pub(super) fn links(&self, matches: impl Fn(Impairment) -> bool) -> Vec<LinkId> {
         let matching = self.impaired.iter().filter(|impaired| matches(impaired.impairment));
         let links: BTreeSet<&LinkId> = matching.flat_map(|impaired| self.links_of(impaired)).collect();
@@ -222,7 +222,7 @@ impl State {
         DesiredState::new(self, |_| true)
     }
 
-    /// Joins the queues of the resources that a fault changes.
+    /// Returns a ticket for changing the fault's nodes and links after all earlier changes to them.
     pub(super) fn ticket(&mut self, fault: &ActiveFault) -> Ticket {
         let on_nodes = fault.fault.disruptions().len() > fault.impaired.len();
         let nodes = fault.targets.iter().filter(|_| on_nodes).cloned().map(Resource::Node);
@@ -230,7 +230,7 @@ impl State {
             .enter(nodes.chain(fault.impact.on_links.then_some(Resource::Links)))
     }
 
-    /// Returns whether other faults mask the fault's entire effect.
+    /// Returns whether other faults hide the fault's entire effect, for example by keeping its targets down.
     pub(super) fn is_masked(&self, fault: &ActiveFault) -> bool {
         let others = DesiredState::new(self, |other| other.id() != fault.id());
         let has_live_links = !others.live_links(fault.links(|_| true)).is_empty();

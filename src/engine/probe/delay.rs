@@ -9,9 +9,8 @@ use trialnet_model::link::{LinkEvidence, LinkId};
 use super::links::{MAX_LINKS, endpoints_by_count};
 use super::{Attempts, ProbeFailure, Probed, Prober, SampleSize, median, sample_evenly};
 
-/// The total delay that consecutive slow attempts must add up to. Connections within one attempt are not independent,
-/// because a proxy that waits for CPU delays them all; but a busy host does not stall only the proxy for this long
-/// across attempts.
+/// The total delay that a probe should observe across consecutive attempts. A busy host can stall a link proxy during
+/// one attempt, but not for this long across several.
 const DELAY_SAMPLE_TIME: Ms = Ms(500);
 /// The minimum and maximum number of consecutive slow attempts that verify a delay.
 const DELAY_ATTEMPTS: (usize, usize) = (3, 5);
@@ -20,11 +19,10 @@ const DELAY_ATTEMPTS: (usize, usize) = (3, 5);
 pub(super) const BASELINE_FACTOR: u64 = 4;
 /// The shortest delay that can be measured.
 pub(super) const MIN_MEASURABLE_DELAY: Ms = Ms(10);
-/// The slack added to 1.5 times the expected delay, and the number of attempts that must exceed that bound, with none
-/// below it, before the delay counts as stronger than requested.
+/// The slack added to 1.5 times the expected delay; a slower connection counts as more delayed than requested.
 const DELAY_SLACK: Ms = Ms(50);
 const MIN_SLOW_ATTEMPTS: u32 = 4;
-/// The number of too-slow attempts after which the probe fails without waiting for its timeout.
+/// The number of attempts with excessive delay after which the probe fails without waiting for its timeout.
 const MAX_SLOW_ATTEMPTS: u32 = 25;
 
 /// A delayed link, with the bounds of its one-way delay.
@@ -122,14 +120,13 @@ fn conclusive_delays<'a>(now: impl Iterator<Item = (&'a LinkEvidence, Ms)>) -> R
 /// The accumulated latency measurements of a delay probe.
 struct DelayTracker {
     delays: Vec<DelayedLink>,
-    /// The maximum time to first byte of each link: as much as its delay explains or, for other links, the shortest
-    /// delay.
+    /// The maximum time to first byte on each link: what its delay explains or, if undelayed, the shortest delay.
     bounds: BTreeMap<LinkId, Ms>,
-    /// The links that have met their bound.
+    /// The links on which a first byte has arrived within the limit in `bounds`.
     within_bound: BTreeSet<LinkId>,
-    /// The links that exceeded their bound despite a fast baseline: the count and the last description.
+    /// The links that exceeded `bounds` although a direct connection was fast: how often, and the last description.
     late: BTreeMap<LinkId, (u32, String)>,
-    /// The number of attempts with a slow connection and a fast baseline, and the times of those connections.
+    /// The number of attempts in which a link was slow although a direct connection was fast.
     slow: usize,
     times: Vec<Ms>,
     /// The number of consecutive attempts with a connection that was too fast.
@@ -225,7 +222,8 @@ impl DelayTracker {
         }
         if self.slow < enough {
             return Err(ProbeFailure::inconclusive(format!(
-                "the host is too busy: the baseline was under a quarter of the delay in only {} of {enough} attempts",
+                "the host is too busy: a direct connection took under a quarter of the delay in only {} of {enough} \
+                 attempts",
                 self.slow
             )));
         }

@@ -146,12 +146,12 @@ fn explain_slow_links(slow: &[LinkEvidence]) -> Option<ProbeFailure> {
             collateral: endpoints_by_count(impaired().map(|evidence| &evidence.link)),
             ..ProbeFailure::mismatch(describe(first))
         },
-        None => ProbeFailure::inconclusive(describe(slow.first()?) + ", but the baseline connection is barely better"),
+        None => ProbeFailure::inconclusive(describe(slow.first()?) + ", but a direct connection is barely faster"),
     })
 }
 
-/// Returns whether a late or missing byte is due to the link rather than the node or a busy host: the baseline was much
-/// faster.
+/// Returns whether a late or missing byte is due to the link rather than the node or a busy host, because a direct
+/// (baseline) connection was much faster.
 fn is_caused_by_link(
     LinkEvidence {
         first_byte, baseline, ..

@@ -13,7 +13,7 @@ use super::{Attempts, ProbeFailure, Probed, Prober, poll_probe, poll_until};
 const SHORT_RPC_TIMEOUT: Ms = Ms(400);
 /// The RPC timeout when a response or refusal is expected: a connection through the API server may be slow to open.
 const LONG_RPC_TIMEOUT: Ms = Ms(2000);
-/// How long a crash or a hang may take to show once the chain has reached its height.
+/// How long a devnode may take to crash or hang once the chain has reached the misbehavior's start height.
 const MISBEHAVIOR_TIMEOUT: Ms = Ms::secs(10);
 
 /// The reason why an upgraded node is not up.
@@ -47,8 +47,8 @@ impl Prober {
         .await
     }
 
-    /// Verifies a replacement since `before`. With `new_pod`, the pod must be new or gone; otherwise each component (or
-    /// the named one) must be in a new container or gone.
+    /// Verifies that a node's pod or containers were replaced since `before`. With `new_pod`, the pod must be new or
+    /// gone; otherwise each component (or the named one) must be in a new container or gone.
     pub(crate) async fn verify_replaced(
         &self,
         node: &str,
@@ -224,8 +224,7 @@ impl Prober {
         Ok(poll_until(timeout, attempt).await?)
     }
 
-    /// Waits until a node runs in a later generation than `before` and responds. Returns the evidence and the version
-    /// that it reports.
+    /// Waits until a node has restarted since `before` and responds. Returns the evidence and its reported version.
     pub(crate) async fn wait_for_restart(
         &self,
         node: &str,
@@ -240,7 +239,7 @@ impl Prober {
             let state = self.ops.nodes.state(node).await?;
             if let Some(old) = state.components.iter().find(is_old) {
                 return Err(ProbeFailure::mismatch(format!(
-                    "{} of {node} is still generation {}",
+                    "{} of {node} has not restarted (start count {})",
                     old.name, old.generation
                 )));
             }
@@ -260,7 +259,7 @@ impl Prober {
         outcome.await.map_err(|error| StartFailure::Unreachable(error.into()))?
     }
 
-    /// Returns the highest generation of a node's components.
+    /// Returns how many times the node's most often started component has been started.
     pub(crate) async fn generation(&self, node: &str) -> Result<u32, InfraError> {
         let components = self.ops.nodes.state(node).await?.components;
         Ok(components

@@ -13,17 +13,17 @@ use trialnet_model::{Ms, format_rate};
 
 use super::{Attempts, ProbeFailure, Probed, Prober, SampleSize, median, poll_probe, sample_evenly};
 
-/// The minimum and maximum number of datagrams per pair of nodes.
+/// The minimum and maximum number of datagrams that a packet loss probe sends per pair of nodes.
 const DATAGRAMS: (u32, u32) = (1000, 4000);
 /// The number of datagrams in a quick sample.
 const QUICK_DATAGRAMS: u32 = 200;
-/// The maximum number of pairs to probe for packet loss.
+/// The maximum number of sender-receiver pairs to probe for packet loss.
 const MAX_LOSS_PAIRS: usize = 24;
-/// The duration of a burst that is retried because a faster one could not be counted.
+/// The time over which a loss probe spreads its datagrams after a faster burst could not be counted.
 const SLOW_BURST_TIME: Ms = Ms(2000);
 /// The maximum number of pairs to probe for a rate limit, which needs more and larger datagrams.
 const MAX_RATE_PAIRS: usize = 4;
-/// The duration of a rate probe, and its volume as a multiple of what the limit allows.
+/// How long a rate probe sends datagrams. It sends [`FLOOD_FACTOR`] times the volume that the limit allows.
 const FLOOD_TIME: Ms = Ms(1000);
 const FLOOD_FACTOR: u64 = 6;
 
@@ -118,7 +118,8 @@ impl Prober {
         .await
     }
 
-    /// Sends a burst over each flow, and returns the results with the range of rules that may have applied.
+    /// Sends a burst of datagrams in each direction, and returns each result with the loss and rate limits that may
+    /// have applied to it.
     async fn send_burst(
         &self,
         flows: &[PacketShape],
@@ -138,7 +139,7 @@ fn sample_flows(flows: &[PacketShape], most: usize, keep: impl Fn(&PacketShape) 
     sample_evenly(&matching, most)
 }
 
-/// The packet rules that may be in force, for probes that overlap a change.
+/// The packet loss and rate limit rules that may apply: during an update, both the old and the new ones.
 #[derive(Debug, Default)]
 pub(crate) struct ActiveRules(Mutex<Vec<Vec<PacketShape>>>);
 
@@ -245,8 +246,8 @@ fn permille(share: f64) -> u32 {
     (share * 1000.0).round() as u32
 }
 
-/// Returns a burst several times larger than the rate, queue and burst size of this limit allow. Its datagrams are
-/// small enough not to be fragmented.
+/// Returns a burst of datagrams several times larger than a limit of `rate` bits per second lets pass. They are small
+/// enough not to be fragmented.
 fn flood(rate: u64) -> ProbeBurst {
     let size = if rate < 1_000_000 { 300 } else { 1200 };
     let passes = rate_burst(rate) + rate_queue(rate) * TYPICAL_MTU + rate / 8 * FLOOD_TIME.0 / 1000;
@@ -258,7 +259,7 @@ fn flood(rate: u64) -> ProbeBurst {
     }
 }
 
-/// Returns the bytes that were sent and received, and the number that a rate limit lets pass until they were counted.
+/// Returns the bytes sent, the bytes received, and the bytes that `limit` allows during the measurement.
 fn volumes(evidence: &PacketEvidence, burst: ProbeBurst, limit: u64) -> (u64, u64, u64) {
     let bytes = |count: u32| u64::from(count) * u64::from(burst.size + DATAGRAM_HEADERS);
     (

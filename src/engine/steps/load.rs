@@ -18,9 +18,9 @@ use super::membership::Refusal;
 use crate::dispatcher::EngineHandle;
 use crate::network::Network;
 
-/// The poll interval of a transaction on a node that has not committed it.
+/// The interval for querying a transaction on a node that has not committed it.
 const POLL_INTERVAL: Ms = Ms(100);
-/// The poll interval on a node that has committed it.
+/// The interval for checking that a node still has a transaction that it has committed.
 const RECHECK_INTERVAL: Ms = Ms::secs(2);
 /// How long a load may overrun to send transactions that the host was too slow for; no more than a step's usual
 /// overhead.
@@ -32,7 +32,7 @@ const _: () = assert!(IN_FLIGHT as u64 == SENDERS, "each request in flight has i
 /// How many of a load's transactions are tracked to their commit: per second, and concurrently. Polling all would cost
 /// more than sending them.
 const TRACKED: (f64, u16) = (2.0, 256);
-/// How long a transaction is tracked before its slot is freed, extended until the load's first commit.
+/// How long a load's transaction is polled for its commit; extended until the load's first commit.
 const TRACK_TIMEOUT: Ms = Ms::secs(60);
 
 /// The tracking state of a load.
@@ -40,14 +40,14 @@ const TRACK_TIMEOUT: Ms = Ms::secs(60);
 pub(crate) struct LoadTracker {
     /// One permit per tracked transaction.
     slots: Arc<Semaphore>,
-    /// Cancelled at the first commit.
+    /// Cancelled when the first tracked transaction of the load is committed.
     first_commit: CancellationToken,
 }
 
 /// The reason why a transaction was not submitted.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SubmitError {
-    /// The node rejected it, or it was not sent.
+    /// The node rejected the transaction, or trialnet did not send it.
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// The node did not respond, so it may or may not have the transaction.

@@ -40,7 +40,7 @@ struct HealRequest {
     reply: oneshot::Sender<Result<(), HealError>>,
 }
 
-/// Creates both ends for a new run.
+/// Creates the sending and the receiving end of a run's channel for manual heal requests.
 #[must_use]
 pub fn heal_channel() -> (Healer, HealRequests) {
     let (sender, receiver) = mpsc::unbounded_channel();

@@ -16,7 +16,7 @@ use crate::network::Network;
 /// has lost it.
 const VOTE_INTERVAL: Ms = Ms::secs(2);
 
-/// The reason error a transaction or a vote was not sent or not accepted.
+/// The reason why a transaction or a vote was not sent or not accepted.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
     #[error("trialnet cannot change the validators of this chain")]
@@ -54,7 +54,7 @@ impl Refusal {
 }
 
 impl Network {
-    /// Applies the changes in order.
+    /// Applies a step's validator set changes in order, and waits for each to take effect.
     pub(super) async fn change_membership(&self, membership: &Membership) -> Result<(), StepFailure> {
         let deadline = Instant::now() + membership.within.duration();
         for change in &membership.changes {
@@ -207,7 +207,7 @@ impl Network {
         })
     }
 
-    /// Sends the vote to all reachable nodes. Non-sealers have no vote, so it is harmless there.
+    /// Asks all reachable nodes to vote for a change, and returns those that accepted. Non-sealers' votes are ignored.
     async fn vote(
         &self,
         votes: &dyn ValidatorVotes,
@@ -225,7 +225,7 @@ impl Network {
         if through.is_empty() { Err(refusal) } else { Ok(through) }
     }
 
-    /// Withdraws the votes. A node that is unreachable loses its vote when it restarts.
+    /// Withdraws the sealers' votes for a change. An unreachable node loses its vote when it restarts.
     async fn discard_votes(&self, membership: &Membership, change: &PowerChange) {
         let Some(MembershipMethod::Votes(votes)) = self.chain.capabilities().membership else {
             return;
@@ -251,7 +251,7 @@ impl Network {
     }
 }
 
-/// Describes a change.
+/// Describes the result of a voting power change, for messages.
 fn describe_change(PowerChange { validator, power }: &PowerChange) -> String {
     match power {
         0 => format!("{validator} is no longer a validator"),

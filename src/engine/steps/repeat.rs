@@ -14,19 +14,19 @@ use super::chaos::wait_for_injection;
 use crate::faults::FaultError;
 use crate::network::Network;
 
-/// A handle for healing a running series.
+/// A handle for stopping the repetitions of a fault (`every`, `times`).
 #[derive(Clone, Debug)]
 pub(crate) struct Series {
     /// Cancelled to prevent further occurrences.
     healed: CancellationToken,
-    /// Cancelled when the series has stopped.
+    /// Cancelled when the task that injects the repetitions has ended.
     over: CancellationToken,
     /// The ID of the latest occurrence.
     last: Arc<Mutex<String>>,
 }
 
 impl Series {
-    /// Stops the series, and returns the ID of the occurrence that may still be active.
+    /// Stops further repetitions, and returns the ID of the occurrence that may still be active.
     pub(super) async fn end(&self) -> String {
         self.healed.cancel();
         self.over.cancelled().await;
@@ -96,12 +96,12 @@ impl Network {
 
     /// Records an occurrence that a `heal` has cancelled.
     fn skip_repeat(&self, Repeat { fault, .. }: &Repeat) {
-        let reason = "the series was healed before this occurrence";
+        let reason = "the repeated fault was healed before this occurrence";
         self.engine
             .record_fault(&fault.id, FaultState::Skipped, fault.targets.nodes(), reason);
     }
 
-    /// Stops the series among these faults, and then heals the active ones.
+    /// Stops further repetitions of these faults, and then heals their active occurrences.
     pub(super) async fn heal(&self, ids: &[String]) -> Result<(), FaultError> {
         let mut active = Vec::new();
         for id in ids {

@@ -13,10 +13,10 @@ use trialnet_model::{Node, NodeName, SyncMode};
 use crate::network::Network;
 use crate::probe::poll_until;
 
-/// The number of RPC servers for verification; CometBFT requires at least two.
+/// The number of RPC servers against which a node verifies its state sync; CometBFT requires at least two.
 const SERVERS: usize = 2;
 
-/// The reason why no block can be trusted yet.
+/// The reason why there is no block yet that state sync can use as its trusted block.
 #[derive(Debug, thiserror::Error)]
 enum TrustError {
     #[error("no node has a block yet")]

@@ -23,7 +23,7 @@ use crate::probe::poll_until;
 
 /// How long to wait for the judge to receive an exit that a probe has already seen.
 const EXIT_RECORD_TIMEOUT: Ms = Ms(2000);
-/// The code for a process that exited unexpectedly.
+/// The finding code for an upgraded node whose process exited unexpectedly.
 const EXITED: &str = "upgrade/exited";
 /// The code for any failure during a rollback.
 const ROLLBACK_FAILED: &str = "upgrade/rollback-failed";
@@ -35,11 +35,11 @@ pub(crate) struct Revisions {
     previous: BTreeMap<(String, NodeName), Revision>,
 }
 
-/// The version of a node, and its origin.
+/// The version of a node, and the upgrade that installed it.
 #[derive(Clone, Debug, Default)]
 struct Revision {
     version: String,
-    /// The upgrade that produced it, or [`INITIAL`].
+    /// The ID of the upgrade that installed the version, or [`INITIAL`].
     upgrade: String,
 }
 
@@ -70,9 +70,9 @@ struct NodeUpgrade {
     from: String,
     to: String,
     rollback: bool,
-    /// The version string that it must report afterwards; `None` if unknown.
+    /// The version string that the node must report afterwards; `None` if unknown.
     expected_version: Option<String>,
-    /// The genesis that it must report afterwards, if that changes.
+    /// The genesis that the node must report afterwards; `None` if the genesis does not change.
     genesis: Option<String>,
     spec: NodeSpec,
     /// For a key swap, the signing state files that move with the key.
@@ -84,15 +84,15 @@ struct NodeUpgrade {
 /// The halt that a node must reach on its own before it is upgraded.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ExpectedHalt {
-    /// The height of its last block.
+    /// The height of the node's last block before the halt.
     height: u64,
-    /// The timeout.
+    /// How long the node may take to halt.
     within: Ms,
-    /// Whether its process exits; otherwise it halts but keeps responding.
+    /// Whether the node's process exits; otherwise the node halts but keeps responding.
     exits: bool,
 }
 
-/// The failure of a batch.
+/// The reason why a batch of nodes could not be upgraded or rolled back.
 #[derive(Debug)]
 enum BatchError {
     /// Something outside the chain failed. It may already have been recorded.
@@ -117,11 +117,11 @@ fn require_none(failures: impl IntoIterator<Item = FailedCheck>) -> Result<(), B
     }
 }
 
-/// A check that a batch failed.
+/// A check that failed during the upgrade of a batch of nodes.
 #[derive(Clone, Debug)]
 pub(super) struct FailedCheck {
     code: &'static str,
-    /// The node; `None` for the whole batch.
+    /// The node that failed the check; `None` for the whole batch.
     node: Option<NodeName>,
     expected: String,
     observed: String,
@@ -191,7 +191,7 @@ impl Network {
         );
     }
 
-    /// Returns a halt at `height`, with three times the block time per block, plus the start timeout, to reach it.
+    /// Returns the expected halt at `height`. Its timeout is three block times per block, plus `timeouts.start`.
     pub(super) async fn expect_halt(&self, height: u64, exits: bool) -> ExpectedHalt {
         let blocks = height.saturating_sub(self.quorum_height().await);
         let within =
@@ -256,7 +256,7 @@ impl Network {
         Err(batch_failure(failures))
     }
 
-    /// Plans the upgrade or the rollback of a node, and updates its revision.
+    /// Plans the upgrade or the rollback of a node, and stores its new version in [`Revisions`].
     fn plan_node(&self, upgrade: &Upgrade, node: &NodeName, rollback: bool) -> Result<NodeUpgrade, InfraError> {
         let (mut revisions, key) = (lock(&self.revisions), (upgrade.id.clone(), node.clone()));
         let from = revisions.current.get(node).cloned().unwrap_or_default();
@@ -289,7 +289,7 @@ impl Network {
         let missing = || {
             InfraError::new(
                 InfraCode::Render,
-                format!("no spec was rendered for {node} at version {}", to.version),
+                format!("no configuration was generated for {node} at version {}", to.version),
             )
         };
         let info = self.chain.info();
@@ -307,7 +307,7 @@ impl Network {
         })
     }
 
-    /// Replaces the nodes of a batch, and waits for its gate.
+    /// Restarts the nodes of a batch with their new specs, and waits for the batch's health check.
     async fn replace_batch(
         &self,
         fault: &Fault,
@@ -412,7 +412,7 @@ impl NodeUpgrade {
         });
     }
 
-    /// Returns a failed check of this node. `expected` continues its name.
+    /// Returns a failed check of this node. `expected` is prefixed with the node's name.
     fn failure(&self, code: &'static str, expected: String, observed: String) -> FailedCheck {
         FailedCheck {
             code,
@@ -447,7 +447,7 @@ impl ExpectedHalt {
             let observed = match engine.wait_within(within, decided).await {
                 Some(deviation) => deviation?,
                 None => format!(
-                    "it did not; the quorum is at height {}",
+                    "the node did not halt; the quorum is at height {}",
                     engine.query(Judge::quorum_height).await
                 ),
             };

@@ -111,7 +111,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "upgrade/exited",
         "an upgraded node exited",
-        "The node was started with the new version on its existing data, and exited before passing its gate. The \
+        "The node was started with the new version on its existing data, and exited before its health check. The \
          finding has the exit status and the last log lines; the full log is in the run directory. Usually the new \
          version cannot read the old version's data, or rejects its configuration.",
     ),
@@ -150,9 +150,9 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "upgrade/gate",
         "an upgraded node or the chain does not make progress",
-        "The batch did not pass its gate in time. Its nodes must catch up and exceed the highest height that any node \
-         had when they first responded, and the quorum height must grow by `gate.blocks` within `gate.within`. If the \
-         finding names a node, that node has not caught up; otherwise the chain did not grow.",
+        "The batch failed its health check (`gate`). Its nodes must catch up and exceed the highest height that any \
+         node had when they first responded, and the quorum height must grow by `gate.blocks` within `gate.within`. If \
+         the finding names a node, that node has not caught up; otherwise the chain did not grow.",
     ),
     (
         "upgrade/rollback-failed",
@@ -190,7 +190,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "expect/recovery",
         "a fault's targets did not recover in time",
         "After the revert is verified, each target (for a partition, each node) must exceed the highest height that \
-         any node had at that time, and stay within `max_lag` blocks of the quorum height for three samples. If \
+         any node had at the revert, and stay within `max_lag` blocks of the quorum height for three samples. If \
          nothing reverts the fault, the timeout runs from the start of the step. A failed revert is reported as \
          `infra/revert-failed` instead.",
     ),
@@ -213,7 +213,8 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "expect/validators",
         "the validator set is not as expected",
-        "The set that each node reports is checked. A change takes effect a few blocks after its transaction.",
+        "The validator set that each node reports is checked. A change takes effect a few blocks after its \
+         transaction.",
     ),
     (
         "expect/log",
@@ -251,7 +252,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "evidence/not-evaluated",
         "an expectation or a step was not fully evaluated",
-        "The observations needed to decide it are missing, for no known reason. An expectation with `for` needs \
+        "The observations needed to decide the step are missing, for no known reason. An expectation with `for` needs \
          responses throughout its window. A run without this evidence cannot pass.",
     ),
     (
@@ -265,8 +266,8 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "evidence/coverage",
         "not every height was compared between two nodes",
-        "A fork at such a height would go undetected. Observe more nodes, or observe for longer. A single-node \
-         network is exempt.",
+        "A fork at a height that only one node reported would go undetected. Observe more nodes, or observe for \
+         longer. A single-node network is exempt.",
     ),
     (
         "evidence/app-state",

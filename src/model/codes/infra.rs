@@ -104,7 +104,7 @@ infra_codes! {
     Home = "infra/home", "a node's home directory could not be written or removed",
         "The finding has the operating system's error, usually missing permissions or a full disk.";
     JobTimeout = "infra/job-timeout", "a setup job timed out",
-        "The finding has the job's output.";
+        "A chain command that runs before the nodes start did not finish. The finding has its output.";
     NoAddresses = "infra/no-addresses", "all loopback address ranges are in use",
         "Too many runs are active on this host, or dead runs were left behind. `trialnet ps` lists them, and \
          `trialnet gc` removes the leftovers.";
@@ -113,7 +113,7 @@ infra_codes! {
     NodeRunning = "infra/node-running", "a node that was to be started is already running",
         "Only a node that is down can be started.";
     Unsupported = "infra/unsupported", "the backend does not support a step",
-        "Such plans are normally rejected before the run starts. Check which operation the finding names.";
+        "Validation normally rejects unsupported steps before the run. Check which operation the finding names.";
     RunDirectory = "infra/run-directory", "the run directory is unusable or could not be fully written",
         "The finding has the operating system's error, usually missing permissions or a full disk. A run without \
          complete records cannot be verified, so it does not pass; findings about the chain remain valid. If \
@@ -121,7 +121,7 @@ infra_codes! {
     TooManyNodes = "infra/too-many-nodes", "the network has more nodes than one loopback address range holds",
         "The local backend runs up to 254 nodes.";
     TornDown = "infra/torn-down", "a request was made during the teardown",
-        "This is a consequence of the run ending early. Check the first finding.";
+        "The run ended early while a request was pending. The first finding shows why it ended.";
     Internal = "infra/internal", "a bug in trialnet",
         "A trialnet component failed; the network was still removed. Please report the bug and include the run \
          directory.";
@@ -170,7 +170,8 @@ infra_codes! {
         "The finding has the cluster's message. Typical causes are a missing storage class, insufficient space, or a \
          disk that is attached to another cluster node.";
     PodRefused = "infra/pod-refused", "the cluster rejected a pod",
-        "Pod Security or another admission controller does not allow the pod. The finding has its message.";
+        "Pod Security or another admission controller does not allow the pod. The finding has the controller's \
+         message.";
     OtherChain = "infra/other-chain", "a node belongs to another chain",
         "The node reports a different chain ID from the first observed node. Its genesis differs, or an unrelated \
          node is listening on its address.";
@@ -220,7 +221,7 @@ infra_codes! {
         "An admission rule (a policy, a LimitRange, Pod Security) rejected the object. The finding includes its \
          message.";
     NamespaceGone = "infra/namespace-gone", "the run's namespace was deleted externally",
-        "No more objects can be created in it. It was deleted manually, or by `trialnet gc` on a host with a \
+        "The run can create no more objects. The namespace was deleted manually, or by `trialnet gc` on a host with a \
          different clock.";
     ObjectInvalid = "infra/object-invalid", "the cluster rejected an object as invalid",
         "The API server rejects a field's value, or its version does not support the field. `trialnet render` shows \
@@ -228,7 +229,7 @@ infra_codes! {
     ObjectMissing = "infra/object-missing", "an object no longer exists, or the cluster does not support its kind",
         "The object was deleted externally, or the API server is too old.";
     ObjectConflict = "infra/object-conflict", "an object was modified concurrently",
-        "Every retry conflicted with another update. A controller is probably modifying the same object.";
+        "Each of trialnet's updates conflicted with another. A controller is probably modifying the same object.";
     EvictionRefused = "infra/eviction-refused", "a disruption budget blocked a pod eviction",
         "So many nodes are already down that the chain would lose its quorum, so the API server returned 429. Take \
          fewer nodes down at a time, or set `expect_blocked = true` if the scenario is meant to test this.";
@@ -274,15 +275,15 @@ infra_codes! {
          before targeting its cluster node.";
     KubeNodeShared = "infra/kube-node-shared",
         "the target cluster node also hosts a chain node that the fault does not target",
-        "The fault would affect that node too, which the quorum analysis does not account for. Trialnet schedules the \
-         nodes apart, so a pod has been moved since.";
+        "The fault would affect the other chain node too, which the quorum analysis does not account for. Trialnet \
+         schedules the nodes apart, so a pod has been moved since.";
     KubeNodeDocker = "infra/kube-node-docker", "a cluster node cannot be stopped, paused or restarted",
-        "This works only on kind, whose cluster nodes are containers on this host that docker can kill, pause and \
-         restart. The finding includes docker's output. Control-plane nodes are never targeted.";
+        "Cluster node failures work only on kind, whose cluster nodes are containers on this host that docker can \
+         kill, pause and restart. The finding includes docker's output. Control-plane nodes are never targeted.";
     KubeNodeState = "infra/kube-node-state",
         "a cluster node is already unschedulable, or is not in the state that a fault requires",
-        "It was cordoned outside trialnet or targeted by another run before the fault, or the fault was reverted \
-         externally while active. `kubectl get nodes --show-labels` shows which run has labelled it.";
+        "The cluster node was cordoned outside trialnet or targeted by another run before the fault, or the fault was \
+         reverted externally while active. `kubectl get nodes --show-labels` shows which run has labelled it.";
     ApiOutageNoEffect = "infra/api-outage-no-effect", "the API server responds during an injected outage",
         "`api_outage` pauses the API server processes in the control-plane containers of a kind cluster. Either they \
          were resumed externally, or the address in the kubeconfig leads to a different server.";

@@ -38,7 +38,7 @@ pub(super) const CODES: &[Code] = &[
     (
         "run-dir/format",
         "the run directory has an unsupported format version",
-        "It was written by another version of trialnet. Judge it with that version, which is named in the first \
+        "Another version of trialnet wrote the directory. Judge it with that version, which is named in the first \
          record.",
     ),
     (

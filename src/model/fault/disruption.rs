@@ -78,7 +78,7 @@ pub enum ProcessAction {
     Restart,
     /// The node's pod is removed, and Kubernetes recreates it.
     RemovePod(Removal),
-    /// A graceful stop and a start as another version: a batch of an upgrade. Ends when the batch has passed its gate.
+    /// A graceful stop and a start as another version. Ends when the upgraded batch has passed its health check.
     Upgrade,
 }
 
@@ -91,7 +91,7 @@ pub enum Removal {
         /// The grace period; `None` for that of the pod spec.
         grace: Option<Ms>,
     },
-    /// Deleted without waiting for its processes: for a moment two generations of a node may run.
+    /// Deleted without waiting for its processes, so the old and the new pod may briefly run at once.
     Force,
     /// Evicted, which the disruption budget may block.
     Evict,
@@ -153,7 +153,7 @@ pub enum Impairment {
 }
 
 impl Impairment {
-    /// Returns whether it drops packets, and so needs packet rules instead of link shapes.
+    /// Returns whether the impairment drops individual packets, as opposed to cutting or delaying connections.
     #[must_use]
     pub const fn drops_packets(self) -> bool {
         match self {
@@ -178,7 +178,7 @@ impl Impairment {
 pub enum VolumeCondition {
     /// Filled by a stressor. The node may exit if no space is left.
     Fill(Fill),
-    /// Read-only. The node is restarted on it, and may exit.
+    /// The volume is remounted read-only, and the node is restarted and may then exit.
     ReadOnly,
 }
 
@@ -203,11 +203,11 @@ impl Fill {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum KubeNodeAction {
-    /// It is marked unschedulable; running pods stay.
+    /// The cluster node is marked unschedulable; running pods stay.
     Cordon,
-    /// It is cordoned, and the targets' pods are evicted.
+    /// The cluster node is cordoned, and the targets' pods are evicted.
     Drain,
-    /// It fails.
+    /// The cluster node is powered off or paused.
     Fail(Outage),
 }
 
@@ -215,8 +215,8 @@ pub enum KubeNodeAction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Outage {
-    /// It is powered off: all its processes are terminated.
+    /// The cluster node is powered off: all its processes are terminated.
     Stop,
-    /// It is paused: all its processes are frozen.
+    /// The cluster node is paused: all its processes are frozen.
     Pause,
 }

@@ -8,8 +8,8 @@ use crate::{DRAIN_TIMEOUT, Ms, OUTAGE_TIMEOUT, REMOVAL_TIMEOUT, STOP_GRACE};
 pub struct Impact {
     /// The targets' voting power counts as offline.
     pub offline: bool,
-    /// The targets may stay online after all: a drained pod may be rescheduled, and a node that cannot write fails only
-    /// on its next write.
+    /// The targets may be online despite `offline`: a drained pod may be rescheduled, and a node that cannot write
+    /// fails only on its next write.
     pub may_stay_online: bool,
     /// The targets' voting power counts as faulty.
     pub byzantine: bool,
@@ -39,8 +39,8 @@ pub struct Impact {
     pub on_links: bool,
     /// Some links are cut, in at least one direction.
     pub cuts_links: bool,
-    /// The cut links are not all the links of the targets. Connectivity, not being a target, decides whether a node
-    /// must keep up, and all nodes must recover afterwards.
+    /// The fault cuts links between sets of nodes instead of isolating its targets. A node's connectivity then decides
+    /// whether it must keep up, and all nodes must recover afterwards.
     pub partitions: bool,
     /// Packets are dropped.
     pub drops_packets: bool,
@@ -58,9 +58,9 @@ pub struct Impact {
     /// The targets halt for an upgrade plan, which no heal can undo.
     pub halts_for_upgrade: bool,
 
-    /// The fault explains that a target's process exits.
+    /// A target's process may exit without causing a finding.
     pub explains_exit: bool,
-    /// The fault explains that a target does not respond to RPC.
+    /// A target may fail to respond to RPC without causing a finding.
     pub explains_rpc_failure: bool,
 
     /// The longest that the injection waits for grace periods and for Kubernetes.

@@ -86,7 +86,10 @@ async fn a_heal_ends_the_series() {
     assert_eq!(ended.states("crash.2"), FULL_LIFECYCLE);
     assert_eq!(ended.states("crash.3"), [FaultState::Skipped]);
     let reason = ended.finished.report.faults[2].skipped.clone();
-    assert_eq!(reason.as_deref(), Some("the series was healed before this occurrence"));
+    assert_eq!(
+        reason.as_deref(),
+        Some("the repeated fault was healed before this occurrence")
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -17,7 +17,7 @@ use crate::faults::FaultController;
 use crate::probe::{ProbeFailure, Prober, StartFailure, VERIFY_TIMEOUT, poll_until};
 use crate::steps::snapshots::save_or_restore;
 
-/// The replacement of the nodes of a batch.
+/// The task that restarts one batch of nodes with their new version or settings.
 pub(super) struct Replacement {
     /// The ID of the batch's fault.
     pub(super) id: String,
@@ -194,6 +194,8 @@ async fn swap_keys(prober: &Prober, from: &NodeUpgrade, to: &NodeUpgrade) -> Res
     });
     match starts.await.map_err(|error| refused(error.to_string()))? {
         1 => to.start(prober).await,
-        starts => Err(refused(format!("it has started {starts} times since it was stopped"))),
+        starts => Err(refused(format!(
+            "the key's old owner has started {starts} times since it was stopped"
+        ))),
     }
 }
