@@ -26,7 +26,8 @@ pub fn digests(root: &Path, pattern: &str) -> Result<Vec<Digest>, InfraError> {
     read().context(InfraCode::Home, format!("cannot read {pattern}"))
 }
 
-/// Inverts the bytes at the given offsets. Skips files whose hash no longer matches, so that a retry is harmless.
+/// Inverts the bytes that `damages` lists in files under `root`. Skips a file whose hash has changed, so that a retry
+/// is harmless.
 pub(crate) fn corrupt_files(root: &Path, damages: &[Damage]) -> Result<(), InfraError> {
     let corrupt = |damage| flip_bytes(root, damage).context(InfraCode::Home, format!("cannot corrupt {}", damage.file));
     damages.iter().try_for_each(corrupt)

@@ -7,8 +7,8 @@ use std::path::Path;
 use fs_err::os::unix::fs::OpenOptionsExt;
 use trialnet_model::spec::WritePolicy;
 
-/// Writes or removes a file according to its policy, before a start. A write-once file is never overwritten, but is
-/// recreated if it was deleted. Only the owner can read a `secret` file.
+/// Writes or removes a node's file according to `policy`, before the node starts. A write-once file is never
+/// overwritten, but is recreated if it was deleted. Only the owner can read a `secret` file.
 ///
 /// # Errors
 /// The OS error, with the path.

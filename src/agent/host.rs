@@ -14,7 +14,7 @@ use crate::process_table;
 
 /// A file system with fewer free bytes is full: most of them reject writes before the last block is used.
 const MIN_FREE_BYTES: u128 = 1 << 20;
-/// An exit is attributed to an OOM kill that was observed at most this long before it.
+/// A process exit is attributed to the OOM killer if an OOM kill was observed at most this long before the exit.
 const OOM_WINDOW: Duration = Duration::from_secs(3);
 /// The desired open file limit. The usual 1024 is too low for 100 nodes.
 const MAX_OPEN_FILES: rlim_t = 65_536;
@@ -56,7 +56,7 @@ impl Capacity {
         })
     }
 
-    /// The state of the file system and the numbers behind it, if it is exhausted.
+    /// Describes what the file system has run out of, as (problem, numbers); `None` if it has free space and inodes.
     fn shortage(self) -> Option<(&'static str, String)> {
         if self.free_bytes < MIN_FREE_BYTES.min(self.bytes / 100) {
             let (free, total) = (self.free_bytes >> 10, self.bytes >> 10);
@@ -74,14 +74,14 @@ impl Capacity {
     }
 }
 
-/// Reports the file system of `directory` if it has no space or no inodes left.
+/// Returns an error if the file system of `directory` has no space or no inodes left.
 #[must_use]
 pub fn check_disk(directory: &Path) -> Option<InfraError> {
     let (state, details) = Capacity::of(directory)?.shortage()?;
     Some(disk_full(directory, state, &details))
 }
 
-/// Reports the file system of `directory` if it is the cause of this failed write.
+/// Returns a disk-full error for `directory` if the write `error` means that space or quota has run out.
 #[must_use]
 pub fn check_write_error(directory: &Path, error: &io::Error) -> Option<InfraError> {
     let full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
@@ -94,7 +94,7 @@ fn disk_full(directory: &Path, state: &str, details: &str) -> InfraError {
         "the file system {} {state}; {details}; it holds {directory}",
         mount.display()
     );
-    InfraError::new(InfraCode::DiskFull, message).with_help("free some, or choose another --run-dir")
+    InfraError::new(InfraCode::DiskFull, message).with_help("free up disk space, or choose another --run-dir")
 }
 
 /// The topmost ancestor of `path` on the same device.
@@ -106,8 +106,8 @@ fn mount_point(path: &Path) -> PathBuf {
     same.last().unwrap_or(&path).to_owned()
 }
 
-/// Reports the first of `directories` whose file system is full. Otherwise reports this process, the local supervisor
-/// (`supervisor`) or a descendant of it (a node of `run`), if it has reached its limit of open files.
+/// Returns an error if the file system of one of `directories` is full, or if this process, the local supervisor or one
+/// of its descendants has reached its limit of open files. `supervisor` is the supervisor's PID and the run ID.
 pub async fn check(directories: Vec<PathBuf>, supervisor: Option<(u32, String)>) -> Option<InfraError> {
     let measure = move || {
         let disk = directories.iter().find_map(|directory| check_disk(directory));
@@ -121,7 +121,7 @@ pub async fn check(directories: Vec<PathBuf>, supervisor: Option<(u32, String)>)
     tokio::task::spawn_blocking(measure).await.ok().flatten()
 }
 
-/// Reports a process that has reached its limit of open files. `node` returns the node that it belongs to.
+/// Returns an error if process `pid` has reached its limit of open files. `node` returns the name of its node, if any.
 fn check_descriptors(pid: u32, node: impl FnOnce() -> Option<String>) -> Option<InfraError> {
     let details = match reached_descriptor_limit(pid) {
         Ok(limit) => format!("process {pid} has reached its limit of {} open files", limit?),
@@ -141,7 +141,7 @@ fn check_descriptors(pid: u32, node: impl FnOnce() -> Option<String>) -> Option<
     Some(error.with_help("raise the limit with `ulimit -n`"))
 }
 
-/// Builds an error about a process of `node`, or of trialnet itself. `message` receives that name.
+/// Builds an error about a process of `node`, or of trialnet if `None`. `message` receives the name of that owner.
 fn exhausted(code: InfraCode, node: Option<&str>, message: impl FnOnce(&str) -> String) -> InfraError {
     match node {
         Some(node) => InfraError::new(code, message(node)).on_node(node),
@@ -178,7 +178,7 @@ pub struct OomKills {
 }
 
 impl OomKills {
-    /// Reads the count and returns whether it has increased in the last few seconds. Call it about once a second.
+    /// Reads the kernel's OOM kill count and returns whether it rose in the last few seconds. Call it once a second.
     pub fn poll(&mut self) -> bool {
         let vmstat = std::fs::read_to_string("/proc/vmstat").unwrap_or_default();
         self.update(number_after("oom_kill ", &vmstat))
@@ -193,7 +193,7 @@ impl OomKills {
     }
 }
 
-/// Reports that the OOM killer has killed a process of `node`, or of trialnet itself.
+/// Builds the error for an OOM kill of a process of `node`, or of trialnet itself if `node` is `None`.
 #[must_use]
 pub fn oom_killed(node: Option<&str>) -> InfraError {
     let message = |owner: &str| format!("the host is out of memory and its OOM killer killed a process of {owner}");

@@ -16,7 +16,7 @@ use nix::unistd::{AccessFlags, access, getuid};
 
 /// The exit code of a container whose image has no usable binary, as in a shell.
 pub const NOT_FOUND_CODE: u8 = 127;
-/// Precedes the reason in the last line that such a container writes.
+/// The prefix of the last log line of a container whose image has no usable binary. The reason follows it.
 pub const NOT_FOUND_PREFIX: &str = "trialnet: no binary to run: ";
 
 /// The reason why an image has no usable binary, and how to fix that.
@@ -27,16 +27,16 @@ pub(super) struct NotFound(String);
 /// Arguments of the subcommand `launch-job`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct LaunchJobArgs {
-    /// The working directory
+    /// The job's working directory
     #[arg(long)]
     pub home: PathBuf,
-    /// The table of the scenario that names the image, for error messages
+    /// The TOML table of the scenario that names the image, for error messages
     #[arg(long)]
     pub table: String,
-    /// A prefix of variables that are not inherited from the image
+    /// A prefix of environment variables that the job does not inherit from the image
     #[arg(long)]
     pub unset: Vec<String>,
-    /// A variable to set, as NAME=VALUE
+    /// An environment variable to set for the job, as NAME=VALUE
     #[arg(long)]
     pub env: Vec<String>,
     /// The binary and its arguments
@@ -50,7 +50,7 @@ pub fn run_job(args: &LaunchJobArgs) -> ExitCode {
     let pairs = args.env.iter().filter_map(|pair| pair.split_once('='));
     let env = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     let Some((program, arguments)) = args.command.split_first() else {
-        return report_not_found("the job names none").into();
+        return report_not_found("the job's command is empty").into();
     };
     let binary = match find_binary(Path::new(program), &env, &args.table) {
         Ok(binary) => binary,
@@ -81,7 +81,7 @@ pub(super) fn unset_inherited(command: &mut Command, prefixes: &[String]) {
 /// The absolute path of `binary` in this container. The current directory must still be the image's.
 ///
 /// # Errors
-/// Where it was searched for, and which key of `table` fixes that.
+/// If there is no such executable. The error lists the places searched, and the scenario key to set in `table`.
 pub(super) fn find_binary(binary: &Path, env: &BTreeMap<String, String>, table: &str) -> Result<PathBuf, NotFound> {
     let path = env.get("PATH").map(OsString::from).or_else(|| std::env::var_os("PATH"));
     let working_dir = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"));
@@ -100,7 +100,7 @@ pub(super) fn find_binary(binary: &Path, env: &BTreeMap<String, String>, table: 
                 getuid(),
                 path.display(),
                 match owner {
-                    0 => "rebuild the image so that others may, since pods never run as root".to_owned(),
+                    0 => "rebuild the image so that all users may access it, since pods never run as root".to_owned(),
                     _ => format!("set `user = {owner}` for the version"),
                 }
             );

@@ -5,12 +5,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 use trialnet_model::Ms;
 
-/// The extension for a lease that expired while the system was stalled. Longer than the renewal interval.
+/// The extra time for a lease that expired while the system was stalled. Longer than the time between renewals.
 const STALL_EXTENSION: Duration = Duration::from_secs(3);
-/// A timer that fires this late indicates a system stall, during which the lease holder could not run either.
+/// If the expiry timer fires this late, the system was stalled, so trialnet could not renew the lease either.
 const STALL_THRESHOLD: Duration = Duration::from_millis(100);
 
-/// A deadline that is extended by each renewal.
+/// The deadline at which active faults are reverted. Each renewal postpones it.
 #[derive(Debug, Default)]
 pub struct Lease {
     /// The expiry time; `None` if the lease has expired or was never acquired.
@@ -42,7 +42,8 @@ impl Lease {
         std::future::pending().await
     }
 
-    /// Expires the lease and returns `true`, unless a stall earns it one extension. Call it at the deadline.
+    /// Expires the lease and returns `true`. If the call is late because the system stalled, instead extends the lease
+    /// once and returns `false`. Call it at the deadline.
     pub fn try_expire(&mut self) -> bool {
         let late = self.deadline.take().is_some_and(|due| due.elapsed() > STALL_THRESHOLD);
         if late && !self.extended {

@@ -39,7 +39,7 @@ pub const RUN_VARIABLE: &str = trialnet_model::env::RUN;
 /// The environment variable that names the node to which a process belongs.
 pub const NODE_VARIABLE: &str = "TRIALNET_NODE";
 
-/// The environment variable that names the node's component. Set by the supervisor.
+/// The environment variable in which the supervisor names the component (one process of a node) that it starts.
 pub const COMPONENT_VARIABLE: &str = "TRIALNET_COMPONENT";
 
 /// The arguments that start a supervisor, followed by the path of its [`supervise::protocol::Spec`].
@@ -52,7 +52,7 @@ pub const INSTALL: &str = "supervise-install";
 /// The arguments that start an in-cluster observer, followed by the path of its [`trialnet_model::spec::ObserverFile`].
 pub const OBSERVE: [&str; 2] = ["observe-pod", "--config"];
 
-/// Removes the variables that would mark the command's process as part of a node.
+/// Removes the environment variables that would mark the command's process as part of a node.
 fn remove_markers(command: &mut Command) -> &mut Command {
     command
         .env_remove(RUN_VARIABLE)

@@ -22,19 +22,18 @@ const MAX_CONCURRENT_PROBES: usize = 200;
 /// lets the OS choose.
 pub(crate) type Source = fn(SocketAddr) -> Option<IpAddr>;
 
-/// A link to probe.
+/// The addresses and handshake needed to probe one link, which is the path from one node to a port of another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkProbe {
-    /// The link ID.
+    /// The link to probe.
     pub link: LinkId,
     /// The address that the dialing node connects to.
     pub address: SocketAddr,
-    /// The dialed node's own `host:port`, to also probe the path that bypasses the injector.
+    /// The dialed node's own `host:port`, to measure a baseline that bypasses the link's faults; `None` to skip that.
     pub direct: Option<String>,
     /// The handshake bytes that make the dialed node respond.
     pub handshake: Vec<u8>,
-    /// The dialed node's listen address and the source address that it sees, if its end of the connections is visible
-    /// too.
+    /// The dialed node's listen address and the source IP that it sees; `None` if its sockets cannot be inspected.
     pub accepts: Option<(SocketAddr, IpAddr)>,
 }
 
@@ -52,8 +51,8 @@ impl LinkProbe {
     }
 }
 
-/// Probes links. The kernel counters are read first, so that two consecutive samples of a cut link are at least
-/// `timeout` apart.
+/// Reads the byte counters of each link's open connections, then times the first byte on a new connection. In this
+/// order, two consecutive counter samples of a cut link are at least `timeout` apart.
 ///
 /// # Errors
 /// Only on an internal failure; an unresponsive link is a valid result.

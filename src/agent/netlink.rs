@@ -9,7 +9,7 @@ use nix::sys::socket::{
 };
 use nix::sys::time::{TimeVal, TimeValLike};
 
-/// The receive timeout. The kernel normally responds immediately.
+/// How long to wait for a netlink response, in milliseconds. The kernel normally responds immediately.
 const TIMEOUT_MS: i64 = 2000;
 
 const NLM_F_REQUEST: u16 = 1;
@@ -83,7 +83,7 @@ pub(super) fn acknowledged(datagram: &[u8], number: u32) -> io::Result<bool> {
     Ok(parse(datagram)?.iter().any(is_acknowledgment))
 }
 
-/// A message from the kernel.
+/// A netlink message from the kernel.
 pub(super) struct Message<'a> {
     pub(super) kind: u16,
     sequence: u32,
@@ -120,12 +120,12 @@ pub(super) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])>
     })
 }
 
-/// Returns the `N` bytes at an offset.
+/// Returns the `N` bytes at `offset`; `None` if `bytes` is too short.
 pub(super) fn field<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
     bytes.get(offset..)?.first_chunk().copied()
 }
 
-/// `struct nlattr`s, each padded to four bytes.
+/// A buffer of encoded netlink attributes (`struct nlattr`), each padded to four bytes.
 #[derive(Default)]
 pub(super) struct Attributes(pub(super) Vec<u8>);
 

@@ -12,7 +12,7 @@ use super::{NODE_VARIABLE, RUN_VARIABLE};
 /// The status of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProcessStatus {
-    /// The run state.
+    /// Whether the process is running, paused or gone.
     pub run: RunState,
     /// The start time in an OS-specific unit. Distinguishes the process from a later one with the same PID.
     pub start: u64,
@@ -23,7 +23,7 @@ pub struct ProcessStatus {
 pub struct ProcessId {
     /// The PID.
     pub pid: u32,
-    /// See [`ProcessStatus::start`].
+    /// The process's start time in an OS-specific unit; see [`ProcessStatus::start`].
     pub start: u64,
 }
 
@@ -169,7 +169,7 @@ pub fn pids_of_run(run: &str) -> Vec<u32> {
     .collect()
 }
 
-/// Returns the NUL-separated environment of a process, if it has this run ID.
+/// Returns the NUL-separated environment of a process; `None` unless it contains the run ID `run`.
 fn environment_in_run(pid: u32, run: &str) -> Option<String> {
     // The environment of an exited process, a zombie or another user's process is unreadable or empty.
     let environment = String::from_utf8_lossy(&std::fs::read(format!("/proc/{pid}/environ")).ok()?).into_owned();
@@ -181,7 +181,7 @@ fn variable<'a>(environment: &'a str, name: &str) -> Option<&'a str> {
     entries.find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='))
 }
 
-/// Returns the node of this run that a process's environment names.
+/// Returns the node name in the environment of process `pid`; `None` if the process is not part of a node of `run`.
 #[must_use]
 pub fn node_of(pid: u32, run: &str) -> Option<String> {
     variable(&environment_in_run(pid, run)?, NODE_VARIABLE).map(str::to_owned)
@@ -192,9 +192,9 @@ pub fn node_of(pid: u32, run: &str) -> Option<String> {
 pub struct Member {
     /// The process ID.
     pub pid: u32,
-    /// Its process group ID.
+    /// The ID of the process's group.
     pub group: u32,
-    /// The node that its environment names; `None` if the process has cleared its environment.
+    /// The node name in the process's environment; `None` if the process has cleared its environment.
     pub node: Option<String>,
 }
 
@@ -249,7 +249,7 @@ pub fn signal_group(leader: u32, signal: Signal) {
     }
 }
 
-/// Rejects PIDs 0 and 1, with which a signal would reach this process group or every process.
+/// Converts a PID for signalling. `None` for 0 and 1, with which a signal could reach this group or every process.
 fn checked_pid(pid: u32) -> Option<Pid> {
     i32::try_from(pid).ok().filter(|&pid| pid > 1).map(Pid::from_raw)
 }

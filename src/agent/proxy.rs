@@ -38,41 +38,41 @@ use super::supervise::protocol::SpecLink;
 
 /// The buffer limit in bytes for one direction of a delayed connection. Allows 40 MB/s at 100 ms.
 const DELAYED_LIMIT: usize = 4 << 20;
-/// The buffer limit in bytes for one direction without delay, reached when the receiver is slow.
+/// The buffer limit in bytes for one direction of a connection without delay, reached when the receiver is slow.
 const DIRECT_LIMIT: usize = 256 << 10;
-/// The buffer limit in bytes for a client that is not yet connected to the target.
+/// The maximum number of bytes that a proxy buffers from a client before it has connected to the dialed node.
 const EARLY_LIMIT: usize = 64 << 10;
 /// The overhead in bytes charged per queued chunk, so that many small chunks also reach the limit.
 const CHUNK_OVERHEAD: usize = 64;
-/// The timeout for connecting to the target.
+/// The timeout for a proxy's connection to the dialed node.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The connect timeout until the target is first reached, while its address may still be unassigned.
+/// A proxy's connect timeout until it first reaches the dialed node, whose address may still be unassigned.
 const FIRST_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The retry interval until the target is first reached.
+/// The interval between a proxy's connection attempts until it first reaches the dialed node.
 const FIRST_DIAL_INTERVAL: Duration = Duration::from_millis(50);
 
 thread_local! {
-    /// Shared by all connections of a thread: it holds data only between a read and the following write.
+    /// The read buffer for all connections of a thread. It holds data only between a read and the following write.
     static BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; 256 << 10].into_boxed_slice());
 }
 
 /// The definition of a link proxy.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LinkDef {
-    /// The link ID.
+    /// The link whose connections the proxy forwards.
     pub link: LinkId,
     /// The proxy address that the dialing node connects to.
     pub listen: SocketAddr,
     /// The listen address of the dialed node.
     pub target: SocketAddr,
-    /// The source address that the dialed node sees.
+    /// The source IP from which the proxy connects to the dialed node; `None` lets the OS choose.
     pub source: Option<IpAddr>,
     /// The addresses for throughput probes; `None` if the link cannot be measured.
     pub throughput_probe: Option<ThroughputProbe>,
 }
 
-/// The addresses of a throughput probe. Its connections are shaped like the nodes', but the proxy routes them back to
-/// the probe, at their source port.
+/// The addresses of a throughput probe. The proxy delays and limits the probe's connections like the nodes', but
+/// forwards them back to the probe: to the IP `to`, at the connection's source port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ThroughputProbe {
     /// The probe's source address.
@@ -92,7 +92,7 @@ pub struct LinkRateLimit {
     pub rate: u64,
 }
 
-/// The state of a link.
+/// The cut, delay and rate limits that currently apply to a link. The default has no effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Shape {
     /// Whether all traffic is blocked.
@@ -103,7 +103,7 @@ struct Shape {
     jitter: Ms,
     /// The rate limit from the dialing node to the target, in bits per second including headers; `None` for unlimited.
     forward_rate: Option<u64>,
-    /// The rate limit from the target to the dialing node.
+    /// The rate limit from the dialed node back to the dialing node, in bits per second; `None` for unlimited.
     reverse_rate: Option<u64>,
 }
 
@@ -134,7 +134,7 @@ impl Shape {
 struct Pacer(Mutex<Option<Instant>>);
 
 impl Pacer {
-    /// Reserves transmission time for `bytes` at `rate` bits per second, and returns when it ends.
+    /// Reserves the time needed to send `bytes` at `rate` bits per second, and returns when the last byte is sent.
     fn reserve(&self, bytes: usize, rate: u64) -> Instant {
         let bits = 8 * wire_size(bytes as u64);
         let sent_at = self.next_free() + Duration::from_nanos(bits.saturating_mul(1_000_000_000) / rate.max(1));
@@ -148,7 +148,7 @@ impl Pacer {
         lock(&self.0).map_or(now, |free| free.max(now))
     }
 
-    /// Discards all reservations.
+    /// Discards the reserved transmission time, so that new data can be sent immediately.
     fn clear(&self) {
         *lock(&self.0) = None;
     }
@@ -207,7 +207,7 @@ impl Direction {
 pub struct Links {
     runtime: Handle,
     links: BTreeMap<LinkId, Link>,
-    /// One pacer per ordered pair of nodes, shared by the links that either of them dials.
+    /// One rate limiter per (sender, receiver) pair of nodes, shared by the links that either of them dials.
     pacers: BTreeMap<(NodeName, NodeName), Arc<Pacer>>,
 }
 
@@ -292,13 +292,13 @@ impl Links {
         Ok(())
     }
 
-    /// Returns whether the link exists.
+    /// Returns whether a proxy is open for `link`.
     #[must_use]
     pub fn has(&self, link: &LinkId) -> bool {
         self.links.contains_key(link)
     }
 
-    /// Sets the state of all links: those that are not listed are cleared.
+    /// Sets the cuts, delays and rate limits of all links. A link that is not listed returns to normal.
     ///
     /// # Errors
     /// If a listed link does not exist. Nothing is changed then.
@@ -329,7 +329,7 @@ impl Links {
         Ok(())
     }
 
-    /// Clears all links.
+    /// Removes the cuts, delays and rate limits of all links.
     pub fn clear_faults(&self) {
         self.set(|_, _| Shape::default());
     }
@@ -368,7 +368,7 @@ impl Links {
     }
 }
 
-/// Builds the error for a link that the plan does not have.
+/// Builds the error for a link that has no proxy.
 #[must_use]
 pub fn unknown_link(LinkId { from, to, port }: &LinkId) -> InfraError {
     InfraError::new(
@@ -377,7 +377,7 @@ pub fn unknown_link(LinkId { from, to, port }: &LinkId) -> InfraError {
     )
 }
 
-/// The destination of a link.
+/// Where a link's proxy forwards connections to, and from which source address.
 #[derive(Debug)]
 struct Route {
     target: Target,
@@ -501,7 +501,7 @@ async fn wait_for_link(
     }
 }
 
-/// Connects to the target, or to the throughput probe if its address is given.
+/// Connects to the route's target, or to the throughput probe if `probe_address` is set.
 async fn dial(route: &Route, probe_address: Option<SocketAddr>) -> io::Result<TcpStream> {
     let timeout = if route.reached.load(Ordering::Relaxed) {
         DIAL_TIMEOUT
@@ -549,7 +549,7 @@ pub(super) async fn connect(target: SocketAddr, source: Option<IpAddr>) -> io::R
 
 /// The sending side of a connection.
 struct Sender<'a> {
-    /// Data read before the target was connected.
+    /// Data that the proxy read from the client before it had connected to the dialed node.
     early: Vec<u8>,
     stream: ReadHalf<'a>,
 }
@@ -651,11 +651,11 @@ fn try_write(to: &WriteHalf<'_>, bytes: &[u8]) -> io::Result<usize> {
     }
 }
 
-/// The data queued in one direction, in order.
+/// The data that waits for delivery in one direction of a proxied connection, in order.
 #[derive(Debug, Default)]
 struct DelayQueue {
     chunks: VecDeque<Chunk>,
-    /// The queued size, including [`CHUNK_OVERHEAD`] per chunk.
+    /// The queued size in bytes, including [`CHUNK_OVERHEAD`] per chunk.
     bytes: usize,
 }
 
@@ -691,7 +691,7 @@ impl DelayQueue {
         }
     }
 
-    /// Writes due chunks until the socket would block.
+    /// Writes the chunks whose delivery time has come, until the socket would block.
     fn write(&mut self, to: &WriteHalf<'_>) -> io::Result<()> {
         let now = Instant::now();
         while let Some(chunk) = self.chunks.front_mut().filter(|chunk| chunk.due <= now) {

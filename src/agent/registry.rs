@@ -31,17 +31,17 @@ pub struct RunEntry {
     pub scenario: String,
     /// The trialnet process that started the run.
     pub owner: ProcessId,
-    /// Its local supervisor or reaper.
+    /// The process that cleans up after the run: the local supervisor, or the reaper of a Kubernetes run.
     pub supervisor: ProcessId,
     /// The run directory.
     pub run_dir: PathBuf,
-    /// The parent directory of the node homes.
+    /// The directory that contains the nodes' home directories.
     pub homes: PathBuf,
-    /// The loopback address slot.
+    /// The second octet of the loopback range 127.N.0.0/16 that the run has reserved; `None` if it has none.
     pub slot: Option<u8>,
     /// The start time, in Unix milliseconds.
     pub started_at: u64,
-    /// The PID namespace of its processes; see [`pid_namespace`].
+    /// The PID namespace of the run's processes; see [`pid_namespace`].
     pub pid_namespace: String,
     /// The location of a Kubernetes run; `None` for a local run. [`gc`] skips Kubernetes runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -54,15 +54,15 @@ pub struct RunEntry {
 /// The location of a run in a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterLocation {
-    /// The explicit kubeconfig; `None` for the default ones.
+    /// The kubeconfig file that the user named; `None` for `$KUBECONFIG` or `~/.kube/config`.
     pub kubeconfig: Option<PathBuf>,
-    /// The absolute paths of the files that the run merged, so that `gc` finds the same cluster from any shell. If
-    /// empty, they follow from `kubeconfig`.
+    /// The absolute paths of the kubeconfig files that the run used, so that `gc` finds the same cluster from any
+    /// shell. If empty, the files follow from `kubeconfig`.
     #[serde(default)]
     pub kubeconfig_files: Vec<PathBuf>,
     /// The kubeconfig context.
     pub context: String,
-    /// The namespace.
+    /// The run's Kubernetes namespace.
     pub namespace: String,
     /// The name of the cluster, if it was created for this run and is deleted with it.
     pub created: Option<String>,
@@ -77,14 +77,14 @@ pub fn pid_namespace() -> String {
         .unwrap_or_default()
 }
 
-/// The liveness of a run.
+/// Whether a registered run is active, is being cleaned up, or was abandoned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunLiveness {
-    /// Trialnet is running, or the run is a live session.
+    /// The trialnet process that started the run is alive, or the run is a session whose supervisor is alive.
     Up,
     /// Trialnet has exited, and its local supervisor or reaper is cleaning up.
     CleaningUp,
-    /// Both have exited; [`gc`] removes the leftovers.
+    /// Trialnet and its local supervisor or reaper have both exited; [`gc`] removes what they left behind.
     LeftOver,
 }
 
@@ -111,7 +111,7 @@ impl RunEntry {
         })
     }
 
-    /// Returns the liveness of the run.
+    /// Returns whether the run is active, being cleaned up or left over, from which of its processes are alive.
     #[must_use]
     pub fn liveness(&self) -> RunLiveness {
         if self.owner.is_alive() || (self.session && self.supervisor.is_alive()) {
@@ -123,7 +123,7 @@ impl RunEntry {
         }
     }
 
-    /// Returns the PIDs of its live processes.
+    /// Returns the PIDs of the run's live processes.
     #[must_use]
     pub fn processes(&self) -> Vec<u32> {
         process_table::pids_of_run(&self.run)
@@ -160,9 +160,9 @@ pub fn list_runs_in(state_dir: &Path) -> Vec<RunEntry> {
 /// The result of a garbage collection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GcReport {
-    /// Descriptions of the actions taken, or planned in a dry run.
+    /// Descriptions of the cleanup actions that were taken, or would be taken in a dry run.
     pub done: Vec<String>,
-    /// Descriptions of the actions that failed.
+    /// Descriptions of the cleanup actions that failed.
     pub left: Vec<String>,
 }
 
@@ -181,7 +181,7 @@ pub fn gc(dry_run: bool) -> GcReport {
     match state_dir() {
         Ok(dir) => gc_in(&dir, dry_run),
         Err(error) => GcReport {
-            left: vec![format!("cannot open the registry: {error}")],
+            left: vec![format!("cannot open the run registry: {error}")],
             ..GcReport::default()
         },
     }
@@ -274,7 +274,7 @@ pub fn prepare(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes or replaces an entry atomically.
+/// Writes or replaces a run's registry entry atomically.
 ///
 /// # Errors
 /// If the file cannot be written.
@@ -282,7 +282,7 @@ pub fn write_entry(state_dir: &Path, entry: &RunEntry) -> io::Result<()> {
     files::write_atomically(&entry_path(state_dir, &entry.run), &serde_json::to_vec(entry)?, 0o644)
 }
 
-/// Removes a run's entry and socket, if they exist.
+/// Removes a run's registry entry and its session's control socket, if they exist.
 pub fn remove_entry(state_dir: &Path, run: &str) {
     // An entry that cannot be removed is listed as left over, and the next `gc` retries.
     drop(std::fs::remove_file(socket_path(state_dir, run)));
@@ -317,7 +317,9 @@ pub fn remove_homes(homes: &Path, run: &str) -> io::Result<()> {
         return Ok(());
     }
     if std::fs::read_to_string(homes.join(MARKER)).ok().as_deref() != Some(run) {
-        return Err(io::Error::other(format!("it is not marked as belonging to run {run}")));
+        return Err(io::Error::other(format!(
+            "the directory is not marked as belonging to run {run}"
+        )));
     }
     // Remove the marker last, so that an interrupted removal can be resumed.
     for child in std::fs::read_dir(homes)? {
@@ -359,14 +361,14 @@ pub fn clean_up(state_dir: Option<&Path>, run: &str, homes: Option<&Path>) -> Ve
 /// it leaves no file and is released when the process exits.
 #[derive(Debug)]
 pub struct Slot {
-    /// The second octet of its addresses, from 1 to 126.
+    /// The second octet N of the reserved range 127.N.0.0/16, from 1 to 126.
     pub number: u8,
     #[cfg(target_os = "linux")]
     _hold: std::os::unix::net::UnixDatagram,
 }
 
 impl Slot {
-    /// Reserves the first free slot not in `except`. Returns `None` if all are taken or the OS does not support slots.
+    /// Reserves the first free address range not in `except`. Returns `None` if all are taken or the OS is not Linux.
     #[must_use]
     pub fn take(except: &[u8]) -> Option<Self> {
         (1..=126).filter(|number| !except.contains(number)).find_map(Self::hold)

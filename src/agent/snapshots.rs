@@ -28,7 +28,7 @@ pub(crate) fn copy(volume: &Path, op: &SnapshotOp) -> Result<(), InfraError> {
     result.context(InfraCode::Home, format!("cannot {action}"))
 }
 
-/// Reads a file in a volume.
+/// Returns the text of `file`, a path relative to `volume`.
 pub(crate) fn read(volume: &Path, file: &str) -> Result<String, InfraError> {
     let text = resolve_path(volume, file).and_then(fs_err::read_to_string);
     text.context(InfraCode::Home, format!("cannot read {file}"))

@@ -16,13 +16,13 @@ const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
 const IPPROTO_TCP: u8 = 6;
 const IPPROTO_UDP: u8 = 17;
-/// Bit n−1 of `idiag_ext` requests attribute n.
+/// The ID of the attribute with a socket's `struct tcp_info`. Bit n−1 of `idiag_ext` requests attribute n.
 const INET_DIAG_INFO: u16 = 2;
 const INET_DIAG_SKMEMINFO: u16 = 7;
 const STATE_ESTABLISHED: u32 = 1 << 1;
-/// From `TCP_ESTABLISHED` to `TCP_CLOSING`.
+/// The bit mask that selects sockets in any state, from `TCP_ESTABLISHED` to `TCP_CLOSING`.
 const ALL_STATES: u32 = 0xffe;
-/// `struct inet_diag_msg`, after which the attributes follow.
+/// The size in bytes of `struct inet_diag_msg`, after which the attributes follow.
 const MESSAGE: usize = 72;
 /// The offset of `tcpi_bytes_received` in `struct tcp_info`.
 const BYTES_RECEIVED: usize = 128;

@@ -13,7 +13,7 @@ use trialnet_model::Fill;
 
 use crate::{remove_markers, shim};
 
-/// The interval at which a filled volume is topped up.
+/// How often a disk-fill stressor writes more data, to take up any space that the node has freed.
 const REFILL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Arguments of the subcommand `stress`.
@@ -28,7 +28,7 @@ pub struct StressArgs {
     /// The target usage of the working directory's file system, in percent
     #[arg(long, requires = "size")]
     pub fill: Option<u8>,
-    /// The expected size of that file system in bytes; a larger one is not filled
+    /// The expected size in bytes of the file system that `--fill` fills; a much larger one is refused
     #[arg(long)]
     pub size: Option<u64>,
     /// The ID of a container on this cluster node to run the threads in; only `--cpu` applies

@@ -19,12 +19,12 @@ use trialnet_model::sync::lock;
 
 /// The prefix of every probe datagram. The sender ID follows it.
 const MAGIC: &[u8; 8] = b"trialnet";
-/// Bytes read per datagram. The rest is padding and is truncated.
+/// The number of bytes read from each probe datagram. The rest is padding and is discarded.
 const READ_SIZE: usize = 64;
-/// The maximum lifetime of a listener.
+/// The time after which a probe's UDP or TCP listener closes by itself.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(20);
-/// Datagrams sent to each address between pauses. A sender that falls behind catches up in bursts small enough for
-/// every queue on the path.
+/// The number of datagrams sent to each address per `PAUSE`. A sender that falls behind sends up to `MAX_BURST`, which
+/// is small enough for every queue on the path.
 const BURST: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(4);
 const MAX_BURST: u32 = 4 * BURST;
@@ -37,15 +37,15 @@ const SOCKETS: usize = 64;
 /// A step of a UDP probe, which the prober or the node agent performs in a pod.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum UdpProbe {
-    /// Opens short-lived listeners. Returns their [`ProbePorts`].
+    /// Opens a UDP listener that counts datagrams and a TCP listener, both short-lived. Returns their [`ProbePorts`].
     Listen,
-    /// Sends a probe burst. Returns the time that this took, as [`Ms`].
+    /// Sends a series of datagrams to each address. Returns the time that this took, as [`Ms`].
     Send {
-        /// The destinations.
+        /// The addresses of the receiving pods' UDP listeners.
         to: Vec<SocketAddr>,
-        /// The sender ID in each datagram.
+        /// The number written into each datagram, by which receivers tell the senders apart.
         sender: u16,
-        /// The burst sent to each destination.
+        /// The number, size and pacing of the datagrams sent to each address.
         burst: ProbeBurst,
     },
     /// Closes the listener on this port. Returns its [`DatagramCounts`].
@@ -109,7 +109,7 @@ pub(crate) async fn in_netns<T: Send + 'static>(
 }
 
 impl ProbeListeners {
-    /// Performs a step of a probe in a pod, and returns the reply.
+    /// Listens, sends or reads the counts in the network namespace of `pod`, as `probe` asks. Returns the JSON reply.
     pub(super) async fn run(&self, probe: UdpProbe, pod: Pod) -> io::Result<Value> {
         Ok(match probe {
             UdpProbe::Listen => {
@@ -191,7 +191,7 @@ async fn count(socket: &UdpSocket, counts: &Counts) {
     }
 }
 
-/// Counts a datagram if it is a probe.
+/// Adds a datagram to its sender's count, unless it lacks the prefix of probe datagrams.
 fn count_datagram(datagram: &[u8], counts: &Counts) {
     if let Some([high, low, ..]) = datagram.strip_prefix(MAGIC) {
         *lock(counts).entry(u16::from_be_bytes([*high, *low])).or_default() += 1;

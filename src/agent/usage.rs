@@ -9,7 +9,7 @@ use trialnet_model::process::{RunState, StressUsage};
 
 use crate::process_table::ProcessId;
 
-/// The sampling window.
+/// The time over which a process's CPU usage is measured.
 const SAMPLE_WINDOW: Duration = Duration::from_millis(300);
 /// The length of a clock tick in milliseconds. `USER_HZ` is 100 for all processes.
 const TICK: u64 = 10;

@@ -43,9 +43,9 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Call<Q> {
     /// The client's [`VERSION`]. The server rejects any other than its own.
     pub version: u32,
-    /// Echoed in the response.
+    /// The ID that the client chooses for the request. The server repeats it in the response.
     pub id: u64,
-    /// The request.
+    /// The operation that the server is asked to perform.
     pub request: Q,
 }
 
@@ -54,12 +54,12 @@ pub struct Call<Q> {
 pub enum Message<E> {
     /// The response to a request on this connection.
     Response {
-        /// The request ID.
+        /// The ID of the request that this message answers.
         id: u64,
-        /// The result.
+        /// The reply as JSON, or the reason why the request failed.
         result: Response,
     },
-    /// An event that no request asked for.
+    /// A notification that the server sends on its own, such as a process exit.
     Event(E),
 }
 
@@ -77,7 +77,7 @@ pub fn encode(reply: impl Serialize) -> Response {
 /// Decodes a reply.
 ///
 /// # Errors
-/// If it has another type.
+/// If the JSON value is not a valid `T`.
 pub fn decode<T: DeserializeOwned>(reply: Value) -> Result<T, InfraError> {
     serde_json::from_value(reply).context(InfraCode::SupervisorProtocol, "the reply does not match its request")
 }
@@ -94,15 +94,15 @@ pub enum Error {
     /// A line is not a message of this protocol.
     #[error("invalid message {line:.200}: {source}")]
     Invalid {
-        /// The line.
+        /// The received line that could not be parsed.
         line: String,
         /// The parser's error.
         source: serde_json::Error,
     },
-    /// The client uses this version of the protocol.
+    /// The client uses this protocol version, which differs from the server's.
     #[error("the client uses protocol version {0}, but the server uses version {VERSION}")]
     Version(u32),
-    /// The peer sent nothing in this time.
+    /// The expected message from the peer did not arrive within this timeout.
     #[error("no response within {0}")]
     TimedOut(Ms),
 }
@@ -176,7 +176,7 @@ pub struct Outbox(mpsc::UnboundedSender<Outgoing>);
 #[derive(Debug)]
 enum Outgoing {
     Line(String),
-    /// Dropped when all earlier lines are written.
+    /// A marker whose sender is dropped once all earlier lines are written, which wakes [`Outbox::flush`].
     Flush(#[expect(dead_code, reason = "dropping it is the signal")] oneshot::Sender<()>),
     Shutdown,
 }

@@ -14,15 +14,15 @@ use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::Record;
 use trialnet_model::{BackendKind, Ms, NodeName, Plan, Start, quorum};
 
-/// The inputs of a backend.
+/// The settings from which a run's backend is created.
 pub(crate) struct BackendOptions<'a> {
     pub(crate) plan: &'a Plan,
     pub(crate) run_id: &'a str,
     pub(crate) run_dir: &'a Path,
-    /// The binary that implements the internal subcommands.
+    /// The executable that trialnet starts for its helper processes, such as the supervisor.
     pub(crate) exe: &'a Path,
     pub(crate) cluster: Flags,
-    /// How long faults in a cluster stay active without a renewal.
+    /// How long faults in a cluster stay active after trialnet stops renewing their lease.
     pub(crate) lease: Ms,
 }
 
@@ -49,7 +49,7 @@ impl BackendOptions<'_> {
     }
 }
 
-/// A backend. Clones control the same network.
+/// The backend that runs a network: local processes, new pods or existing pods. Clones control the same network.
 #[derive(Clone)]
 pub(crate) enum Backend {
     Local(Local),

@@ -56,18 +56,18 @@ pub struct Cli {
     pub(crate) command: Command,
 }
 
-/// The surroundings of a command.
+/// The terminal, executable path and cancellation state that commands share.
 #[derive(Clone, Copy)]
 pub(crate) struct Context<'a> {
     pub(crate) ui: &'a Ui,
-    /// The binary that implements the internal subcommands.
+    /// The executable that trialnet starts for its helper processes, such as the supervisor.
     pub(crate) exe: &'a Path,
-    /// Cancelled by signals.
+    /// Tells the command to stop when trialnet receives SIGINT, SIGTERM or SIGHUP.
     pub(crate) cancel: &'a Cancel,
 }
 
 impl Context<'_> {
-    /// Returns the options for a run of this command that keeps no node data.
+    /// Returns the options for running a scenario from this command. Node data is deleted after the run.
     fn run_options(&self, run_dir: Option<PathBuf>, cluster: Flags) -> RunOptions {
         RunOptions {
             run_dir,
@@ -117,7 +117,7 @@ fn print_json(ui: &Ui, value: &impl serde::Serialize) {
     ui.out(&serde_json::to_string_pretty(value).expect("the value has only text keys"));
 }
 
-/// A subcommand.
+/// A subcommand of `trialnet`, with its arguments.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Command {
     /// Run scenarios and report a verdict with evidence for each.
@@ -176,7 +176,7 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Returns the message to print on the first signal; `None` if the command keeps the default signal behavior.
+    /// Returns the message to print on the first termination signal; `None` if a signal simply ends the command.
     pub(crate) const fn interrupt_message(&self) -> Option<&'static str> {
         match self {
             Self::Inject(_) => Some("reverting the fault; interrupt twice more to exit immediately"),

@@ -16,7 +16,7 @@ pub(crate) type Result<T = u8> = std::result::Result<T, CommandError>;
 #[error("{message}")]
 pub(crate) struct CommandError {
     pub(crate) exit_code: u8,
-    /// Empty if the command has already printed the reason.
+    /// The error text to print; empty if the command has already printed the reason.
     message: String,
     help: Option<String>,
 }
@@ -42,13 +42,13 @@ impl CommandError {
         Self::new(exit_code, "")
     }
 
-    /// Wraps another error and its causes.
+    /// Creates an error whose message is that of `error`, followed by its causes.
     pub(crate) fn wrap(exit_code: u8, error: &dyn Error) -> Self {
         Self::new(exit_code, with_causes(error))
     }
 
-    /// Converts an error of a run in progress. Unlike a failure to open a run directory, it is not the user's mistake,
-    /// unless `--run-dir` names a directory that is not empty.
+    /// Converts a run directory error that occurs during a run. It exits as an infrastructure error, or as a usage
+    /// error if `--run-dir` names a directory that is not empty.
     pub(crate) fn during_run(error: RunDirError) -> Self {
         let exit_code = match error {
             RunDirError::Exists(_) => exit::USAGE,
@@ -91,9 +91,9 @@ impl From<RunDirError> for CommandError {
     }
 }
 
-/// Converts the error of an operation on a path or a port that the user named.
+/// Turns a failure on a path or port that the user named into a usage error (exit code 2).
 pub(crate) trait UsageContext<T> {
-    /// Makes the error a usage error with this advice.
+    /// Converts the error to a usage error, with `help` as the advice on how to fix it.
     fn usage_error(self, help: &str) -> Result<T>;
 }
 

@@ -7,11 +7,11 @@ use trialnet_model::verdict::{Report, Verdict};
 
 /// Every scenario passed, or the command succeeded.
 pub const PASSED: u8 = 0;
-/// A bug in trialnet.
+/// The exit code for a bug in trialnet.
 pub const INTERNAL_ERROR: u8 = 1;
 /// The command line is invalid, or names something that does not exist.
 pub const USAGE: u8 = 2;
-/// Interrupted by a signal, after a clean teardown.
+/// A signal interrupted the command, which then cleaned up.
 pub const INTERRUPTED: u8 = 3;
 /// No scenario was selected.
 pub const NOTHING_SELECTED: u8 = 4;
@@ -21,7 +21,7 @@ pub const SCENARIO_INVALID: u8 = 94;
 pub const INFRASTRUCTURE: u8 = 96;
 /// The chain violated safety or liveness, or an expectation was not met.
 pub const SCENARIO_FAILED: u8 = 100;
-/// Evidence is missing.
+/// The run neither passed nor failed, because evidence such as samples or logs is missing.
 pub const INCONCLUSIVE: u8 = 102;
 
 /// All exit codes with their meanings, in order of precedence when several files give different codes. The order

@@ -48,7 +48,7 @@ pub fn libtest_main(paths: &[&str]) -> ExitCode {
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
-/// Returns the tests of one file: one, or one per run of its `[matrix]`.
+/// Returns the test of a scenario file, or one test per run if the file has a `[matrix]`.
 fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
     let path = file.with_extension("").display().to_string().replace('\\', "/");
     let path = match backend {
@@ -143,10 +143,10 @@ pub enum OutcomeMismatch {
     /// The actual verdict is not the expected one.
     #[error("unexpected verdict: {0} (expected {1})")]
     Verdict(Verdict, Verdict),
-    /// No finding matches this description.
+    /// The report lacks the finding that the scenario's `outcome` expects. The text describes that finding.
     #[error("outcome: no finding with {0}")]
     MissingFinding(String),
-    /// The outcome does not allow the finding with this code and location.
+    /// The report has a finding, with this code and on this node, that the scenario's `outcome` does not allow.
     #[error("outcome: unexpected additional finding {0} on {1}")]
     AdditionalFinding(String, String),
     /// The step with this number and title did not succeed, and no finding explains that.
@@ -157,7 +157,7 @@ pub enum OutcomeMismatch {
 /// Checks a report against the scenario's `outcome`. A scenario without an `outcome` has to pass.
 ///
 /// # Errors
-/// The first difference.
+/// The first difference between the report and the expected outcome.
 pub fn check_outcome(plan: &Plan, report: &Report) -> Result<(), OutcomeMismatch> {
     let outcome = plan.outcome.as_ref();
     let expected = outcome.map_or(Verdict::Passed, |outcome| outcome.verdict);

@@ -139,7 +139,7 @@ fn install_signal_handlers() -> Vec<(&'static str, Signals)> {
     streams
 }
 
-/// Handles signals: the first reverts faults and tears down, the second kills everything, the third exits immediately.
+/// Handles termination signals: the first starts a clean teardown, the second kills the nodes, the third exits.
 async fn handle_signals(mut streams: Vec<(&'static str, Signals)>, ui: &Ui, cancel: &Cancel, ending: &str) -> u8 {
     for count in 1.. {
         let received = streams.iter_mut().map(|(name, stream)| {

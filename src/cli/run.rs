@@ -32,7 +32,7 @@ pub struct RunOptions {
     pub exe: PathBuf,
     /// Cluster selection; used only by the Kubernetes backend.
     pub cluster: Flags,
-    /// Interrupts the run.
+    /// The handle with which the caller can interrupt the run.
     pub cancel: Cancel,
 }
 
@@ -52,7 +52,7 @@ impl RunOptions {
     }
 }
 
-/// The default lease: how long faults stay active after trialnet stops renewing them.
+/// How long faults stay active by default after trialnet stops renewing their lease.
 const LEASE: Ms = Ms::secs(10);
 
 fn lease() -> Ms {
@@ -77,7 +77,7 @@ pub struct RunOutcome {
 /// Loads and validates a scenario file with a single run. Picks a random seed if neither the file nor `seed` sets one.
 ///
 /// # Errors
-/// All problems in the file. Having several runs is one; use [`load_all`] for such files.
+/// All problems in the file. A `[matrix]` with several runs is an error; use [`load_all`] for such files.
 pub fn load(file: &Path, backend: BackendKind, seed: Option<u64>) -> Result<LoadedScenario, Diagnostics> {
     trialnet_scenario::load(file, &options(backend, seed))
 }
@@ -178,7 +178,7 @@ impl Launch {
         Ok((launch, store))
     }
 
-    /// Returns the engine's input. `sink` receives every event.
+    /// Converts this into the `Setup` with which the engine starts the run. `sink` receives every event of the run.
     pub(crate) fn into_setup(self, heal_requests: HealRequests, sink: &mut (dyn FnMut(Event) + Send)) -> Setup<'_> {
         Setup {
             adapter: trialnet_chain::adapter(&self.plan.network.chain),
@@ -198,11 +198,11 @@ impl Launch {
 /// Stores events in the run directory and tracks write errors.
 pub(crate) struct EventStore {
     run_dir: RunDir,
-    /// The first write error.
+    /// The first error in writing to the run directory; `None` if all writes succeeded.
     pub(crate) write_error: Option<RunDirError>,
-    /// The full file system that caused the error, if that is the cause.
+    /// The disk-full error behind `write_error`; `None` if no write failed for lack of space.
     disk_full: Option<InfraError>,
-    /// The engine's input.
+    /// The channel that sends records to the engine, used to report a full disk.
     records: mpsc::UnboundedSender<Record>,
 }
 
@@ -216,7 +216,7 @@ impl EventStore {
         }
     }
 
-    /// Stores an event and returns it for the other reporters. A final report gains a finding if a write failed.
+    /// Writes an event to the run directory and returns it. If a write has failed, adds a finding to the final report.
     pub(crate) fn store(&mut self, event: Event) -> Event {
         // Include an earlier write error in the stored report, in case that can still be written.
         let event = match event {
@@ -241,8 +241,8 @@ impl EventStore {
         }
     }
 
-    /// Adds an infrastructure finding if a write failed, because the verdict can no longer be checked. A more severe
-    /// verdict is kept.
+    /// Adds an infrastructure finding to `report` if a write to the run directory failed, because the verdict can then
+    /// not be recomputed. A more severe verdict is kept.
     pub(crate) fn with_write_error(&self, mut report: Report) -> Report {
         let Some(error) = &self.write_error else { return report };
         // The judge has not heard of a disk that filled up only during teardown.

@@ -39,19 +39,19 @@ const LOCK_FILE: &str = "session.lock";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between attempts to acquire the session lock.
 const LOCK_INTERVAL: Duration = Duration::from_millis(100);
-/// API server timeout when a local session already exists.
+/// The shorter API server timeout for listing a cluster's sessions, used if this host already has a session.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for deleting a namespace.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time between SIGTERM and SIGKILL in `down`.
+/// The time that local nodes get to exit between SIGTERM and SIGKILL in `trialnet down`.
 const GRACE: Ms = Ms::secs(2);
 
 /// A running session and its location.
 #[derive(Clone, Debug)]
 pub(crate) enum Session {
-    /// On this host.
+    /// A session whose nodes are processes on this host.
     Local(Box<RunEntry>),
-    /// In a namespace of a cluster.
+    /// A session whose nodes are pods in a namespace of a cluster.
     Cluster(Box<SessionNamespace>),
 }
 
@@ -173,7 +173,7 @@ async fn retry_lock<T, E, F: Future<Output = Result<T, E>>>(attempt: impl FnMut(
     attempt.retry(backoff).when(|_| start.elapsed() < LOCK_TIMEOUT).await
 }
 
-/// Returns the teardown of a session, which never keeps node data.
+/// Returns the options for removing a session's network. Node data is never kept.
 const fn teardown(grace: Ms) -> Teardown {
     Teardown {
         grace,
@@ -225,7 +225,9 @@ impl Sessions {
                     format!("network {name} not found")
                 });
                 let help = match self.0.iter().map(describe).join(", ") {
-                    running if running.is_empty() => "none is running; start one with `trialnet up FILE`".to_owned(),
+                    running if running.is_empty() => {
+                        "no network is running; start one with `trialnet up FILE`".to_owned()
+                    }
                     running => format!("running networks are {running}"),
                 };
                 Err(InfraError::new(InfraCode::SessionNotFound, problem).with_help(help))
@@ -240,7 +242,7 @@ impl Sessions {
         }
     }
 
-    /// Splits the arguments `[NAME] VALUE` into the session and the value.
+    /// Resolves the command-line arguments `[NAME] VALUE` to the session `NAME` (default: the only one) and `VALUE`.
     pub(crate) fn find_with_value<'a>(&self, args: &'a [String]) -> Result<(&Session, &'a str), InfraError> {
         let mut args = args.iter().rev().map(String::as_str);
         let value = args.next().unwrap_or_default();

@@ -43,11 +43,11 @@ pub(crate) struct Failure {
     pub(crate) schedule: Vec<ScheduledFault>,
 }
 
-/// Options for shrinking.
+/// Options for the search for the smallest fault schedule that still fails.
 pub(crate) struct ShrinkOptions {
-    /// The maximum number of runs.
+    /// The maximum total number of runs to spend on the search.
     pub(crate) tries: usize,
-    /// How often a candidate is run before it counts as passing.
+    /// How many times a reduced fault schedule is run before it counts as passing.
     pub(crate) repeat: usize,
     /// The maximum number of concurrent runs.
     pub(crate) jobs: usize,
@@ -57,17 +57,17 @@ pub(crate) struct ShrinkOptions {
     pub(crate) run: RunOptions,
 }
 
-/// The result of shrinking.
+/// The smallest failing fault schedule that was found, and the scenario written from it.
 pub(crate) struct ShrinkResult {
-    /// The remaining faults.
+    /// The faults that remain in the smallest schedule.
     pub(crate) schedule: Vec<ScheduledFault>,
-    /// The text of the scenario.
+    /// The TOML text of the generated scenario.
     pub(crate) text: String,
     /// Whether the scenario uses only steps; otherwise it needs `[[chaos.schedule]]`.
     pub(crate) steps_only: bool,
     /// Whether the scenario was run and reproduced the finding.
     pub(crate) confirmed: bool,
-    /// The number of runs that were needed.
+    /// The number of runs that the search took.
     pub(crate) runs: usize,
 }
 
@@ -112,7 +112,7 @@ impl Failure {
         })
     }
 
-    /// Returns the plan for a candidate.
+    /// Returns the failed run's plan with its chaos schedule replaced by that of `case`.
     fn plan_of(&self, case: &Case) -> Plan {
         let mut plan = self.plan.clone();
         if let Some(chaos) = &mut plan.chaos {
@@ -187,7 +187,7 @@ pub(crate) async fn shrink(failure: &Failure, options: &ShrinkOptions, ui: &Ui) 
     Ok(smallest)
 }
 
-/// The state for running candidates.
+/// Runs candidates (reduced fault schedules), and tracks the number of runs and their results.
 struct Trials<'a> {
     failure: &'a Failure,
     options: &'a ShrinkOptions,
@@ -195,7 +195,7 @@ struct Trials<'a> {
     runs: usize,
     /// How long each fault took to be verified in the last run that reproduced the failure.
     verification_times: BTreeMap<String, Ms>,
-    /// The candidates that did not fail.
+    /// The reduced fault schedules that did not reproduce the failure.
     passed: Vec<Case>,
 }
 
@@ -212,7 +212,7 @@ impl Trials<'_> {
         self.ui.err(&format!("run {}: {text}", self.runs));
     }
 
-    /// Returns the index of a failing candidate, if any. Skips the candidates that passed earlier.
+    /// Runs the reduced schedules `cases` and returns the index of one that fails, if any. Skips those that passed.
     async fn find_failing_case(&mut self, cases: Vec<Case>) -> Option<usize> {
         let failure = self.failure;
         let untested = cases.iter().enumerate().filter(|(_, case)| !self.passed.contains(case));
@@ -233,7 +233,8 @@ impl Trials<'_> {
         found
     }
 
-    /// Runs the plans in rounds until one fails, and returns its index.
+    /// Runs each plan up to `repeat` times until one reproduces the failure, and returns its index; `None` if none
+    /// does.
     async fn find_failing_plan(&mut self, plans: Vec<(usize, Plan)>, text: &str) -> Option<usize> {
         let options = self.options;
         let cancel = options.run.cancel.child();
@@ -268,8 +269,8 @@ impl Trials<'_> {
         }
     }
 
-    /// Renders the case as a scenario and confirms that it fails. Prefers plain steps, and falls back to a chaos
-    /// schedule.
+    /// Renders a reduced fault schedule as a scenario and confirms that it fails. Prefers plain steps, and falls back
+    /// to a chaos schedule.
     async fn render_and_confirm(&mut self, case: Case) -> Result<ShrinkResult> {
         let Failure { plan, text, .. } = self.failure;
         let header = self.failure.header(&case);
@@ -305,12 +306,17 @@ impl Trials<'_> {
             Ok(runs) => runs.into_iter().map(|run| (0, run.plan)).collect(),
             Err(diagnostics) => {
                 tracing::debug!("{diagnostics}");
-                self.ui.err(&format!("written {form}, the scenario is invalid"));
+                self.ui
+                    .err(&format!("the reduced scenario is invalid when written {form}"));
                 return false;
             }
         };
         let fails = self.find_failing_plan(plans, text).await.is_some();
-        let result = if fails { "it still fails" } else { "it does not fail" };
+        let result = if fails {
+            "the scenario still fails"
+        } else {
+            "the scenario does not fail"
+        };
         self.print_progress(&format!("written {form}, {result}"));
         fails
     }

@@ -17,9 +17,9 @@ use trialnet_model::spec::{Addresses, NodeAddresses, NodeRequest, SOCKETS};
 
 use super::{Local, REQUEST_TIMEOUT, blocking};
 
-/// The maximum number of nodes in a slot.
+/// The maximum number of nodes in a slot, the loopback range 127.N.0.0/16 that a run reserves.
 const MAX_NODES: usize = 254;
-/// How many slots are tried with the chain's default ports before ports may be shifted.
+/// How many loopback ranges are tried with the chain's default ports; from the last one on, other ports are allowed.
 const SLOTS_TRIED: usize = 3;
 /// The increment between candidate ports when one is in use.
 const PORT_STEP: u16 = 1000;
@@ -27,10 +27,10 @@ const PORT_STEP: u16 = 1000;
 /// Returns the socket address of a node's port.
 pub(super) fn port_address(addresses: &Addresses, node: &str, port: &str) -> Result<SocketAddr, InfraError> {
     let address = (addresses.nodes.get(node)).and_then(|own| Some(SocketAddr::new(own.ip, *own.ports.get(port)?)));
-    address.ok_or_else(|| InfraError::new(InfraCode::Io, format!("no address for {node} {port}")).on_node(node))
+    address.ok_or_else(|| InfraError::new(InfraCode::Io, format!("{node} has no {port} address")).on_node(node))
 }
 
-/// Returns the address that ends in these octets, in the slot of `ip`; `None` if that is in no slot.
+/// Returns 127.N.`third`.`fourth`, where N is the second octet of `ip`; `None` if N is 0 or `ip` is IPv6.
 fn in_same_slot(ip: IpAddr, third: u8, fourth: u8) -> Option<IpAddr> {
     let IpAddr::V4(ip) = ip else { return None };
     let slot = ip.octets()[1];
@@ -44,12 +44,12 @@ pub(super) fn link_source(node: IpAddr) -> Option<IpAddr> {
     in_same_slot(node, 255, ip.octets()[3])
 }
 
-/// Returns the source address of a slot's probes, which distinguishes them from the nodes' connections.
+/// Returns the source IP for probes of the proxy at `link`, which distinguishes them from the nodes' connections.
 pub(super) fn probe_source(link: SocketAddr) -> Option<IpAddr> {
     in_same_slot(link.ip(), 0, 255)
 }
 
-/// Returns the addresses for measuring a slot's links. No node, link or probe uses them.
+/// Returns the IPs for measuring the throughput of the proxy at `link`. No node, link or other probe uses them.
 pub(super) fn throughput_probe(link: SocketAddr) -> Option<ThroughputProbe> {
     Some(ThroughputProbe {
         from: in_same_slot(link.ip(), 255, 255)?,
@@ -57,7 +57,7 @@ pub(super) fn throughput_probe(link: SocketAddr) -> Option<ThroughputProbe> {
     })
 }
 
-/// Chooses free addresses.
+/// Chooses free loopback addresses and ports for the nodes and their link proxies.
 pub(super) async fn choose(local: &Local, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
     validate(requests, links)?;
     let mut except = Vec::new();
@@ -67,7 +67,7 @@ pub(super) async fn choose(local: &Local, requests: &[NodeRequest], links: &[Lin
         if slot.is_none() && cfg!(target_os = "linux") {
             let busy = except.len();
             let message =
-                format!("none of the 126 slots is available: too many concurrent runs, or ports in use ({busy} slots)");
+                format!("no loopback address range is free: {busy} of 126 have ports in use, other runs hold the rest");
             return Err(InfraError::new(InfraCode::NoAddresses, message));
         }
         let may_shift = except.len() + 1 >= SLOTS_TRIED;
@@ -99,7 +99,7 @@ fn validate(requests: &[NodeRequest], links: &[LinkId]) -> Result<(), InfraError
     (links.iter().find(|link| !is_known(link))).map_or(Ok(()), |link| Err(unknown_link(link)))
 }
 
-/// Assigns the addresses in a slot.
+/// Assigns the addresses of nodes and link proxies in the loopback range 127.`slot`.0.0/16.
 ///
 /// # Errors
 /// If a port is in use and, with `may_shift`, no shifted port is free either.
@@ -188,7 +188,7 @@ fn check_free(address: SocketAddr) -> io::Result<()> {
         .map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))
 }
 
-/// Assigns free ports on 127.0.0.1, for systems without slots.
+/// Assigns free ports on 127.0.0.1, for systems that have no other loopback address.
 fn on_free_ports(homes: &Path, requests: &[NodeRequest], links: &[LinkId]) -> io::Result<Addresses> {
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     // Keep all listeners open until the end, so that no port is assigned twice.

@@ -21,7 +21,7 @@ use super::{Local, REQUEST_TIMEOUT, SLOW_REQUEST_TIMEOUT, address, blocking, hom
 const TEARDOWN_SLACK: Duration = Duration::from_millis(1500);
 
 impl Local {
-    /// Writes the files of nodes that are new or down, and defines them for the local supervisor.
+    /// Writes the files of nodes that are new or stopped, and registers their commands with the local supervisor.
     pub(super) async fn install(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
         home::check_binaries(specs, &self.shared.options.exe)?;
         let defs = specs.iter().map(|spec| self.define(spec)).collect::<Result<_, _>>()?;

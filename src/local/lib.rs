@@ -56,11 +56,11 @@ pub struct LocalOptions {
     pub run_dir: PathBuf,
     /// The run ID, unique on this host: letters, digits, `-`, `_` and `.`.
     pub run_id: String,
-    /// The scenario's name, for `ps`.
+    /// The scenario's name, which `trialnet ps` shows.
     pub scenario: String,
-    /// How long faults stay active without a renewal.
+    /// How long faults stay active after trialnet stops renewing their lease.
     pub lease: Ms,
-    /// The registry directory; `None` uses [`registry::state_dir`].
+    /// The directory of this host's run registry; `None` uses [`registry::state_dir`].
     pub state_dir: Option<PathBuf>,
 }
 
@@ -117,10 +117,10 @@ struct Shared {
     oom_kills: Mutex<OomKills>,
 }
 
-/// Trialnet's own record of a node.
+/// A node's spec and processes, which trialnet tracks independently of the local supervisor.
 struct TrackedNode {
     spec: NodeSpec,
-    /// The latest generation and process of each component that has started.
+    /// The start count and the latest process of each component that has started, by component name.
     processes: BTreeMap<String, (u32, ProcessId)>,
 }
 
@@ -206,7 +206,7 @@ impl Local {
         Ok(supervisor)
     }
 
-    /// Returns the receiver of the local supervisor's events, which does not keep the backend alive.
+    /// Returns the callback for the local supervisor's events. It holds only a weak reference to the backend.
     fn event_handler(&self) -> impl FnMut(Result<Event, InfraError>) + Send + 'static {
         let shared = Arc::downgrade(&self.shared);
         move |event| match (shared.upgrade(), event) {
@@ -224,11 +224,11 @@ impl Local {
     }
 
     fn with_node<T>(&self, node: &str, read: impl FnOnce(&TrackedNode) -> T) -> Result<T, InfraError> {
-        let unknown = || InfraError::new(InfraCode::Io, "no node has this name").on_node(node);
+        let unknown = || InfraError::new(InfraCode::Io, "the network has no node with this name").on_node(node);
         lock(&self.shared.nodes).get(node).map(read).ok_or_else(unknown)
     }
 
-    /// Records the specs of nodes, and keeps their process history.
+    /// Stores or replaces the specs of nodes, and keeps what is known about their processes.
     fn track(&self, specs: &[NodeSpec]) {
         let mut nodes = lock(&self.shared.nodes);
         for spec in specs.iter().cloned() {

@@ -23,7 +23,7 @@ use trialnet_model::volume::{Damage, Digest, SnapshotOp};
 use super::{Local, REQUEST_TIMEOUT, SLOW_REQUEST_TIMEOUT, address, blocking, home, probe, throughput, traffic};
 
 impl Local {
-    /// Sends a request about a node, or about one of its components.
+    /// Sends the local supervisor a request about a node, or about one of its components.
     pub(super) async fn node_request<T: DeserializeOwned>(
         &self,
         node: &str,
@@ -158,7 +158,7 @@ impl Links for Local {
 
 #[async_trait]
 impl Volumes for Local {
-    /// Deletes the files in this process, because the local supervisor serves no other request while it changes files.
+    /// Deletes a node's data without the local supervisor, because that work would block its other requests.
     async fn wipe(&self, node: &str) -> Result<(), InfraError> {
         if self.with_node(node, |tracked| tracked.live_processes().next().is_some())? {
             let message = "the node is running; stop it before wiping its data";
@@ -187,7 +187,7 @@ impl Volumes for Local {
             .await
     }
 
-    /// Computes the digests in this process, independently of the local supervisor, which corrupts the files.
+    /// Hashes the node's matching files in trialnet's own process, independently of the supervisor that corrupts them.
     async fn digests(&self, node: &str, pattern: &str) -> Result<Vec<Digest>, InfraError> {
         let Some(volume) = self.with_node(node, |tracked| tracked.spec.volumes.first().cloned())? else {
             return Ok(Vec::new());

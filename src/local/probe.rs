@@ -11,7 +11,7 @@ use super::address::{link_source, port_address, probe_source};
 /// Probes links independently of the local supervisor, which injects the faults.
 ///
 /// # Errors
-/// If a link was not reserved.
+/// If one of `links` has no proxy in `addresses`.
 pub(super) async fn links(
     addresses: &Addresses,
     links: &[LinkId],

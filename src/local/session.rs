@@ -20,7 +20,7 @@ impl Local {
     /// long.
     ///
     /// # Errors
-    /// If nothing was reserved yet, or the supervisor cannot be made reachable in the registry directory.
+    /// If the local supervisor does not respond, or cannot listen on its Unix socket in the registry directory.
     pub async fn detach(&self, time: Ms) -> Result<(), InfraError> {
         self.command(LocalRequest::Detach(time)).await
     }
@@ -29,7 +29,7 @@ impl Local {
     /// leaves the network running.
     ///
     /// # Errors
-    /// If its local supervisor has exited or does not respond.
+    /// If the session's local supervisor has exited or does not respond.
     pub async fn reattach(
         entry: &RunEntry,
         exe: PathBuf,

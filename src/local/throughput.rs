@@ -16,7 +16,7 @@ use trialnet_model::spec::Addresses;
 
 use super::address;
 
-/// Timeout for the first byte. No working link is slower.
+/// How long a throughput probe waits for its connection, and then for its first byte. No working link is slower.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Sends the probe burst from the first node of each pair to the second, and counts the bytes that arrive within its
@@ -65,7 +65,7 @@ fn timed_out(failure: &str) -> io::Error {
     )
 }
 
-/// Returns the address of the link from one node to another.
+/// Returns the address of a proxy through which `from` dials `to`; `None` if there is no such link.
 fn link_address(addresses: &Addresses, from: &str, to: &str) -> Option<SocketAddr> {
     let mut links = addresses.links.iter();
     let (_, address) = links.find(|(link, _)| link.from == from && link.to == to)?;
@@ -86,9 +86,9 @@ async fn connect_pair(link: SocketAddr) -> io::Result<(TcpStream, TcpStream)> {
 
 struct Measurement {
     bytes: u64,
-    /// The time that the bytes took to arrive.
+    /// The time over which the received bytes arrived, excluding the latency before the first one.
     took: Duration,
-    /// The time since sending began.
+    /// The time from the start of sending to the end of the measurement.
     since: Duration,
 }
 

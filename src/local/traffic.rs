@@ -1,4 +1,4 @@
-//! Finds the routes that local nodes use. All nodes and proxies share this host's socket table.
+//! Finds out whether local nodes connect through their link proxies or bypass them, from this host's socket table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -11,8 +11,8 @@ use trialnet_model::traffic::{Bypass, Socket, Traffic, Transport, direct_routes}
 
 use super::address::{link_source, port_address, probe_source, throughput_probe};
 
-/// This many closed connections to a node's link port show a peer that opens one per message. Fewer may come from a
-/// launcher script that waits for the port.
+/// The number of closed direct connections to a node's peer port that counts as bypassing the link proxies. Fewer may
+/// come from a launcher script that waits for the port.
 const CLOSED_CONNECTIONS: usize = 3;
 
 /// The connections that existed before the run, by local and remote address. Those of an earlier run at the same
@@ -21,12 +21,12 @@ const CLOSED_CONNECTIONS: usize = 3;
 pub(super) struct Baseline(BTreeSet<(SocketAddr, SocketAddr)>);
 
 impl Baseline {
-    /// Reads all connections, before any node has started. Blocks.
+    /// Records all of this host's current connections. Call it before any node has started. Blocks.
     pub(super) fn read() -> Self {
         Self::read_where(|_| true)
     }
 
-    /// Reads the closed connections, for a network that is already running. They may belong to an earlier run. Blocks.
+    /// Records only this host's closed connections, which may be an earlier run's. For a running network. Blocks.
     pub(super) fn read_closed() -> Self {
         Self::read_where(|socket| socket.inode == 0)
     }
@@ -38,7 +38,8 @@ impl Baseline {
     }
 }
 
-/// Reads the routes of the nodes whose root processes are `roots`; `None` if sockets cannot be listed. Blocks.
+/// Returns which link proxies are in use and which connections bypass them; `None` if sockets cannot be listed. `roots`
+/// maps the PIDs of the nodes' main processes to node names. Blocks.
 pub(super) fn read(addresses: &Addresses, roots: &BTreeMap<u32, NodeName>, baseline: &Baseline) -> Option<Traffic> {
     let mut sockets = ownership::socket_table()?;
     sockets.retain(|socket| !baseline.0.contains(&(socket.local, socket.remote)));

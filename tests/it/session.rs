@@ -255,7 +255,7 @@ fn a_timed_fault_is_reverted_before_inject_exits() {
 fn invalid_session_commands_are_rejected_with_a_reason() {
     let sandbox = Sandbox::new();
     let (code, text) = sandbox.trialnet(&["inject", "kill = { nodes = [\"validator-0\"] }"]);
-    assert!(code == Some(2) && text.contains("none is running"), "{text}");
+    assert!(code == Some(2) && text.contains("no network is running"), "{text}");
     sandbox.up("odd");
     for (step, fragment) in [
         (

@@ -23,39 +23,40 @@ use super::nft;
 use super::protocol::{DelayRule, Rules};
 use crate::netlink::{self, Attributes, NLM_F_ACK, field};
 
-/// The queue number, chosen to avoid conflicts. Queue numbers are per network namespace.
+/// The number of trialnet's NFQUEUE, chosen to avoid conflicts. Queue numbers are per network namespace.
 pub(super) const QUEUE: u16 = 20_900;
 /// The maximum number of queued packets; further ones are dropped.
 const MAX_QUEUED: u32 = 10_000;
 /// The receive buffer size of the netlink socket, in bytes.
 const BUFFER: usize = 8 << 20;
-/// The length of an IP header, and the offset of the source address in it.
+/// The length of an IPv4 header in bytes. `SENDER` is the offset of the source address in it.
 const HEADER: u32 = 20;
 const SENDER: usize = 12;
-/// The interval between checks whether a delay is still needed.
+/// How often a queue thread checks whether its pod's packet delay was removed or has expired.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// `NFNL_SUBSYS_QUEUE` and its messages.
+/// The netfilter subsystem ID of NFQUEUE (`NFNL_SUBSYS_QUEUE`). Its message types follow.
 const SUBSYSTEM: u16 = 3;
 const PACKET: u16 = 0;
 const VERDICT: u16 = 1;
 const CONFIG: u16 = 2;
-/// `NFQNL_CFG_CMD_BIND`, `NFQNL_COPY_PACKET`, and `NFQA_CFG_F_GSO`, which queues GSO packets without segmenting them.
+/// The command that binds a queue (`NFQNL_CFG_CMD_BIND`). `COPY` is `NFQNL_COPY_PACKET`, and `GSO` is `NFQA_CFG_F_GSO`,
+/// which queues large packets without segmenting them.
 const BIND: u8 = 1;
 const COPY: u8 = 2;
 const GSO: u32 = 4;
 const ACCEPT: u32 = 1;
 
-/// The configuration of each running queue thread, by pod and network namespace.
+/// The settings of the queue threads, each of which delays one pod's packets, by pod UID and network namespace.
 #[derive(Clone, Default)]
 pub(super) struct Delays(Arc<Mutex<BTreeMap<String, DelayConfig>>>);
 
-/// The configuration of a queue thread.
+/// The delays that a queue thread applies to a pod's incoming packets, and when they expire.
 #[derive(Clone, Debug)]
 struct DelayConfig {
     by_sender: BTreeMap<Ipv4Addr, (Ms, Ms)>,
     until: Instant,
-    /// Whether the pod has no packet rules, so that the thread must remove the table when it exits.
+    /// Whether the pod has no packet rules, so that the queue thread must remove the nf_tables table when it exits.
     no_rules: bool,
 }
 

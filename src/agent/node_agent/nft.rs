@@ -14,17 +14,17 @@ use super::protocol::{DelayRule, EgressLimit, LossRule, Rules};
 use super::{delays, tc};
 use crate::netlink::{self, Attributes, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE};
 
-/// The names of the table and its chains.
+/// The name of trialnet's nf_tables table. `IN` and `OUT` name its rule chains.
 const TABLE: &str = "trialnet";
 const IN: &str = "in";
 const OUT: &str = "out";
-/// Runs before connection tracking, so that established connections are affected too.
+/// The priority of the rule chains: before connection tracking, so that established connections are affected too.
 const PRIORITY: i32 = -300;
 /// The denominator of loss probabilities.
 const PARTS: u32 = 1_000_000;
 const BATCH_BEGIN: u16 = 0x10;
 const BATCH_END: u16 = 0x11;
-/// `NFNL_SUBSYS_NFTABLES`.
+/// The netfilter subsystem ID of nf_tables (`NFNL_SUBSYS_NFTABLES`).
 const SUBSYSTEM: u16 = 10;
 const NEW_TABLE: u16 = 0;
 const DELETE_TABLE: u16 = 2;
@@ -34,21 +34,21 @@ const DELETE_RULES: u16 = 8;
 const NEW_SET: u16 = 9;
 const DELETE_SET: u16 = 11;
 const NEW_SET_ELEMENTS: u16 = 12;
-/// `NFPROTO_IPV4`.
+/// The netfilter protocol family of IPv4 (`NFPROTO_IPV4`).
 const IPV4: u8 = 2;
-/// `NF_INET_LOCAL_IN` with the offset of the source address in the IP header; `NF_INET_LOCAL_OUT` with that of the
-/// destination address.
+/// The netfilter hook for incoming packets (`NF_INET_LOCAL_IN`), and the offset of the peer's address in the IP header.
+/// `LOCAL_OUT` is the equivalent for outgoing packets.
 const LOCAL_IN: (u32, u32) = (1, 12);
 const LOCAL_OUT: (u32, u32) = (3, 16);
-/// `NFT_META_PRIORITY`.
+/// The metadata key of a packet's priority, which selects its traffic class (`NFT_META_PRIORITY`).
 const META_PRIORITY: u32 = 2;
-/// `NFT_REG_1`, and the verdict register.
+/// The nf_tables register for intermediate values (`NFT_REG_1`). `VERDICT` is the register for a rule's result.
 const REGISTER: u32 = 1;
 const VERDICT: u32 = 0;
 const NF_DROP: u32 = 0;
 /// `NFT_QUEUE_FLAG_BYPASS` and `NFQ_FLAG_BYPASS`: accept packets if the queue has no listener.
 const BYPASS: u16 = 1;
-/// `NFT_SET_TIMEOUT`.
+/// The flag that lets the elements of an nf_tables set expire (`NFT_SET_TIMEOUT`).
 const SET_TIMEOUT: u32 = 0x10;
 /// The `nft` tool's ID for the type `ipv4_addr`; opaque to the kernel.
 const TYPE_IPV4: u32 = 7;
@@ -80,7 +80,7 @@ enum Queueing {
     Iptables,
 }
 
-/// Builds one transaction. Only its last message is acknowledged.
+/// Builds the nf_tables transaction that installs `rules`. The kernel acknowledges only its last message.
 fn batch(rules: &Rules, lease: Ms, has_queue: bool, queueing: Queueing) -> Batch {
     let mut batch = Batch {
         lease,
@@ -102,7 +102,7 @@ fn batch(rules: &Rules, lease: Ms, has_queue: bool, queueing: Queueing) -> Batch
     batch
 }
 
-/// `ip saddr @set` or `ip daddr @set`, as `nft --debug=netlink` shows it.
+/// Appends a test whether the address at `offset` in the IP header is in a set: `ip saddr @set` or `ip daddr @set`.
 fn match_set(list: &mut Attributes, offset: u32, (name, id): &(String, u32)) {
     expression(list, "payload", |payload| {
         payload.number(1, REGISTER);
@@ -119,7 +119,7 @@ fn match_set(list: &mut Attributes, offset: u32, (name, id): &(String, u32)) {
     });
 }
 
-/// `queue num N bypass`.
+/// Appends an action that sends the packet to the delay queue: `queue num N bypass` in nft syntax.
 fn add_queue(list: &mut Attributes, queueing: Queueing) {
     match queueing {
         Queueing::Native => expression(list, "queue", |queue| {
@@ -137,7 +137,7 @@ fn add_queue(list: &mut Attributes, queueing: Queueing) {
     }
 }
 
-/// `meta priority set class`: sends the packet through that HTB class.
+/// Appends an action that assigns the packet to a rate-limited HTB class: `meta priority set class` in nft syntax.
 fn set_class(list: &mut Attributes, class: u32) {
     expression(list, "immediate", |value| {
         value.number(1, REGISTER);
@@ -150,7 +150,7 @@ fn set_class(list: &mut Attributes, class: u32) {
     });
 }
 
-/// Appends an expression with its name and attributes.
+/// Appends an nf_tables expression, with the attributes that `body` writes, to a rule's expression `list`.
 fn expression(list: &mut Attributes, name: &str, body: impl FnOnce(&mut Attributes)) {
     list.nest(1, |expression| {
         expression.text(1, name);
@@ -158,7 +158,7 @@ fn expression(list: &mut Attributes, name: &str, body: impl FnOnce(&mut Attribut
     });
 }
 
-/// `[numgen random mod PARTS < n] drop`.
+/// Appends an action that drops the packet with the rule's probability: `[numgen random mod PARTS < n] drop`.
 fn add_drop(list: &mut Attributes, rule: &LossRule) {
     let threshold = parts(rule.loss);
     if threshold < PARTS {
@@ -189,7 +189,7 @@ fn add_drop(list: &mut Attributes, rule: &LossRule) {
     });
 }
 
-/// Converts a fraction to parts of [`PARTS`].
+/// Converts a fraction from 0 to 1 to parts per million ([`PARTS`]).
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -199,7 +199,7 @@ fn parts(share: f64) -> u32 {
     (share.clamp(0.0, 1.0) * f64::from(PARTS)).round() as u32
 }
 
-/// The messages of a transaction.
+/// The encoded netlink messages of one nf_tables transaction.
 #[derive(Default)]
 struct Batch {
     bytes: Vec<u8>,
@@ -256,7 +256,7 @@ impl Batch {
         self.put(SUBSYSTEM << 8 | kind, flags, IPV4, [0; 2], &attributes.0);
     }
 
-    /// Adds a chain at this hook.
+    /// Adds an nf_tables rule chain that runs at the netfilter hook `hook`.
     fn chain(&mut self, name: &str, hook: u32) {
         self.message(NEW_CHAIN, NLM_F_CREATE, |chain| {
             chain.text(1, TABLE);
@@ -342,7 +342,7 @@ pub(super) fn probe() -> io::Result<()> {
     })
 }
 
-/// Checks that queue rules work.
+/// Checks that the kernel accepts nf_tables rules that send packets to NFQUEUE, which delays need.
 ///
 /// # Errors
 /// See [`set`].
@@ -358,7 +358,7 @@ pub(super) fn probe_queue() -> io::Result<()> {
     })
 }
 
-/// Checks that classification rules work.
+/// Checks that the kernel accepts nf_tables rules that assign packets to traffic classes, which rate limits need.
 ///
 /// # Errors
 /// See [`set`].

@@ -20,14 +20,14 @@ use trialnet_model::sync::lock;
 use super::pods;
 use crate::process_table;
 
-/// How long to wait for all threads to stop.
+/// How long to wait for all threads of the containers to stop after ptrace interrupts them.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// The interval between checks whether they have stopped.
+/// The interval between checks whether the interrupted threads have stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The interval for reaping tracees. A parent is not notified of a tracee's exit until the tracer has reaped it.
 const REAP_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The tracers of pods with paused containers, by pod UID.
+/// The threads that keep containers paused with ptrace, by pod UID.
 #[derive(Default)]
 pub(super) struct Pauses(Mutex<BTreeMap<String, Tracer>>);
 
@@ -68,7 +68,7 @@ impl Pauses {
             .spawn(move || trace(&own, lease, &result_tx, &renewals))?;
         result_rx
             .recv()
-            .unwrap_or_else(|_| Err(io::Error::other("the tracer thread panicked")))?;
+            .unwrap_or_else(|_| Err(io::Error::other("the thread that pauses the containers panicked")))?;
         let containers = containers.to_vec();
         let tracer = Tracer {
             containers,
@@ -80,7 +80,7 @@ impl Pauses {
     }
 }
 
-/// Pauses the containers, reports the result, and returns when the lease expires.
+/// Pauses the containers and sends the result to `result_tx`. Returns when the lease expires or `renewals` closes.
 fn trace(containers: &[String], lease: Duration, result_tx: &Sender<io::Result<()>>, renewals: &Receiver<Duration>) {
     let mut paused = BTreeSet::new();
     let done = pause_threads(containers, &mut paused);
@@ -128,7 +128,7 @@ fn pause_threads(containers: &[String], paused: &mut BTreeSet<i32>) -> io::Resul
         }
         if Instant::now() > deadline {
             return Err(io::Error::other(format!(
-                "not all threads stopped within {STOP_TIMEOUT:?}"
+                "the containers' threads have not all stopped within {STOP_TIMEOUT:?}"
             )));
         }
         std::thread::sleep(POLL_INTERVAL);

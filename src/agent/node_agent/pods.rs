@@ -73,7 +73,7 @@ pub(super) fn in_netns_of_pids<T: Send + 'static>(
         }
         let network = |process: &Path| fs::read_link(process.join("ns/net")).ok();
         if network(&process).is_some_and(|own| network(Path::new("/proc/1")) == Some(own)) {
-            let reason = "it uses the host network, so a rule would affect the whole cluster node";
+            let reason = "the pod uses the host network, so a packet rule would affect the whole cluster node";
             return Err(io::Error::new(
                 io::ErrorKind::Unsupported,
                 format!("pod {uid}: {reason}"),
@@ -124,13 +124,14 @@ pub(super) fn container_pids(container: &str) -> io::Result<Vec<u32>> {
     Ok(found.into_iter().map(|(_, pid)| pid).collect())
 }
 
-/// One of `containers` that is not a container ID, or that has a process outside the pods with these UIDs.
+/// Returns the first of `containers` that is not a valid ID or has a process outside the pods `uids`; `None` if none.
 pub(super) fn find_foreign_container(uids: &BTreeSet<String>, containers: &[String]) -> io::Result<Option<String>> {
     let cgroups: Vec<String> = other_processes()?.into_iter().map(|(_, cgroups)| cgroups).collect();
     Ok(containers.iter().find(|id| is_foreign(id, uids, &cgroups)).cloned())
 }
 
-/// `processes` has the content of `/proc/PID/cgroup` for each process.
+/// Returns whether `container` is an invalid ID or has a process outside the pods `uids`. `processes` has the content
+/// of `/proc/PID/cgroup` for each process.
 fn is_foreign(container: &str, uids: &BTreeSet<String>, processes: &[String]) -> bool {
     // IDs are matched as substrings of cgroup paths, so any other text could select the processes of many pods.
     let is_id = container.len() >= MIN_ID_LEN && container.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -142,7 +143,7 @@ fn is_foreign(container: &str, uids: &BTreeSet<String>, processes: &[String]) ->
     !is_id || (processes.iter()).any(|cgroups| cgroups_contain(cgroups, container) && !is_allowed(cgroups))
 }
 
-/// Container IDs have 64 hex digits; fewer than this many could be ambiguous.
+/// The minimum length of a container ID. A full ID has 64 hex digits, and a short prefix could be ambiguous.
 const MIN_ID_LEN: usize = 32;
 
 /// Runs `act` in a temporary network namespace.

@@ -17,13 +17,13 @@ pub const PORT: u16 = 20_900;
 /// A request to the node agent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum AgentRequest {
-    /// Authenticates. Must be the first request, and is repeated when the run's pods change. Returns [`AgentInfo`].
+    /// Authenticates the client. Must be sent first, and again when the run's pods change. Returns [`AgentInfo`].
     Hello {
         /// The run ID.
         run: String,
         /// The UIDs of the run's pods on this cluster node. Requests about any other pod or container are refused.
         pods: BTreeSet<String>,
-        /// The [`token`] for this run and these pods.
+        /// The [`token`] that authorizes `run` to act on `pods`.
         token: String,
     },
     /// Applies packet and process rules to pods for the duration of the lease. Returns the UIDs of the pods without
@@ -45,21 +45,21 @@ pub enum AgentRequest {
     Processes {
         /// The pod UID.
         pod: String,
-        /// The container IDs.
+        /// The IDs of the containers to inspect.
         containers: Vec<String>,
     },
     /// Returns the `StressUsage` of a fault's stressor in each container, in request order; `None` if it has exited.
     MeasureStress {
-        /// The container IDs.
+        /// The IDs of the containers whose CPU stressors are measured.
         containers: Vec<String>,
-        /// The fault ID.
+        /// The ID of the fault that started the stressors.
         fault: String,
     },
     /// Performs a step of a UDP probe in a pod.
     Udp {
         /// The pod UID.
         pod: String,
-        /// The step.
+        /// The operation to perform: listen, send datagrams, or read the counts.
         probe: UdpProbe,
     },
     /// Reads the byte counters of a pod's connections, then connects from the pod to each address. Returns a
@@ -67,9 +67,9 @@ pub enum AgentRequest {
     ProbeConnections {
         /// The pod UID.
         pod: String,
-        /// The destinations.
+        /// The addresses to connect to from the pod.
         to: Vec<SocketAddr>,
-        /// The connect timeout.
+        /// How long to wait for each connection to be established.
         timeout: Ms,
     },
     /// Remounts a volume read-only or read-write in a pod's containers. Fails if a file on it is open for writing. Has
@@ -80,7 +80,7 @@ pub enum AgentRequest {
         pod: String,
         /// The mount point inside the containers.
         path: PathBuf,
-        /// Whether to make it read-only.
+        /// `true` remounts the volume read-only, and `false` read-write.
         read_only: bool,
     },
 }
@@ -113,7 +113,7 @@ impl AgentRequest {
 pub struct PodRules {
     /// The pod UID.
     pub pod: String,
-    /// Its complete rules.
+    /// All packet and process rules of the pod. They replace its earlier rules.
     pub rules: Rules,
 }
 
@@ -128,7 +128,7 @@ pub struct Rules {
     pub rate_limits: Vec<EgressLimit>,
     /// The IDs of the paused containers. A replacement container is not paused.
     pub paused: Vec<String>,
-    /// The CPU stressors in its containers.
+    /// The CPU stressors to run in the pod's containers.
     pub stressors: Vec<CpuStressor>,
 }
 
@@ -155,22 +155,22 @@ impl Rules {
 /// An established connection of a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenConnection {
-    /// The local port.
+    /// The connection's port in the pod.
     pub port: u16,
-    /// The remote address.
+    /// The address of the connection's other end.
     pub peer: SocketAddr,
-    /// How many bytes the pod has received so far.
+    /// How many bytes the pod has received on this connection so far.
     pub received: u64,
 }
 
 /// A CPU stressor: busy threads in a container, subject to its limits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CpuStressor {
-    /// The container ID.
+    /// The ID of the container to run the threads in.
     pub container: String,
-    /// The fault ID.
+    /// The ID of the fault that the stressor belongs to.
     pub fault: String,
-    /// The number of threads.
+    /// The number of busy-looping threads.
     pub cpu: u32,
 }
 
@@ -206,7 +206,7 @@ pub struct EgressLimit {
 /// The node agent's identity and capabilities.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentInfo {
-    /// A random value chosen at startup, used to detect restarts.
+    /// A random value that the node agent chooses at startup, so that clients can detect its restart.
     pub incarnation: u64,
     /// The features whose startup probe has failed on this cluster node, each with the reason.
     pub unsupported: BTreeMap<Feature, String>,
@@ -232,7 +232,7 @@ pub enum Feature {
 pub struct ConnectionReport {
     /// The connect time to each destination, in request order; `None` on failure or timeout.
     pub connect_times: Vec<Option<Ms>>,
-    /// The loopback connect time, a baseline for the cluster node's load.
+    /// The time to connect over the pod's loopback, which shows how busy the cluster node is; `None` on failure.
     pub loopback: Option<Ms>,
     /// The pod's established connections; `None` if the kernel does not list them.
     pub open: Option<Vec<OpenConnection>>,

@@ -113,7 +113,7 @@ fn refusal(reason: impl Into<String>) -> InfraError {
     InfraError::new(InfraCode::AgentRefused, reason)
 }
 
-/// State shared by all connections.
+/// The node agent's state, shared by all client connections.
 #[derive(Default)]
 struct Agent {
     /// The key from which tokens are derived.
@@ -141,7 +141,7 @@ impl Agent {
         connection.close().await;
     }
 
-    /// Checks the token of a hello.
+    /// Checks the token of a `Hello` request, and returns the UIDs of the pods that the client may act on.
     fn authenticate(&self, hello: AgentRequest) -> Result<AllowedPods, InfraError> {
         let AgentRequest::Hello {
             run,
@@ -155,7 +155,7 @@ impl Agent {
         match Sha256::digest(shown) == Sha256::digest(token(&self.key, &run, &pods)) {
             true => Ok(pods),
             false => Err(refusal(format!(
-                "the token is not valid for run {run:?} and these pods"
+                "the token is not valid for run {run:?} and the pods in the request"
             ))),
         }
     }
@@ -204,7 +204,7 @@ impl Agent {
         }
     }
 
-    /// Applies the rules and returns the pods that were not found. Blocks.
+    /// Applies each pod's packet and pause rules, and returns the UIDs of the pods that have no process. Blocks.
     fn apply_rules(&self, lease: Ms, pods: &[PodRules]) -> io::Result<Vec<String>> {
         let uids: Vec<&str> = pods.iter().map(|pod| pod.pod.as_str()).collect();
         let found = pods::processes(&uids)?;

@@ -180,7 +180,7 @@ fn parse_cgroups(text: &str) -> impl Iterator<Item = (&str, &str)> {
     text.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'))
 }
 
-/// Returns the directories of these cgroups under `root`.
+/// Returns the directory under `root` of each cgroup in `text`, the content of `/proc/<pid>/cgroup`.
 fn cgroup_dirs(text: &str, root: &Path) -> Vec<PathBuf> {
     let only_one = parse_cgroups(text).count() == 1;
     let dir = |(controllers, path): (&str, &str)| {

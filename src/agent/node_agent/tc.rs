@@ -15,7 +15,7 @@ use crate::netlink::{self, Attributes, NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL};
 
 /// The handle of trialnet's qdisc, chosen to avoid conflicts. The low 16 bits identify classes.
 const HANDLE: u32 = 0x7417_0000;
-/// `TC_H_ROOT`.
+/// The parent handle that denotes the root of an interface's qdisc tree (`TC_H_ROOT`).
 const ROOT: u32 = u32::MAX;
 
 const RTM_NEWQDISC: u16 = 36;
@@ -25,14 +25,14 @@ const TCA_KIND: u16 = 1;
 const TCA_OPTIONS: u16 = 2;
 const TCA_HTB_PARMS: u16 = 1;
 const TCA_HTB_INIT: u16 = 2;
-/// `HTB_VER >> 16`, the only version that the kernel accepts.
+/// The version of the HTB qdisc's interface (`HTB_VER >> 16`). The kernel accepts no other.
 const HTB_VERSION: u32 = 3;
 /// `TC_LINKLAYER_ETHERNET`: makes the kernel compute rates itself, without rate tables.
 const ETHERNET: u8 = 1;
-/// The bytes a class may send per round: more than any packet, but below the kernel's warning threshold.
+/// The bytes that an HTB class may send per round: more than any packet, but below the kernel's warning threshold.
 const QUANTUM: u32 = 100_000;
 
-/// Returns the class ID for the rate limit with this index.
+/// Returns the HTB class ID for a pod's rate limit number `index`, from 0.
 pub(super) const fn class(index: u32) -> u32 {
     HANDLE | (index + 1)
 }
@@ -92,7 +92,7 @@ fn set_on(interface: i32, rates: &[u64]) -> io::Result<()> {
     Ok(())
 }
 
-/// `struct tc_htb_opt`.
+/// Encodes the options (`struct tc_htb_opt`) of an HTB class that is limited to `rate` bits per second.
 fn parameters(rate: u64) -> Vec<u8> {
     let bytes = rate / 8;
     // A tick is 64 ns (`PSCHED_SHIFT`).

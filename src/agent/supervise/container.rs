@@ -50,7 +50,8 @@ pub struct InstallArgs {
     pub to: PathBuf,
 }
 
-/// The grace period after the container's stop signal. The kubelet enforces the pod's own, which is shorter.
+/// The practically unlimited time for the node to exit after the container's stop signal. The kubelet enforces the
+/// pod's termination grace period instead.
 const UNLIMITED_GRACE: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The exit code if the supervisor itself fails.
 const CANNOT_RUN: u8 = 125;
@@ -86,7 +87,7 @@ fn try_run(spec: &Path) -> io::Result<u8> {
     let mut spec: Spec = serde_json::from_slice(&fs_err::read(spec)?)?;
     if spec.protocol != wire::VERSION {
         return Err(io::Error::other(format!(
-            "the spec has protocol version {}, but this binary uses version {}",
+            "the supervisor's spec file has protocol version {}, but this binary uses version {}",
             spec.protocol,
             wire::VERSION
         )));
@@ -157,12 +158,12 @@ async fn listen(spec: &Spec) -> io::Result<Server<SupervisorRequest>> {
     Ok(server)
 }
 
-/// How the supervisor exits once the process has exited.
+/// The exit code that the supervisor uses once the node's process has exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ExitPlan {
     /// Exit with this code.
     With(u8),
-    /// Exit with the process's code.
+    /// Exit with the exit code of the node's process.
     AsProcess,
 }
 
@@ -175,7 +176,8 @@ struct ContainerSupervisor {
 }
 
 impl ContainerSupervisor {
-    /// Opens the links, restores the previous container's state, and starts the process unless it is held down.
+    /// Opens the link proxies, restores the previous container's state, and starts the node's process unless it must
+    /// stay stopped.
     fn start(spec: Spec, proxies: Handle) -> io::Result<Self> {
         let mut node = Node::new(define_node(&spec)?, None);
         let mut core = Supervisor::new(Container::new(spec.clone())?, proxies, spec.lease);
@@ -246,7 +248,7 @@ impl ContainerSupervisor {
         responder.respond(result.map_err(|error| error.on_node(node)));
     }
 
-    /// Passes a probe to the prober, and any other request to the core.
+    /// Passes a probe request to the prober process, and any other request to the shared [`Supervisor`].
     fn delegate(&mut self, request: SupervisorRequest, responder: Responder) {
         let process = self.node().processes[0];
         let volume = data_volume(&self.node().def).map(Path::to_owned);
@@ -289,13 +291,13 @@ impl ContainerSupervisor {
         self.core.terminate_all(Some(UNLIMITED_GRACE));
     }
 
-    /// Kills the process and then exits, so that the kubelet creates a new container.
+    /// Kills the node's process and makes the supervisor exit, so that the kubelet creates a new container.
     fn exit_container(&mut self) {
         self.exit_plan = Some(ExitPlan::With(KILLED));
         self.core.terminate_all(None);
     }
 
-    /// Returns the supervisor's exit code, once it has to exit and the process has exited.
+    /// Returns the supervisor's exit code; `None` until it has to exit and the node's process has exited.
     fn exit_code(&self) -> Option<u8> {
         let Exit { code, signal } = match self.exit_plan.filter(|_| !self.core.is_running())? {
             ExitPlan::With(code) => return Some(code),

@@ -34,7 +34,7 @@ use crate::registry::{self, RunEntry, Slot};
 use crate::wire::{Connection, Outbox, Responder, Server};
 use crate::{files, shim};
 
-/// The time between SIGTERM and SIGKILL when teardown was not requested.
+/// The nodes' time between SIGTERM and SIGKILL when the local supervisor cleans up without a teardown request.
 const ORPHAN_GRACE: Ms = Ms(1000);
 
 /// Runs the local supervisor until teardown.
@@ -66,9 +66,9 @@ struct LocalSupervisor {
     entry: RunEntry,
     state_dir: PathBuf,
     slot: Option<Slot>,
-    /// The clients of a session.
+    /// Receives the requests of session commands, such as `trialnet inject`, on the run's Unix socket.
     server: Server<LocalRequest>,
-    /// The teardown deadline of a session; `None` if the supervisor is not detached.
+    /// When the session expires and its network is removed; `None` if the run is not a session.
     session_end: Option<Instant>,
 }
 
@@ -190,7 +190,8 @@ impl LocalSupervisor {
         responder.respond(result);
     }
 
-    /// Accepts clients on the run's socket, and tears down after `time`. The fault lease gets the same duration.
+    /// Turns the run into a session: listens on the run's Unix socket, and removes the network after `time`. The fault
+    /// lease is set to `time` too.
     fn detach(&mut self, time: Ms) -> Result<(), InfraError> {
         let path = registry::socket_path(&self.state_dir, &self.entry.run);
         let listener = files::remove_if_exists(&path)
@@ -288,7 +289,7 @@ struct Host {
     run: String,
     exe: PathBuf,
     run_dir: PathBuf,
-    /// The byte offset at which the latest generation starts in each log file.
+    /// The byte offset in each log file at which the output of the most recently started process begins.
     log_starts: BTreeMap<PathBuf, u64>,
     children: FuturesUnordered<BoxFuture<'static, (u32, Exit)>>,
     /// The connections that receive events.

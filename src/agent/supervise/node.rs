@@ -38,25 +38,25 @@ impl Exit {
 /// The state of a component's process, across restarts. A container's supervisor saves it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Process {
-    /// The number of starts.
+    /// How many times the process was started. Each start begins a new generation.
     pub(super) generation: u32,
-    /// The group leader of the latest generation, even after it has exited.
+    /// The most recently started main process, which leads its process group. Kept after it exits.
     pub(super) leader: Option<ProcessId>,
-    /// Whether the latest generation's exit has yet to be reported.
+    /// Whether the process counts as running: it was started, and its exit has not been reported yet.
     pub(super) running: bool,
     pub(super) exit_requested: bool,
-    /// Whether the process stays down until a start is requested or the lease expires.
+    /// Whether the process stays stopped until trialnet requests a start or the fault lease expires.
     pub(super) held_down: bool,
-    /// The end of the grace period that SIGTERM has started.
+    /// When the process gets SIGKILL if it has not exited after SIGTERM; `None` if it is not being stopped.
     #[serde(skip)]
     pub(super) grace_end: Option<Instant>,
-    /// How and when the leader exited. The exit is reported when the component's other processes have exited too.
+    /// How and when the main process exited. The exit is reported once the component's other processes have exited too.
     #[serde(skip)]
     pub(super) leader_exit: Option<(Exit, Instant)>,
 }
 
 impl Process {
-    /// Returns the ID of its process group, while it is running.
+    /// Returns the process group ID; `None` if the process is not running.
     pub(super) fn group(&self) -> Option<u32> {
         self.leader.filter(|_| self.running).map(|leader| leader.pid)
     }
@@ -65,7 +65,7 @@ impl Process {
         self.running && self.leader_exit.is_none()
     }
 
-    /// Returns whether a fault keeps it down. A process that never started has no fault.
+    /// Returns whether a fault keeps the process stopped; `false` if the process was never started.
     pub(super) fn is_held_by_fault(&self) -> bool {
         self.held_down && self.generation > 0
     }
@@ -89,12 +89,12 @@ pub(super) struct Node {
     /// One entry per component, in definition order.
     pub(super) processes: Vec<Process>,
     pub(super) paused: bool,
-    /// The requests that wait for the exit of a component, or of all if `None`.
+    /// The requests to answer after an exit, each with the index of the component that it waits for, or `None` for all.
     exit_waiters: Vec<(Responder, Option<usize>)>,
 }
 
 impl Node {
-    /// Creates a node that is down. Components that `previous` also has keep their state.
+    /// Creates a node that is not running. Components that also exist in `previous` keep their process state.
     pub(super) fn new(def: NodeDef, previous: Option<&Self>) -> Self {
         let inherited = |component: &ComponentDef| Some(previous?.processes[previous?.index_of(&component.name)?]);
         let processes = def.components.iter().map(inherited).map(Option::unwrap_or_default);
@@ -124,14 +124,14 @@ impl Node {
         self.processes.iter().filter_map(Process::group)
     }
 
-    /// Returns the detached processes of this node among `members`.
+    /// Returns the PIDs among `members` that belong to this node but have left its components' process groups.
     fn detached<'a>(&'a self, members: &'a [Member]) -> impl Iterator<Item = u32> {
         let own = members.iter().filter(|one| one.node.as_ref() == Some(&self.def.name));
         own.filter(|one| self.groups().all(|group| group != one.group))
             .map(|one| one.pid)
     }
 
-    /// Signals each process group and detached process once. Many nodes exit immediately on a second SIGTERM.
+    /// Sends `signal` to each of the node's processes exactly once. Many nodes exit immediately on a second SIGTERM.
     fn signal(&self, signal: Signal, members: &[Member]) {
         self.groups()
             .for_each(|group| process_table::signal_group(group, signal));
@@ -139,7 +139,7 @@ impl Node {
             .for_each(|pid| process_table::signal(pid, signal));
     }
 
-    /// Starts the next generation of each component that is down, without waiting for it.
+    /// Starts a new process for each component that is not running, without waiting for it to be ready.
     pub(super) fn start(&mut self, platform: &mut impl Platform) -> Result<(), InfraError> {
         if self.processes.iter().all(|process| process.running) {
             return Err(self.error(InfraCode::NodeRunning, "the node is already running"));
@@ -168,7 +168,7 @@ impl Node {
         Ok(())
     }
 
-    /// Sends SIGSTOP to all processes, including any that detach meanwhile.
+    /// Sends SIGSTOP to all of the node's processes, including any that leave their process group meanwhile.
     pub(super) fn pause(&mut self, platform: &impl Platform) {
         self.paused = true;
         self.signal(Signal::SIGSTOP, &[]);
@@ -190,7 +190,7 @@ impl Node {
         self.signal(Signal::SIGCONT, members);
     }
 
-    /// Returns the process of one component, or of all if `None`.
+    /// Returns the process state of the component with index `which`, or of all components if `None`.
     pub(super) fn selected(&mut self, which: Option<usize>) -> &mut [Process] {
         match which {
             Some(index) => &mut self.processes[index..=index],
@@ -207,7 +207,8 @@ impl Node {
         }
     }
 
-    /// Sends SIGKILL to one or all components. [`Self::report_exits`] kills the detached processes.
+    /// Sends SIGKILL to the process group of component `which`, or of all if `None`. [`Self::report_exits`] kills the
+    /// processes that have left those groups.
     pub(super) fn kill(&mut self, which: Option<usize>, platform: &mut impl Platform) {
         self.expect_exit(which, platform);
         self.selected(which).iter_mut().for_each(Process::kill);
@@ -227,7 +228,7 @@ impl Node {
         self.resume(members);
     }
 
-    /// Responds once one or all components have exited.
+    /// Answers `responder` once the component with index `which` has exited, or all components if `None`.
     pub(super) fn respond_after_exit(&mut self, which: Option<usize>, responder: Responder) {
         self.exit_waiters.push((responder, which));
         self.answer_exit_waiters(&Ok(()));
@@ -243,7 +244,7 @@ impl Node {
         }
     }
 
-    /// Notes the exit of a child, if it is the leader of one of this node's components.
+    /// Records the exit of child `pid`, if it is the main process of one of this node's components.
     pub(super) fn on_child_exit(&mut self, pid: u32, exit: Exit) {
         for process in self.processes.iter_mut().filter(|process| process.group() == Some(pid)) {
             // A launcher script may exit on SIGTERM while its child is still shutting down. In any other case, a
@@ -255,8 +256,8 @@ impl Node {
         }
     }
 
-    /// Reports the exit of each component whose processes are all gone. Outside a grace period, kills those that
-    /// outlive their leader; a detached process only once no component of the node is alive.
+    /// Reports the exit of each component whose processes are all gone. Outside a grace period, kills processes that
+    /// outlive their main process; those outside its group only once no component of the node is alive.
     pub(super) async fn report_exits(&mut self, members: &[Member], platform: &mut impl Platform) {
         for index in 0..self.processes.len() {
             let process = self.processes[index];

@@ -27,25 +27,25 @@ const SOURCE: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 77, 255, 255));
 /// The idle time after which the prober exits.
 const IDLE: Duration = Duration::from_secs(10);
 
-/// A request to the prober. Its reply is that of the supervisor request that it serves.
+/// A request to the prober, the child process that verifies faults. The supervisor forwards the reply to trialnet.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum ProberRequest {
-    /// Reads the state of the process of this generation.
+    /// Reads the state of a process (`None` if never started). The number is its start count, echoed in the reply.
     State(Option<ProcessId>, u32),
     /// Probes links, with this timeout for the first byte on a new connection.
     Links(Vec<LinkProbe>, Ms),
     /// Lists the component's sockets.
     Sockets {
-        /// The PID of its main process, if it is running.
+        /// The PID of the component's main process; `None` if it is not running.
         main_pid: Option<u32>,
-        /// The links that it may dial.
+        /// The links on which the component may connect to other nodes.
         links: Vec<SpecLink>,
     },
     /// Hashes the files under `root` that match a glob pattern.
     Digests { root: PathBuf, pattern: String },
     /// Checks whether this directory is writable.
     Volume(PathBuf),
-    /// Measures the resource usage of a stressor.
+    /// Measures the resource usage of a stressor process; `None` if the fault has not started one.
     MeasureStress(Option<ProcessId>),
     /// Performs a step of a UDP probe.
     Udp(UdpProbe),
@@ -143,7 +143,7 @@ pub(super) struct Prober {
 }
 
 impl Prober {
-    /// Creates the handle. `agent_command` runs trialnet.
+    /// Creates the handle without starting a prober. `agent_command` is the command line that runs trialnet.
     pub(super) const fn new(agent_command: Vec<String>) -> Self {
         Self {
             agent_command,
@@ -152,7 +152,7 @@ impl Prober {
         }
     }
 
-    /// Sends a request to the prober. The response takes little longer than the request's own timeout.
+    /// Sends a request to the prober, starting it if needed. The future resolves soon after the request's own timeout.
     pub(super) fn request(
         &mut self,
         request: ProberRequest,

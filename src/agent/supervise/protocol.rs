@@ -35,35 +35,35 @@ pub const CONTINUED: &[u8] = b"\x1f\n";
 /// A supervisor's configuration: the file passed to `trialnet supervise --spec FILE`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Spec {
-    /// [`crate::wire::VERSION`].
+    /// The protocol version of the trialnet that wrote this file; must equal [`crate::wire::VERSION`].
     pub protocol: u32,
     /// The run ID.
     pub run: String,
-    /// The node.
+    /// The node that the supervised component belongs to.
     pub node: NodeName,
     /// The component's name, unique in the node.
     pub component: String,
-    /// Its version, for records.
+    /// The name of the component's version, reported when its process starts.
     pub version: String,
     /// The command that runs trialnet in this container, without a subcommand.
     pub agent_command: Vec<String>,
     /// The binary's path or name in the container; `None` for trialnet itself.
     pub program: Option<PathBuf>,
-    /// Its arguments.
+    /// The binary's command-line arguments.
     pub args: Vec<String>,
     /// Environment variables that are added to the container's.
     pub env: BTreeMap<String, String>,
-    /// Prefixes of the container's variables that the process does not inherit.
+    /// Prefixes of the container's environment variables that the component's process does not inherit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unset_env: Vec<String>,
-    /// The scenario table that names the binary, for error messages.
+    /// The TOML table of the scenario that names the binary, for error messages.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub table: String,
-    /// The working directory, created if missing.
+    /// The working directory of the component's process, created if missing.
     pub home: PathBuf,
-    /// The container paths of the volumes that a wipe empties.
+    /// The mount paths of the node's volumes, which [`SupervisorRequest::Wipe`] empties.
     pub volumes: Vec<PathBuf>,
-    /// Files that are copied before each start.
+    /// The files that the supervisor copies into place before each start of the component.
     pub files: Vec<SpecFile>,
     /// The links that this component dials. The supervisor runs a proxy for each.
     pub links: Vec<SpecLink>,
@@ -71,41 +71,40 @@ pub struct Spec {
     pub control: u16,
     /// The [`token_digest`] of the token that a connection must present. If empty, every connection is refused.
     pub token_digest: String,
-    /// A directory that outlives the container but not the pod. Stores generations, events, and whether the process is
-    /// held down.
+    /// The directory for the supervisor's state, such as start counts and events. Outlives the container, not the pod.
     pub state: PathBuf,
     /// Whether the process starts automatically in a new pod.
     pub started: bool,
     /// How long faults stay active without a lease renewal.
     pub lease: Ms,
-    /// The initial link faults in a new pod, under a new lease, so that cut links stay cut.
+    /// The link faults that the supervisor applies at startup in a new pod, so that cut links stay cut.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shapes: Vec<LinkShape>,
 }
 
-/// A file that is copied before each start.
+/// A file that the supervisor copies into place before each start of the component.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpecFile {
-    /// The mounted source path.
+    /// The path at which the file's content is mounted in the container.
     pub from: PathBuf,
-    /// The destination path.
+    /// The path to copy the file to, where the node reads it.
     pub to: PathBuf,
-    /// Whether it is secret and gets mode 0600.
+    /// Whether the file is secret, so that only its owner may read it (mode 0600).
     pub secret: bool,
-    /// When it is written.
+    /// Whether the file is written once, written before every start, or removed.
     pub write: WritePolicy,
 }
 
 /// A link that the component dials.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpecLink {
-    /// The link ID.
+    /// The link's dialing node, dialed node and port name.
     pub link: LinkId,
     /// The proxy's loopback address, which the component connects to.
     pub listen: SocketAddr,
     /// The dialed node's Service name or address.
     pub host: String,
-    /// Its port.
+    /// The port of the dialed node that the proxy connects to.
     pub port: u16,
 }
 
@@ -123,11 +122,11 @@ pub struct SocketReport {
 pub struct NodeDef {
     /// The node name.
     pub name: NodeName,
-    /// The working directory of its processes.
+    /// The working directory of the node's processes.
     pub home: PathBuf,
-    /// The paths of its volumes.
+    /// The paths of the node's volumes. The first one holds its data.
     pub volumes: Vec<PathBuf>,
-    /// Its processes.
+    /// The node's components, each of which is one process.
     pub components: Vec<ComponentDef>,
 }
 
@@ -136,31 +135,32 @@ pub struct NodeDef {
 pub struct ComponentDef {
     /// The component name.
     pub name: String,
-    /// The version name, for records.
+    /// The name of the component's version, reported when its process starts.
     pub version: String,
     /// The path of the binary.
     pub binary: PathBuf,
-    /// Its arguments.
+    /// The binary's command-line arguments.
     pub args: Vec<String>,
-    /// Its environment. In a container, it is added to the container's.
+    /// The process's environment variables. In a container, they are added to the container's own.
     pub env: BTreeMap<String, String>,
 }
 
-/// A request to a supervisor. Every supervisor serves the requests up to [`Self::Read`]; the others need a container.
+/// A request to a supervisor. The local supervisor serves only the variants up to [`Self::Read`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SupervisorRequest {
-    /// Starts the components that are down. Fails if there is none.
+    /// Starts the node's components that are not running. Fails if all are running.
     Start,
-    /// Sends SIGKILL and holds the process down under the lease. Responds when all its processes have exited.
+    /// Sends SIGKILL to the node, which stays down until it is started or the fault lease expires. Responds when all
+    /// its processes have exited.
     Kill,
-    /// Sends SIGTERM, then SIGKILL after the grace period, and holds the process down under the lease. Responds when
-    /// all its processes have exited.
+    /// Sends SIGTERM to the node, then SIGKILL after this grace period. The node stays down until it is started or the
+    /// fault lease expires. Responds when all its processes have exited.
     Stop(Ms),
-    /// Sends SIGSTOP, under the lease.
+    /// Pauses the node's processes with SIGSTOP, until they are resumed or the fault lease expires.
     Pause,
-    /// Sends SIGCONT.
+    /// Resumes the node's paused processes with SIGCONT.
     Resume,
-    /// Empties the volumes; the node must be down.
+    /// Deletes the data in the node's volumes, except snapshots; the node must be down.
     Wipe,
     /// Corrupts files in the first volume; the node must be down.
     Corrupt(Vec<Damage>),
@@ -169,70 +169,70 @@ pub enum SupervisorRequest {
     /// Returns the text of a small file in the first volume.
     Read(String),
 
-    /// Authenticates; must be the first request on a connection. Returns [`Hello`], followed by the unacknowledged
-    /// errors and the events since `after`.
+    /// Authenticates the client; must be the first request on a connection. Returns [`Hello`], followed by the
+    /// unacknowledged errors and the events since `after`.
     Hello {
-        /// The number of the last event that the client has from this pod, or 0 for all. A future number is from
-        /// another pod and counts as 0.
+        /// The sequence number of the last event that the client has received from this pod; 0 to get all events. A
+        /// number above the latest one is from an earlier pod and counts as 0.
         after: u64,
         /// The run's token. A wrong one returns `infra/supervisor-refused` and closes the connection.
         token: String,
     },
     /// Acknowledges the error with this ID, so that it is not repeated.
     Acknowledge(u64),
-    /// Renews the lease.
+    /// Renews the fault lease, so that active faults are not reverted.
     Renew,
-    /// Sends SIGKILL, responds, and exits the supervisor with code 137, so that the kubelet restarts the container.
+    /// Kills the node's process and exits the supervisor with code 137, so that the kubelet restarts the container.
     Crash,
-    /// Declares, under the lease, that another component of the node is held down. If this process exits meanwhile, it
-    /// restarts with that component.
+    /// Tells the supervisor that a fault has stopped another component of the node. If this component exits meanwhile,
+    /// it is restarted too when the fault lease expires.
     SiblingDown,
-    /// Sets the state of all of this component's links, under the lease. Links not listed are cleared.
+    /// Sets the faults of this component's links until the fault lease expires. Unlisted links return to normal.
     Shape(Vec<LinkShape>),
-    /// Sets the stressors by fault ID, under the lease. Stressors not listed are stopped.
+    /// Runs these stressors, by fault ID, until the fault lease expires. Stressors not listed are stopped.
     Stress(BTreeMap<String, Stress>),
     /// Declares whether a fault makes the first volume read-only. If the lease expires meanwhile, the container exits,
     /// because only a new container gets the original mount.
     MarkReadOnly(bool),
 
-    /// Has the prober read the [`ProcessState`].
+    /// Returns the [`ProcessState`], as read by the prober: the supervisor's child process that verifies faults.
     State,
     /// Has the prober probe links of this component. Returns a `LinkEvidence` for each, in request order.
     Probe {
         /// The links to probe.
         links: Vec<LinkId>,
-        /// The probe options.
+        /// The timeout and handshakes of the probes, and whether to measure a baseline.
         options: LinkProbeOptions,
     },
     /// Has the prober list the component's sockets. Returns a [`SocketReport`], or `None` if the kernel has no list.
     Sockets,
     /// Has the prober hash the matching files in the first volume. Returns a `Digest` for each.
     Digests(String),
-    /// Has the prober check the first volume. Returns a `Writable`.
+    /// Has the prober process check whether the node's first volume is writable. Returns a `Writable`.
     Volume,
     /// Has the prober measure this fault's stressor. Returns a `StressUsage`, or `None` if it is not running.
     MeasureStress(String),
-    /// Has the prober perform a step of a UDP probe.
+    /// Has the prober process listen for, send or count the datagrams of a UDP probe.
     Udp(UdpProbe),
 }
 
 /// The reply to [`SupervisorRequest::Hello`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// The number of the last event so far.
+    /// The sequence number of the supervisor's latest event; 0 if there is none.
     pub last: u64,
-    /// The ordinal of this container in its pod, from 1.
+    /// How many times this container has started in its pod, including this time.
     pub container: u32,
 }
 
 /// The state of a component's process according to the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessState {
-    /// The latest generation's PID, in the container's PID namespace.
+    /// The PID of the most recently started process, in the container's PID namespace; `None` if none was started.
     pub pid: Option<u32>,
-    /// The latest generation, counted per pod.
+    /// How many times the process was started in this pod.
     pub generation: u32,
-    /// The run state.
+    /// Whether the process is running, paused or gone.
     pub run: RunState,
 }
 
@@ -244,16 +244,16 @@ pub enum Event {
     Node {
         /// The sequence number, from 1, across all containers of the pod.
         number: u64,
-        /// The node.
+        /// The node whose process has started or exited.
         node: NodeName,
-        /// The event. Its generation is counted per pod.
+        /// The start or exit. Its `generation` counts the process's starts in this pod only.
         event: NodeEvent,
     },
     /// An infrastructure error, such as an expired lease. It is repeated until it is acknowledged.
     Error {
-        /// Unique within the pod.
+        /// The ID with which a client acknowledges the error. Unique within the pod.
         id: u64,
-        /// The error.
+        /// The failure that the supervisor reports.
         error: InfraError,
     },
 }

@@ -20,7 +20,7 @@ use crate::proxy::{LinkRateLimit, Links};
 use crate::wire::{self, Responder, Response};
 use crate::{corrupt, snapshots};
 
-/// The interval at which the process table is read while processes outlive their group leader.
+/// How often the supervisor checks for remaining processes of a component whose main process has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The parts of a supervisor that differ between a container and the host.
@@ -41,7 +41,7 @@ pub(super) trait Platform {
     /// Persists the state of a process, if the supervisor can be restarted.
     fn save(&mut self, _process: &Process) {}
 
-    /// Sends an event to the clients. `process` is the state after it.
+    /// Sends a start or exit event of `node` to the connected clients. `process` is the state after the event.
     fn publish(&mut self, node: &str, event: NodeEvent, process: &Process);
 
     /// Sends an error to the clients.
@@ -51,9 +51,10 @@ pub(super) trait Platform {
 /// The reason why [`Supervisor::wait`] has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wakeup {
-    /// [`Supervisor::poll_processes`] is due.
+    /// A child has exited or a timer has elapsed, so the caller must call [`Supervisor::poll_processes`].
     Poll,
-    /// The lease has expired. The front end calls [`Supervisor::revert_faults`] and [`Supervisor::restart_held`].
+    /// The fault lease has expired. The caller must call [`Supervisor::revert_faults`] and
+    /// [`Supervisor::restart_held`].
     LeaseExpired,
 }
 
@@ -62,7 +63,7 @@ pub(super) struct Supervisor<P> {
     pub(super) platform: P,
     pub(super) nodes: BTreeMap<NodeName, Node>,
     pub(super) links: Links,
-    /// How long faults stay active without a renewal.
+    /// How long faults stay active without a lease renewal.
     pub(super) lease_duration: Ms,
     lease: Lease,
     next_poll: Option<Instant>,
@@ -93,7 +94,7 @@ impl<P: Platform> Supervisor<P> {
     /// Handles a request about a node's processes or files. `component` narrows a kill to that component.
     pub(super) fn handle(&mut self, name: &str, component: Option<&str>, request: SupervisorRequest, to: Responder) {
         let Some(node) = self.nodes.get_mut(name) else {
-            return to.fail(InfraError::new(InfraCode::Io, "no node has this name").on_node(name));
+            return to.fail(InfraError::new(InfraCode::Io, "the supervisor has no node with this name").on_node(name));
         };
         let platform = &mut self.platform;
         match request {
@@ -104,7 +105,9 @@ impl<P: Platform> Supervisor<P> {
                     .transpose()
                 {
                     Ok(which) => which,
-                    Err(unknown) => return to.fail(node.error(InfraCode::Io, format!("no component named {unknown}"))),
+                    Err(unknown) => {
+                        return to.fail(node.error(InfraCode::Io, format!("the node has no component {unknown}")));
+                    }
                 };
                 node.selected(which)
                     .iter_mut()
@@ -132,7 +135,7 @@ impl<P: Platform> Supervisor<P> {
         self.acquire_lease();
     }
 
-    /// Sets the state of all links, under the lease.
+    /// Sets the cuts, delays and rate limits of all links, and starts the fault lease if any link has one.
     pub(super) fn set_links(&mut self, shapes: &[LinkShape], rates: &[LinkRateLimit]) -> Result<(), InfraError> {
         self.links.apply(shapes, rates)?;
         if self.links.shaped_count() > 0 {
@@ -141,7 +144,7 @@ impl<P: Platform> Supervisor<P> {
         Ok(())
     }
 
-    /// Ends all nodes without holding them down: with SIGTERM and this grace period, or with SIGKILL if it is `None`.
+    /// Terminates all nodes for shutdown, not as a fault: with SIGTERM and `grace`, or with SIGKILL if it is `None`.
     pub(super) fn terminate_all(&mut self, grace: Option<Duration>) {
         let members = self.platform.members(&[]);
         for node in self.nodes.values_mut() {
@@ -161,7 +164,7 @@ impl<P: Platform> Supervisor<P> {
         self.nodes.values().flat_map(|node| &node.processes)
     }
 
-    /// Waits until the main loop has to act. Cancel safe.
+    /// Waits until a child exits, a process check is due or the fault lease expires. Cancel safe.
     pub(super) async fn wait(&mut self) -> Wakeup {
         loop {
             let grace_ends = self.processes().filter_map(|process| process.grace_end);
@@ -197,15 +200,15 @@ impl<P: Platform> Supervisor<P> {
         self.lease.renew(self.lease_duration);
     }
 
-    /// Extends the lease if it is held.
+    /// Extends the fault lease, unless it has expired or was never started.
     pub(super) fn renew_lease(&mut self) {
         if self.lease.deadline().is_some() {
             self.acquire_lease();
         }
     }
 
-    /// Reports the expiry of the lease, clears the links and resumes paused nodes. `also` describes the faults that the
-    /// front end reverts. Reports nothing if there is no fault.
+    /// Reports that the fault lease has expired, removes all link faults and resumes paused nodes. `also` describes
+    /// further faults that the caller reverts. Reports nothing if there is no fault.
     pub(super) fn revert_faults(&mut self, also: Vec<String>) {
         let list = |label: &str, selects: fn(&Node) -> bool| {
             let nodes = self.nodes.values().filter(|node| selects(node));
@@ -231,8 +234,8 @@ impl<P: Platform> Supervisor<P> {
         }
     }
 
-    /// Restarts the nodes that a fault holds down, including their components that have exited meanwhile. A node that
-    /// is still exiting or cannot start is tried again at the next expiry.
+    /// Restarts the nodes that a fault has stopped, including their components that have exited meanwhile. A node that
+    /// is still exiting or cannot start is tried again when the fault lease next expires.
     pub(super) fn restart_held(&mut self) {
         for node in self.nodes.values_mut().filter(|node| is_held(node)) {
             if let Err(error) = node.start(&mut self.platform)
@@ -291,7 +294,7 @@ fn access_files(node: &Node, request: SupervisorRequest) -> Response {
         _ => {
             return Err(node.error(
                 InfraCode::SupervisorProtocol,
-                "this supervisor does not serve the request",
+                "the supervisor does not support this type of request",
             ));
         }
     }

@@ -22,7 +22,7 @@ pub struct TestnodeArgs {
     /// Bytes to write to standard output at startup
     #[arg(long, default_value_t = 0)]
     pub spam: usize,
-    /// Milliseconds between the bytes that it sends
+    /// The interval in milliseconds between the heartbeat bytes sent on each connection
     #[arg(long, default_value_t = 10)]
     pub beat: u64,
     /// Ignore SIGTERM
@@ -34,7 +34,7 @@ pub struct TestnodeArgs {
     /// Exit with this code after startup
     #[arg(long)]
     pub exit: Option<u8>,
-    /// Start a new session; used by the child of `--escape`
+    /// Start a new Unix session (setsid); used by the child process of `--escape`
     #[arg(long)]
     pub session: bool,
 }

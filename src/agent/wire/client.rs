@@ -119,7 +119,8 @@ impl<Q: Serialize> Client<Q> {
         state.link = Link::Attached(connection.outbox());
     }
 
-    /// Leaves a broken connection. The requests on it for which `is_complete` holds succeed and are not sent again.
+    /// Stops using a broken connection. Unanswered requests for which `is_complete` holds succeed; the others are sent
+    /// again on the next connection.
     pub fn detach(&self, is_complete: impl Fn(&Q) -> bool) {
         let mut state = lock(&self.0);
         if matches!(state.link, Link::Attached(_)) {
@@ -154,8 +155,8 @@ impl<Q: Serialize> Client<Q> {
         lock(&self.0).pending.values().any(|(request, _)| matches(request))
     }
 
-    /// Reads one message. Returns an event, and passes a response to its caller. A caller thus gets its response only
-    /// after the earlier events were handled. Cancel safe.
+    /// Reads one message and returns it if it is an event. A response goes to the requester instead, and gives `None`.
+    /// A requester thus gets its response only after the earlier events were handled. Cancel safe.
     ///
     /// # Errors
     /// If the connection is broken or the message is invalid.

@@ -107,7 +107,7 @@ impl Connection {
         drop(tokio::time::timeout(LINGER, drain).await);
     }
 
-    /// Reads a request. The responder has ID 0 if the line has no readable ID.
+    /// Reads a request and creates its responder, which uses request ID 0 if the line has no readable ID.
     async fn read_request<Q: DeserializeOwned>(&mut self) -> (Result<Q, Error>, Responder) {
         let mut id = 0;
         let request = self.read_line().await.and_then(|line| {

@@ -61,7 +61,7 @@ pub(super) async fn run(args: &DoctorArgs, ui: &Ui) -> Result {
 struct Check {
     name: String,
     state: State,
-    /// The observed value.
+    /// What the check found, such as a version, a path or an error code.
     detail: String,
     /// The remedy, shown unless the check passed.
     help: String,
@@ -93,7 +93,7 @@ impl Check {
         Self::new(name, false, detail, help)
     }
 
-    /// Returns a failed check for an error. The message takes the place of the remedy, where long text is wrapped.
+    /// Returns a failed check for an error. The error message is shown as the help text, which is wrapped.
     fn error(name: &str, error: &InfraError) -> Self {
         Self::fail(name, error.code().as_str(), error.to_string())
     }

@@ -32,11 +32,11 @@ pub(crate) struct FaultsArgs {
     json: bool,
 }
 
-/// A fault in the scenario language.
+/// One entry of the `trialnet faults` listing: a fault, and how it is injected and verified.
 struct FaultEntry {
     /// The fault as written in a step.
     step: &'static str,
-    /// The capability key under which a backend declares the fault unsupported.
+    /// The key to look up in a backend's list of unsupported features; `None` if every backend supports the fault.
     capability: Option<&'static str>,
     /// The cluster feature that the fault requires.
     requires: ClusterFeature,
@@ -68,7 +68,7 @@ impl ClusterFeature {
     }
 }
 
-/// The mechanism of faults on proxied links.
+/// How link proxies inject faults, as shown for the local and for the Kubernetes backend.
 const PROXIES: [&str; 2] = [
     "link proxies in the local supervisor",
     "link proxies in the supervisors of the dialing pods; needs no privileges",
@@ -112,16 +112,16 @@ const OUTAGE: [&str; 2] = [
     "docker kills or pauses the container of a kind cluster node; a process on this host restores it if \
      the lease expires",
 ];
-const REPEATED: [&str; 2] = ["the same as for a single fault, at fixed intervals from the first effect"; 2];
+const REPEATED: [&str; 2] = ["the fault is injected again at fixed intervals after it first takes effect"; 2];
 
-/// Returns the entries for the examples of all faults, one for each primitive, followed by [`OTHER_ENTRIES`].
+/// Returns one entry for each basic action (`Disruption`) of each fault's examples, followed by [`OTHER_ENTRIES`].
 fn catalog() -> Vec<FaultEntry> {
     static EXAMPLES: LazyLock<Vec<(String, Vec<Disruption>)>> = LazyLock::new(fault_text::examples);
     let faults = (EXAMPLES.iter()).flat_map(|(step, disruptions)| disruptions.iter().map(|one| entry_for(step, one)));
     faults.chain(OTHER_ENTRIES).collect()
 }
 
-/// Describes how a primitive is injected and verified.
+/// Describes how `disruption`, a basic action of the fault written as `step`, is injected and verified.
 #[warn(clippy::wildcard_enum_match_arm)]
 fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
     let (requires, mechanism, verification) = match disruption {
@@ -143,7 +143,7 @@ fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
         Disruption::Process(ProcessAction::Stop | ProcessAction::Restart | ProcessAction::Upgrade) => (
             ClusterFeature::Nothing,
             SUPERVISOR,
-            "the process is gone, or its generation changes",
+            "the process is gone, or a new one has replaced it",
         ),
         Disruption::Link(_, Impairment::Cut) => (
             ClusterFeature::Nothing,
@@ -153,7 +153,7 @@ fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
         Disruption::Link(_, Impairment::OneWayCut) => (
             ClusterFeature::Agents,
             AGENTS,
-            "as for a partition, plus datagram counts in each direction",
+            "connections on cut links carry no data, and UDP datagrams are counted in each direction",
         ),
         Disruption::Link(_, Impairment::Delay { .. }) => (
             ClusterFeature::Nothing,
@@ -208,7 +208,7 @@ fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
         Disruption::Halt(_) => (
             ClusterFeature::Nothing,
             ["a governance proposal"; 2],
-            "the nodes halt at its height",
+            "the nodes halt at the height that the proposal sets",
         ),
     };
     FaultEntry {
@@ -220,7 +220,7 @@ fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
     }
 }
 
-/// The options of faults, and the disruptive actions that are not faults.
+/// The `trialnet faults` entries for fault options, such as `wipe`, and for disruptive steps that are not faults.
 const OTHER_ENTRIES: [FaultEntry; 6] = [
     FaultEntry {
         step: "most of the above, with every = \"6s\", times = 4: a flapping link, a crash loop",
@@ -247,7 +247,7 @@ const OTHER_ENTRIES: [FaultEntry; 6] = [
             "the local supervisor, in the home directory of a stopped node",
             "the supervisor, in the pod's volume while the node is stopped; or the data is deleted with the pod",
         ],
-        verification: "as for kill; the height reset is not a finding, and the data is never restored",
+        verification: "the process is gone or replaced; a lower height is not a finding; the data is never restored",
     },
     FaultEntry {
         step: "snapshot, restore",
@@ -293,7 +293,7 @@ enum Support {
     Supported {
         mechanism: &'static str,
         verification: &'static str,
-        /// Details about this cluster's support.
+        /// How the selected cluster supports the fault; `None` without a cluster, or if the fault needs no feature.
         #[serde(skip_serializing_if = "Option::is_none")]
         cluster: Option<String>,
     },

@@ -34,7 +34,7 @@ pub(crate) struct GcArgs {
     cluster: WriteClusterArgs,
 }
 
-/// Removes the resources and prints them. An unreachable cluster does not stop the remaining cleanup.
+/// Removes and prints the resources left over from dead runs. An unreachable cluster does not stop other cleanup.
 pub(super) async fn run(args: &GcArgs, ui: &Ui) -> Result {
     if let Some(run) = &args.forget {
         return forget_run(run, ui);

@@ -16,7 +16,7 @@ use crate::exit;
 /// Maximum number of run names in a message.
 const MAX_NAMES: usize = 20;
 
-/// A run and its scenario file.
+/// The path of a scenario file, and one validated run of it. A file with a `[matrix]` has several runs.
 pub(super) type FileRun = (PathBuf, LoadedScenario);
 
 /// Options for loading scenario files.

@@ -38,7 +38,7 @@ pub(crate) struct LogsArgs {
     cluster: ReadClusterArgs,
 }
 
-/// Prints the logs of a node's components. With several, each line starts with its component.
+/// Prints the logs of a node's components. If there are several, each line starts with the component's name.
 pub(super) async fn run(args: &LogsArgs, Context { ui, cancel, .. }: Context<'_>) -> Result<u8, CommandError> {
     let sessions = Sessions::list(&args.cluster.flags()).await?;
     let (session, target) = sessions.find_with_value(&args.args)?;
@@ -67,7 +67,7 @@ async fn select_components<'a>(session: &Session, target: &'a str) -> Result<(&'
         let known = network.nodes.iter().map(|known| &known.name).join(", ");
         return Err(not_found(
             format!("unknown node {node}"),
-            format!("the network has {known}"),
+            format!("the network has the nodes {known}"),
         ));
     }
     let all = state.chain().layout(network).components;
@@ -75,7 +75,7 @@ async fn select_components<'a>(session: &Session, target: &'a str) -> Result<(&'
         None => Ok((node, all.to_vec())),
         Some(component) if all.contains(&component) => Ok((node, vec![component])),
         Some(component) => {
-            let help = format!("the node has {}", all.join(", "));
+            let help = format!("the node has the components {}", all.join(", "));
             Err(not_found(format!("unknown component {component} of {node}"), help))
         }
     }

@@ -187,7 +187,7 @@ fn render_steps(plan: &Plan) -> String {
     lines.join("\n")
 }
 
-/// Returns the details of a step that its title omits.
+/// Returns the lines printed below a step's title, such as its start condition and its repetitions.
 fn step_details(plan: &Plan, step: &Step) -> impl Iterator<Item = String> {
     let action = step.name.as_ref().map(|name| match &step.id {
         Some(id) if id != name => format!("{id}: {}", describe_action(&step.action)),

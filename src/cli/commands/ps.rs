@@ -34,7 +34,7 @@ pub(crate) struct PsArgs {
     cluster: ReadClusterArgs,
 }
 
-/// Prints the runs.
+/// Prints the active and left-over runs on this host and in the cluster.
 pub(super) async fn run(args: &PsArgs, ui: &Ui) -> Result {
     let mut listing = Listing::new(SystemTime::now());
     listing
@@ -72,7 +72,7 @@ struct HostRun {
     run_dir: PathBuf,
 }
 
-/// The runs at one point in time.
+/// The runs found on this host and in the cluster at the time `now`.
 struct Listing {
     now: SystemTime,
     host: Vec<HostRun>,
@@ -91,7 +91,7 @@ impl Listing {
         }
     }
 
-    /// Returns whether `--check` passes. Active runs in the cluster belong to other users or are sessions.
+    /// Returns whether `--check` passes: this host has no run, and the cluster has no left-over run.
     fn is_clean(&self) -> bool {
         self.host.is_empty() && !self.cluster.iter().any(|run| self.is_left_over(run))
     }

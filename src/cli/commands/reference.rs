@@ -15,7 +15,7 @@ use crate::exit;
 /// The arguments of `trialnet explain`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ExplainArgs {
-    /// For example safety/fork.
+    /// The error or finding code to explain, for example safety/fork.
     code: Option<String>,
 }
 
@@ -52,7 +52,7 @@ pub(super) fn schema(ui: &Ui) -> Result {
     Ok(exit::PASSED)
 }
 
-/// Explains a code, or lists all codes.
+/// Explains an error or finding code, or lists all codes if none is given.
 pub(super) fn explain(args: &ExplainArgs, ui: &Ui) -> Result {
     let Some(requested) = &args.code else {
         codes::all().for_each(|(code, title, _)| ui.out(&format!("{code:<32} {title}")));

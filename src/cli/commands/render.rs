@@ -38,7 +38,7 @@ pub(crate) struct RenderArgs {
     #[arg(long, value_name = "NAME")]
     namespace: Option<String>,
 
-    /// Print keys instead of REDACTED.
+    /// Print the values in Secrets, such as private keys, instead of REDACTED.
     #[arg(long)]
     show_secrets: bool,
 
@@ -82,7 +82,7 @@ pub(super) fn run(args: &RenderArgs, ui: &Ui, exe: &Path) -> Result<u8, CommandE
 pub struct PodImages {
     /// Trialnet's own image.
     pub own: Image,
-    /// The image of each other component, by node and component.
+    /// The images of the components that do not run trialnet's own binary, by node and component name.
     pub components: BTreeMap<(NodeName, String), Image>,
 }
 

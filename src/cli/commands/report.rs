@@ -25,7 +25,7 @@ pub(crate) struct ReportArgs {
     out: Option<PathBuf>,
 }
 
-/// Writes the report and prints its path. Prints a comparison instead if it has no file.
+/// Writes the report or comparison to a file and prints the path. Without `--out`, a comparison goes to stdout.
 pub(super) fn run(ReportArgs { run_dirs, out }: &ReportArgs, ui: &Ui) -> Result {
     let (text, file) = if let [run_dir] = run_dirs.as_slice() {
         let file = out.clone().unwrap_or_else(|| run_dir.join(page::FILE));

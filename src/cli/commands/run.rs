@@ -184,7 +184,7 @@ fn run_options(args: &RunArgs, context: Context<'_>) -> Result<RunOptions> {
     Ok(options)
 }
 
-/// Reloads a run from the same text for another repetition. It gets a new seed unless one is set.
+/// Parses a run's scenario text again for the next repetition, which gets a new seed unless one is set.
 fn reload((file, loaded): &FileRun, args: &RunArgs) -> std::result::Result<FileRun, Diagnostics> {
     let options = run::options(args.backend.into(), args.seed);
     let runs = trialnet_scenario::load_all_text(&file.display().to_string(), &loaded.text, &options)?;

@@ -68,7 +68,7 @@ pub(crate) struct StatusArgs {
     cluster: ReadClusterArgs,
 }
 
-/// An output format.
+/// The output format of `trialnet status`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum Output {
     /// Human-readable text.
@@ -176,7 +176,7 @@ pub(super) async fn status(args: &StatusArgs, Context { ui, exe, .. }: Context<'
     Ok(exit::PASSED)
 }
 
-/// Runs one step. For a fault with a duration, waits for that time and then reverts it.
+/// Runs one scenario step in a session. If it is a fault with a duration, waits that long and then reverts it.
 pub(super) async fn inject(args: &InjectArgs, context: Context<'_>) -> Result {
     let Context { ui, cancel, .. } = context;
     let sessions = Sessions::list(&args.cluster.flags()).await?;
@@ -206,7 +206,7 @@ pub(super) async fn inject(args: &InjectArgs, context: Context<'_>) -> Result {
     Ok(exit::PASSED)
 }
 
-/// Reverts faults.
+/// Implements `trialnet heal`: reverts the named faults of a session, or all of them.
 pub(super) async fn heal(args: &HealArgs, context: Context<'_>) -> Result {
     let sessions = Sessions::list(&args.cluster.flags()).await?;
     // The first argument is a session if it matches one, and otherwise a fault ID.

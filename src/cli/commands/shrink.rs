@@ -30,11 +30,11 @@ pub(crate) struct ShrinkArgs {
     #[arg(long, value_name = "CODE")]
     code: Option<String>,
 
-    /// Maximum number of runs.
+    /// Maximum total number of runs to spend on the search.
     #[arg(long, value_name = "N", default_value = "200")]
     tries: NonZeroUsize,
 
-    /// Number of times to run a candidate before concluding that it does not fail.
+    /// Number of times to run a reduced fault schedule before concluding that it does not fail.
     #[arg(long, value_name = "N", default_value = "2")]
     repeat: NonZeroUsize,
 
@@ -46,7 +46,7 @@ pub(crate) struct ShrinkArgs {
     cluster: ClusterArgs,
 }
 
-/// Shrinks a failed run. Exit code 0 means that the written scenario reproduced the failure.
+/// Reduces the faults of a failed chaos run and writes them as a scenario. Returns 0 if that scenario fails too.
 pub(super) async fn run(args: &ShrinkArgs, context: Context<'_>) -> Result {
     let (ui, help) = (context.ui, "choose another file with -o");
     let failure = Failure::read(&args.run_dir, args.code.as_deref())?;

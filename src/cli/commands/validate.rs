@@ -29,7 +29,7 @@ pub(crate) struct ValidateArgs {
     deny_warnings: bool,
 }
 
-/// Checks every file, also after an invalid one.
+/// Validates every scenario file, continuing after an invalid one, and returns the exit code.
 pub(super) fn run(args: &ValidateArgs, ui: &Ui) -> Result {
     let mut exit_code = exit::PASSED;
     for file in find_files(&args.files)? {

@@ -22,18 +22,19 @@ use crate::{exit, run};
 
 /// Timeout for a transaction to be committed.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for printing a command's remaining records.
+/// How long `inject` and `heal` wait for their remaining progress lines to be printed before they continue.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A fault that `inject` left active.
 pub(crate) struct Injected {
     pub(crate) id: String,
-    /// The time after which the caller must heal the fault.
+    /// How long the fault lasts before the caller must heal it; `None` if it stays until `trialnet heal`.
     pub(crate) duration: Option<Ms>,
 }
 
 impl Session {
-    /// Runs one scenario step and waits until its effect is verified. On failure, any partial effect is reverted.
+    /// Runs one scenario step and waits until its effect is verified. Returns the fault that stays active, if any. On
+    /// failure, any partial effect is reverted.
     pub(crate) async fn inject(
         &self,
         context: Context<'_>,
@@ -165,7 +166,7 @@ async fn wait_for_commit(mut committed: watch::Receiver<bool>) -> bool {
 /// The channels of a task that prints fault and transaction records.
 struct RecordPrinter {
     records: mpsc::UnboundedSender<Record>,
-    /// Whether a transaction was committed.
+    /// Becomes `true` when a transaction that the command sent is committed.
     committed: watch::Receiver<bool>,
 }
 
@@ -226,9 +227,9 @@ fn format_record(record: &Record) -> Option<String> {
         Record::Tx { event, .. } => match event {
             TxEvent::Accepted { node, hash } => Some(format!("transaction {hash} accepted by {node}")),
             TxEvent::Committed { node, height, code } => Some(format!(
-                "committed at height {height} with code {code}, reported by {node}"
+                "transaction committed at height {height} with code {code}, reported by {node}"
             )),
-            TxEvent::Refused { node, reason } => Some(format!("rejected by {node}: {reason}")),
+            TxEvent::Refused { node, reason } => Some(format!("transaction rejected by {node}: {reason}")),
             TxEvent::Lost { .. } => None,
         },
         Record::InfraError(error) => Some(format!("{}: {error}", error.code())),

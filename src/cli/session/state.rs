@@ -14,13 +14,13 @@ use trialnet_report::run_dir::write_atomically;
 /// The persistent state of a session.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SessionState {
-    /// Always [`FORMAT`].
+    /// The version of the stored format, which must equal [`FORMAT`].
     pub(super) format: u32,
     /// The run ID.
     pub(super) run: String,
     /// The network's plan, without steps.
     pub(crate) plan: Plan,
-    /// The resources reserved and created for the network.
+    /// The addresses and setup results from which later commands render the nodes' specs again.
     pub(super) resources: RenderInputs,
     /// The active faults.
     pub(super) faults: Vec<SessionFault>,
@@ -33,12 +33,12 @@ pub(crate) struct SessionState {
 /// An active fault and its timing.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct SessionFault {
-    /// The fault.
+    /// The fault's definition and its target nodes.
     #[serde(flatten)]
     pub(super) stored: StoredFault,
-    /// When it was injected, as Unix time in milliseconds.
+    /// When the fault was injected, as Unix time in milliseconds.
     pub(super) since: u64,
-    /// When the injecting command will revert it, as Unix time in milliseconds; `None` if it stays active until healed.
+    /// When `trialnet inject` will revert the fault, as Unix time in milliseconds; `None` if it stays until healed.
     pub(super) ends: Option<u64>,
 }
 
@@ -47,9 +47,11 @@ pub(super) struct SessionFault {
 pub(super) enum StateError {
     #[error(transparent)]
     Json(#[from] serde_json::Error),
-    #[error("it has format {0}, and this version reads format {FORMAT}; remove the network with `trialnet down`")]
+    #[error(
+        "the state has format {0}, but this trialnet reads format {FORMAT}; remove the network with `trialnet down`"
+    )]
     Format(u32),
-    #[error("this build does not have the chain `{0}`")]
+    #[error("this build of trialnet does not include the chain `{0}`")]
     UnknownChain(String),
 }
 
@@ -92,7 +94,7 @@ impl SessionState {
         }
     }
 
-    /// Updates the state from the fault controller. A new fault starts now and lasts for `duration`.
+    /// Replaces the active faults and started nodes. A fault that is new starts now and lasts for `duration`.
     pub(super) fn update(&mut self, FaultSet { on, present }: FaultSet, duration: Option<Ms>) {
         let with_timing = |stored: StoredFault| match self.faults.iter().find(|known| known.id() == stored.fault.id) {
             Some(known) => SessionFault { stored, ..*known },

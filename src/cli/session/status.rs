@@ -27,7 +27,7 @@ pub(crate) struct Status {
     scenario: String,
     /// The run ID.
     run: String,
-    /// The backend.
+    /// The backend that runs the session's nodes.
     backend: BackendKind,
     /// The run directory or, in a cluster, the namespace.
     location: String,
@@ -46,19 +46,19 @@ struct NodeStatus {
     name: NodeName,
     /// `running`, `paused`, `down`, `not started` or `unknown`; with several components, the worst state.
     state: &'static str,
-    /// The PID of its first component.
+    /// The PID of the node's first component; `None` if it is not running or unknown.
     pid: Option<u32>,
-    /// Its pod's UID.
+    /// The UID of the node's pod; `None` for a local node, or if unknown.
     pod: Option<String>,
-    /// The reported height.
+    /// The block height that the node reports over RPC; `None` if it did not respond.
     height: Option<u64>,
-    /// The reported number of peers.
+    /// The number of peers that the node reports over RPC; `None` if it did not respond.
     peers: Option<u64>,
-    /// The reported version.
+    /// The software version that the node reports over RPC; `None` if it did not respond.
     version: Option<String>,
     /// The RPC URL from this host. A port-forward is valid only while this process runs.
     rpc: Option<String>,
-    /// The error that left some fields unknown.
+    /// Why the node's state or RPC status could not be read; `None` if there was no error.
     reason: Option<String>,
 }
 
@@ -73,14 +73,14 @@ struct FaultStatus {
     targets: Vec<NodeName>,
     /// Time since injection, in milliseconds.
     since: Ms,
-    /// Time until the injecting command reverts it; `None` if it has no duration.
+    /// The time until `trialnet inject` reverts the fault; `None` if the fault has no duration.
     ends_in: Option<Ms>,
     /// Whether the revert is overdue: the injecting command is gone, so only `heal` will revert the fault.
     overdue: bool,
 }
 
 impl Session {
-    /// Queries the nodes. Fails if the network is unreachable.
+    /// Returns the state of the session's nodes and active faults. Fails if the network is unreachable.
     pub(crate) async fn status(&self, exe: &Path) -> Result<Status, InfraError> {
         let state = self.load_state().await?;
         let (records, _receiver) = tokio::sync::mpsc::unbounded_channel();

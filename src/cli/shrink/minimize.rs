@@ -6,19 +6,19 @@ use trialnet_scenario::fault_text::smaller_faults;
 
 /// The minimum duration of a fault, so that its effect can still be verified.
 const MIN_DURATION: Ms = Ms(200);
-/// The time to which the first fault is moved, if the failure still occurs.
+/// The offset in the chaos schedule to which the first fault is moved, if the failure still occurs then.
 const EARLIEST_START: Ms = Ms(500);
 
-/// A candidate schedule.
+/// A chaos schedule to try while searching for the smallest one that reproduces a failure.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Case {
     pub(super) schedule: Vec<ScheduledFault>,
-    /// Whether the scenario's steps run as well.
+    /// Whether the original scenario's steps run alongside the fault schedule.
     pub(super) with_steps: bool,
 }
 
-/// Minimizes a failing case. `fails` returns the index of a failing candidate, if any. Each call may take many runs,
-/// and `None` may also mean that a flaky failure did not occur.
+/// Reduces a failing fault schedule while it still fails. `fails` runs candidate schedules and returns the index of one
+/// that fails; `None` may also mean that a flaky failure did not occur.
 pub(super) async fn minimize(plan: &Plan, case: Case, fails: &mut impl AsyncFnMut(Vec<Case>) -> Option<usize>) -> Case {
     let mut case = case;
     let without_steps = Case {
@@ -79,7 +79,7 @@ async fn remove_faults(case: &Case, fails: &mut impl AsyncFnMut(Vec<Case>) -> Op
     list
 }
 
-/// Halves the fault durations as often as possible, first all together, then one at a time.
+/// Halves the fault durations while the schedule still fails: first all together, then one at a time.
 async fn shorten_faults(case: &Case, fails: &mut impl AsyncFnMut(Vec<Case>) -> Option<usize>) -> Vec<ScheduledFault> {
     let mut list = case.schedule.clone();
     loop {
@@ -114,7 +114,7 @@ async fn shorten_faults(case: &Case, fails: &mut impl AsyncFnMut(Vec<Case>) -> O
     list
 }
 
-/// Removes targets from faults that have more than one.
+/// Removes target nodes from faults that have several, while the schedule still fails.
 async fn remove_targets(
     plan: &Plan,
     case: &Case,
@@ -162,7 +162,7 @@ fn halved(timed: &ScheduledFault) -> Option<ScheduledFault> {
     })
 }
 
-/// Shifts all faults earlier, so that the first starts at [`EARLIEST_START`].
+/// Shifts all faults earlier, so that the first starts at [`EARLIEST_START`]; `None` if it starts no later than that.
 fn shift_earlier(schedule: &[ScheduledFault]) -> Option<Vec<ScheduledFault>> {
     let by = schedule.first()?.at.since(EARLIEST_START);
     (by > Ms(0)).then(|| {

@@ -29,8 +29,8 @@ pub(super) struct ScenarioHeader<'a> {
     pub(super) code: &'a str,
 }
 
-/// Renders the faults as ordinary steps. `verified` has each fault's verification time, because the next step starts
-/// only after that.
+/// Renders a scenario with the faults as ordinary steps. `verified` is how long each fault took to be verified, by
+/// fault ID; the wait before the next step is shortened by that time.
 ///
 /// # Errors
 /// If the original is not valid TOML, or a fault cannot be expressed as a step.

@@ -1,4 +1,4 @@
-//! Forwards the process's output to the supervisor's standard output, which is the container's log.
+//! Forwards the output of the node's process to the supervisor's standard output, which is the container's log.
 
 use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
@@ -50,7 +50,7 @@ impl Log {
         })))
     }
 
-    /// Writes bytes unchanged. Ignores errors, so that they do not affect the process.
+    /// Writes bytes to the log unchanged. Ignores errors, so that they do not affect the node's process.
     fn write_bytes(&self, bytes: &[u8]) {
         let mut out = lock(&self.0);
         if let Some(last) = bytes.last() {
@@ -79,7 +79,7 @@ impl Log {
     }
 }
 
-/// The output of one generation.
+/// The captured output of the node's process, from one start until its exit.
 #[derive(Debug)]
 pub(super) struct Output {
     last: Arc<Mutex<ExitLog>>,

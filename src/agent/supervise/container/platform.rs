@@ -36,13 +36,13 @@ pub(super) struct Container {
     pub(super) stressors: Stressors,
     /// Whether a fault has made the first volume read-only.
     pub(super) read_only: bool,
-    /// How the latest generation has ended.
+    /// The exit status of the component's process when it last exited.
     pub(super) last_exit: Exit,
     child_signals: Signal,
     log: Log,
-    /// The output of the latest generation.
+    /// The output of the most recently started process; `None` before the first start and once it was collected.
     output: Option<Output>,
-    /// The container's OOM kill count when the process was started.
+    /// The container's OOM kill count when the component's process was last started.
     oom_kills: u64,
     /// The connections that receive events.
     clients: Vec<Outbox>,
@@ -52,7 +52,7 @@ pub(super) struct Container {
 }
 
 impl Container {
-    /// Loads the state of earlier containers in this pod.
+    /// Creates the container's state, and loads what earlier containers of this pod have saved.
     pub(super) fn new(spec: Spec) -> io::Result<Self> {
         Ok(Self {
             state: State::open(&spec.state, &spec.component, spec.started, &spec.shapes)?,
@@ -72,7 +72,8 @@ impl Container {
         })
     }
 
-    /// Answers a client's handshake, sends it what it has missed since event `after`, and subscribes it to the rest.
+    /// Answers a client's `Hello`, replays unacknowledged errors and the events after number `after`, and subscribes
+    /// the client to new events.
     pub(super) fn subscribe(&mut self, after: u64, responder: Responder) {
         let client = responder.outbox();
         responder.respond(Ok(Hello {
@@ -90,7 +91,7 @@ impl Container {
         self.clients.push(client);
     }
 
-    /// Stops repeating an error.
+    /// Marks an error as received by a client, so that it is not sent again on new connections.
     pub(super) fn acknowledge(&mut self, error_id: u64) {
         self.unacknowledged.retain(|(id, _)| *id != error_id);
     }
@@ -147,7 +148,8 @@ impl Container {
 }
 
 impl Platform for Container {
-    /// If the binary cannot be executed, the shim logs the reason and exits.
+    /// Starts the component's process. A binary that cannot be executed is not an error here: the process logs the
+    /// reason and exits.
     fn spawn(&mut self, node: &NodeDef, component: &ComponentDef, marker: String) -> Result<u32, InfraError> {
         self.write_files()?;
         self.oom_kills = oom::oom_kills();
@@ -225,7 +227,7 @@ impl Platform for Container {
         self.check_saved(saved);
     }
 
-    /// Also logs the error, and repeats it on new connections until it is acknowledged.
+    /// Logs the error and sends it to the clients, and again on each new connection until a client acknowledges it.
     fn report(&mut self, error: InfraError) {
         let error = error.on_node(&self.spec.node);
         super::log(format_args!("{}: {error}", error.code()));

@@ -11,7 +11,7 @@ use trialnet_model::record::NodeEvent;
 use crate::files;
 use crate::supervise::node::Process;
 
-/// The maximum number of events kept for later connections.
+/// The maximum number of process start and exit events that are kept for clients that connect later.
 const MAX_EVENTS: usize = 100;
 
 /// The supervisor's state and the file that stores it.
@@ -20,17 +20,17 @@ pub(super) struct State {
     #[serde(skip)]
     path: PathBuf,
     process: Process,
-    /// The latest events with their numbers.
+    /// The latest start and exit events of the process, with their sequence numbers.
     events: VecDeque<(u64, NodeEvent)>,
     /// The links that have a fault.
     links: Vec<LinkShape>,
-    /// The number of containers that this pod has had.
+    /// How many times this container has started in its pod, including this time.
     containers: u32,
 }
 
 impl State {
-    /// Loads a component's state from a directory. A missing file means a new pod, whose process is held down unless
-    /// `started`, and whose link faults are `links`.
+    /// Loads a component's state from `dir`. A missing file means a new pod: its process starts only if `started` is
+    /// set, and its link faults are `links`.
     pub(super) fn open(dir: &Path, component: &str, started: bool, links: &[LinkShape]) -> io::Result<Self> {
         fs_err::create_dir_all(dir)?;
         let path = dir.join(format!("{component}.json"));
@@ -54,7 +54,7 @@ impl State {
         self.process
     }
 
-    /// Saves the process state, together with the events that were pushed.
+    /// Saves the process state to the file, together with the events added by [`Self::push`].
     pub(super) fn set_process(&mut self, process: Process) -> io::Result<()> {
         self.process = process;
         self.save()
@@ -74,17 +74,17 @@ impl State {
         self.save()
     }
 
-    /// Returns the ordinal of this container in its pod, from 1.
+    /// Returns how many times this container has started in its pod, including this time.
     pub(super) const fn container(&self) -> u32 {
         self.containers
     }
 
-    /// Returns the number of the latest event.
+    /// Returns the sequence number of the latest event; 0 if there is none.
     pub(super) fn last_event_number(&self) -> u64 {
         self.events.back().map_or(0, |(number, _)| *number)
     }
 
-    /// Returns the stored events after `number`, or all of them for a future number, which must be from another pod.
+    /// Returns the events after sequence number `number`; all of them if it is too high, and thus from an earlier pod.
     pub(super) fn events_after(&self, number: u64) -> impl Iterator<Item = &(u64, NodeEvent)> {
         let number = if number > self.last_event_number() { 0 } else { number };
         self.events.iter().filter(move |(own, _)| *own > number)

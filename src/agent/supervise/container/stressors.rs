@@ -21,7 +21,7 @@ pub(super) struct Stressors {
     volume: Option<PathBuf>,
     /// The running stressors, by fault ID.
     running: BTreeMap<String, (Stress, ProcessId)>,
-    /// The latest process of each fault.
+    /// The most recently started stressor process of each fault, by fault ID.
     last: BTreeMap<String, ProcessId>,
     /// The stressor PIDs that are not reaped yet. They are children of the supervisor but not part of the component.
     pids: BTreeSet<u32>,
@@ -38,7 +38,7 @@ impl Stressors {
         }
     }
 
-    /// Kills removed or changed stressors and starts missing ones, without waiting.
+    /// Makes the running stressors match `desired`, by fault ID. Does not wait for killed ones to exit.
     pub(super) fn set(&mut self, desired: &BTreeMap<String, Stress>) -> Result<(), InfraError> {
         self.running.retain(|fault, (stress, process)| {
             let is_kept = desired.get(fault) == Some(stress);

@@ -25,31 +25,32 @@ pub fn log_path(run_dir: &Path, node: &str, component: &str) -> PathBuf {
 pub enum LocalRequest {
     /// Identifies the run. Must be the first request.
     Setup(Setup),
-    /// Releases the current address slot and claims the first free one. Returns its number, or `None`.
+    /// Releases the run's loopback range 127.N.0.0/16 and reserves the first free one. Returns N; `None` if none is
+    /// available.
     Claim {
-        /// Slots to skip because their addresses are in use.
+        /// The values of N to skip, because ports in those loopback ranges are in use.
         except: Vec<u8>,
     },
     /// Opens the proxies of these links.
     OpenLinks(Vec<LinkDef>),
     /// Runs a job to completion. Returns a [`JobExit`].
     Job(JobDef),
-    /// Defines nodes. A node that is down can be redefined.
+    /// Registers nodes and their command lines, without starting them. A node that is down can be redefined.
     Define(Vec<NodeDef>),
     /// Acts on the processes or files of a node.
     Node {
-        /// The node.
+        /// The node to act on.
         node: NodeName,
-        /// The component to kill; `None` for all.
+        /// The component that a kill request applies to; `None` for all components of the node.
         component: Option<String>,
-        /// One of the requests that every supervisor serves.
+        /// The action on the node. Only the variants up to [`SupervisorRequest::Read`] are allowed.
         request: SupervisorRequest,
     },
-    /// Sets the state of all links, under the lease. Links that are not listed are cleared.
+    /// Sets the faults of all links until the fault lease expires. A link that is not listed returns to normal.
     SetLinks {
-        /// The cuts and delays.
+        /// The links to cut or delay.
         shapes: Vec<LinkShape>,
-        /// The rate limits.
+        /// The bandwidth limits between pairs of nodes.
         rates: Vec<LinkRateLimit>,
     },
     /// Renews the fault lease.
@@ -58,9 +59,9 @@ pub enum LocalRequest {
     Detach(Ms),
     /// Subscribes a session's client to events. Returns a [`ComponentProcess`] for each component that has started.
     Attach,
-    /// Cleans up and exits. Returns a description of each leftover.
+    /// Stops all nodes, removes the run's resources and exits. Returns a description of each resource that remains.
     Teardown {
-        /// The time between SIGTERM and SIGKILL.
+        /// The time that nodes get to exit between SIGTERM and SIGKILL.
         grace: Ms,
         /// Whether to keep the node home directories.
         keep_homes: bool,
@@ -76,11 +77,11 @@ pub struct Setup {
     pub scenario: String,
     /// Trialnet's PID.
     pub owner: u32,
-    /// Trialnet's executable, which is also the shim.
+    /// The path of trialnet's executable, whose `shim` subcommand starts each node.
     pub exe: PathBuf,
     /// The run directory, which contains the logs and the node homes.
     pub run_dir: PathBuf,
-    /// The registry directory.
+    /// The directory of this host's run registry, which has one file per run.
     pub state_dir: PathBuf,
     /// How long faults stay active without a lease renewal.
     pub lease: Ms,
@@ -89,11 +90,11 @@ pub struct Setup {
 /// The latest process of a component, which may have exited.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ComponentProcess {
-    /// The node.
+    /// The node that the process belongs to.
     pub node: NodeName,
-    /// The component.
+    /// The name of the node's component that the process runs.
     pub component: String,
-    /// The process.
+    /// The PID and start time of the process.
     pub process: ProcessId,
     /// The number of times that the component was started.
     pub generation: u32,
@@ -106,27 +107,27 @@ pub struct JobDef {
     pub name: String,
     /// The path of the binary.
     pub binary: PathBuf,
-    /// Its arguments.
+    /// The binary's command-line arguments.
     pub args: Vec<String>,
-    /// Its complete environment.
+    /// The job's environment variables. It inherits no others.
     pub env: BTreeMap<String, String>,
-    /// Its working directory.
+    /// The job's working directory.
     pub home: PathBuf,
-    /// Its timeout.
+    /// The time after which the job is killed.
     pub timeout: Ms,
-    /// The file for its standard output.
+    /// The file that receives the job's standard output.
     pub stdout: PathBuf,
-    /// The file for its standard error.
+    /// The file that receives the job's standard error.
     pub stderr: PathBuf,
 }
 
 /// How a job ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobExit {
-    /// It exited with this code.
+    /// The job exited with this code.
     Code(i32),
-    /// A signal terminated it.
+    /// A signal terminated the job.
     Signal,
-    /// It was killed after its timeout.
+    /// The supervisor killed the job because it exceeded its timeout.
     TimedOut,
 }

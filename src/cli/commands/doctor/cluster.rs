@@ -1,4 +1,4 @@
-//! The checks of a cluster.
+//! The `trialnet doctor` checks of a Kubernetes cluster.
 
 use itertools::Itertools;
 use trialnet_kubernetes::access::{MissingPermission, Permission, RUN_PERMISSIONS, Scope};
@@ -232,10 +232,11 @@ fn check_storage_class(classes: Result<Vec<(String, bool)>, InfraError>, plan: O
     Check::new("storage class", found, detail, help).required_if(uses_volumes)
 }
 
-/// Explains a storage class that restricts all pods to one cluster node. Fails only if the plan needs more.
+/// Reports a storage class that restricts all pods to one cluster node. A warning, unless the plan needs several.
 fn check_placement(pin: Result<Pin, InfraError>, plan: Option<&Plan>) -> Check {
     let name = "multi-node volumes";
-    let help = format!("this rules out `drain` and `cordon`, and only that node's capacity counts; {REMEDY}");
+    let help =
+        format!("all pods share one cluster node, which limits capacity and rules out `drain` and `cordon`; {REMEDY}");
     let needs_several = plan.is_some_and(|plan| !plan.dedicated_nodes().is_empty());
     match pin {
         Ok(pin) => Check::fail(name, pin.to_string(), help).required_if(needs_several),
@@ -243,7 +244,7 @@ fn check_placement(pin: Result<Pin, InfraError>, plan: Option<&Plan>) -> Check {
     }
 }
 
-/// Checks the API server's reason for rejecting a privileged pod; `None` means that it admitted the pod.
+/// Checks that Pod Security is enforced. `rejection` is why a privileged pod was rejected; `None` if it was admitted.
 fn check_pod_security(rejection: Result<Option<String>, InfraError>) -> Check {
     let name = "Pod Security";
     match rejection {

@@ -1,4 +1,4 @@
-//! The checks of this host.
+//! The `trialnet doctor` checks of the host that runs trialnet.
 
 use nix::sys::resource::{Resource, getrlimit, rlim_t};
 use trialnet_agent::registry::{self, GcReport};
