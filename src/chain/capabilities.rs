@@ -14,13 +14,13 @@ use crate::{ChainError, ConfigProblem, MembershipMethod, PathError, RpcFuture, V
 pub struct ChainCapabilities {
     /// Derives a node's consensus key from the seed and the node name.
     pub derive_key: Option<fn(u64, &str) -> ValidatorKey>,
-    /// Jobs that run before the nodes are rendered.
+    /// Jobs that must run before the nodes' files are generated, for example to create keys.
     pub setup: Option<&'static dyn SetupJobs>,
-    /// `tx` and `load` steps.
+    /// Builds the transactions of `tx` and `load` steps.
     pub transactions: Option<&'static dyn Transactions>,
     /// Transactions that deploy and call contracts.
     pub contracts: Option<&'static dyn Contracts>,
-    /// Changes of the validator set.
+    /// How the validator set can be changed while the chain runs.
     pub membership: Option<MembershipMethod>,
     /// Jailing of validators that double-sign or miss too many blocks.
     pub jailing: Option<&'static dyn Jailing>,
@@ -28,7 +28,7 @@ pub struct ChainCapabilities {
     pub governance: Option<&'static dyn Governance>,
     /// Nodes that start from a snapshot instead of fetching every block.
     pub state_sync: Option<StateSync>,
-    /// `expect.balances`.
+    /// Queries the token balances and supply for `expect.balances`.
     pub balances: Option<&'static dyn BalanceQueries>,
     /// Checks that an upgraded node uses its new genesis settings.
     pub genesis_reports: Option<&'static dyn GenesisReports>,
@@ -54,8 +54,8 @@ pub trait Configuration: Send + Sync {
         Ok(())
     }
 
-    /// Returns an error for each key, of the network or of a node's `own`, that is a path which cannot be applied to
-    /// its document. A path into a part that only a setup job produces is checked when the network is rendered.
+    /// Returns an error for each dotted key, of the network or of a node's overrides (`own`), that does not fit the
+    /// file that it addresses. Keys into the output of a setup job are checked later, when the network is rendered.
     fn check_paths(&self, _plan: &Plan, _own: &BTreeMap<String, serde_json::Value>) -> Vec<PathError> {
         Vec::new()
     }
@@ -97,7 +97,7 @@ pub trait SetupJobs: Send + Sync {
 
 /// The transactions of `tx` and `load` steps.
 pub trait Transactions: Send + Sync {
-    /// Encodes the `tx` step `id` that carries a text.
+    /// Encodes the transaction of the `tx` step `id`, with `text` as its payload.
     fn text_tx(&self, plan: &Plan, id: &str, text: &str) -> Vec<u8>;
 
     /// Sends the `n`th transaction of a load and returns its hash.
@@ -117,7 +117,7 @@ pub trait Jailing: Send + Sync {
     fn has_fast_jailing(&self, network: &Network) -> bool;
 }
 
-/// Queries of the chain's token.
+/// Queries of the balances and the supply of the chain's native token.
 pub trait BalanceQueries: Send + Sync {
     /// Returns whether a node that reports this version can return the sum of all balances.
     fn reports_balances(&self, version: &str) -> bool;
@@ -137,11 +137,10 @@ pub struct Balances {
 
 /// Descriptions of the genesis settings that an upgrade can change.
 pub trait GenesisReports: Send + Sync {
-    /// Describes the settings as rendered in a node's files, or returns `None` if the files have none.
+    /// Describes the upgradable genesis settings in a node's rendered files; `None` if the files have none.
     fn configured_genesis(&self, spec: &NodeSpec) -> Option<String>;
 
-    /// Describes the settings that a running node reports. The text equals [`Self::configured_genesis`] if the node
-    /// uses those files.
+    /// Describes the genesis settings that a running node reports, in the format of [`Self::configured_genesis`].
     fn reported_genesis<'a>(&'a self, rpc: &'a Rpc) -> RpcFuture<'a, String>;
 }
 

@@ -23,7 +23,7 @@ impl Clock {
         self.origin.elapsed().into()
     }
 
-    /// Returns the runtime instant that corresponds to `at`.
+    /// Converts `at`, a time since the start of the run, to a tokio instant.
     #[must_use]
     pub fn instant(&self, at: Ms) -> tokio::time::Instant {
         self.origin + at.duration()

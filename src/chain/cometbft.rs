@@ -33,7 +33,7 @@ use super::{
     addresses_of, chain_id, comet_ports, genesis, home, resolve_program,
 };
 
-/// The CometBFT chain.
+/// The [`Chain`] implementation that configures and queries CometBFT nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Cometbft;
 
@@ -203,8 +203,8 @@ impl Configuration for Cometbft {
 }
 
 impl SetupJobs for Cometbft {
-    /// For in-place keys, runs the chain's binary to generate each validator's key in its home, unless one exists, and
-    /// to print the public key.
+    /// With `keys = "in-place"`, returns jobs that create each validator's key in its home directory, unless one
+    /// exists, and print the public key.
     fn prepare(&self, plan: &Plan, addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
         let mut jobs = Vec::new();
         for node in validators_in_place(plan) {
@@ -228,7 +228,7 @@ impl SetupJobs for Cometbft {
         Ok(jobs)
     }
 
-    /// Uses the keys derived from the seed as placeholders.
+    /// Returns public keys derived from the seed in place of those that the key generation jobs would print.
     fn placeholder_outputs(&self, plan: &Plan) -> BTreeMap<String, JobOutput> {
         let output = |node: &Node| {
             let stdout = public_key_json(&ed25519(plan.seed, &node.name))
@@ -241,20 +241,20 @@ impl SetupJobs for Cometbft {
 }
 
 impl PowerTransactions for Cometbft {
-    /// Before 0.38, the kvstore has no key types and uses `:` instead of `=`.
+    /// Encodes a power change for the kvstore application, which before 0.38 has no key types and uses `:` for `=`.
     fn power_tx(&self, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey, version: &str) -> Vec<u8> {
         let old = family_of(plan, version) == Family::V0_37;
         kvstore_tx(if old { "val:" } else { "val=ed25519!" }, plan, id, change, key)
     }
 }
 
-/// `CMTHOME`, which the official image sets, and `TMHOME` override `--home`; `CMT_SECTION_KEY` overrides
-/// `config.toml`.
+/// Returns the prefixes of environment variables that override a node's settings: `CMTHOME` (set by the official image)
+/// and `TMHOME` override `--home`, and `CMT_SECTION_KEY` overrides `config.toml`.
 fn overriding_env(_binary: &str) -> Vec<String> {
     vec!["CMT".into(), "TMHOME".into()]
 }
 
-/// Returns the validators whose keys are generated in place, including those that join later.
+/// Returns the validators that generate their own keys (`keys = "in-place"`), including those that join later.
 fn validators_in_place(plan: &Plan) -> impl Iterator<Item = &Node> {
     let in_place = plan.network.keys == Keys::InPlace;
     let nodes = plan.network.nodes.iter();
@@ -320,7 +320,7 @@ impl ConsensusTimeouts {
         }
     }
 
-    /// Returns the duration of a round with a dead proposer: the propose timeout plus the precommit timeout.
+    /// Returns the milliseconds that a round with a dead proposer takes: the propose plus the precommit timeout.
     fn failed_round_ms(&self, round: u64) -> u64 {
         self.propose + self.vote + round * (self.propose_delta + self.vote_delta)
     }

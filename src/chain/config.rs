@@ -4,8 +4,8 @@ use serde_json::Value;
 
 pub(crate) const PEERS: &str = "peers are determined by the network's topology";
 pub(crate) const FILES: &str = "trialnet writes the node's files";
-pub(crate) const LISTENS: &str = "the node listens on addresses that the backend reserves";
-pub(crate) const PORT: &str = "it needs an extra port, and none is reserved";
+pub(crate) const LISTENS: &str = "the node listens on addresses that trialnet allocates";
+pub(crate) const PORT: &str = "it needs an extra port, which trialnet does not allocate";
 pub(crate) const BLOCK_TIME: &str = "the block interval is set by `block_time`";
 pub(crate) const NODE_NAME: &str = "it is the node's name";
 
@@ -78,9 +78,9 @@ pub(crate) enum ValueKind {
     Between(i64, i64),
     /// A non-negative number.
     Number,
-    /// A height, or `false` for never.
+    /// A block height at which a feature activates, or `false` if it never does.
     Height,
-    /// Set by trialnet, for the given reason.
+    /// Trialnet sets this key, so a scenario may not. Holds the reason.
     Managed(&'static str),
 }
 

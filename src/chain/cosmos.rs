@@ -39,7 +39,7 @@ use super::{
     TrustOptions, ValidatorKey, chain_id, comet_ports, resolve_program,
 };
 
-/// The Cosmos SDK chain.
+/// The [`Chain`] implementation that configures and queries Cosmos SDK nodes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CosmosSdk;
 
@@ -87,7 +87,7 @@ impl Chain for CosmosSdk {
         &INFO
     }
 
-    /// Recognizes the versions of `simd`.
+    /// Returns the defaults for `simd` 0.45.x and 0.46.x, and `None` for other versions.
     fn version(&self, name: &str) -> Option<Version> {
         let rest = name.strip_prefix("0.45.").or_else(|| name.strip_prefix("0.46."))?;
         let fits = !rest.is_empty() && rest.len() <= 3 && rest.bytes().all(|byte| byte.is_ascii_digit());
@@ -195,7 +195,7 @@ impl SetupJobs for CosmosSdk {
         }])
     }
 
-    /// Uses an application state with only the modules that every chain has.
+    /// Returns a stand-in for the output of `init`, with only the modules that every Cosmos SDK chain has.
     fn placeholder_outputs(&self, _plan: &Plan) -> BTreeMap<String, JobOutput> {
         let printed = json!({ "app_message": genesis::placeholder_state() });
         let stdout = printed.to_string().into_bytes();
@@ -220,7 +220,7 @@ impl PowerTransactions for CosmosSdk {
 }
 
 impl Jailing for CosmosSdk {
-    /// True only if the scenario sets the signed blocks window; see `genesis::test_network_overrides`.
+    /// True only if the scenario sets `signed_blocks_window`; trialnet's default is too long for jailing in a run.
     fn has_fast_jailing(&self, network: &Network) -> bool {
         network
             .config
@@ -229,7 +229,7 @@ impl Jailing for CosmosSdk {
 }
 
 impl BalanceQueries for CosmosSdk {
-    /// The bank module can list all holders since SDK 0.46.
+    /// Returns `false` for SDK 0.45, whose bank module cannot list all token holders.
     fn reports_balances(&self, version: &str) -> bool {
         !version.starts_with("0.45.")
     }
@@ -252,7 +252,7 @@ fn state_sync_settings(trusted: &TrustOptions) -> BTreeMap<String, Value> {
     settings.map(|(key, value)| (key.to_owned(), value)).into()
 }
 
-/// The SDK overrides `config.toml` and `app.toml` with variables named after the binary, such as `SIMD_P2P_LADDR`.
+/// Returns the prefix of the environment variables that override `config.toml` and `app.toml`, such as `SIMD_`.
 fn overriding_env(binary: &str) -> Vec<String> {
     vec![format!("{}_", binary.to_uppercase().replace(['.', '-'], "_"))]
 }
@@ -340,7 +340,8 @@ async fn send_load(plan: &Plan, load: &Load, rpc: &Rpc, n: u64) -> Result<String
     send_with_sequence(rpc, n / SENDERS, |sequence| transfer(plan, &sender, sequence, &memo)).await
 }
 
-/// Sends the transaction with `sequence`, and retries once with the sequence that the node expects if they differ.
+/// Sends the transaction that `make` builds for the account sequence number `sequence`. If the node expects another
+/// number, retries once with that number.
 async fn send_with_sequence(rpc: &Rpc, sequence: u64, make: impl Fn(u64) -> Vec<u8>) -> Result<String, RpcError> {
     let sent = rpc.send_tx(&make(sequence)).await;
     match sent.as_ref().err().and_then(expected_sequence) {

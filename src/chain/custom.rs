@@ -30,7 +30,7 @@ const COMPONENT: &str = "node";
 /// The name of the chain that `[network.custom]` defines.
 pub const NAME: &str = "custom";
 
-/// The default version is a placeholder, because the scenario defines the binary.
+/// The constants of the custom chain. Its default version is a placeholder, because the scenario names the binary.
 static INFO: ChainInfo = ChainInfo {
     template: Some(include_str!("template/custom.toml")),
     ..ChainInfo::new(NAME, "Any binary, as defined in `custom`.", "given")
@@ -91,7 +91,7 @@ impl Chain for Custom {
 }
 
 impl Configuration for Custom {
-    /// Accepts every key, because keys are placeholders that the scenario defines.
+    /// Accepts every key: a custom chain's keys only fill placeholders in the scenario's own arguments and files.
     fn check_config(&self, _version: &str, _key: &str, _value: &Value) -> Result<(), ConfigProblem> {
         Ok(())
     }

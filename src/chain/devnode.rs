@@ -28,7 +28,7 @@ use super::{
     MembershipMethod, NodeLayout, P2P, PowerTransactions, RPC, Rendered, ValidatorKey, chain_id, comet_ports, topology,
 };
 
-/// The devnode chain.
+/// The [`Chain`] implementation that configures and queries trialnet's built-in nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Devnode;
 
@@ -36,11 +36,11 @@ pub struct Devnode;
 const COMPONENT: &str = "devnode";
 
 const MISBEHAVE: &str = "misbehave";
-/// The key for the height at which a node exits.
+/// The configuration key for the block height at which a node exits.
 const HALT: &str = "halt_height";
 
 const DURATION: &str = "a duration such as \"500ms\"";
-/// With a zero timeout a node would never agree on a proposal.
+/// The type of a consensus timeout: a nonzero duration, because with zero the nodes would never agree.
 const TIMEOUT: ValueKind = Matching(DURATION, |text| duration(text).is_some_and(|time| !time.is_zero()));
 
 /// The keys of `config.json`.

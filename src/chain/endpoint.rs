@@ -14,7 +14,7 @@ use crate::rpc::ClientFactory;
 /// The endpoint of a node's port.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
-    /// The address on the host.
+    /// The address at which trialnet, on its own host, connects to the port.
     pub address: SocketAddr,
     /// The status of the port-forward to the node, if there is one.
     pub port_forward: Option<PortForwardStatus>,
@@ -44,7 +44,7 @@ impl PortForwardStatus {
         *lock(&self.0) = Some((cause, detail.into()));
     }
 
-    /// Records that data got through.
+    /// Records that the port-forward carried data, which clears its last failure.
     pub fn record_success(&self) {
         *lock(&self.0) = None;
     }

@@ -42,7 +42,7 @@ use super::{
     ValidatorVotes, chain_id, resolve_program,
 };
 
-/// The Ethereum chain.
+/// The [`Chain`] implementation that configures and queries geth nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Ethereum;
 
@@ -53,8 +53,8 @@ const CONFIG: &str = "config.toml";
 /// The version to use if the scenario names none. It is the last one with Clique.
 const DEFAULT_VERSION: &str = "1.13.15";
 
-/// 2025-01-01 in Unix time, as in every other genesis. Clique only requires one period between the genesis and the
-/// first block.
+/// The genesis timestamp: 2025-01-01 in Unix seconds, as for the other chains. Clique only requires it to be at least
+/// one block period before the first block.
 const GENESIS_TIME: i64 = 1_735_689_600;
 /// The block gas limit.
 const GAS_LIMIT: i64 = 30_000_000;
@@ -103,7 +103,7 @@ impl Chain for Ethereum {
         &INFO
     }
 
-    /// Later versions have no Clique, and earlier ones are untested.
+    /// Returns the defaults for geth 1.12.x and 1.13.x. Later versions have no Clique, and earlier ones are untested.
     fn version(&self, name: &str) -> Option<Version> {
         let rest = name.strip_prefix("1.12.").or_else(|| name.strip_prefix("1.13."))?;
         let fits = !rest.is_empty() && rest.len() <= 4 && rest.bytes().all(|byte| byte.is_ascii_digit());
@@ -119,9 +119,8 @@ impl Chain for Ethereum {
         NodeLayout::single(COMPONENT, vec![Port::new(P2P, 30303), Port::new(RPC, 8545)])
     }
 
-    /// A block takes its interval, plus the out-of-turn delay if the in-turn sealer is down. Sealers on different forks
-    /// may need one forced sync cycle, and five seconds allow for a busy host. A node that missed a block also catches
-    /// up after one sync cycle, which determines `max_lag`.
+    /// Returns defaults for (`max_stall`, `max_lag`). Both allow for geth's ten-second sync cycle. `max_stall` adds
+    /// three block times, the delays of out-of-turn sealers, and five seconds for a busy host.
     fn default_invariants(&self, network: &Network) -> (Ms, u64) {
         let sealers = network.nodes.iter().filter(|node| node.role == Role::Validator).count();
         let majority = sealers as u64 / 2 + 1;
@@ -195,7 +194,7 @@ impl Transactions for Ethereum {
 }
 
 impl Contracts for Ethereum {
-    /// Signs with the step's own account.
+    /// Builds a contract deployment or call, signed by an account that only the step `id` uses.
     fn contract_tx(&self, plan: &Plan, id: &str, of: Option<&str>, data: &str) -> Vec<u8> {
         deploy_or_call(plan, id, 0, of, data)
     }
@@ -234,7 +233,7 @@ impl GenesisReports for Ethereum {
     }
 }
 
-/// Since 1.13 each flag has a variable, such as `GETH_DATADIR`, and flags override the configuration file.
+/// Returns the prefix of the environment variables, such as `GETH_DATADIR`, that override the config file since 1.13.
 fn overriding_env(_binary: &str) -> Vec<String> {
     vec!["GETH_".into()]
 }
@@ -340,7 +339,7 @@ fn sealers(plan: &Plan) -> Vec<[u8; 20]> {
     sealers
 }
 
-/// Returns whether there are several sealers and this key is in turn for the first block.
+/// Returns whether `key` belongs to the sealer whose turn it is at block 1. Always `false` for a sole sealer.
 fn seals_first_block(plan: &Plan, key: &Key) -> bool {
     let sealers = sealers(plan);
     sealers.len() > 1 && sealers[1] == key.account()

@@ -72,7 +72,7 @@ pub(crate) fn secret(seed: u64, purpose: Purpose, name: &str) -> [u8; 32] {
     hash.finalize().into()
 }
 
-/// A key pair.
+/// An ed25519 key pair for a node's consensus key or P2P identity.
 #[derive(Debug)]
 pub(crate) struct Key(SigningKey);
 

@@ -218,14 +218,15 @@ impl NodeLayout {
     }
 }
 
-/// The result of rendering a plan.
+/// The node specs, keys and handshakes that a chain generates from a plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rendered {
     /// One spec per node, in plan order.
     pub nodes: Vec<NodeSpec>,
     /// The consensus keys that are not derived from the seed.
     pub keys: ExternalKeys,
-    /// The handshake payload for each node's `p2p` port. Nodes without an entry send data first.
+    /// The bytes that a probe sends to each node's `p2p` port to get a response. Nodes without an entry respond
+    /// unasked.
     pub handshakes: Handshakes,
 }
 

@@ -47,15 +47,15 @@ pub struct Config {
     pub validators: BTreeMap<String, NodeName>,
     /// The reorg depth: this many blocks at the tip may still be replaced, so their headers and states are not read.
     pub depth: u64,
-    /// The height of the first block; `None`: each node is searched for the start of its recent history.
+    /// The height of the chain's first block. If `None`, the observer searches each node for its oldest recent block.
     pub initial_height: Option<u64>,
 }
 
 /// In networks up to this size, nodes are polled faster until their first response, to detect readiness sooner.
 const EAGER_MAX_NODES: u64 = 20;
-/// The faster polling interval.
+/// The status polling interval at startup, until a node first responds.
 const EAGER_INTERVAL: Ms = Ms(20);
-/// The maximum duration of faster polling. A node started by a later step is polled at the normal interval.
+/// How long after the observer starts it may poll at [`EAGER_INTERVAL`] instead of the normal interval.
 const EAGER_FOR: Duration = Duration::from_secs(5);
 
 /// A node to observe.
@@ -63,9 +63,9 @@ const EAGER_FOR: Duration = Duration::from_secs(5);
 pub struct Target {
     /// The node name.
     pub node: NodeName,
-    /// Its RPC endpoint, stable across restarts.
+    /// The node's RPC endpoint, which stays the same across restarts.
     pub endpoint: Endpoint,
-    /// Creates its client.
+    /// Creates the RPC client for the node.
     pub client: ClientFactory,
 }
 
@@ -91,7 +91,7 @@ struct Output {
     clock: Clock,
 }
 
-/// The granularity of the nodes' polling offsets.
+/// The polls of different nodes are staggered by multiples of this time.
 const OFFSET_STEP: Ms = Ms(20);
 
 /// The receiver of the records was dropped.
@@ -107,7 +107,7 @@ impl Output {
     }
 }
 
-/// The latest status of a node, passed from its status task to its details task.
+/// The latest status of a node, passed from the task that polls it to the task that fetches headers and states.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct NodeView {
     /// The latest reported height.
@@ -240,7 +240,7 @@ impl Poller {
         self.output.write(record).await
     }
 
-    /// Publishes the result to the details task.
+    /// Passes a status response to the task that fetches the node's headers, states, peers and validators.
     fn publish(&self, response: &Result<Status, RpcError>) {
         self.view.send_if_modified(|view| {
             let before = *view;

@@ -11,7 +11,7 @@ const MAX_SEGMENTS: usize = 32;
 pub struct PathError {
     /// The key as written in the scenario, including its prefix.
     pub key: String,
-    /// Why it cannot be set, and what would be valid.
+    /// Why the key cannot be set, and what would be valid.
     pub reason: String,
     /// Whether the path only refers to something that the document lacks, so that it may apply to a more complete
     /// document.

@@ -12,13 +12,13 @@ use trialnet_model::{Node, Plan, Role, Start};
 
 use crate::{Chain, ConfigProblem, P2P, PathError, RPC, Rendered};
 
-/// An error in rendering a plan.
+/// An error in generating a node's files, the genesis or a transaction from a plan.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot render {subject}: {reason}")]
 pub struct ChainError {
     /// The node or document that could not be rendered.
     pub subject: String,
-    /// The cause.
+    /// Why the subject could not be rendered.
     pub reason: String,
 }
 
@@ -191,7 +191,7 @@ pub fn single_component_spec(
 /// variables that would override the node's flags and files.
 ///
 /// # Errors
-/// If the version has neither.
+/// If the version has neither a binary nor an image.
 pub fn resolve_program(
     chain: &dyn Chain,
     plan: &Plan,
@@ -270,13 +270,13 @@ pub(crate) fn genesis_validators(plan: &Plan) -> impl Iterator<Item = &Node> {
 }
 
 fn not_reserved(node: &Node, resource: &str) -> ChainError {
-    ChainError::new(&node.name, format!("no {resource} was reserved for it"))
+    ChainError::new(&node.name, format!("the backend allocated no {resource} for this node"))
 }
 
 /// Returns the addresses reserved for a node.
 ///
 /// # Errors
-/// If the backend did not reserve what is needed.
+/// If the backend did not allocate the requested address, port or directory.
 pub fn addresses_of<'a>(addresses: &'a Addresses, node: &Node) -> Result<&'a NodeAddresses, ChainError> {
     let reserved = addresses.nodes.get(&node.name);
     reserved.ok_or_else(|| not_reserved(node, "address"))
@@ -285,7 +285,7 @@ pub fn addresses_of<'a>(addresses: &'a Addresses, node: &Node) -> Result<&'a Nod
 /// Returns the listen address of one of a node's ports.
 ///
 /// # Errors
-/// If the backend did not reserve what is needed.
+/// If the backend did not allocate the requested address, port or directory.
 pub fn listen_address(node: &Node, reserved: &NodeAddresses, port: &str) -> Result<SocketAddr, ChainError> {
     let number = reserved.ports.get(port);
     let number = number.ok_or_else(|| not_reserved(node, &format!("port `{port}`")))?;
@@ -295,7 +295,7 @@ pub fn listen_address(node: &Node, reserved: &NodeAddresses, port: &str) -> Resu
 /// Returns a node's home directory as its process sees it.
 ///
 /// # Errors
-/// If the backend did not reserve what is needed.
+/// If the backend did not allocate the requested address, port or directory.
 pub fn home(node: &Node, reserved: &NodeAddresses) -> Result<String, ChainError> {
     let path = volume_path(node, reserved, HOME)?;
     let reason = || format!("its home directory {} is not valid UTF-8", path.display());
@@ -312,7 +312,7 @@ pub(crate) fn volume_path<'a>(node: &Node, reserved: &'a NodeAddresses, name: &s
 /// Returns the peers that the node at `index` dials, each with the address of the link.
 ///
 /// # Errors
-/// If the backend did not reserve what is needed.
+/// If the backend did not allocate the requested address, port or directory.
 pub fn dialed_peers<'a>(
     plan: &'a Plan,
     addresses: &Addresses,
@@ -328,7 +328,8 @@ pub fn dialed_peers<'a>(
             port: P2P.into(),
         };
         let address = addresses.links.get(&link);
-        let address = address.ok_or_else(|| not_reserved(from, &format!("link to {}", link.to)))?;
+        let address =
+            address.ok_or_else(|| not_reserved(from, &format!("address for the connection to {}", link.to)))?;
         peers.push((&nodes[*to], *address));
     }
     Ok(peers)

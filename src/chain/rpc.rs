@@ -71,7 +71,7 @@ pub trait NodeClient: Send + Sync {
 
 /// Control of a node's Byzantine behavior.
 pub trait Misbehavior: Send + Sync {
-    /// Enables a misbehavior.
+    /// Makes the node misbehave as `spec` describes, for example `silent` or `crash@15`.
     fn misbehave<'a>(&'a self, spec: &'a str) -> RpcFuture<'a, ()>;
 
     /// Clears all misbehaviors.
@@ -83,7 +83,7 @@ pub trait Misbehavior: Send + Sync {
 pub struct ClientFactory(Arc<dyn Fn(Connection) -> Box<dyn NodeClient> + Send + Sync>);
 
 impl ClientFactory {
-    /// Wraps a function.
+    /// Creates a factory that calls `create` to build the client for each connection.
     pub fn new(create: impl Fn(Connection) -> Box<dyn NodeClient> + Send + Sync + 'static) -> Self {
         Self(Arc::new(create))
     }
@@ -141,7 +141,7 @@ pub enum RpcError {
 pub struct Status {
     /// The latest height; 0 before the first block.
     pub height: u64,
-    /// The hash at that height, upper-case hex; empty before the first block.
+    /// The hash of the latest block, in upper-case hex; empty before the first block.
     pub hash: String,
     /// The lowest height that the node still has; 0 before the first block.
     pub earliest: u64,
@@ -149,7 +149,7 @@ pub struct Status {
     pub catching_up: bool,
     /// The version that the node reports.
     pub version: String,
-    /// The chain id.
+    /// The ID of the chain that the node is on.
     pub chain: String,
     /// The node's own name.
     pub moniker: String,
@@ -160,7 +160,7 @@ pub struct Status {
 pub struct Peers {
     /// The number of peers.
     pub count: u64,
-    /// Their names, sorted.
+    /// The names of the peers, sorted.
     pub names: Vec<String>,
 }
 
@@ -173,14 +173,14 @@ pub struct ValidatorSet {
     pub validators: Vec<Validator>,
 }
 
-/// One validator.
+/// A member of the validator set that a node reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Validator {
     /// The address in upper-case hex.
     pub address: String,
     /// The public key in base64, or the address on chains that identify validators only by address.
     pub key: String,
-    /// Its voting power.
+    /// The validator's voting power.
     pub power: u64,
 }
 
@@ -189,7 +189,7 @@ pub struct Validator {
 pub struct Leader {
     /// The height that is being decided.
     pub height: u64,
-    /// The round.
+    /// The consensus round within the height, starting at 0.
     pub round: u64,
     /// The proposer's address, upper-case hex.
     pub address: String,
@@ -198,9 +198,9 @@ pub struct Leader {
 /// The latest state of a node's application.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppState {
-    /// The last height that it executed, or 0 before the first block.
+    /// The last height that the application executed, or 0 before the first block.
     pub height: u64,
-    /// The application hash after that height, in upper-case hex.
+    /// The application hash after the block at `height`, in upper-case hex.
     pub app_hash: String,
 }
 
@@ -211,7 +211,7 @@ pub struct Committed {
     pub height: u64,
     /// The application's result code; 0 is success.
     pub code: u64,
-    /// The number of blocks on top of that block, on chains where finality depends on depth. Otherwise 0.
+    /// The number of blocks after the transaction's block, on chains where finality depends on depth. Otherwise 0.
     pub confirmations: u64,
 }
 
@@ -228,7 +228,10 @@ impl RpcError {
     /// Returns the error for a request that the chain's RPC does not have.
     #[must_use]
     pub fn unsupported(request: &str) -> Self {
-        Self::refused(-32601, format!("this chain's RPC has no {request}"))
+        Self::refused(
+            -32601,
+            format!("this chain's RPC does not support the `{request}` request"),
+        )
     }
 
     fn failed(cause: RpcFailure, detail: impl fmt::Display) -> Self {
@@ -251,7 +254,7 @@ impl RpcError {
     }
 
     fn no_block(height: u64) -> Self {
-        Self::refused(0, format!("it has no block {height}"))
+        Self::refused(0, format!("the node has no block {height}"))
     }
 }
 

@@ -56,7 +56,7 @@ impl Transactions for Kvstore {
     }
 }
 
-/// The maximum number of a load's transactions in flight. Each sender slot always uses the same node.
+/// The number of concurrent senders of a `load` step. Each has one transaction in flight and always uses the same node.
 pub const SENDERS: u64 = 64;
 
 /// Returns the name of the account that sends the `n`th transaction of a load.

@@ -29,8 +29,8 @@ pub(crate) enum TxError {
     /// The transaction has neither of the two formats.
     #[error("expected key=value or val=ed25519!BASE64KEY!POWER")]
     Malformed,
-    /// Longer than [`MAX_TX`].
-    #[error("longer than {MAX_TX} bytes")]
+    /// The transaction is longer than [`MAX_TX`] bytes.
+    #[error("the transaction is longer than {MAX_TX} bytes")]
     TooLong,
     /// A malformed validator change.
     #[error("validator change: {0}")]
@@ -134,7 +134,7 @@ impl App {
     }
 }
 
-/// A validator change.
+/// A transaction's request to set the voting power of the validator with this key.
 struct Change {
     key: PublicKey,
     power: u64,

@@ -20,7 +20,7 @@ pub(crate) enum Message {
     Tip(Height),
     /// Requests the consensus messages that the receiver has from this height on.
     WantRecent(Height),
-    /// One recent consensus message.
+    /// A consensus message of an uncommitted height, sent to a peer that may have missed it.
     Recent(Gossip),
     /// Requests the blocks in this inclusive range of heights.
     WantBlocks(Height, Height),
@@ -37,7 +37,7 @@ pub(crate) enum Message {
 pub(crate) enum Flood {
     /// A consensus message. Each rebroadcast has a new number, so that nodes forward it again.
     Consensus(u32, Gossip),
-    /// A transaction.
+    /// A pending transaction for the receivers' mempools.
     Tx(Tx),
 }
 
@@ -185,7 +185,7 @@ pub(crate) struct WalRecord {
 
 #[derive(Serialize, Deserialize)]
 enum WalEntry {
-    /// A message from this node or another.
+    /// A consensus message that this node sent or received.
     Message(Gossip),
     Timeout(Timeout),
     /// A block that was validated or built.
@@ -227,7 +227,7 @@ impl WalRecord {
         Some(Self { height, entry })
     }
 
-    /// Returns the input to replay.
+    /// Converts the record back to the consensus input that is replayed after a restart.
     pub(crate) fn into_input(self) -> Input<Ctx> {
         match self.entry {
             WalEntry::Message(gossip) => gossip.into_input(),

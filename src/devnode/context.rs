@@ -144,7 +144,7 @@ impl core::ProposalPart<Ctx> for NoPart {
     }
 }
 
-/// Ties the types together for the consensus core.
+/// Tells the Malachite consensus library which types the devnode uses for blocks, votes and validators.
 #[derive(Clone, Debug)]
 pub(crate) struct Ctx;
 

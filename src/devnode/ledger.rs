@@ -195,14 +195,14 @@ fn open_append(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).read(true).append(true).open(path)
 }
 
-/// The size above which the log is truncated at the next height.
+/// The size in bytes above which the write-ahead log is emptied when a height is committed.
 const MAX_WAL_BYTES: u64 = 1024 * 1024;
 
 /// The write-ahead log.
 pub(crate) struct Wal {
     file: File,
     size: u64,
-    /// The lines that are being replayed, which must not be written again.
+    /// The log lines that are being replayed after a restart, and must not be appended again.
     replaying: HashSet<Vec<u8>>,
 }
 
@@ -254,7 +254,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Marks the replay as complete.
+    /// Ends the replay of the log after a restart, so that [`Self::append`] stops skipping the replayed lines.
     pub(crate) fn finish_replay(&mut self) {
         self.replaying = HashSet::new();
     }

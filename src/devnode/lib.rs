@@ -61,7 +61,7 @@ pub struct DevnodeArgs {
     pub misbehave: Vec<Spec>,
 }
 
-/// `config.json`.
+/// A devnode's settings, as stored in `config.json` in its home directory.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
@@ -87,7 +87,7 @@ pub struct Config {
     /// 200 ms.
     #[serde(default, with = "humantime_serde")]
     pub timeout_prevote: Option<Duration>,
-    /// Like `timeout_prevote`, for precommits.
+    /// How long to wait for more precommits once two thirds have arrived but disagree. Same default as for prevotes.
     #[serde(default, with = "humantime_serde")]
     pub timeout_precommit: Option<Duration>,
     /// The version that the node reports.
@@ -96,7 +96,7 @@ pub struct Config {
     /// The misbehaviors to enable at startup.
     #[serde(default)]
     pub misbehave: Vec<Spec>,
-    /// How long the node idles after starting.
+    /// How long the process waits after starting before it opens its data directory and its ports.
     #[serde(default, with = "humantime_serde")]
     pub start_delay: Duration,
     /// The height at which the node stops participating in consensus. It briefly serves blocks to its peers and then
@@ -163,7 +163,7 @@ impl KeyFile {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Genesis {
-    /// The chain's id.
+    /// The chain ID, which must match the one in each node's `config.json`.
     pub chain_id: String,
     /// The chain's start time in RFC 3339. No block has an earlier time.
     #[serde(with = "humantime_serde")]
@@ -178,7 +178,7 @@ pub struct Genesis {
 pub struct GenesisValidator {
     /// The validator's name.
     pub name: String,
-    /// The key that verifies its votes.
+    /// The public key that verifies the validator's votes.
     pub public_key: PublicKeyText,
     /// The voting power, from 1 to 2^40.
     pub power: u64,
@@ -214,12 +214,12 @@ pub enum Error {
     /// A file is not valid JSON of the expected shape.
     #[error("{path}: {source}")]
     Json {
-        /// The file.
+        /// The path of the invalid file.
         path: PathBuf,
         /// The parse error and its position.
         source: serde_json::Error,
     },
-    /// An invalid value.
+    /// `config.json` or `genesis.json` has an invalid value, as the message describes.
     #[error("{0}")]
     Invalid(String),
     /// Another node did not release the data directory in time.
@@ -231,11 +231,11 @@ pub enum Error {
     /// A port cannot be opened.
     #[error("cannot listen on {address} ({what}): {source}")]
     Listen {
-        /// The name of the port.
+        /// The name of the port: `p2p` or `rpc`.
         what: &'static str,
         /// The listen address.
         address: String,
-        /// The cause.
+        /// The error from binding the port.
         source: io::Error,
     },
     /// Consensus cannot continue.
@@ -243,7 +243,7 @@ pub enum Error {
     Consensus {
         /// The height that was being decided.
         height: u64,
-        /// The cause.
+        /// Why consensus cannot continue.
         problem: String,
     },
     /// A misbehavior made the node crash.

@@ -10,7 +10,7 @@ use crate::types::{Hash, digest};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Misbehaviours {
     specs: Vec<Spec>,
-    /// The node's committed height, which activates the specs that have a start height.
+    /// The node's committed height. A misbehavior with a start height is active once this reaches it.
     pub(crate) committed: u64,
 }
 
@@ -34,18 +34,18 @@ impl Misbehaviours {
         &self.specs
     }
 
-    /// Returns the spec of this kind if it is active.
+    /// Returns the misbehavior of this kind if it is enabled and has reached its start height.
     pub(crate) fn active(&self, kind: Misbehaviour) -> Option<&Spec> {
         let begun = |spec: &&Spec| spec.kind == kind && spec.at.is_none_or(|at| at <= self.committed);
         self.specs.iter().find(begun)
     }
 
-    /// Returns whether this kind is active.
+    /// Returns whether a misbehavior of this kind is enabled and has reached its start height.
     pub(crate) fn is_active(&self, kind: Misbehaviour) -> bool {
         self.active(kind).is_some()
     }
 
-    /// Returns the count parameter of this kind if it is active.
+    /// Returns the number that the active misbehavior of this kind was given, if any.
     pub(crate) fn count(&self, kind: Misbehaviour) -> Option<u64> {
         match self.active(kind)?.value {
             Value::Count(count) => Some(count),
@@ -53,7 +53,7 @@ impl Misbehaviours {
         }
     }
 
-    /// Returns the duration parameter of this kind if it is active.
+    /// Returns the duration that the active misbehavior of this kind was given, if any.
     pub(crate) fn time(&self, kind: Misbehaviour) -> Option<Duration> {
         match self.active(kind)?.value {
             Value::Time(time) => Some(time),
@@ -61,7 +61,7 @@ impl Misbehaviours {
         }
     }
 
-    /// Returns the text parameter of this kind if it is active.
+    /// Returns the text that the active misbehavior of this kind was given, if any.
     pub(crate) fn text(&self, kind: Misbehaviour) -> Option<&str> {
         match &self.active(kind)?.value {
             Value::Token(word) => Some(word),
@@ -82,13 +82,13 @@ impl Misbehaviours {
             .any(|s| s.kind == Misbehaviour::AppHash && has_begun(s))
     }
 
-    /// Returns the height to report instead of the real one.
+    /// Returns the height that the RPC reports: the committed height, lowered by the `height-regression` misbehavior.
     pub(crate) fn reported_height(&self) -> u64 {
         let blocks = self.count(Misbehaviour::HeightRegression);
         self.committed.saturating_sub(blocks.unwrap_or(0))
     }
 
-    /// Returns the two validators whose crashes within a second deadlock this node.
+    /// For the `deadlock` misbehavior: the genesis indices of the two validators whose joint loss deadlocks this node.
     pub(crate) fn deadlock_pair(&self) -> Option<(usize, usize)> {
         match self.active(Misbehaviour::Deadlock)?.value {
             Value::Pair(one, other) => Some((one, other)),

@@ -135,7 +135,7 @@ async fn read_frame(reader: &mut (impl AsyncRead + Unpin), max: usize) -> io::Re
     read_full(reader, &mut length).await?;
     let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
     if length > max {
-        let error = format!("a frame of {length} bytes; at most {max} are allowed");
+        let error = format!("the peer sent a frame of {length} bytes; at most {max} are allowed");
         return Err(io::Error::new(io::ErrorKind::InvalidData, error));
     }
     let mut payload = vec![0; length];
@@ -219,7 +219,7 @@ async fn handshake(
 #[derive(Debug)]
 pub(crate) struct Connected {
     pub(crate) peer: PeerInfo,
-    /// Whether this side dialed.
+    /// Whether this node opened the connection, as opposed to accepting it.
     pub(crate) dialed: bool,
     pub(crate) stream: TcpStream,
     /// Held while the link is in use. The dialer waits for it to be dropped.
@@ -261,7 +261,7 @@ pub(crate) async fn keep_dialing(
             Err(error) => {
                 let problem = error.to_string();
                 if problem != last_problem {
-                    tracing::debug!(peer = %peer.name, address = %peer.address, %problem, "no link");
+                    tracing::debug!(peer = %peer.name, address = %peer.address, %problem, "cannot dial the peer");
                     last_problem = problem;
                 }
             }
@@ -294,7 +294,7 @@ pub(crate) async fn keep_listening(identity: Arc<Identity>, listener: TcpListene
             Ok(accepted) => accepted,
             Err(error) => {
                 // Most likely out of file descriptors, so wait for other connections to close.
-                tracing::warn!(%error, "cannot accept");
+                tracing::warn!(%error, "cannot accept a peer connection");
                 tokio::time::sleep(REDIAL_BACKOFF.1).await;
                 continue;
             }
@@ -317,7 +317,7 @@ pub(crate) async fn keep_listening(identity: Arc<Identity>, listener: TcpListene
                 Err(error @ (LinkError::Chain(_) | LinkError::Genesis(_))) => {
                     tracing::warn!(%caller, %error, "rejected an inbound connection");
                 }
-                Err(error) => tracing::debug!(%caller, %error, "no link"),
+                Err(error) => tracing::debug!(%caller, %error, "an inbound handshake failed"),
             }
         });
     }
@@ -327,7 +327,7 @@ pub(crate) async fn keep_listening(identity: Arc<Identity>, listener: TcpListene
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) peer: PeerInfo,
-    /// Whether this side dialed.
+    /// Whether this node opened the connection, as opposed to accepting it.
     pub(crate) dialed: bool,
     /// Distinguishes this link from earlier links to the same peer.
     pub(crate) number: u64,
@@ -340,7 +340,7 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Starts the reader and the writer.
+    /// Creates a link from a connection, and spawns the tasks that read and write its frames.
     pub(crate) fn start(connected: Connected, number: u64, events: &mpsc::Sender<Event>) -> Self {
         let (read_half, write_half) = connected.stream.into_split();
         let (queue, frames) = mpsc::channel(QUEUE_LIMITS.0);

@@ -50,7 +50,7 @@ const BEACON_INTERVAL: Duration = Duration::from_secs(1);
 const RECENT_LIMITS: (u64, usize) = (8, 1_024);
 /// How long a node keeps serving its peers after reaching its halt height.
 const LINGER: Duration = Duration::from_secs(1);
-/// How long the first height waits for links to two thirds of the peers.
+/// How long a starting node waits for links to two thirds of its peers before it begins consensus anyway.
 const PEER_WAIT: Duration = Duration::from_millis(500);
 
 /// An event that the node handles.
@@ -144,13 +144,13 @@ async fn listen(what: &'static str, address: &str) -> Result<TcpListener, Error>
     Ok(listener)
 }
 
-/// A node.
+/// A running devnode: the state of the Malachite consensus core, and everything that surrounds it.
 pub(crate) struct Node {
     core: State<Ctx>,
     host: Host,
 }
 
-/// All node state except the consensus core. Handles the core's effects.
+/// All node state except the consensus core. Performs the actions that the core requests, such as signing and sending.
 pub(crate) struct Host {
     config: Config,
     identity: Arc<Identity>,
@@ -173,11 +173,11 @@ pub(crate) struct Host {
     timers: Vec<(Instant, Height, Timeout)>,
     /// The height and round for which the core is waiting for a block to propose.
     wants_block: Option<(Height, Round)>,
-    /// Whether the core has finished the height.
+    /// Whether the consensus core has finished the current height, so that the next one can begin.
     finished: bool,
-    /// The candidate blocks of the height.
+    /// The blocks proposed or synced for the current height, by hash.
     blocks: HashMap<Hash, Block>,
-    /// The block whose certificate the core is checking.
+    /// The block, fetched from a peer, whose commit certificate the consensus core is checking.
     syncing: Option<Block>,
     verifier: Verifier,
 
@@ -193,7 +193,7 @@ pub(crate) struct Host {
     recent: BTreeMap<Height, Vec<Gossip>>,
     /// Messages of uncommitted heights that were sent to this node only.
     private_messages: BTreeMap<Height, Vec<Gossip>>,
-    /// The number of the last rebroadcast.
+    /// A counter that numbers rebroadcasts, so that peers do not drop them as duplicates.
     repeats: u32,
     next_beacon: Instant,
     /// The time at which consensus starts even with few peers. `None` once it has started.
@@ -424,7 +424,7 @@ impl Node {
         }
     }
 
-    /// Passes queued inputs to the core until none are left.
+    /// Passes queued inputs to the consensus core until none are left.
     fn drive(&mut self) -> Result<(), Error> {
         loop {
             if let Some(error) = self.host.fatal.take() {

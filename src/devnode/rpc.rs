@@ -35,7 +35,7 @@ pub(crate) struct Request {
     pub(crate) reply: oneshot::Sender<Reply>,
 }
 
-/// The node's response.
+/// The node task's answer to an RPC request.
 #[derive(Debug)]
 pub(crate) enum Reply {
     Result(Result<Value, RpcError>),
@@ -218,7 +218,7 @@ fn corrupted_response(misbehaviour: Misbehaviour, response: &Value) -> Response 
     }
 }
 
-/// Returns the same keys with values of other types.
+/// Returns a copy of a JSON value in which every field has a wrong type, for the `wrong-types` misbehavior.
 fn with_wrong_types(value: &Value) -> Value {
     match value {
         Value::Object(members) => {

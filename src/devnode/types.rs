@@ -34,7 +34,7 @@ pub(crate) type Hash = Hex<32>;
 /// The address of a node or validator.
 pub(crate) type Address = Hex<20>;
 
-/// A transaction.
+/// The raw bytes of a transaction, written as base64 in JSON.
 pub(crate) type Tx = Base64<Vec<u8>>;
 
 /// Returns the SHA-256 of the JSON of `value`. Different domains give different hashes.
@@ -54,16 +54,16 @@ pub(crate) fn address_of(key: &PublicKey) -> Address {
     Hex(address)
 }
 
-/// One validator.
+/// A member of the validator set, with its key and voting power.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Validator {
     /// The name in the genesis, or the address if the validator joined by a transaction.
     pub(crate) name: String,
-    /// Derived from the key.
+    /// The validator's address: the first 20 bytes of the SHA-256 of `key`.
     pub(crate) address: Address,
-    /// The key that verifies its votes.
+    /// The public key that verifies the validator's votes.
     pub(crate) key: PublicKey,
-    /// Its voting power, at least 1 and at most [`MAX_POWER`].
+    /// The validator's voting power, from 1 to [`MAX_POWER`].
     pub(crate) power: u64,
 }
 
@@ -204,7 +204,7 @@ pub(crate) struct Block {
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct BlockContents {
-    /// This field comes first, so that the ledger recognizes empty blocks without parsing.
+    /// The block's transactions. They come first, so that the ledger recognizes empty blocks without parsing.
     txs: Vec<Tx>,
     header: Header,
 }
@@ -262,7 +262,7 @@ pub(crate) struct Vote {
     pub(crate) kind: VoteType,
     pub(crate) height: Height,
     pub(crate) round: Round,
-    /// The block hash, or nil.
+    /// The hash of the block that the vote is for, or nil for a vote for no block.
     pub(crate) value: NilOrVal<Hash>,
     pub(crate) voter: Address,
 }

@@ -46,7 +46,7 @@ impl NodeSet {
 pub(crate) struct Group {
     pub(crate) hash: Box<str>,
     pub(crate) members: NodeSet,
-    /// The node that reported it first.
+    /// The index of the node that reported this hash first.
     pub(crate) first: usize,
     /// The header with this hash, if any node reported it.
     pub(crate) header: Option<Box<Header>>,
@@ -76,7 +76,7 @@ impl Group {
 pub(crate) struct Conflict {
     pub(crate) since: Ms,
     pub(crate) faults: Vec<String>,
-    /// The groups, in order of first observation.
+    /// The nodes grouped by the hash that they reported, in order of first observation.
     pub(crate) groups: Vec<Group>,
     last: BTreeMap<usize, usize>,
 }
@@ -99,13 +99,13 @@ pub(crate) enum HashMatch {
 #[derive(Clone, Debug)]
 pub(crate) struct AgreementTable {
     nodes: usize,
-    /// The first hash of each height. Its members include the nodes that are in a conflict at that height.
+    /// The first hash reported for each height. Its `members` also include the nodes that reported a different one.
     rows: BTreeMap<u64, Group>,
     /// Heights with more than one hash.
     pub(crate) conflicts: BTreeMap<u64, Conflict>,
     /// The number of conflicting reports dropped because of `KEEP_CONFLICTS`.
     pub(crate) overflow: u64,
-    /// The lowest required height that fewer than two nodes have reported.
+    /// The lowest height that must be compared but that fewer than two nodes have reported.
     first_uncompared: u64,
 }
 
@@ -120,7 +120,7 @@ impl AgreementTable {
         }
     }
 
-    /// Exempts heights below `first` from coverage. They are still compared if nodes report them.
+    /// Stops requiring two nodes' hashes for heights below `first`. They are still compared if nodes report them.
     pub(crate) fn require_from(&mut self, first: u64) {
         self.first_uncompared = self.first_uncompared.max(first);
         self.advance_compared(self.first_uncompared);
@@ -183,7 +183,7 @@ impl AgreementTable {
         self.advance_compared(height);
     }
 
-    /// Advances past all compared heights if `height` was the first uncompared one.
+    /// If `height` is `first_uncompared`, advances that field past all heights that two nodes have reported.
     fn advance_compared(&mut self, height: u64) {
         if height == self.first_uncompared {
             while self.first_uncompared < u64::MAX && self.reporter_count(self.first_uncompared) >= 2 {
@@ -217,7 +217,7 @@ impl AgreementTable {
         rows.filter(|(_, row)| row.members.len() >= 2).count() as u64
     }
 
-    /// Returns the number of required heights up to `to` that fewer than two nodes reported, and the first of them.
+    /// Returns how many heights up to `to` still need hashes from two nodes, and the first of them; `None` if none do.
     pub(crate) fn uncompared(&self, to: u64) -> Option<(u64, u64)> {
         if self.first_uncompared > to {
             // Even if no height is required, agreement needs evidence.

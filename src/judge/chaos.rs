@@ -11,9 +11,9 @@ use crate::faults::FaultTrack;
 use crate::findings::DraftFinding;
 
 impl Judge {
-    /// Returns why a chaos fault has to wait, or `None` if it may be injected now. A target counts against the budget
-    /// until it has caught up or its recovery timeout expires, so a schedule that runs slower than generated never
-    /// exceeds the budget.
+    /// Returns why injecting this chaos fault now would overlap another on a node, exceed `max_targets` or risk a halt;
+    /// `None` if it may be injected. A target counts as affected until it has caught up or its recovery timeout
+    /// expires.
     #[must_use]
     pub fn budget_conflict(&self, id: &str) -> Option<String> {
         let (chaos, tracked) = (self.plan.chaos.as_ref()?, &self.faults[self.fault_index(id)?]);
@@ -53,7 +53,7 @@ impl Judge {
         Some(format!("the chain could halt: {reason}"))
     }
 
-    /// Returns the nodes that a fault has taken out, as far as they are known.
+    /// Returns the nodes that a fault affects, except those that a `start` step restarted and that have caught up.
     fn affected_by(&self, tracked: &FaultTrack) -> BTreeSet<usize> {
         let mut affected = match &tracked.fault.targets {
             Targets::Nodes(_) => self.plan.affected_nodes(&tracked.fault),

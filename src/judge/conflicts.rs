@@ -37,7 +37,7 @@ pub(crate) struct Agreement {
     pub(crate) blocks: AgreementTable,
     pub(crate) states: AgreementTable,
     mismatches: Vec<ParentMismatch>,
-    /// Whether there is new evidence since conflicts were last announced.
+    /// Whether a conflicting hash was reported since [`Judge::feed`] last returned findings about conflicts.
     changed: bool,
     /// The code and node of each finding that [`Judge::feed`] has already returned.
     announced: BTreeSet<(String, Option<usize>)>,
@@ -56,7 +56,7 @@ impl Agreement {
 }
 
 impl Judge {
-    /// Compares the block hash that a node reported for a height.
+    /// Compares the block hash that node `i` reported for a height with other nodes' hashes and its own earlier ones.
     pub(crate) fn compare_hash(&mut self, i: usize, height: u64, hash: &str, header: Option<&Header>) {
         let result = self.compare(|agreement| &mut agreement.blocks, (i, height), hash, header);
         if let HashMatch::Changed { previous } = result
@@ -87,12 +87,12 @@ impl Judge {
         }
     }
 
-    /// Compares the application state that a node reported after a height.
+    /// Compares the application hash that node `i` reported after a height with those of the other nodes.
     pub(crate) fn compare_state(&mut self, i: usize, height: u64, hash: &str) {
         self.compare(|agreement| &mut agreement.states, (i, height), hash, None);
     }
 
-    /// Adds a node's hash for a height to one of the tables. A new conflict is tagged with the active faults.
+    /// Adds a node's hash to the table of blocks or of application states. A new conflict records the active faults.
     fn compare(
         &mut self,
         table: fn(&mut Agreement) -> &mut AgreementTable,
@@ -138,7 +138,8 @@ impl Judge {
         self.conflicts().any(is_due) || self.parent_mismatches().any(is_decided)
     }
 
-    /// Returns the next time at which the wait for a conflict expires.
+    /// Returns when the judge next stops waiting for more nodes' hashes and reports a conflict; `None` if none is
+    /// pending.
     pub(crate) fn conflict_due(&self) -> Option<Ms> {
         let conflicts = self.conflicts().map(conflict_deadline);
         let links = self.parent_mismatches().map(|link| link.since + CONFLICT_WAIT);

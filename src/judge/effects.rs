@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel};
 use trialnet_model::{Fault, Plan, Targets, effects, quorum};
 
-/// Returns the number of in-flight blocks that may still be committed after a cut.
+/// Returns how many blocks already in progress may still be committed after nodes lose their quorum.
 pub(crate) fn in_flight_blocks(net: &NetworkModel) -> u64 {
     net.consensus
         .max_trailing_blocks(net.powers.iter().filter(|power| **power > 0).count())
@@ -47,11 +47,11 @@ pub(crate) fn required_behavior(net: &NetworkModel, effects: &[Effect]) -> Expec
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Side {
     pub(crate) nodes: Vec<usize>,
-    /// Whether the side holds a quorum. Byzantine power counts toward it.
+    /// Whether these nodes together hold a quorum. The power of Byzantine nodes counts toward it.
     pub(crate) has_quorum: bool,
 }
 
-/// Returns the sides into which these effects divide the network. Nodes that are certainly down belong to no side.
+/// Returns the groups of nodes that can still reach each other under these fault effects, omitting nodes that are down.
 pub(crate) fn sides(net: &NetworkModel, effects: &[Effect]) -> Vec<Side> {
     let mut down = BTreeSet::new();
     let mut cut = BTreeSet::new();

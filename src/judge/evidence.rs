@@ -15,8 +15,8 @@ const NEVER_STARTED: &str = "it never started";
 const UNCONFIRMED: &str = "no confirmation was recorded";
 
 impl Judge {
-    /// Returns the number of required heights that were not compared, and the first of them. A height is required only
-    /// if at least two nodes that no declared fault has taken out have reached it.
+    /// Returns how many heights still need block hashes from two nodes, and the first of them; `None` if none do. Only
+    /// heights count that at least two nodes without a disabling fault have reached.
     pub(crate) fn uncompared_heights(&self) -> Option<(u64, u64)> {
         let free = |(i, node): (usize, &NodeTrack)| {
             (node.started && !node.has_infra_error && !self.is_taken_out(i)).then_some(node.max_height)
@@ -52,7 +52,7 @@ impl Judge {
         }
     }
 
-    /// Returns the most severe class so far.
+    /// Returns the most severe class among the findings so far, or `Passed` if there are none.
     fn worst_class(&self) -> Class {
         let entries = self.findings.entries.iter().map(|entry| self.to_finding(entry).class);
         let conflicts = self.conflict_findings().into_iter().map(|entry| entry.draft.class);
@@ -104,7 +104,7 @@ impl Judge {
         self.check_app_state_evidence(ready);
         if let Some((count, first)) = self.uncompared_heights() {
             let expected = "the hash of every height from at least two nodes";
-            let observed = format!("{count} heights from fewer than two nodes, starting at {first}");
+            let observed = format!("{count} heights were reported by fewer than two nodes, starting at {first}");
             let draft = DraftFinding::new("evidence/coverage", ready, expected, observed);
             self.add_finding(draft.at_height(first));
         }
@@ -177,7 +177,10 @@ impl Judge {
         }
         missing.extend(self.missing_chaos_evidence());
         if missing.is_empty() && worst == Class::Passed && self.run.running.is_some() && self.settle.mark.is_none() {
-            let (expected, observed) = ("recovery after the last step", "the run ended before it was judged");
+            let (expected, observed) = (
+                "recovery after the last step",
+                "the run ended before the recovery was checked",
+            );
             missing.push(DraftFinding::new("evidence/not-evaluated", now, expected, observed));
         }
         missing

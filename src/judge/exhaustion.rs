@@ -20,14 +20,14 @@ const DETECTION_DELAY: Ms = Ms::secs(5);
 /// The evidence of exhausted resources so far.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Exhaustion {
-    /// When the first resource that no step injected was exhausted, and the cause.
+    /// When a resource first ran out without a fault consuming it, and the message that showed this.
     first: Option<(Ms, String)>,
     /// The latest error message of each node and resource, until a failure makes it a finding or the node recovers.
     reported: Vec<DraftFinding>,
 }
 
 impl Judge {
-    /// Collects the evidence of exhaustion in an infrastructure error.
+    /// Checks an infrastructure error for signs that a resource, such as memory or disk space, ran out.
     pub(crate) fn track_infra_exhaustion(&mut self, error: &InfraError) {
         let (code, node, message) = (error.code(), error.node(), error.message());
         let index = node.and_then(|node| self.node_index(node));
@@ -38,7 +38,7 @@ impl Judge {
         }
     }
 
-    /// Collects the evidence of exhaustion in an observation.
+    /// Checks an RPC failure, a log line or a process exit for signs that a resource ran out.
     pub(crate) fn track_exhaustion(&mut self, record: &Record) {
         let now = self.now;
         match record {
@@ -89,7 +89,7 @@ impl Judge {
         }
     }
 
-    /// Turns the error messages that a failure has followed into findings.
+    /// Reports each stored out-of-resource error message as a finding once a failure of the run has followed it.
     pub(crate) fn confirm_exhaustion(&mut self) {
         for draft in std::mem::take(&mut self.exhaustion.reported) {
             let follows = |other: &DraftFinding| {
@@ -112,7 +112,7 @@ impl Judge {
         last.is_some_and(|sample| sample.height > self.heights.quorum_at(later))
     }
 
-    /// Returns the exhaustion that a liveness or expectation failure is attributed to, if any.
+    /// Returns the message of the resource exhaustion that probably caused a liveness or expectation failure, if any.
     pub(crate) fn exhaustion_behind(&self, draft: &DraftFinding) -> Option<&str> {
         let (at, cause) = self.exhaustion.first.as_ref()?;
         let of_chain = matches!(draft.class, Class::LivenessFailed | Class::ExpectationFailed);

@@ -25,7 +25,7 @@ const NOW_TIMEOUT: Ms = Ms(5000);
 const POLL_TOLERANCE: Ms = Ms(600);
 
 impl Judge {
-    /// Evaluates every open expectation. `moment` is when the request behind the latest record was sent.
+    /// Evaluates every started, undecided expectation. `moment` is when the request behind the latest record was sent.
     pub(crate) fn evaluate_expectations(&mut self, moment: Ms) {
         if self.run.infra_lost {
             return;
@@ -105,7 +105,7 @@ impl Judge {
             nodes.iter().any(|i| self.nodes[*i].was_polled_since(began))
         };
         if check != Check::Impossible && !observed {
-            return self.mark_unobserved(step, expect, "no sample in that time");
+            return self.mark_unobserved(step, expect, "no status sample during the wait");
         }
         if matches!(expect.condition, Condition::Progress { .. })
             && let Some(late) = self.starvation_delay(began, within)
@@ -235,7 +235,7 @@ impl Judge {
         self.steps[step].decided.get_or_insert((now, outcome));
     }
 
-    /// Decides the open `never` expectations at the start of the teardown.
+    /// Decides the pending expectations that a condition `never` occurs. Called at the start of the teardown.
     pub(crate) fn finish_expectations(&mut self) {
         for step in std::mem::take(&mut self.open) {
             let Some(expect) = self.expectation(step).cloned() else {
@@ -255,7 +255,7 @@ impl Judge {
         }
     }
 
-    /// Returns the deadlines at which open expectations can be decided without a new record.
+    /// Returns the deadlines at which pending expectations can be decided without a new record.
     pub(crate) fn expectations_due(&self) -> impl Iterator<Item = Ms> + '_ {
         let open = self
             .open

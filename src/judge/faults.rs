@@ -22,58 +22,58 @@ use crate::findings::DraftFinding;
 pub(crate) struct FaultTrack {
     pub(crate) fault: Fault,
     pub(crate) impact: Impact,
-    /// Whether Kubernetes restarts its targets automatically.
+    /// Whether Kubernetes restarts the fault's targets automatically.
     pub(crate) auto_restarts: bool,
-    /// The step that injects it; `None` for a chaos fault.
+    /// The index of the step that injects the fault; `None` for a chaos fault.
     pub(crate) step: Option<usize>,
     /// The ID of the fault that this one repeats.
     pub(crate) repeat_of: Option<String>,
-    /// The resolved target nodes.
+    /// The indices of the target nodes. Empty for a fault on the leader until the leader is known.
     pub(crate) targets: Vec<usize>,
     pub(crate) planned: Option<Ms>,
     pub(crate) injected: Option<Ms>,
     pub(crate) verified: Option<Ms>,
     pub(crate) reverted: Option<Ms>,
     pub(crate) revert_verified: Option<Ms>,
-    /// When its effect was found to be missing, to have vanished, or to exceed its scope.
+    /// When a probe found that the fault had no effect, had lost it, or affected more than it declares.
     pub(crate) no_effect: Option<Ms>,
-    /// Whether it affected more than it declares.
+    /// Whether the fault affected more than it declares, such as nodes that it does not target.
     pub(crate) exceeded_scope: bool,
-    /// When its revert failed.
+    /// When reverting the fault failed.
     pub(crate) revert_failed: Option<Ms>,
     /// Each target's height before the fault, if the fault may prevent later blocks from being persisted.
     pub(crate) persisted_heights: BTreeMap<usize, u64>,
-    /// When a target was first replaced, which ends the fault for that target.
+    /// When a target's pod or process was first replaced, which ends the fault for that target.
     pub(crate) dropped: Option<Ms>,
-    /// The replaced targets, and when each was replaced.
+    /// The targets whose pod or process was replaced during the fault, and when.
     pub(crate) dropped_targets: BTreeMap<usize, Ms>,
     /// Targets that a `start` step has restarted while the fault still holds others down.
     started: BTreeSet<usize>,
-    /// When its revert began.
+    /// When reverting the fault began.
     pub(crate) ending: Option<Ms>,
     /// For an upgrade batch: whether its nodes halted at the upgrade height before the step stopped them.
     pub(crate) halted_early: bool,
-    /// When it was healed manually, as opposed to by a step or by expiry.
+    /// When the fault was healed manually, as opposed to by a step or by expiry.
     pub(crate) manual_heal: Option<Ms>,
-    /// For an upgrade batch: when it passed its gate or was rolled back.
+    /// For an upgrade batch: when it passed the health check after its upgrade, or was rolled back.
     pub(crate) gated: Option<Ms>,
     /// For an upgrade batch: when it failed. The failure has its own finding.
     pub(crate) failed: Option<Ms>,
-    /// How long after the revert its targets are not judged: the timeout of its `expect.recovery`, or
-    /// `timeouts.settle`.
+    /// How long the targets may take to catch up after the revert: the `expect.recovery` timeout, or `timeouts.settle`.
     pub(crate) recovery_timeout: Ms,
-    /// The max height when the revert was verified, and each node's consecutive caught-up samples since.
+    /// The highest height on any node when the revert was verified, and each node's consecutive caught-up samples
+    /// since.
     pub(crate) recovery: Option<(u64, BTreeMap<usize, u32>)>,
     pub(crate) recovered: Option<Ms>,
-    /// Why the chaos run skipped it.
+    /// Why the fault was skipped instead of injected; `None` if it was not.
     pub(crate) skipped: Option<String>,
     /// For a chaos fault: whether its recovery deadline has been checked.
     pub(crate) recovery_judged: bool,
-    /// The max height when the fault was verified, and any growth beyond it.
+    /// The highest height on any node when the fault was verified, and any growth beyond it.
     pub(crate) cut: Option<CutBaseline>,
-    /// The blocks committed while it was active; `None` until it is verified.
+    /// The blocks committed while the fault was active; `None` until its effect is verified.
     pub(crate) commits: Option<Commits>,
-    /// When Kubernetes first restarted a target, for a fault that ends in this way.
+    /// When Kubernetes first restarted a target. Only set with `auto_restarts`, where a restart ends the fault.
     pub(crate) restarted: Option<Ms>,
 }
 
@@ -186,7 +186,7 @@ impl FaultTrack {
         targeted && left.is_none_or(|at| now <= *at + self.recovery_timeout)
     }
 
-    /// Whether the fault is between the start of its step and its verified revert.
+    /// Whether the fault is *declared*: its injection has begun and its revert is not verified yet.
     pub(crate) const fn is_declared(&self) -> bool {
         self.is_upgrading() || self.planned.is_some() && self.revert_verified.is_none() && self.skipped.is_none()
     }
@@ -202,7 +202,8 @@ impl FaultTrack {
         }
     }
 
-    /// Returns the time from which its effect is no longer certain.
+    /// Returns when the fault stops being certainly in effect, by its revert, expiry or failure; `None` if not known
+    /// yet.
     pub(crate) fn certain_until(&self) -> Option<Ms> {
         let timed = match (self.fault.duration, self.verified) {
             (FaultDuration::For(time), Some(verified)) => Some(verified + time),
@@ -272,7 +273,7 @@ impl FaultTrack {
         }
     }
 
-    /// Returns the time from which its targets can recover, as far as it is known.
+    /// Returns when the fault's revert was verified, or else when it was reverted; 0 if it has not been reverted.
     pub(crate) fn recovery_start(&self) -> Ms {
         self.revert_verified.or(self.reverted).unwrap_or_default()
     }
@@ -442,7 +443,7 @@ impl Judge {
         }
     }
 
-    /// Records that the revert of the matching faults has begun.
+    /// Records that the revert has begun for each active fault for which `selects` returns `true`.
     pub(crate) fn mark_ending(&mut self, selects: impl Fn(&FaultTrack) -> bool) {
         let now = self.now;
         for tracked in &mut self.faults {

@@ -34,7 +34,7 @@ impl PendingBlocks {
 }
 
 impl Judge {
-    /// Compares a reported header, or buffers it until it is final.
+    /// Compares a header from node `i` with the other nodes' headers, or buffers it until its block is final.
     pub(crate) fn on_header(&mut self, i: usize, header: &Header) {
         if self.is_final(i, header.height) {
             self.compare_hash(i, header.height, &header.hash, Some(header));
@@ -56,7 +56,7 @@ impl Judge {
         self.pending.depth == 0 || height <= self.pending.final_height(self.nodes[i].max_height)
     }
 
-    /// Compares the buffered entries that became final when the node's height grew.
+    /// Compares the buffered headers and application states of node `i` that became final when its height grew.
     pub(crate) fn flush_finalized(&mut self, i: usize) {
         let from = self.pending.final_height(self.nodes[i].max_height).saturating_add(1);
         let pending = self.pending.blocks[i].split_off(&from);

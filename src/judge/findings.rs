@@ -16,7 +16,7 @@ pub(crate) struct DraftFinding {
     pub(crate) expected: String,
     pub(crate) observed: String,
     pub(crate) since: Ms,
-    /// When the judge detected it.
+    /// When the judge detected the problem, which may be later than its start (`since`).
     pub(crate) detected: Ms,
     pub(crate) step: Option<usize>,
     /// The faults whose effect this finding assumes. If one of them turns out to be ineffective, the finding proves
@@ -55,7 +55,7 @@ impl DraftFinding {
         }
     }
 
-    /// Overrides the class, for a code that comes from a record.
+    /// Sets the finding's class explicitly instead of deriving it from the code.
     pub(crate) fn with_class(self, class: Class) -> Self {
         Self { class, ..self }
     }
@@ -80,15 +80,15 @@ impl DraftFinding {
 #[derive(Clone, Debug)]
 pub(crate) struct FindingEntry {
     pub(crate) draft: DraftFinding,
-    /// The faults that were active.
+    /// The IDs of the faults that were active when the finding was first recorded.
     pub(crate) faults: Vec<String>,
-    /// The number of repetitions.
+    /// How many more times the same problem occurred after the first.
     pub(crate) repeats: u64,
     /// The height of the last repetition.
     pub(crate) last_height: Option<u64>,
 }
 
-/// A code, a node and a step.
+/// The key that identifies repetitions of a finding: its code, node index and step index.
 type Cause = (Cow<'static, str>, Option<usize>, Option<usize>);
 
 /// All findings, in order of detection.

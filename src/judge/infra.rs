@@ -8,7 +8,7 @@ use trialnet_model::verdict::Class;
 use crate::Judge;
 use crate::findings::DraftFinding;
 
-/// Infrastructure findings that would name a wrong cause after a deletion.
+/// The codes of findings that are suppressed after an external deletion of a pod or the namespace, which causes them.
 const CONSEQUENCES: [&str; 4] = [
     "infra/fault-exceeded-scope",
     "infra/fault-no-effect",

@@ -62,11 +62,11 @@ use crate::txs::TxTrack;
 use crate::upgrade::Upgrades;
 pub use crate::upgrade::{GateStatus, HaltStatus};
 
-/// Three heartbeat intervals of one second. If a node is not observed for longer, that is an observation gap, not a
-/// stall.
+/// The longest time between two polls of a node that still counts as continuous observation: three heartbeats of one
+/// second. A longer time is an observation gap, not a stall.
 const MAX_GAP: Ms = Ms(3000);
 
-/// Folds records into findings.
+/// Processes a run's records in order, and derives the findings and the verdict from them.
 #[derive(Clone, Debug)]
 pub struct Judge {
     plan: Arc<Plan>,
@@ -84,7 +84,7 @@ pub struct Judge {
     logs: Logs,
     exhaustion: Exhaustion,
     txs: BTreeMap<String, TxTrack>,
-    /// Late polls, as (time, delay).
+    /// The recent times at which the observer polled later than scheduled, as (time, delay).
     poll_delays: VecDeque<(Ms, Ms)>,
     // Actions.
     faults: Vec<FaultTrack>,
@@ -92,7 +92,7 @@ pub struct Judge {
     safety_view: SafetyView,
     views_stale: bool,
     steps: Vec<StepTrack>,
-    /// Expectations that have started and are undecided.
+    /// The indices of the `expect` steps that have started and are undecided.
     open: Vec<usize>,
     /// Validator set changes, by step.
     memberships: BTreeMap<usize, MembershipTrack>,
@@ -121,7 +121,7 @@ struct RunTrack {
     infra_lost: bool,
     /// A pod or the namespace was deleted externally, which explains whatever happens to the nodes afterwards.
     deleted_externally: bool,
-    /// Whether the chain's voting powers were reported as differing from the scenario's.
+    /// Whether a finding already reports that the chain's voting powers differ from the scenario's.
     power_mismatch: bool,
 }
 

@@ -22,8 +22,8 @@ const FORWARD_LOST_TIMEOUT: Ms = Ms(15_000);
 /// How long a busy but responsive cluster may take to open a port-forward while trialnet retries.
 const FORWARD_OPEN_TIMEOUT: Ms = Ms(30_000);
 
-/// Each change of the faults resets the `max_stall` timer, but a stall during which progress is always required may
-/// last at most this multiple of it.
+/// The longest stall across several faults, as a multiple of `max_stall`. Injecting or reverting a fault resets the
+/// `max_stall` timer, but not this limit, as long as the chain must make progress throughout.
 const MAX_STALL_FACTOR: u64 = 3;
 
 impl Judge {
@@ -81,8 +81,8 @@ impl Judge {
         self.heights.stalled = self.report_unless_starved(draft.at_height(q), timeout);
     }
 
-    /// Returns the time until which the quorum height certainly did not grow: the latest time at which enough nodes to
-    /// block a quorum were observed at or below it. A dead process counts as observed now.
+    /// Returns the time until which the quorum height certainly did not grow: when enough nodes to block a quorum were
+    /// last seen at or below it. A dead process counts as seen now. `None` if too few nodes were seen.
     #[must_use]
     pub fn stall_confirmed_until(&self) -> Option<Ms> {
         let consensus = self.net.consensus;
@@ -225,7 +225,8 @@ impl Judge {
         self.add_finding(draft.on_node(i).at_height(height));
     }
 
-    /// Counts a sample toward the `max_lag` check.
+    /// Checks a status sample against `max_lag`, and reports node `i` after [`LAG_SAMPLES`] consecutive lagging
+    /// samples.
     pub(crate) fn check_lag(&mut self, i: usize, sample: &Sample) {
         let (height, sent, behind) = (sample.height, sample.sent, self.lag(sample));
         let max = self.plan.invariants.max_lag;
@@ -272,8 +273,8 @@ impl Judge {
         }
     }
 
-    /// Returns the poll delay if trialnet was so starved of CPU since `since` that this timeout proves nothing about
-    /// the chain.
+    /// Returns the longest poll delay since `since` if it exceeds a fifth of `timeout`. Trialnet was then too short of
+    /// CPU for an expired timeout to prove anything about the chain.
     pub(crate) fn starvation_delay(&self, since: Ms, timeout: Ms) -> Option<Ms> {
         let late = self.max_poll_delay(since);
         (late > tolerable_delay(timeout)).then_some(late)

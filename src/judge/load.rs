@@ -6,12 +6,12 @@ use trialnet_model::{Action, Load, Ms, Step};
 use crate::Judge;
 use crate::findings::DraftFinding;
 
-/// The transactions of a load so far.
+/// The transaction counts and commit latencies of a `load` step so far.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LoadTrack {
     /// The numbers of sent, accepted and rejected transactions.
     counts: Option<(u64, u64, u64)>,
-    /// The number of transactions that were tracked until commit.
+    /// The number of transactions whose commit trialnet watched for, whether or not they were committed.
     tracked: usize,
     /// The commit latencies of the tracked transactions.
     latencies: Vec<Ms>,
@@ -31,7 +31,11 @@ impl LoadTrack {
         }
         let mut times = self.latencies.clone();
         times.sort_unstable();
-        let text = format!("{counts}; {} of {} tracked were committed", times.len(), self.tracked);
+        let text = format!(
+            "{counts}; {} of {} tracked transactions were committed",
+            times.len(),
+            self.tracked
+        );
         if times.is_empty() {
             return text;
         }

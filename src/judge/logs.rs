@@ -19,8 +19,8 @@ pub(crate) struct Logs {
     matches: BTreeMap<(String, usize), (Ms, String)>,
     /// The lines that match a fatal pattern, as (time, node, line).
     fatal_lines: Vec<(Ms, usize, String)>,
-    /// The gaps of each completed read, by step, or by `None` for the whole run. `None` if the run does not record how
-    /// far its logs were read.
+    /// For each finished log search, the nodes whose logs were incomplete and why. The key is the step, or `None` for
+    /// the end of the run. The field is `None` if the run does not record how far its logs were read.
     pub(crate) reads: Option<BTreeMap<Option<usize>, BTreeMap<NodeName, String>>>,
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct Logs {
 pub(crate) enum LogStatus {
     /// The expectation is not about logs, or the run does not record how far they were read.
     Untracked,
-    /// Lines may still be found.
+    /// The logs have not been searched to their end yet, so a matching line may still be found.
     Pending,
     /// Every line has been searched.
     Complete,

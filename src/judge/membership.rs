@@ -16,7 +16,7 @@ use crate::{Judge, join_list};
 pub(crate) struct MembershipTrack {
     /// The applied changes, as (node, new power, height of the first validator set with that power).
     applied: Vec<(usize, u64, u64)>,
-    /// The max height when the last change took effect, and any growth beyond it.
+    /// The highest height on any node when the step's last change took effect, and any growth beyond it.
     pub(crate) cut: Option<CutBaseline>,
     /// When a later step began to change the validator set or the set of running nodes.
     pub(crate) until: Option<Ms>,
@@ -41,7 +41,7 @@ impl Judge {
         }
     }
 
-    /// Updates the voting powers from the effective validator set.
+    /// Updates the voting powers from the validator set that most nodes last reported.
     pub(crate) fn update_powers(&mut self) {
         let mut sets: Vec<(usize, u64, &BTreeMap<String, u64>)> = Vec::new();
         for (height, set) in self.nodes.iter().filter_map(|node| node.validators.as_ref()) {
@@ -142,7 +142,7 @@ impl Judge {
         self.plan.memberships().find(has_id).map(|(step, _)| step.index)
     }
 
-    /// Ends the halt window of earlier validator set changes if `action` may let the chain resume.
+    /// If `action` may let the chain resume, records that earlier validator set changes no longer certainly halt it.
     pub(crate) fn end_membership_halts(&mut self, action: &Action) {
         let changes = match action {
             Action::Start { .. } | Action::Heal { .. } | Action::Membership(_) => true,
@@ -156,8 +156,8 @@ impl Judge {
         }
     }
 
-    /// Returns the baseline of the fault or validator set change `id`, and the time until which it certainly halts the
-    /// chain. `None` if it is not verified yet.
+    /// Returns the chain's height when the fault or validator set change `id` took effect, and the time until which
+    /// `id` is certainly in effect. `None` if it has not taken effect yet.
     pub(crate) fn cut_of(&self, id: &str) -> Option<(&CutBaseline, Option<Ms>)> {
         if let Some(tracked) = self.faults.iter().find(|tracked| tracked.fault.id == id) {
             return Some((tracked.cut.as_ref()?, tracked.certain_until()));
@@ -202,8 +202,8 @@ impl Judge {
         Some((reported.0, &reported.1))
     }
 
-    /// Returns the greatest height at which a reported validator set gives the node this power, provided that the
-    /// effective set does too.
+    /// Returns the greatest height at which a reported validator set gives the node this power; `None` unless the set
+    /// that most nodes report does too.
     #[must_use]
     pub fn power_applied_at(&self, node: &str, power: u64) -> Option<u64> {
         let counts = self.net.powers.get(self.node_index(node)?) == Some(&power);
@@ -212,7 +212,7 @@ impl Judge {
         reported.map(|(height, _)| *height).max().filter(|_| counts)
     }
 
-    /// Describes the effective validator set.
+    /// Lists the current validators and their voting powers as `name=power`.
     #[must_use]
     pub fn describe_validators(&self) -> String {
         let powers = self.nodes.iter().zip(&self.net.powers);

@@ -13,57 +13,58 @@ use crate::{Judge, MAX_GAP, format_duration};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeTrack {
     pub(crate) name: String,
-    /// The version that it runs.
+    /// The name of the version that the node currently runs.
     pub(crate) version: String,
-    /// The node that now holds its original consensus key.
+    /// The index of the node that now holds this node's original consensus key.
     pub(crate) key_holder: usize,
     /// The last invalid response to each query, until a valid one follows.
     pub(crate) invalid_responses: BTreeMap<Query, String>,
-    /// Whether its process was ever started.
+    /// Whether the node's process was ever started.
     pub(crate) started: bool,
-    /// Whether its process is running; `None` until the backend reports it.
+    /// Whether the node's process is running; `None` until the backend reports it.
     pub(crate) alive: Option<bool>,
-    /// When its process last exited, if it had not responded for `MAX_GAP` by then. Its final height is unknown.
+    /// When the node's process last exited, if it had not responded for `MAX_GAP` by then, so its final height is
+    /// unknown.
     pub(crate) exited_unobserved: Option<Ms>,
-    /// Whether it exited unexpectedly. Its RPC failures are then not a separate finding.
+    /// Whether the node exited unexpectedly. Its RPC failures are then not a separate finding.
     pub(crate) crashed: bool,
-    /// A description of its last unrequested exit, including its last log lines.
+    /// A description of the node's last exit that trialnet did not request, including its last log lines.
     pub(crate) exit: Option<String>,
-    /// The exit code of that exit.
+    /// The code of the node's last exit that trialnet did not request; cleared when the node starts again.
     pub(crate) exit_code: Option<i32>,
-    /// The highest height that it ever reported.
+    /// The highest height that the node ever reported.
     pub(crate) max_height: u64,
-    /// Its latest sample, by send time.
+    /// The node's response to the most recently sent status poll that succeeded.
     pub(crate) last: Option<Sample>,
-    /// The highest height since its data was last removed.
+    /// The node's highest height since its data was last removed. A lower height is a regression.
     pub(crate) floor: u64,
-    /// When its data was last removed.
+    /// When the node's data was last removed or corrupted; 0 if never.
     pub(crate) wiped: Ms,
     pub(crate) corruption: Corruption,
-    /// Whether its process has restarted, and no termination was requested or planned since.
+    /// Whether the node's process has restarted, and no termination was requested or planned since.
     pub(crate) restarted: bool,
-    /// Its current streak of failed requests, if any.
+    /// The node's consecutive failed status requests; `None` if the last request succeeded.
     pub(crate) rpc_failure: Option<FailureStreak>,
-    /// When it was last polled, with any result.
+    /// When the node was last polled, whether or not it responded.
     pub(crate) last_polled: Option<Ms>,
-    /// The end of its last observation gap.
+    /// When polling of the node last resumed after a break of more than `MAX_GAP`.
     pub(crate) gap: Option<Ms>,
     /// The last interval longer than `MAX_GAP` without a response, and the last such interval that no fault explains.
     outage: Option<(Ms, Ms)>,
     unexplained_outage: Option<(Ms, Ms)>,
     /// The number of consecutive lagging samples, and the time of the first.
     pub(crate) behind: (u32, Ms),
-    /// The number of consecutive caught-up samples during the final recovery.
+    /// The number of consecutive samples after the last step in which the node was caught up with the quorum.
     pub(crate) settled: u32,
     pub(crate) peers: Option<u64>,
     /// The highest peer count so far.
     pub(crate) max_peers: Option<u64>,
     pub(crate) validators: Option<(u64, BTreeMap<String, u64>)>,
-    /// Since when it has reported a validator set without voting power, and whether that has a finding.
+    /// Since when the node has reported a validator set without voting power, and whether a finding reports this.
     pub(crate) zero_power: Option<(Ms, bool)>,
-    /// Exits and restarts that no step caused.
+    /// The number of the node's exits and restarts that no step or fault caused.
     pub(crate) restarts: u64,
-    /// For a node that started late: it is not judged until it catches up or this deadline passes.
+    /// The deadline by which a node that started late must catch up. Its lag and RPC failures are ignored until then.
     pub(crate) join_by: Option<Ms>,
     /// Whether an infrastructure error occurred on this node.
     pub(crate) has_infra_error: bool,
@@ -74,7 +75,7 @@ pub(crate) struct NodeTrack {
 pub(crate) enum Corruption {
     #[default]
     No,
-    /// The node has not been started since.
+    /// The node has not been started since its files were corrupted.
     Down,
     /// The node has been started but has not reported a block.
     Started,
@@ -83,7 +84,7 @@ pub(crate) enum Corruption {
 /// A streak of failed requests.
 #[derive(Clone, Debug)]
 pub(crate) struct FailureStreak {
-    /// When the first failed request that is not excused was sent.
+    /// When the first failed request that no fault explains was sent.
     pub(crate) since: Ms,
     /// When the last failed request was sent.
     pub(crate) last: Ms,
@@ -114,7 +115,7 @@ impl NodeTrack {
         }
     }
 
-    /// Returns the last height that it reported.
+    /// Returns the last height that the node reported; `None` if it has never responded.
     pub(crate) fn height(&self) -> Option<u64> {
         self.last.as_ref().map(|sample| sample.height)
     }
@@ -176,7 +177,7 @@ pub(crate) const fn describe_cause(cause: RpcFailure) -> &'static str {
     }
 }
 
-/// The quorum height and the max height.
+/// The network's progress: the height that a quorum of nodes has reached, and the highest height on any node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Heights {
     /// The height that a quorum of nodes has reached.
@@ -189,7 +190,7 @@ pub(crate) struct Heights {
     pub(crate) recent: VecDeque<(Ms, u64)>,
     /// The highest height on any node.
     pub(crate) max: u64,
-    /// When the max height last grew.
+    /// When the highest height on any node last grew.
     pub(crate) max_grew: Ms,
     /// Whether the current stall of the quorum height has a finding.
     pub(crate) stalled: Reported,
@@ -378,7 +379,11 @@ impl Judge {
 
     pub(crate) fn report_gap(&mut self, i: usize, since: Ms, gap: Ms) {
         let expected = format!("an observation at least every {MAX_GAP}");
-        let observed = format!("none for {}{}", format_duration(gap), self.describe_poll_delay(since));
+        let observed = format!(
+            "no observation for {}{}",
+            format_duration(gap),
+            self.describe_poll_delay(since)
+        );
         let draft = DraftFinding::new("evidence/gap", since, expected, observed);
         self.add_finding(draft.on_node(i).at_height(self.nodes[i].max_height));
     }

@@ -98,7 +98,7 @@ impl Judge {
         self.report_process_event(i, "liveness/restart", "no unexpected restart", &observed);
     }
 
-    /// Processes a requested exit, which a step must explain.
+    /// Reports an exit that trialnet requested on a node that no step or fault targets.
     fn on_requested_exit(&mut self, i: usize) {
         if self.is_restart_excused(i) || self.run.ready.is_none() || self.run.interrupted {
             return;

@@ -12,7 +12,7 @@ use crate::faults::FaultTrack;
 use crate::findings::FindingEntry;
 use crate::{Judge, StepOutcome, format_duration, join_list};
 
-/// Findings about a lack of progress, which a fault that exceeded its scope may have caused.
+/// The codes of findings about a lack of progress, which a fault that affected more than it declares may have caused.
 const NO_PROGRESS_CODES: [&str; 5] = [
     "liveness/stall",
     "liveness/lag",

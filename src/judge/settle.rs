@@ -7,10 +7,10 @@ use crate::faults::recovery::RECOVERY_SAMPLES;
 use crate::findings::DraftFinding;
 use crate::{Judge, join_list};
 
-/// The state of the final recovery.
+/// The state of the final recovery: the phase after the last step, in which all nodes must catch up.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Settle {
-    /// The max height and the time from which the recovery is measured.
+    /// The height that every node must pass, and when the wait for that began; `None` until the last step has ended.
     pub(crate) mark: Option<(u64, Ms)>,
     /// Whether `timeouts.settle` has expired.
     pub(crate) judged: bool,
@@ -79,7 +79,7 @@ impl Judge {
         missing
     }
 
-    /// Restarts the final recovery, because the max height may have grown while a fault was being reverted.
+    /// Restarts the wait for all nodes to catch up, because the chain may have grown while a fault was being reverted.
     pub(crate) fn restart_settle(&mut self) {
         if self.settle.mark.is_none() || self.settle.judged {
             return;

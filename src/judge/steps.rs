@@ -17,9 +17,9 @@ pub enum StepOutcome {
     /// Undecided, with the latest observation. A `never` expectation stays pending until the teardown, and blocks no
     /// other step.
     Pending(String),
-    /// Met, with the observation.
+    /// The step succeeded. Holds what was observed.
     Met(String),
-    /// Failed; a finding carries this step's index.
+    /// The step failed, and a finding refers to it. Holds what was observed.
     Failed(String),
     /// Impossible to decide, with the reason.
     Inconclusive(String),
@@ -30,13 +30,13 @@ pub enum StepOutcome {
 pub(crate) struct StepTrack {
     pub(crate) began: Option<Ms>,
     pub(crate) ended: Option<Ms>,
-    /// The observation, if the step failed.
+    /// What was observed when the step failed; `None` if it has not failed.
     pub(crate) failed: Option<String>,
-    /// When its expectation was decided, and the outcome.
+    /// When the step's expectation was decided, and the outcome.
     pub(crate) decided: Option<(Ms, StepOutcome)>,
     /// The quorum height when the step started.
     pub(crate) start_height: u64,
-    /// The faults that its expectation started under, if it must be met before they end.
+    /// The faults that were active when the step's expectation started, if it must be met before they end.
     pub(crate) scope: Option<FaultScope>,
     /// The time from which log lines count: the start of the last preceding action step, or the start of the run for
     /// `never`.

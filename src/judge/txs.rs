@@ -14,13 +14,13 @@ use crate::{Judge, join_list};
 pub(crate) struct TxTrack {
     hash: String,
     refused: Option<String>,
-    /// Height and result code by node.
+    /// The block height and result code that each node reported for the transaction, by node index.
     committed: BTreeMap<usize, (u64, u64)>,
     /// The nodes that have restarted since they reported the commit.
     stale: BTreeSet<usize>,
     /// A contradiction between the nodes' reports.
     conflict: Option<String>,
-    /// The nodes that had not started when it was accepted, or were wiped since.
+    /// The nodes that had not started when the transaction was accepted, or whose data was deleted since.
     pub(crate) late_nodes: Vec<usize>,
 }
 
@@ -74,8 +74,8 @@ impl Judge {
         }
     }
 
-    /// Records that a wiped node starts over after all transactions so far. This does not apply if older data was
-    /// restored instead.
+    /// Records that a fault deleted the data of node `i`, so that it may lack all transactions so far. Does nothing if
+    /// a snapshot was restored instead.
     pub(crate) fn mark_wiped_after_txs(&mut self, i: usize) {
         if (self.faults.iter()).any(|tracked| tracked.fault.wipe && tracked.is_declared() && tracked.applies_to(i)) {
             self.txs.values_mut().for_each(|tx| tx.late_nodes.push(i));

@@ -13,17 +13,17 @@ use crate::findings::DraftFinding;
 
 use crate::{Judge, join_list};
 
-/// How long the max height must stay unchanged for the chain to count as halted, unless three block times are longer.
+/// How long no node may gain a block for the chain to count as halted, unless three block times are longer.
 const MIN_HALT_TIME: Ms = Ms::secs(3);
 
-/// The status of a batch's gate.
+/// The status of the health check (gate) that a batch of upgraded nodes must pass before the upgrade continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GateStatus {
     /// The batch's nodes have caught up and the chain has grown. Holds the quorum height.
     Passed(u64),
-    /// This node's process has exited, so the gate can no longer be passed.
+    /// This node's process has exited, so its batch can no longer pass the health check.
     Exited(NodeName),
-    /// Not passed yet. Holds the node that has not caught up, if any, and the observation.
+    /// The batch has not passed yet. Holds the node that has not caught up, if any, and the observed heights.
     Waiting(Option<NodeName>, String),
 }
 
@@ -34,7 +34,7 @@ pub enum HaltStatus {
     Waiting,
     /// The node has halted at the required height.
     Halted,
-    /// The node did something else, as described.
+    /// The node exited unexpectedly or passed the required height. Holds a description.
     Deviated(String),
 }
 
@@ -73,8 +73,8 @@ struct MixedPeriod {
 }
 
 impl FaultTrack {
-    /// Whether this is an upgrade batch that has not passed its gate. Until then, the upgrade explains any behavior of
-    /// its nodes.
+    /// Whether this is an upgrade batch that has begun and not yet passed its health check. Until it does, the upgrade
+    /// explains any behavior of its nodes.
     pub(crate) const fn is_upgrading(&self) -> bool {
         self.impact.upgrades && self.planned.is_some() && self.gated.is_none()
     }
@@ -166,8 +166,8 @@ impl Judge {
         }
     }
 
-    /// Records that a node passed its gate. The last node of a batch completes the batch, and also any failed batch on
-    /// these nodes, which a rollback or a later step has thus repaired.
+    /// Records that a node passed the health check after its upgrade. The last node of a batch completes the batch, and
+    /// also any failed batch on these nodes, which a rollback or a later step has thus repaired.
     fn on_gate_passed(&mut self, step: usize, i: usize, rollback: bool) {
         let now = self.now;
         let done = |entry: &NodeUpgrade| entry.gated.is_some();
@@ -233,11 +233,12 @@ impl Judge {
         }
     }
 
-    /// Returns the status of a batch's gate. `id` is the batch's fault ID, and `goal` is the required quorum height.
+    /// Returns the status of an upgrade batch's health check. `id` is its fault ID, and `goal` the required quorum
+    /// height.
     #[must_use]
     pub fn gate_status(&self, id: &str, goal: u64) -> GateStatus {
         let Some(at) = self.fault_index(id) else {
-            return GateStatus::Waiting(None, format!("unknown batch \"{id}\""));
+            return GateStatus::Waiting(None, format!("unknown upgrade batch \"{id}\""));
         };
         let tracked = &self.faults[at];
         let has_exited = |i: &&usize| self.nodes[**i].alive == Some(false) && !self.is_held_down(**i);
@@ -317,7 +318,8 @@ impl Judge {
         HaltStatus::Deviated(format!("{exit}; last height {}", self.nodes[i].max_height))
     }
 
-    /// Attributes the halt to the upgrade step once the chain reaches the height of a passed upgrade plan.
+    /// Treats an upgrade's faults as started once the chain reaches the height of its passed proposal, where nodes
+    /// halt.
     pub(crate) fn attribute_plan_halts(&mut self) {
         let m = self.heights.max;
         let reached: Vec<_> = self
@@ -354,7 +356,7 @@ impl Judge {
         }
     }
 
-    /// Returns the number of nodes of an upgrade that have passed their gates.
+    /// Returns the number of nodes that the upgrade `id` has upgraded and that have passed their health check.
     #[must_use]
     pub fn upgraded_count(&self, id: &str) -> usize {
         let matching = |(_, upgrade): &(&Step, &Upgrade)| upgrade.id == id;
@@ -363,7 +365,7 @@ impl Judge {
         self.upgrades.nodes.iter().filter(passed).count()
     }
 
-    /// Whether no fault is known to hold any of these nodes down. A failed upgrade holds no node down.
+    /// Whether no fault keeps any of these nodes stopped or paused. A failed upgrade does not count.
     #[must_use]
     pub fn are_free(&self, nodes: &[NodeName]) -> bool {
         let nodes = self.node_indices(nodes);

@@ -18,7 +18,7 @@ const ALL: &[Family] = &[V0_37, V0_38, V1];
 const LEGACY: &[Family] = &[V0_37, V0_38];
 const RECENT: &[Family] = &[V0_38, V1];
 
-/// Every key, with its type and the versions that have it.
+/// The known keys of `config.toml`, each with its type and the release series that have it.
 const KEYS: &[(&str, ValueKind, &[Family])] = &[
     ("proxy_app", OneOf(&["persistent_kvstore", "kvstore", "noop"]), ALL),
     ("moniker", Managed(NODE_NAME), ALL),
@@ -159,7 +159,7 @@ const KEYS: &[(&str, ValueKind, &[Family])] = &[
     ("instrumentation.namespace", Text, ALL),
 ];
 
-/// Validates a key and its value for a family (`None`: any family), and returns the value as TOML.
+/// Validates a `config.toml` key and value for a release series (`None`: any), and returns the value as TOML.
 pub(crate) fn check(family: Option<Family>, key: &str, value: &Value) -> Result<toml::Value, ConfigProblem> {
     let applies = |families: &[Family]| family.is_none_or(|family| families.contains(&family));
     match KEYS.iter().find(|(known, ..)| *known == key) {

@@ -7,7 +7,7 @@ use super::tx::STAKE;
 use crate::Balances;
 use crate::rpc::{CometClient, Rpc, RpcError};
 
-/// The number of holders per page.
+/// The number of token holders requested per page of a `DenomOwners` query.
 const PAGE: u64 = 500;
 
 /// Returns the sum of all balances, including module accounts, and the bank's supply after the block at `height`.
@@ -17,7 +17,7 @@ pub(crate) async fn balances(rpc: &Rpc, height: u64) -> Result<Balances, RpcErro
     let request = proto::QuerySupplyOfRequest { denom: denom() };
     let path = "/cosmos.bank.v1beta1.Query/SupplyOf";
     let response = client.query(path, &request.encode_to_vec(), Some(height)).await?;
-    let supply = parse_supply(&response).ok_or_else(|| unreadable("the supply"))?;
+    let supply = parse_supply(&response).ok_or_else(|| unreadable("the supply cannot be decoded"))?;
     let mut sum: u128 = 0;
     let mut next = Vec::new();
     loop {
@@ -27,10 +27,11 @@ pub(crate) async fn balances(rpc: &Rpc, height: u64) -> Result<Balances, RpcErro
         };
         let path = "/cosmos.bank.v1beta1.Query/DenomOwners";
         let response = client.query(path, &request.encode_to_vec(), Some(height)).await?;
-        let (page_sum, after) = parse_holders_page(&response).ok_or_else(|| unreadable("a page of holders"))?;
+        let (page_sum, after) =
+            parse_holders_page(&response).ok_or_else(|| unreadable("the token holders cannot be decoded"))?;
         sum = sum
             .checked_add(page_sum)
-            .ok_or_else(|| unreadable("balances whose sum overflows"))?;
+            .ok_or_else(|| unreadable("the sum of the balances overflows 128 bits"))?;
         if after.is_empty() {
             return Ok(Balances { sum, supply });
         }

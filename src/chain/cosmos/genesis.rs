@@ -12,7 +12,7 @@ use crate::keys::ed25519;
 use crate::render::{GENESIS_TIME, genesis_validators};
 use crate::{ChainError, PathError, chain_id, genesis, path};
 
-/// The path of the window, in blocks, in which a validator must sign enough blocks to avoid jail.
+/// The genesis path of the number of recent blocks over which missed signatures count toward jailing.
 pub(super) const SIGNED_WINDOW: &str = "app_state.slashing.params.signed_blocks_window";
 
 /// The balance of each account in addition to its current and future stakes.

@@ -21,7 +21,7 @@ const VOTING_KEYS: [&str; 2] = [
     "app_state.gov.voting_params.voting_period",
     "app_state.gov.params.voting_period",
 ];
-/// `VOTE_OPTION_YES`.
+/// The protobuf value of a yes vote (`VOTE_OPTION_YES`).
 const YES: i32 = 1;
 
 /// The SDK's `gov` module.
@@ -107,14 +107,12 @@ fn proposal_id(plan: &Plan, step: &str) -> u64 {
 /// Parses the status of the proposal in a `QueryProposalResponse`.
 fn parse_status(response: &[u8]) -> ProposalStatus {
     match proto::QueryProposalResponse::decode(response).map(|response| response.proposal.status) {
-        Ok(1) => ProposalStatus::Failed("it is waiting for a larger deposit"),
+        Ok(1) => ProposalStatus::Failed("the proposal needs a larger deposit"),
         Ok(2) => ProposalStatus::Open,
         Ok(3) => ProposalStatus::Passed,
-        Ok(4) => ProposalStatus::Failed("it was rejected"),
-        Ok(5) => {
-            ProposalStatus::Failed("it passed but could not be executed, because the chain was already past its height")
-        }
-        _ => ProposalStatus::Failed("its status is unknown"),
+        Ok(4) => ProposalStatus::Failed("the proposal was rejected"),
+        Ok(5) => ProposalStatus::Failed("the proposal passed, but the chain was already past its upgrade height"),
+        _ => ProposalStatus::Failed("the proposal has an unknown status"),
     }
 }
 

@@ -23,7 +23,7 @@ const GAS_PER_BYTE: u64 = 10;
 /// `SIGN_MODE_DIRECT`: the signature covers the bytes as they are sent.
 const DIRECT: i32 = 1;
 
-/// An account.
+/// A Cosmos SDK account: its signing key and the chain's address prefix.
 pub(super) struct Account {
     key: Key,
     prefix: String,

@@ -13,7 +13,7 @@ pub(super) const VERBOSITY: &str = "verbosity";
 const GENESIS: &str = "it is part of the genesis, which trialnet generates";
 const NO_PRUNING: &str = "with pruning, a killed node would restart many blocks behind";
 
-/// Every key, with its type.
+/// The known geth configuration keys, each with the type of its value.
 const KEYS: &[(&str, ValueKind)] = &[
     (VERBOSITY, Between(0, 5)),
     ("Eth.NetworkId", Managed(GENESIS)),

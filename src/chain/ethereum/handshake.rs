@@ -7,9 +7,9 @@ use super::keys::{Key, apply_aes_ctr, keccak};
 use super::rlp::{bytes, list, number};
 use crate::keys::Purpose;
 
-/// The version of the handshake.
+/// The RLPx protocol version in the auth message.
 const VERSION: u64 = 4;
-/// Zero padding that distinguishes the message from a pre-EIP-8 handshake.
+/// The number of zero bytes appended to the auth message to distinguish it from the format before EIP-8.
 const PADDING: usize = 100;
 /// The bytes that ECIES adds: a public key, an initialization vector and a tag.
 const ECIES_OVERHEAD: usize = 65 + 16 + 32;

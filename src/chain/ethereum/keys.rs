@@ -32,7 +32,7 @@ const SLOW_DERIVED_KEY: [u8; 32] = [
     0x3a, 0x44, 0xcb, 0xf5, 0x2f, 0x32, 0x48, 0xa9, 0x1e, 0x9f, 0xae, 0x87, 0x83,
 ];
 
-/// A key pair.
+/// A secp256k1 key pair of an Ethereum account or node.
 pub(crate) struct Key(SigningKey);
 
 impl Key {
@@ -75,7 +75,7 @@ impl Key {
         (r.into(), s.into(), recovery.is_y_odd())
     }
 
-    /// Builds a deterministic version 3 keystore file. With `patient`, geth is slow to unlock it (see [`SLOW_ROUNDS`]).
+    /// Builds a deterministic version 3 keystore file. With `slow`, geth is slow to unlock it (see [`SLOW_ROUNDS`]).
     pub(super) fn keystore_file(&self, slow: bool) -> Value {
         let private = self.0.to_bytes();
         let own: [u8; 32] = Sha256::digest([b"trialnet key file\0", private.as_slice()].concat()).into();

@@ -18,11 +18,11 @@ const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval for re-reading the latest headers and a rotating batch of older ones. A restart can fall between two
 /// polls, and an old header can change.
 const REREAD_INTERVAL: Duration = Duration::from_secs(5);
-/// The number of headers in each re-read batch.
+/// The number of headers that are fetched again at a time, to detect changed blocks.
 const REREAD_COUNT: u64 = MAX_HEADERS;
-/// The maximum number of batches per round when catching up with a node.
+/// The maximum number of requests for new headers before the node's other queries get their turn.
 const BATCHES: usize = 25;
-/// The number of attempts to read a height's state before it is skipped.
+/// The number of attempts to read the application state at a height before that height is skipped.
 const TRIES: u32 = 3;
 /// The polling interval for `/abci_info`, when it is the only source of application state.
 const INFO_INTERVAL: Duration = Duration::from_millis(500);
@@ -35,14 +35,14 @@ pub(super) struct Details {
     config: Arc<Config>,
     /// The lowest height to read; `None` until it has been found.
     first: Option<u64>,
-    /// The queries whose invalid response is recorded, and which have not succeeded since.
+    /// The queries that got an invalid response, which is already recorded, and have not succeeded since.
     failing: BTreeSet<Query>,
     output: Output,
     epoch: u32,
     /// The lowest height whose header has not been read.
     next: u64,
     hashes: HashHistory,
-    /// The range of older heights to re-read next.
+    /// The next inclusive range of older heights whose headers are fetched again to detect changes.
     older: Option<(u64, u64)>,
     last_reread: Instant,
     /// The height up to which application states have been read.
@@ -78,7 +78,7 @@ impl Details {
         }
     }
 
-    /// Polls whenever the node's status changes, and at least once per second.
+    /// Polls the node's headers, states, peers and validators when its status changes, and at least once per second.
     pub(super) async fn run(
         mut self,
         mut view: watch::Receiver<NodeView>,
@@ -150,8 +150,8 @@ impl Details {
         Ok(Some(high))
     }
 
-    /// Returns a valid response, and records the first of a series of invalid ones. A node that does not respond at
-    /// all is recorded by the status task.
+    /// Returns the response, or `None` if the query failed. Records only the first of consecutive invalid responses;
+    /// the status task records a node that does not respond at all.
     async fn check<T>(&mut self, query: Query, response: Result<T, RpcError>) -> Result<Option<T>, Closed> {
         match response.as_ref().err().map(RpcError::to_failure) {
             None => drop(self.failing.remove(&query)),
@@ -165,7 +165,7 @@ impl Details {
         Ok(response.ok())
     }
 
-    /// Rewinds after a possible restart, because the node may have different data or another binary.
+    /// Schedules recent headers and states to be read again, because the node may have restarted with other data.
     fn reset(&mut self, height: u64) {
         self.rewind(height);
         self.hashes.forget_above(height);
@@ -260,8 +260,7 @@ impl Details {
         Ok(())
     }
 
-    /// Records the current state from `/abci_info` if `/block_results` has none. Nodes are often at the same height, so
-    /// these are comparable.
+    /// Records the latest application state from `/abci_info`, for nodes that do not serve states by height.
     async fn poll_latest_state(&mut self, view: NodeView) -> Result<(), Closed> {
         let Some(last) = self.info else {
             return Ok(());

@@ -12,7 +12,7 @@ pub(super) struct HashHistory {
     first: u64,
     /// `None` for a height that the node has not reported.
     digests: VecDeque<Option<u64>>,
-    /// The lowest height of the last re-read batch.
+    /// The lowest height of the last range that [`Self::next_reread_range`] returned.
     reread_from: u64,
 }
 
@@ -42,7 +42,7 @@ impl HashHistory {
         std::mem::replace(&mut self.digests[at], digest) != digest
     }
 
-    /// Forgets everything above a height.
+    /// Forgets the block hashes above `height`.
     pub(super) fn forget_above(&mut self, height: u64) {
         let kept = height.saturating_add(1).saturating_sub(self.first);
         self.digests.truncate(usize::try_from(kept).unwrap_or(usize::MAX));

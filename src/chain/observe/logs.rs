@@ -21,13 +21,13 @@ use crate::clock::Clock;
 
 /// The interval at which file lengths are sampled.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// The number of samples that may wait for the search. Beyond it, lines are dated less precisely.
+/// The number of file length samples that may be queued for the search. Beyond it, lines are dated less precisely.
 const QUEUE: usize = 512;
 /// The number of bytes read at a time.
 const CHUNK: u64 = 256 * 1024;
 /// When a line is searched in pieces, they overlap by the longest pattern plus this many bytes for escape sequences.
 const OVERLAP: usize = 4096;
-/// The number of characters of a line that are recorded.
+/// The maximum number of characters that are recorded of a matching log line.
 const KEPT: usize = 400;
 /// The number of matches recorded per file, pattern and sample; one is enough for any expectation.
 const MAX_MATCHES: usize = 10;
@@ -37,9 +37,9 @@ const ESCAPE: u8 = 0x1b;
 /// A log file to search.
 #[derive(Clone, Debug)]
 pub struct Source {
-    /// The node that writes it.
+    /// The node that writes the log.
     pub node: NodeName,
-    /// The component of the node.
+    /// The name of the node's process that writes the log.
     pub component: String,
     /// The file; it need not exist yet.
     pub path: PathBuf,
@@ -148,7 +148,7 @@ async fn search_samples(
 /// The position of the search in one file.
 struct Tail {
     source: Source,
-    /// One for each pattern.
+    /// A substring searcher for each pattern of `source`.
     finders: Vec<Finder<'static>>,
     offset: u64,
     /// The last line while it has no newline; of a long line, only the end.
@@ -163,10 +163,10 @@ struct Tail {
     truncated: bool,
 }
 
-/// The matches of one sample in one file.
+/// The matching lines that one log file gained between two samples of its length.
 struct Matches {
     at: Ms,
-    /// By pattern.
+    /// The number of matches of each pattern, in the order of [`Source::patterns`].
     counts: Vec<usize>,
     records: Vec<Record>,
 }

@@ -33,21 +33,21 @@ use crate::clock::Clock;
 use crate::rpc::ClientFactory;
 use crate::{Dialect, Registry};
 
-/// The version of the settings and the protocol.
+/// The version of the in-cluster observer's settings file and of its protocol with trialnet.
 pub const PROTOCOL: u32 = 4;
-/// The interval between watermarks when there are no new records.
+/// How often an idle observer tells its client that all records so far have been sent.
 const WATERMARK_INTERVAL: Duration = Duration::from_millis(50);
-/// The number of bytes of records per write.
+/// The approximate number of bytes of records that are sent to the client in one write.
 const CHUNK: usize = 64 * 1024;
-/// The maximum length of a request.
+/// The maximum length of a client's request line, in bytes.
 const MAX_REQUEST: usize = 1024;
 /// How long a write may block before the connection is closed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to retry resolving a node's name.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The interval between retries.
+/// The delay before retrying a failed name resolution or a failed accept.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// The capacity of the queue of records waiting for the spool.
+/// The number of records that may wait in memory to be written to disk.
 const QUEUE_CAPACITY: usize = 1024;
 /// The file that holds the observer ID.
 const ID_FILE: &str = "observer-id";
@@ -63,22 +63,22 @@ pub struct ObservePodArgs {
 /// The observer's settings: [`ObserverFile::settings`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// [`PROTOCOL`].
+    /// The [`PROTOCOL`] version that the sender uses.
     pub protocol: u32,
-    /// The name of the chain, which creates the clients.
+    /// The name of the chain, which determines the RPC client for the nodes.
     pub chain: String,
     /// The RPC dialect that `[network.custom]` declares.
     pub dialect: Option<Dialect>,
-    /// [`Config::interval`].
+    /// The interval between status polls of each node.
     pub interval: Ms,
-    /// [`Config::timeout`].
+    /// The RPC timeout, after which a node counts as unreachable.
     pub timeout: Ms,
-    /// [`Config::validators`].
+    /// The node names by validator address (upper-case hex).
     pub validators: BTreeMap<String, NodeName>,
-    /// [`Config::depth`].
+    /// The number of latest blocks that may still be replaced, and whose headers and states are therefore not read.
     #[serde(default)]
     pub depth: u64,
-    /// [`Config::initial_height`].
+    /// The height of the chain's first block, or `None` if it is unknown.
     #[serde(default)]
     pub initial_height: Option<u64>,
 }
@@ -100,12 +100,12 @@ impl Settings {
 pub enum ObserverRequest {
     /// The first request on a connection. Returns [`ObserverMessage::Hello`].
     Hello {
-        /// [`PROTOCOL`].
+        /// The [`PROTOCOL`] version that the sender uses.
         protocol: u32,
     },
     /// Reads the observer's clock. Returns [`ObserverMessage::Clock`].
     Clock {
-        /// Echoed in the response.
+        /// A request ID, which the observer repeats in its response.
         id: u64,
     },
     /// Streams the stored records, and then each new one.
@@ -113,9 +113,9 @@ pub enum ObserverRequest {
         /// The number of the last record that the client has; 0 for none.
         after: u64,
     },
-    /// Acknowledges all records up to this one.
+    /// Acknowledges the records up to `number`, so that the observer may delete them.
     Have {
-        /// The record number.
+        /// The sequence number of the last record that the client has received.
         number: u64,
     },
 }
@@ -125,7 +125,7 @@ pub enum ObserverRequest {
 pub enum ObserverMessage {
     /// The observer's identity.
     Hello {
-        /// [`PROTOCOL`].
+        /// The [`PROTOCOL`] version that the sender uses.
         protocol: u32,
         /// The observer ID. A different ID means different records and a different clock.
         observer_id: String,
@@ -134,26 +134,26 @@ pub enum ObserverMessage {
     Clock {
         /// The request ID.
         id: u64,
-        /// The time.
+        /// The current time on the observer's clock.
         now: Ms,
     },
-    /// A record.
+    /// One observation of the nodes, with its sequence number and time.
     Record {
         /// The sequence number, from 1, without gaps.
         number: u64,
         /// The timestamp, never earlier than the previous record's.
         at: Ms,
-        /// The observation.
+        /// What the observer saw, such as a node's status or headers.
         record: Record,
     },
     /// A watermark: all records from before this time have been sent.
     Upto {
-        /// The time.
+        /// The time, on the observer's clock, before which all records have been sent.
         at: Ms,
     },
 }
 
-/// An observer that spools its records until they are fetched.
+/// An observer that stores its records on disk until trialnet fetches them.
 pub struct PodObserver {
     pub(super) spool: Spool,
     id: String,
@@ -373,7 +373,11 @@ async fn resolve(node: &str, host_port: &str) -> io::Result<SocketAddr> {
     let deadline = Instant::now() + RESOLVE_TIMEOUT;
     loop {
         let found = tokio::net::lookup_host(host_port).await;
-        match found.and_then(|mut found| found.next().ok_or_else(|| io::Error::other("no address"))) {
+        match found.and_then(|mut found| {
+            found
+                .next()
+                .ok_or_else(|| io::Error::other("the name resolves to no address"))
+        }) {
             Ok(address) => return Ok(address),
             Err(_) if Instant::now() <= deadline => sleep(RETRY_INTERVAL).await,
             Err(error) => {

@@ -37,9 +37,9 @@ const INITIAL_CLOCK_QUERIES: u64 = 5;
 const CLOCK_QUERY_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval between acknowledgments of received records.
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum length of a message. A record holds at most one response of a node.
+/// The maximum length of a message from the observer, in bytes. A record holds at most one response of a node.
 const MAX_LINE: usize = 2 * MAX_BODY;
-/// The maximum drift between the two clocks, as one part in this many.
+/// The assumed maximum drift between the observer's clock and trialnet's: 1 ms in this many milliseconds.
 const DRIFT: i64 = 10_000;
 
 /// An event from the observer stream. Events arrive in chronological order.
@@ -104,7 +104,7 @@ impl Connection {
     }
 }
 
-/// Applies a timeout. `failure` describes the state if it expires.
+/// Awaits `future` for at most `limit`. On timeout, the connection counts as broken with the message `failure`.
 async fn within<T>(limit: Duration, failure: &str, future: impl Future<Output = T>) -> Result<T, Disconnect> {
     let result = timeout(limit, future).await;
     result.map_err(|_| Disconnect::Broken(format!("{failure} within {}", Ms::from(limit))))
@@ -116,7 +116,7 @@ struct ObserverStream {
     offset: Option<ClockOffset>,
     /// The number of the last delivered record.
     after: u64,
-    /// The ID of the observer that sent it.
+    /// The ID of the observer that the records come from; `None` before the first handshake.
     observer_id: Option<String>,
 }
 
@@ -138,14 +138,16 @@ impl ObserverStream {
 
     /// Connects and delivers records until the connection ends.
     async fn stream_records(&mut self, dial: &Dialer) -> Result<Infallible, Disconnect> {
-        let bytes = within(DIAL_TIMEOUT, "no connection", dial()).await?;
+        let bytes = within(DIAL_TIMEOUT, "no connection to the observer", dial()).await?;
         let bytes = bytes.map_err(|error| Disconnect::Broken(with_causes(&*error)))?;
         let mut connection = Connection(Framed::new(bytes, LinesCodec::new_with_max_length(MAX_LINE)));
         let failure = "the observer did not complete the handshake";
         within(HANDSHAKE_TIMEOUT, failure, self.handshake(&mut connection)).await??;
         let known = self.offset.as_ref().map_or(Ms(0), ClockOffset::error);
-        self.emit(StreamEvent::Connected(format!("clock offset known to ±{known}")))
-            .await?;
+        self.emit(StreamEvent::Connected(format!(
+            "the observer's clock offset is known to ±{known}"
+        )))
+        .await?;
         let (mut clock, mut ack) = (interval(CLOCK_QUERY_INTERVAL), interval(ACK_INTERVAL));
         clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
         ack.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -187,7 +189,7 @@ impl ObserverStream {
             return Err(Disconnect::Lost(reason));
         }
         if self.observer_id.as_ref().is_some_and(|known| *known != observer_id) {
-            let reason = "another observer replaced it and has none of its records: its pod was deleted or its \
+            let reason = "the observer was replaced and its records are lost: its pod was deleted or its \
                           cluster node rebooted";
             return Err(Disconnect::Lost(reason.to_owned()));
         }
@@ -250,7 +252,7 @@ struct ClockOffset {
     /// The offset in use. It changes only when it falls outside the bounds, so that intervals between timestamps are
     /// preserved.
     estimate: i64,
-    /// The time of the latest reading.
+    /// When the observer's clock was last read, on the run's clock.
     at: Ms,
 }
 
@@ -546,7 +548,7 @@ mod tests {
         before.cut();
         loop {
             match timeout(LIMIT, events.recv()).await.unwrap() {
-                Some(StreamEvent::Lost(reason)) => break assert!(reason.contains("another observer"), "{reason}"),
+                Some(StreamEvent::Lost(reason)) => break assert!(reason.contains("was replaced"), "{reason}"),
                 Some(_) => {}
                 None => panic!("the stream ended without reporting the loss"),
             }

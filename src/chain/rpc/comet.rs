@@ -268,7 +268,7 @@ fn decode_base64(text: &str) -> Result<Vec<u8>, RpcError> {
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError> {
     let result = from_json::<Response<T>>(body)?.into_result()?;
-    result.ok_or_else(|| RpcError::invalid_response("a response with neither result nor error"))
+    result.ok_or_else(|| RpcError::invalid_response("the response has neither result nor error"))
 }
 
 #[derive(Deserialize)]

@@ -18,7 +18,7 @@ use crate::endpoint::{Endpoint, PortForwardStatus};
 /// The HTTP clients for all nodes. Created once per run and cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Client {
-    /// Reuses connections.
+    /// The HTTP client that keeps connections open for reuse.
     pooled: reqwest::Client,
     /// Opens a new connection for each request.
     unpooled: reqwest::Client,
@@ -163,12 +163,14 @@ async fn fetch(request: RequestBuilder, max_bytes: usize) -> Result<(reqwest::Re
     let mut response = request.send().await.map_err(|error| transport_error(&error))?;
     let status = response.status();
     if status.is_redirection() {
-        return Err(RpcError::invalid_response(format!("a redirect ({status})")));
+        return Err(RpcError::invalid_response(format!(
+            "the response is a redirect ({status})"
+        )));
     }
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(|error| transport_error(&error))? {
         if body.len() + chunk.len() > max_bytes {
-            let detail = format!("a response of more than {max_bytes} bytes");
+            let detail = format!("the response has more than {max_bytes} bytes");
             return Err(RpcError::invalid_response(detail));
         }
         body.extend_from_slice(&chunk);

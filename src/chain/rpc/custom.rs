@@ -192,7 +192,7 @@ fn with_height(params: &Value, height: Option<u64>, numbers: HeightFormat) -> Va
 }
 
 fn find<'a>(response: &'a Value, at: &str) -> Result<&'a Value, RpcError> {
-    let missing = || RpcError::invalid_response(format!("there is nothing at `{at}`"));
+    let missing = || RpcError::invalid_response(format!("the response has nothing at `{at}`"));
     response.pointer(at).ok_or_else(missing)
 }
 
@@ -209,7 +209,7 @@ fn hash(value: &Value) -> Result<String, RpcError> {
     let text = text(value)?;
     let digits = text.strip_prefix("0x").unwrap_or(&text);
     if text.is_empty() {
-        return Err(RpcError::invalid_response("an empty hash"));
+        return Err(RpcError::invalid_response("the response has an empty hash"));
     }
     Ok(normalize_hex(digits.to_owned()).unwrap_or(text))
 }
@@ -366,7 +366,7 @@ mod tests {
             (
                 200,
                 r#"{"tip":3}"#,
-                r#"HTTP 200 OK for /tip: there is nothing at `/height`; received `{"tip":3}`"#,
+                r#"HTTP 200 OK for /tip: the response has nothing at `/height`; received `{"tip":3}`"#,
             ),
             (
                 200,

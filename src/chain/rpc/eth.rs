@@ -96,8 +96,8 @@ impl EthClient {
         Ok(sum)
     }
 
-    /// Adds a standing Clique proposal. Each block that the sealer seals carries one of its proposals, as long as the
-    /// vote would change something.
+    /// Makes the node vote to add (`authorize`) or remove the sealer `account`. Each block that the node seals carries
+    /// one of its votes, as long as the vote would change the set of sealers.
     ///
     /// # Errors
     /// See [`RpcError`].
@@ -177,7 +177,7 @@ impl NodeClient for EthClient {
         })
     }
 
-    /// Returns the state root.
+    /// Returns the state root of the block at `height`, which is Ethereum's application hash.
     fn app_state(&self, height: u64) -> RpcFuture<'_, Option<String>> {
         Box::pin(async move {
             let (method, params) = get_block(height);
@@ -278,7 +278,9 @@ fn parse_batch(body: &[u8], count: usize) -> Result<Value, RpcError> {
     // A node that rejects the batch responds with a single error.
     if body.trim_ascii_start().starts_with(b"{") {
         parse_result(body)?;
-        return Err(RpcError::invalid_response("a single response to a batch request"));
+        return Err(RpcError::invalid_response(
+            "the node sent a single response to a batch request",
+        ));
     }
     let responses = from_json::<Vec<Response>>(body)?.into_iter();
     let mut by_id = BTreeMap::from_iter(responses.map(|response| (response.id.as_u64(), response)));
@@ -290,7 +292,7 @@ fn parse_batch(body: &[u8], count: usize) -> Result<Value, RpcError> {
 fn decode_result<T: DeserializeOwned>(result: &Value) -> Result<T, RpcError> {
     T::deserialize(result).map_err(|error| {
         let (result, error) = (quote(result.to_string().as_bytes()), truncate(error.to_string()));
-        RpcError::invalid_response(format!("the result {result}: {error}"))
+        RpcError::invalid_response(format!("cannot decode the result {result}: {error}"))
     })
 }
 

@@ -14,10 +14,10 @@ use super::{Host, RECENT_LIMITS};
 use crate::codec::{Flood, Gossip, Message, Signed};
 use crate::types::{Address, Block, Hash, Header, Height, Proposal, Vote, address_of};
 
-/// How long messages to the other peers are delayed, at most, while the victims of a fork commit their block.
+/// For the `fork` misbehavior: how long votes to other peers are held back while the victims commit a different block.
 const VICTIM_COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The number of blocks that a colluding node claims to be ahead. A lagging peer then requests blocks from it, in vain,
-/// instead of from a node that has the other block.
+/// The number of blocks that a node with the `fork` misbehavior claims to be ahead. A lagging peer then requests blocks
+/// from it, in vain, instead of from a node that has the conflicting block.
 const CLAIMED_LEAD: u64 = 3;
 
 /// The state that misbehaviors accumulate.
@@ -166,7 +166,7 @@ impl Host {
         spec.is_some_and(|spec| spec.peers.iter().any(|victim| victim == name))
     }
 
-    /// Records a block that a colluding node proposed, together with the block that the victims receive instead.
+    /// For the `fork` misbehavior: records a proposed block and the different block that the victims receive instead.
     pub(super) fn forge(&mut self, block: &Block) {
         if self.misbehaves(Misbehaviour::Fork) {
             self.byzantine
@@ -269,8 +269,8 @@ impl Host {
         }
     }
 
-    /// Queues a message that was sent to this node only. Such a proposal shows a colluding node that the proposer also
-    /// colludes.
+    /// Queues a message that was sent to this node only. Under the `fork` misbehavior, a proposal sent this way comes
+    /// from another forking node, so this node joins in.
     pub(super) fn feed_private_message(&mut self, gossip: Gossip) {
         if let Gossip::Proposal(proposal) = &gossip
             && proposal.message.height == self.current_height

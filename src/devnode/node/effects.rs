@@ -49,7 +49,7 @@ impl Host {
             Effect::Decide(certificate, ..) => self.commit(&certificate),
             Effect::Finalize(_, _, evidence, _) => {
                 for (voter, _) in evidence.votes.iter() {
-                    tracing::warn!(%voter, "voted twice");
+                    tracing::warn!(%voter, "a validator voted twice");
                 }
                 self.finished = true;
             }

@@ -30,7 +30,7 @@ impl Host {
                 return;
             }
         } else if self.peers.len() >= MAX_LINKS {
-            tracing::warn!(peer = %connected.peer.name, "too many links");
+            tracing::warn!(peer = %connected.peer.name, "rejected a peer: too many links");
             return;
         }
         self.links_created += 1;

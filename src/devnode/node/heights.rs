@@ -52,7 +52,7 @@ impl Host {
             _ => set,
         };
         if active != self.is_validator {
-            tracing::info!(%height, validator = active, "role");
+            tracing::info!(%height, validator = active, "the node's role changed");
         }
         self.is_validator = active;
         self.current_height = height;
@@ -171,7 +171,7 @@ impl Host {
         }
     }
 
-    /// Queues a message of the current height for the core, if this node participates in consensus.
+    /// Queues a message of the current height for the consensus core, if this node participates in consensus.
     pub(super) fn feed(&mut self, gossip: Gossip) {
         let height = gossip.height();
         let ready = height == self.current_height && height > self.ledger.height();
@@ -190,7 +190,7 @@ impl Host {
         let set = self.ledger.app().validators(proposal.height);
         let proposer = set.proposer(proposal.height, proposal.round);
         if proposer.address != proposal.proposer || !self.verifier.verify(proposal, &signed.signature, &proposer.key) {
-            tracing::warn!(height = %proposal.height, from = %proposal.proposer, "bad proposal");
+            tracing::warn!(height = %proposal.height, from = %proposal.proposer, "wrong proposer or signature");
             return;
         }
         let valid = self.is_valid_successor(&proposal.block);

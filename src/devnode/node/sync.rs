@@ -29,7 +29,7 @@ pub(super) struct SyncState {
     behind_since: Option<Instant>,
     /// Peers that sent no blocks or invalid ones, with the time until which they are avoided.
     avoided: HashMap<Address, Instant>,
-    /// The time of the next sync check.
+    /// When to check again whether blocks must be requested from a peer; `None` if no check is scheduled.
     pub(super) next_check: Option<Instant>,
     /// The time until which sync is paused because every peer sent blocks that this node rejects.
     paused_until: Option<Instant>,
@@ -129,7 +129,7 @@ impl Host {
         self.feed_sync();
     }
 
-    /// Queues the next synced block if the core is ready for it.
+    /// Passes the next block fetched from a peer to the consensus core, if the core has reached that height.
     pub(super) fn feed_sync(&mut self) {
         let next = self.ledger.next_height();
         let committed = self

@@ -28,7 +28,7 @@ impl From<Option<bool>> for Check {
     }
 }
 
-/// Returns the code of a failed expectation, and a description of its condition.
+/// Returns the finding code to use if this condition is not met, and a description of the condition.
 pub(crate) fn define(condition: &Condition) -> (&'static str, String) {
     match condition {
         Condition::Progress { blocks } => ("expect/progress", format!("{blocks} more blocks")),
@@ -93,7 +93,7 @@ impl Judge {
         }
     }
 
-    /// Returns the result of `check_all`, or `Unobserved` until every node has been observed.
+    /// Checks the condition on all `nodes`, but returns `Unobserved` until every one of them has been observed.
     pub(crate) fn check_all_observed(&self, expect: &Expect, step: usize, nodes: &[usize]) -> Check {
         let unobserved = |i: &usize| self.check_node(expect, step, *i) == Check::Unobserved;
         if nodes.iter().any(unobserved) {
@@ -114,7 +114,8 @@ impl Judge {
         impossible.or_else(|| nodes.iter().copied().find(|i| check(i) != Check::Holds))
     }
 
-    /// Returns `Some` if a `never` condition has occurred, holding the node, or `None` for the whole network.
+    /// Returns `Some` if a forbidden condition has occurred. The inner value is the node, or `None` for the whole
+    /// network.
     pub(crate) fn violator(&self, expect: &Expect, step: usize, nodes: &[usize]) -> Option<Option<usize>> {
         if expect.scope() == ExpectScope::Network {
             return (self.check_network(expect, step) == Check::Holds).then_some(None);

@@ -38,7 +38,7 @@ impl Commits {
         }
     }
 
-    /// Returns the number of blocks committed.
+    /// Returns the number of blocks committed while the fault was active.
     pub(crate) const fn blocks(&self) -> u64 {
         self.last.saturating_sub(self.base)
     }
@@ -47,11 +47,11 @@ impl Commits {
 /// The faults that an expectation started under, and the blocks committed while all of them were active.
 #[derive(Clone, Debug)]
 pub(crate) struct FaultScope {
-    /// Step IDs. The ID of a repeated fault stands for whichever repetition is active.
+    /// The IDs of the faults. The ID of a repeated fault stands for whichever repetition is active.
     faults: Vec<String>,
-    /// Heights up to this one are already counted or discarded.
+    /// The height up to which blocks have already been added to `blocks` or ruled out.
     cursor: u64,
-    /// Blocks that show progress under the faults.
+    /// The number of blocks committed while all of the faults were active.
     pub(crate) blocks: u64,
 }
 
@@ -68,7 +68,7 @@ impl FaultTrack {
 }
 
 impl Judge {
-    /// Returns the scope of an expectation that starts now, or `None` if no fault limits it.
+    /// Returns the active faults during which an expectation that starts now must be met, or `None` if there are none.
     pub(crate) fn fault_scope(&self, expect: &Expect) -> Option<FaultScope> {
         // The other conditions do not become true merely because a fault ends.
         let restored_by_revert = match Comparison::of(&expect.condition) {
@@ -114,10 +114,8 @@ impl Judge {
         self.repetitions(id).find(|tracked| tracked.is_active(self.now))
     }
 
-    /// Whether it is too late to meet `condition` under a fault.
-    ///
-    /// Progress adds up over repetitions, because each block is attributed when it is seen. Any other condition could
-    /// become true between two repetitions and still hold in the next one, so it gets only one repetition.
+    /// Whether the fault `id` has ended, so that `condition` can no longer be met during it. Only progress may add up
+    /// over repetitions of the fault: any other condition could become true between two of them.
     fn has_ended(&self, id: &str, condition: &Condition) -> bool {
         let repeats = || self.repetitions(id).any(FaultTrack::is_pending_repeat);
         self.active_repetition(id).is_none() && !(matches!(condition, Condition::Progress { .. }) && repeats())

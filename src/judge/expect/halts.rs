@@ -46,7 +46,7 @@ impl Judge {
         window_length(expect).unwrap_or(self.plan.invariants.max_stall)
     }
 
-    /// Fails a halt expectation because the chain grew. If no side has a quorum, that is a safety violation.
+    /// Fails a halt expectation because the chain grew. If no connected nodes had a quorum, that is a safety violation.
     fn fail_halt(&mut self, step: usize, expect: &Expect, node: usize, height: u64, base: u64, since: Ms) {
         if !self.safety_view.halted {
             return self.mark_failed(step, expect, Some(node), &format!("for {}", self.halt_time(expect)));
@@ -98,7 +98,7 @@ impl Judge {
         }
         let observed = |i: &usize| self.nodes[*i].was_polled_since(from);
         if !returning.iter().any(observed) && recovered.is_none() {
-            return self.mark_unobserved(step, expect, "no sample in that time");
+            return self.mark_unobserved(step, expect, "no status sample during the wait");
         }
         if let Some(late) = self.starvation_delay(from, within) {
             return self.mark_starved(step, expect, late, from);
@@ -112,7 +112,7 @@ impl Judge {
         };
         let unchanged = format_duration(self.now.since(self.heights.max_grew.max(*from)));
         let (max, heights) = (self.heights.max, self.describe_heights());
-        format!("max height {max} ({base} at the cut), unchanged for {unchanged}; {heights}")
+        format!("max height {max} ({base} when the halt was due), unchanged for {unchanged}; {heights}")
     }
 
     pub(crate) fn describe_recovery(&self, of: &str) -> String {

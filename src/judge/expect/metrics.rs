@@ -13,11 +13,11 @@ pub(crate) const SLOW_READ: Ms = Ms(1500);
 
 /// A value that the judge knows about each node.
 pub(crate) struct Metric {
-    /// The code of a failed expectation.
+    /// The finding code of a failed expectation on this metric, such as `expect/lag`.
     pub(crate) code: &'static str,
-    /// How to word the expected value, which replaces `{}`.
+    /// The message template for the expected value, which replaces `{}`.
     expected: &'static str,
-    /// How to word a node's value, which replaces `{}`.
+    /// The message template for a node's observed value, which replaces `{}`.
     observed: &'static str,
     pub(crate) source: Source,
     /// Whether the value returns to normal when a fault ends, so that an expectation must be met before that.
@@ -29,7 +29,7 @@ pub(crate) struct Metric {
 /// The records that a metric comes from. They determine when its value is current.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// Status samples.
+    /// The node's responses to status polls.
     Status,
     /// A query that is sent once a second, and recorded only if its result changes.
     Query(Query),
@@ -106,14 +106,14 @@ const RESTARTS: Metric = Metric {
     read: |_, node| Some(Value::Number(node.restarts)),
 };
 
-/// A condition as a metric and a predicate.
+/// An expectation's condition, split into the value to read from each node and the test to apply to it.
 pub(crate) struct Comparison<'a> {
     pub(crate) metric: &'static Metric,
     predicate: Predicate<'a>,
 }
 
 impl<'a> Comparison<'a> {
-    /// Returns `None` for a condition that is not a comparison.
+    /// Splits a condition into a metric and a predicate; `None` if it does not compare a value of each node.
     pub(crate) fn of(condition: &'a Condition) -> Option<Self> {
         let (metric, predicate) = match condition {
             Condition::Height(bounds) => (&HEIGHT, Predicate::InRange(*bounds)),

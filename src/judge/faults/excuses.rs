@@ -6,8 +6,8 @@ use crate::Judge;
 use crate::faults::FaultTrack;
 
 impl Judge {
-    /// Whether a declared fault explains an unrequested exit on the node. A kill, stop or restart no longer does once
-    /// the process has restarted: an exit then counts against the chain, even before the revert is verified.
+    /// Whether an active fault explains an exit of node `i` that trialnet did not request. A kill, stop or restart
+    /// fault no longer does once the process has restarted, even before the revert is verified.
     pub(crate) fn is_exit_excused(&self, i: usize) -> bool {
         let over = |tracked: &FaultTrack| self.nodes[i].restarted && tracked.is_one_shot();
         let applies = |tracked: &FaultTrack| {
@@ -16,7 +16,7 @@ impl Judge {
         self.faults.iter().any(applies) || self.may_be_evicted(i) || self.may_fail_liveness_probe(i)
     }
 
-    /// Whether a declared fault explains that trialnet stops or starts a process of the node.
+    /// Whether an active fault explains that trialnet stops or starts a process of node `i`.
     pub(crate) fn is_restart_excused(&self, i: usize) -> bool {
         let applies = |tracked: &FaultTrack| {
             tracked.is_declared() && tracked.restarts_processes() && tracked.explains(i, self.now)
@@ -33,7 +33,7 @@ impl Judge {
         self.plan.network.attach.is_some() && self.faults.iter().any(applies)
     }
 
-    /// Whether an eviction that should have been blocked may have removed the node. If it did, the step has failed.
+    /// Whether a step that expects Kubernetes to block an eviction of node `i` may have evicted the node after all.
     fn may_be_evicted(&self, i: usize) -> bool {
         self.plan.steps.iter().any(|step| {
             let track = &self.steps[step.index];
@@ -88,13 +88,13 @@ impl Judge {
         node.has_infra_error || !on_quorum_side || self.liveness_view.set.iter().any(applies)
     }
 
-    /// Whether a declared fault applies to the node now. A partition applies only to the nodes that it cuts off from
-    /// the quorum.
+    /// Whether an active fault applies to node `i`. A partition applies only to the nodes that it cuts off from the
+    /// quorum.
     pub(crate) fn is_under_fault(&self, i: usize) -> bool {
         self.is_targeted_now(i, |_| true)
     }
 
-    /// Whether a declared fault does more than slow the node down now, so that it need not respond or keep up.
+    /// Whether an active fault does more than slow node `i` down, so that the node need not respond or keep up.
     pub(crate) fn is_taken_out(&self, i: usize) -> bool {
         self.is_targeted_now(i, |tracked| !tracked.impact.only_degrades())
     }

@@ -9,7 +9,7 @@ use crate::faults::FaultTrack;
 pub(crate) const RECOVERY_SAMPLES: u32 = 3;
 
 impl Judge {
-    /// Counts a sample toward the node's recovery.
+    /// Counts a status sample of node `i` toward its catching up after a late start, a reverted fault or the last step.
     pub(crate) fn track_recovery(&mut self, i: usize, height: u64, sent: Ms) {
         let (q, lag) = (self.heights.quorum, self.plan.invariants.max_lag);
         if self.nodes[i].join_by.is_some() && self.has_joined(height) {

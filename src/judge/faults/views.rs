@@ -9,14 +9,15 @@ use crate::Judge;
 use crate::effects::{Side, effects_of, in_flight_blocks, required_behavior, sides};
 use crate::findings::DraftFinding;
 
-/// The height at a cut, and any growth after it.
+/// The chain's height when a fault or a validator set change took effect, and any growth after it.
 #[derive(Clone, Debug)]
 pub(crate) struct CutBaseline {
-    /// One block time after verification. Only samples sent later are judged.
+    /// When blocks that were in progress at the fault's start have had time to commit. Only later samples count as
+    /// growth.
     pub(crate) from: Ms,
     /// The highest height in any sample sent until `from`.
     pub(crate) base: u64,
-    /// The first sample above `base` plus the in-flight blocks, as (node, height, time).
+    /// The first sample that exceeds `base` by more than the blocks that were in progress, as (node, height, time).
     pub(crate) growth: Option<(usize, u64, Ms)>,
 }
 
@@ -40,15 +41,15 @@ pub(crate) struct LivenessView {
     pub(crate) required: Option<ExpectedLiveness>,
     /// Since when the network has continuously been required to make progress.
     pub(crate) live_since: Option<Ms>,
-    /// By node: whether it is on a side with a quorum.
+    /// For each node, whether it is in a connected group of nodes that holds a quorum.
     pub(crate) quorum_side: Vec<bool>,
     /// The time that link delays add to `max_stall`.
     pub(crate) delay_allowance: Ms,
-    /// The largest such allowance since the quorum height last grew.
+    /// The largest `delay_allowance` since the quorum height last grew.
     pub(crate) peak_delay_allowance: Ms,
 }
 
-/// The combined effect of the faults that are certainly active. In this view, a side without a quorum must not grow.
+/// The combined effect of the faults that are certainly active. Nodes cut off from a quorum must not commit blocks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SafetyView {
     pub(crate) set: Vec<usize>,
@@ -56,15 +57,15 @@ pub(crate) struct SafetyView {
     /// The voting powers that the view was computed with.
     powers: Vec<u64>,
     cut: Option<CutBaseline>,
-    /// By node: whether it is up on a side without a quorum.
+    /// For each node, whether it is running in a connected group of nodes that has no quorum.
     lacks_quorum: Vec<bool>,
-    /// Whether no side has a quorum.
+    /// Whether no connected group of nodes has a quorum, so that the whole chain must halt.
     pub(crate) halted: bool,
 }
 
 impl Judge {
-    /// Returns the baseline of a cut that takes effect now. In-flight messages may take one block time plus a round
-    /// trip over the slowest delayed link.
+    /// Returns the height baseline for a fault that takes effect now. Blocks in progress may still commit for one block
+    /// time plus a round trip over the slowest delayed link.
     pub(crate) fn cut_baseline(&self) -> CutBaseline {
         let delay = self.max_link_delay();
         CutBaseline {
@@ -97,8 +98,8 @@ impl Judge {
         effects
     }
 
-    /// Returns the required behavior if only the faults in `set` are active, and whether each node is then on a side
-    /// with a quorum.
+    /// Returns whether the chain must make progress if only the faults in `set` are active, and for each node whether
+    /// it is then connected to a quorum.
     pub(crate) fn analyze_faults(&self, set: &[usize]) -> (ExpectedLiveness, Vec<bool>) {
         let absent = self.absent();
         let effects = self.effects(set, &absent);
@@ -113,7 +114,7 @@ impl Judge {
         (required, quorum_side)
     }
 
-    /// Returns, by node, whether it belongs to a side with a quorum, or to one without.
+    /// Returns, for each node, whether it belongs to one of the `sides` whose `has_quorum` equals `with_quorum`.
     fn members(&self, sides: &[Side], with_quorum: bool) -> Vec<bool> {
         let sides = sides.iter().filter(|side| side.has_quorum == with_quorum);
         let members: BTreeSet<&usize> = sides.flat_map(|side| &side.nodes).collect();
@@ -127,7 +128,8 @@ impl Judge {
         self.plan.network.attach.is_some() && self.nodes.iter().any(|node| node.max_peers < Some(others))
     }
 
-    /// Updates both views of the faults. This is cheap if nothing has changed.
+    /// Recomputes `liveness_view` and `safety_view` from the faults' current states. This is cheap if nothing has
+    /// changed.
     pub(crate) fn refresh_views(&mut self) {
         let now = self.now;
         // Nodes that are still catching up are among the absent ones.
@@ -238,15 +240,16 @@ impl Judge {
         }
     }
 
-    /// Builds the finding for a node that grew although its side has no quorum.
+    /// Builds the finding for a node that committed blocks although it was cut off from a quorum.
     pub(crate) fn growth_draft(&self, i: usize, height: u64, base: u64, sent: Ms) -> DraftFinding {
         let limit = base.saturating_add(in_flight_blocks(&self.net));
         let (code, reason) = if self.safety_view.halted {
-            ("safety/grew-without-quorum", "no side has a quorum")
+            ("safety/grew-without-quorum", "no connected group of nodes has a quorum")
         } else {
-            ("safety/minority-growth", "its side has no quorum")
+            ("safety/minority-growth", "the node is cut off from a quorum")
         };
-        let expected = format!("no height above {limit} while {reason}: the max height at the cut was {base}");
+        let expected =
+            format!("no height above {limit} while {reason}: the max height was {base} when quorum was lost");
         let observed = format!("height {height}; {}", self.describe_heights());
         let mut draft = DraftFinding::new(code, sent, expected, observed);
         draft.depends_on.clone_from(&self.safety_view.set);

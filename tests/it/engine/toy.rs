@@ -163,7 +163,10 @@ async fn load_is_sent_through_the_adapter_and_must_be_committed() {
     let ended = run_toy(&["validator-1"], load).await;
     assert_eq!(ended.codes(), [("expect/load", None)]);
     let observed = &ended.finished.report.steps[1].observed;
-    assert!(observed.ends_with("0 of 2 tracked were committed"), "{observed}");
+    assert!(
+        observed.ends_with("0 of 2 tracked transactions were committed"),
+        "{observed}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

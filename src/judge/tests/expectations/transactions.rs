@@ -81,12 +81,16 @@ fn balances_add_up_on_every_node() {
     // A missing report is not a failure of the node.
     let (outcome, report) = run_expectation(&plan, 1200, |sim| {
         (0..3).for_each(|i| balances(sim, i, known("70", "70")));
-        let why = "it has no block 2".to_owned();
+        let why = "the node has no block 2".to_owned();
         balances(sim, 3, BalancesResult::Unknown { reason: why });
     });
     assert!(matches!(outcome, StepOutcome::Inconclusive(_)), "{outcome:?}");
     let finding = assert_only_finding(&report, "evidence/not-evaluated", Class::Inconclusive, None);
-    assert!(finding.observed.contains("it has no block 2"), "{}", finding.observed);
+    assert!(
+        finding.observed.contains("the node has no block 2"),
+        "{}",
+        finding.observed
+    );
 }
 
 #[test]
@@ -143,8 +147,8 @@ fn a_load_reports_commit_latencies() {
     assert_passed(&report);
     assert_eq!(
         report.steps[load].observed,
-        "sent 100, accepted 100, rejected 0; 100 of 100 tracked were committed after 500ms (median), 950ms (p95), \
-         990ms (p99)"
+        "sent 100, accepted 100, rejected 0; 100 of 100 tracked transactions were committed after 500ms (median), \
+         950ms (p95), 990ms (p99)"
     );
 }
 
@@ -178,7 +182,7 @@ fn a_load_of_which_nothing_was_committed_is_a_failure() {
         assert_eq!(finding.expected, "some of the load's transactions are committed");
         assert_eq!(
             finding.observed,
-            "sent 20, accepted 20, rejected 0; 0 of 3 tracked were committed"
+            "sent 20, accepted 20, rejected 0; 0 of 3 tracked transactions were committed"
         );
         assert_eq!(finding.step, Some(load));
         assert_eq!(report.steps[load].state, verdict::StepEnd::Failed);
