@@ -4,7 +4,7 @@ use super::*;
 
 /// Returns the CPU time of a process in ticks (hundredths of a second) and its resident memory in kB.
 #[cfg(target_os = "linux")]
-fn resource_usage(pid: u32) -> (u64, u64) {
+pub(super) fn resource_usage(pid: u32) -> (u64, u64) {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     let fields: Vec<&str> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
     let ticks = |index: usize| fields[index].parse::<u64>().unwrap();
