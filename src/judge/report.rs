@@ -22,7 +22,7 @@ const NO_PROGRESS_CODES: [&str; 5] = [
 ];
 
 impl Judge {
-    /// Returns the report so far. Before [`Record::End`] it is the report of a run that was cut off at this point.
+    /// Returns the report so far. Before the `End` record, it is the report of a run that was cut off at this point.
     #[must_use]
     pub fn report(&self) -> Report {
         let mut entries = self.findings.entries.clone();

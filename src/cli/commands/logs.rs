@@ -51,7 +51,7 @@ pub(super) async fn run(args: &LogsArgs, Context { ui, cancel, .. }: Context<'_>
         let printed = Box::pin(print_log(args, session, node, component, print)).await;
         printed.map_or_else(|error| CommandError::from(error).print(ui), |()| exit::PASSED)
     };
-    let printing = futures::future::join_all(components.iter().map(|component| print_component(component)));
+    let printing = futures::future::join_all(components.iter().map(print_component));
     let exit_codes = cancel.stop.run_until_cancelled(printing).await;
     Ok(exit_codes.map_or(exit::PASSED, exit::worst))
 }
@@ -119,7 +119,11 @@ async fn print_file(args: &LogsArgs, path: &Path, print: impl Fn(&str)) -> std::
             .sum();
         pending.drain(..pending.len() - kept);
     }
-    while args.follow {
+    if !args.follow {
+        String::from_utf8_lossy(&pending).lines().for_each(print);
+        return Ok(());
+    }
+    loop {
         // An unterminated last line stays in the buffer until the node completes it.
         let complete = pending.iter().rposition(is_newline).map_or(0, |end| end + 1);
         String::from_utf8_lossy(pending.drain(..complete).as_slice())
@@ -128,8 +132,6 @@ async fn print_file(args: &LogsArgs, path: &Path, print: impl Fn(&str)) -> std::
         tokio::time::sleep(FOLLOW_INTERVAL).await;
         file.read_to_end(&mut pending)?;
     }
-    String::from_utf8_lossy(&pending).lines().for_each(print);
-    Ok(())
 }
 
 #[cfg(test)]

@@ -54,10 +54,7 @@ async fn logs_are_complete_across_restarts_new_pods_and_broken_streams() {
         wait_for_line("3 30").await;
         let pod = pods.get("a-0").unwrap();
         let core = pod.container("core").unwrap();
-        assert!(
-            core.restarts >= 2 && matches!(core.state, State::Running { .. }),
-            "{pod:?}"
-        );
+        assert!(core.restarts >= 2 && matches!(core.state, State::Running), "{pod:?}");
         // Stall and then cut the relay while the container keeps logging.
         relay.set(Mode::Stalled);
         tokio::time::sleep(Duration::from_secs(1)).await;
