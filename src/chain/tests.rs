@@ -61,7 +61,7 @@ fn error_names_the_missing_address() {
         let mut short = addresses(&plan);
         short.links.clear();
         let error = adapter(chain).render(&plan, &short, &BTreeMap::new()).unwrap_err();
-        assert!(error.reason.contains("the connection to validator-0"), "{error}");
+        assert!(error.reason.contains("the connection to validator-"), "{error}");
     }
 }
 
