@@ -31,7 +31,7 @@ struct ParentMismatch {
     faults: Vec<String>,
 }
 
-/// The reported hashes, and the conflicts between them.
+/// The block and application state hashes that the nodes reported, and the conflicts between them.
 #[derive(Clone, Debug)]
 pub(crate) struct Agreement {
     pub(crate) blocks: AgreementTable,

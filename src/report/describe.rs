@@ -364,7 +364,7 @@ pub fn describe_fault(fault: &Fault) -> String {
     };
     let dropped = match fault.on_restart {
         OnRestart::Reapply => "",
-        OnRestart::Drop => ", dropped if a pod or container is replaced",
+        OnRestart::Drop => ", ending for a target if its pod or container is replaced",
     };
     format!("{what}{until}{wiped}{dropped}")
 }

@@ -40,7 +40,7 @@ pub(crate) struct FaultType {
     pub(crate) transient: bool,
     /// The TOML key that sets the fault's duration, such as `for` or `down`.
     pub(crate) duration_key: &'static str,
-    /// The key under which `shrink` writes the sets of a [`LinkSet::Between`](trialnet_model::LinkSet::Between).
+    /// The TOML key that lists a link fault's sets of nodes, such as `between`. `trialnet shrink` writes them there.
     pub(crate) sets_key: &'static str,
     /// The documentation, parser and schema of the fault's TOML table. [`FaultType::new`] sets it.
     pub(crate) syntax: Syntax,

@@ -68,7 +68,7 @@ const KEYS: &[(&str, ValueKind)] = &[
     ("Node.P2P.NetRestrict", Managed(PEERS)),
 ];
 
-/// Validates a key and its value, and returns the value as TOML.
+/// Validates a geth configuration key that a scenario sets, and its value. Returns the value as TOML.
 pub(super) fn check(key: &str, value: &Value) -> Result<toml::Value, ConfigProblem> {
     if let Some((_, kind)) = KEYS.iter().find(|(known, _)| *known == key) {
         return kind.check(key, value);

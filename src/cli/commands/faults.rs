@@ -90,8 +90,8 @@ const STRESSOR: [&str; 2] = [
 ];
 const FILLER: [&str; 2] = [
     "",
-    "an unnamed file in a memory-backed volume, held by a process that the supervisor starts in each \
-     container; it exits with the supervisor",
+    "the supervisor starts a process in each container that fills the memory-backed volume with an unlinked \
+     file; the space is freed when that process exits",
 ];
 const REMOUNT: [&str; 2] = [
     "",

@@ -175,7 +175,7 @@ codes! {
          analysis treats the targets as possibly down; below that, they must make progress. The volume must have its \
          own size limit: `persistence = \"memory\"` with `[backend.kubernetes] storage = \"64Mi\"` creates a \
          memory-backed volume, which counts toward the `memory_limit` of its containers.";
-    DISK_READ_ONLY = "scenario/disk-read-only", "the owner of the volume to make read-only is unknown",
+    DISK_READ_ONLY = "scenario/disk-read-only", "`disk_read_only` cannot target the leader",
         "`disk_read_only = { nodes = [\"validator-0\"], for = \"20s\" }` kills the nodes (SIGKILL), remounts their \
          first volume read-only in their containers, and restarts them. The kill is necessary because a file system \
          cannot be remounted read-only while a file is open for writing. A node that exits as a result is restarted \

@@ -104,7 +104,7 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Returns whether the block time can be trusted: the consensus model is known and the pods are not attached.
+    /// Returns whether the scenario's block time holds: the consensus model is known, and trialnet starts the nodes.
     fn has_known_block_time(&self) -> bool {
         self.model_known && self.plan.network.attach.is_none()
     }

@@ -355,7 +355,7 @@ impl Checker<'_> {
     }
 }
 
-/// Returns whether only trialnet's supervisor can apply a primitive, so that it is unavailable in attached pods.
+/// Returns whether a disruption needs trialnet's supervisor, which existing pods (`attach`) do not run.
 const fn needs_supervisor(disruption: &Disruption) -> bool {
     match disruption {
         Disruption::Process(ProcessAction::Stop | ProcessAction::Restart | ProcessAction::Upgrade)

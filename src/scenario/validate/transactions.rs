@@ -168,7 +168,7 @@ impl Checker<'_> {
         self.forbid_attached(&power.key, message, help)?;
         self.require_known_keys(&power.key)?;
         if self.plan.network.consensus.has_equal_votes() {
-            let message = "a transaction cannot change this chain's validators: sealers are voted in and out";
+            let message = "a transaction cannot change this chain's validators: they vote to add or remove one";
             let help = "use a `validators` step: `validators = { add = [\"full-0\"] }`";
             return self.reject_on_chain(&power.key, message, help);
         }
@@ -190,8 +190,8 @@ impl Checker<'_> {
             )
         } else if to == self.powers[index] {
             let message = format!(
-                "`{name}` already has this voting power: the change could not be confirmed, and two updates of one \
-                 key in a block halt every node"
+                "`{name}` already has this voting power, so there would be no change to confirm; if another update \
+                 of this validator lands in the same block, every node halts"
             );
             (message, "set a different power, or remove this step")
         } else {
