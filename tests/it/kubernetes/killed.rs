@@ -104,8 +104,9 @@ async fn sigkill_of_the_reaper_is_an_infra_error_and_faults_are_reverted() {
             "{verdict}"
         );
         for fault in verdict["faults"].as_array().unwrap() {
-            let was_injected = fault["injected_ms"].is_i64();
-            assert!(!was_injected || fault["reverted_ms"].is_i64(), "{fault}");
+            // Teardown does not restart a killed node, so a kill gets no revert record.
+            let needs_revert = fault["injected_ms"].is_i64() && fault["kind"] != "kill";
+            assert!(!needs_revert || fault["reverted_ms"].is_i64(), "{fault}");
         }
         run.assert_cleaned_up().await;
         wait_for_deregistration(&api, &run).await;
