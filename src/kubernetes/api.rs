@@ -39,7 +39,7 @@ use crate::provider::{self, Cluster};
 const CONCURRENCY: usize = 20;
 /// Timeout for one attempt at an API server call.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for a call including its retries, so that an unreachable API server is reported within 15 s.
+/// The default timeout for an API call including its retries. It reports an unreachable API server within 15 s.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(12);
 /// The delay before the first retry of an API server call; it doubles with each retry.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
@@ -81,7 +81,7 @@ impl Api {
         }
     }
 
-    /// Returns a copy with a different timeout for a call including its retries.
+    /// Returns a copy of this client in which each call, including its retries, is limited to `total_timeout`.
     #[must_use]
     pub fn with_timeout(&self, total_timeout: Duration) -> Self {
         Self {
@@ -132,14 +132,14 @@ impl Api {
         Ok(())
     }
 
-    /// Applies one object; see [`Api::apply`].
+    /// Creates or updates one object with forced server-side apply.
     pub(crate) async fn apply_one(&self, object: &Manifest) -> Result<(), Failure> {
         let params = PatchParams::apply(MANAGER).force();
         let request = |path: Path| path.patch(object.name(), &params, &Patch::Apply(&object.value));
         self.call(&on_object(Verb::Apply, object), request).await.map(drop)
     }
 
-    /// Creates a namespace, or updates it if it belongs to the same run. Never takes over any other namespace.
+    /// Creates a namespace. If it exists, updates it if its labels name the same run, and fails otherwise.
     async fn claim_namespace(&self, object: &Manifest) -> Result<(), Failure> {
         let conflict = match self.create(object).await {
             // An attempt whose response was lost may have created it.
@@ -239,8 +239,7 @@ impl Api {
         Ok(if_found(self.call(&on_kind::<K>(verb, namespace, name), request).await)?.is_some())
     }
 
-    /// Deletes or evicts the pod with this UID, so that a delayed request cannot hit a new pod of the same name. The
-    /// grace period defaults to the pod's own.
+    /// Deletes or evicts a pod. The request names the pod's UID, so it cannot affect a later pod of the same name.
     pub(crate) async fn remove_pod(&self, pod: &watch::Pod, how: Removal) -> Result<(), Failure> {
         let whole_seconds = |grace: Ms| u32::try_from(grace.0.div_ceil(1000)).unwrap_or(u32::MAX).max(1);
         let params = DeleteParams {
@@ -281,7 +280,7 @@ impl Api {
             .map_err(|error| operation.failure(self.context(), Cause::Busy, format!("invalid response: {error}")))
     }
 
-    /// Retries a request until it succeeds, fails permanently, or the overall timeout expires.
+    /// Sends a request, and retries it until it succeeds, fails permanently, or the client's total timeout expires.
     async fn call(
         &self,
         operation: &Operation<'_>,
@@ -317,8 +316,7 @@ impl Api {
         })
     }
 
-    /// Sends one attempt. Reads the status, headers and body directly, because an overloaded server does not always
-    /// return a `Status`.
+    /// Sends a request once. Decodes the HTTP response itself, because an overloaded server may return no `Status`.
     async fn attempt(&self, verb: Verb, request: Request<Vec<u8>>, timeout: Duration) -> Result<Value, AttemptError> {
         let exchange = async {
             let response = self.client.send(request.map(Body::from)).await?;
@@ -384,7 +382,7 @@ fn select(labels: &str) -> ListParams {
     }
 }
 
-/// Converts the failure for a missing object into `None`.
+/// Converts a "not found" (HTTP 404) failure of an API call into `Ok(None)`.
 fn if_found(result: Result<Value, Failure>) -> Result<Option<Value>, Failure> {
     match result {
         Err(failure) if failure.cause == Cause::Missing => Ok(None),
@@ -392,12 +390,12 @@ fn if_found(result: Result<Value, Failure>) -> Result<Option<Value>, Failure> {
     }
 }
 
-/// Attributes an error to a node, if there is one.
+/// Sets the chain node that `error` is about, unless `node` is `None`.
 pub(crate) fn on_node(error: InfraError, node: Option<NodeName>) -> InfraError {
     node.into_iter().fold(error, InfraError::on_node)
 }
 
-/// Returns the parameters that delete an object only if it still has this UID and, if given, this resource version.
+/// Returns delete options with preconditions: the object must still have this UID and resource version, where given.
 pub(crate) fn only_if(uid: Option<String>, resource_version: Option<String>) -> DeleteParams {
     DeleteParams::background().preconditions(Preconditions { uid, resource_version })
 }
@@ -419,7 +417,7 @@ pub(crate) fn is_schedulable(node: &Node) -> bool {
     })
 }
 
-/// Returns the name by which a pod's affinity selects a cluster node.
+/// Returns a cluster node's `kubernetes.io/hostname` label, or its name if it has no such label.
 pub(crate) fn hostname(node: &Node) -> String {
     node.labels()
         .get(objects::HOSTNAME)

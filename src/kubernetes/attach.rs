@@ -37,19 +37,19 @@ use crate::{objects, provider};
 
 /// Timeout for the initial pod listing.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
-/// How many links are probed to check that the pods can reach each other.
+/// How many links are probed at startup, to check that the attached pods can reach each other.
 const SAMPLE_LINKS: usize = 8;
 
-/// The backend for attached pods.
+/// The backend that uses existing pods as the nodes of a run, instead of deploying them.
 pub struct Attached {
     run: Run,
     attach: Attach,
     discovered: OnceLock<Discovered>,
-    /// The engine's handles for controlling the nodes; unset until [`Deployer::apply`] succeeds.
+    /// The interfaces through which the engine controls the nodes; unset until [`Deployer::apply`] succeeds.
     ops: OnceLock<NodeOps>,
 }
 
-/// The pods that [`Deployer::reserve`] has found.
+/// The result of [`Deployer::reserve`]: which existing pod runs each node, and how to reach it.
 struct Discovered {
     api: Api,
     bindings: PodBindings,
@@ -97,9 +97,9 @@ impl Attached {
         }
     }
 
-    /// Connects to the node agents on behalf of the attached pods.
+    /// Deploys or joins the node agents, which inject faults into the attached pods, and waits until they respond.
     ///
-    /// The run gets an empty namespace of its own. It tells the agents that the run is alive, lets the reaper
+    /// The run gets an empty namespace of its own. That namespace shows that the run is alive, lets the reaper
     /// deregister the run, and records which pods the run targets, so that no other run targets them.
     async fn join_agents(&self, pods: &RunPods) -> Result<NodeAgents, InfraError> {
         let env = self.run.environment(Need::AttachAgents).await?;
@@ -117,8 +117,8 @@ impl Attached {
         Ok(agents)
     }
 
-    /// Checks that pods can reach each other on arbitrary ports, which link probes use. Otherwise every cut would
-    /// appear to be permanent.
+    /// Checks that the attached pods can connect to each other on the ports of link probes. If a NetworkPolicy blocked
+    /// those ports, every link would appear to be cut.
     async fn check_connectivity(&self, agents: &NodeAgents, links: &[LinkId]) -> Result<(), InfraError> {
         // Pods that are not running are reported elsewhere, and a slow pod does not imply a blocked port.
         let evidence = agents.probe_links(links, &Ms::secs(3).into()).await.unwrap_or_default();
@@ -210,7 +210,7 @@ impl Deployer for Attached {
     }
 }
 
-/// Assigns the pods that each group's selector matches to that group's nodes. Fails unless they match one to one.
+/// Assigns existing `pods` to `nodes` by the selectors in `attach`. Fails unless each node gets exactly one pod.
 fn bind_pods(api: &Api, attach: &Attach, nodes: &[NodeName], pods: &[Pod]) -> Result<PodBindings, InfraError> {
     let all = [AttachGroup {
         selector: String::new(),
@@ -225,7 +225,7 @@ fn bind_pods(api: &Api, attach: &Attach, nodes: &[NodeName], pods: &[Pod]) -> Re
     let mut taken: BTreeMap<String, &str> = BTreeMap::new();
     for AttachGroup { selector, nodes } in parts {
         // The selector was validated when the scenario was loaded.
-        let parsed = labels::parse(selector).context(InfraCode::AttachPods, "invalid label selector")?;
+        let parsed = labels::parse(selector).context(InfraCode::AttachPods, "invalid label selector in `attach`")?;
         let mut own = pods
             .iter()
             .filter(|pod| parsed.matches(&pod.labels))
@@ -234,7 +234,7 @@ fn bind_pods(api: &Api, attach: &Attach, nodes: &[NodeName], pods: &[Pod]) -> Re
         own.sort_by_cached_key(|pod| natural_key(&pod.name));
         for Pod { name, .. } in &own {
             if let Some(other) = taken.insert(name.clone(), selector) {
-                let message = format!("the pod {name} is selected by {other} and by {selector}");
+                let message = format!("the pod {name} matches the selectors of two groups: {other} and {selector}");
                 return Err(InfraError::new(InfraCode::AttachPods, message).with_help("let only one selector match it"));
             }
         }
@@ -246,7 +246,7 @@ fn bind_pods(api: &Api, attach: &Attach, nodes: &[NodeName], pods: &[Pod]) -> Re
     Ok(PodBindings(bindings))
 }
 
-/// Returns the error for a pod count that differs from the node count.
+/// Builds the error for a selector that matches more or fewer `pods` than the `needed` number of nodes.
 fn count_mismatch(api: &Api, attach: &Attach, selector: &str, needed: usize, pods: &[Pod]) -> InfraError {
     const MAX_NAMES: usize = 20;
     let (namespace, selector) = (&attach.namespace, claim::group_selector(attach, selector));
@@ -302,7 +302,7 @@ mod tests {
             part("role!=none,role!=validator", &["x-0"]),
         ]);
         assert!(
-            twice.unwrap_err().to_string().contains("a is selected by"),
+            twice.unwrap_err().to_string().contains("a matches the selectors of two groups"),
             "one pod, two nodes"
         );
     }

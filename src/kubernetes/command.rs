@@ -20,7 +20,7 @@ const STDERR_TAIL: usize = 2000;
 pub(crate) struct CommandError {
     line: String,
     reason: Reason,
-    /// The end of the command's standard error.
+    /// The last [`STDERR_TAIL`] characters of the command's standard error.
     pub stderr: String,
 }
 
@@ -40,7 +40,7 @@ enum Reason {
 
 type StdinWriter = Box<dyn FnOnce(File) -> io::Result<()> + Send>;
 
-/// An invocation of an external command.
+/// A host command, such as `docker ps`, that is prepared but not started yet.
 pub(crate) struct Invocation {
     command: Command,
     timeout: Duration,
@@ -64,13 +64,13 @@ impl Invocation {
         }
     }
 
-    /// Marks the process as part of a run, so that the run's cleanup kills it and its children.
+    /// Tags the command's process with a run ID in its environment, so that the run's cleanup can find and kill it.
     pub(crate) fn for_run(mut self, run: &str) -> Self {
         self.command.env(RUN_VARIABLE, run);
         self
     }
 
-    /// Lets `write` supply the command's stdin, on the blocking thread pool.
+    /// Makes the command read its stdin from a pipe that `write` fills, on the blocking thread pool.
     pub(crate) fn with_stdin(mut self, write: impl FnOnce(File) -> io::Result<()> + Send + 'static) -> Self {
         self.command.stdin(Stdio::piped());
         self.stdin = Some(Box::new(write));

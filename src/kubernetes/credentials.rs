@@ -1,5 +1,4 @@
-//! Registry credentials for a run's pods: Secrets that are read from other namespaces at startup and copied into the
-//! run's namespace.
+//! Image pull credentials for a run's pods, copied at startup from Secrets in other namespaces.
 //!
 //! A pod can only reference Secrets in its own namespace, which is new for each run. The copies are deleted with it.
 

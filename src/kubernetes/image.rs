@@ -28,12 +28,12 @@ use trialnet_model::error::{BoxError, InfraCode, InfraError};
 const REGISTRY: &str = "trialnet.local";
 /// The UID that runs the binaries, unless the pod overrides it.
 const USER: u32 = 1000;
-/// The directory of [`AGENT_PATH`], which an init container copies for the containers that use other images.
+/// The directory of the trialnet binary in its image. An init container copies it into pods with other images.
 const AGENT_DIR: &str = "/trialnet/bin";
 /// The directory, in a built image, of any binary other than the agent.
 const BIN_DIR: &str = "/usr/local/bin";
 
-/// An image that can be written and loaded. Its source files are kept open.
+/// A container image built from host binaries, ready to be written as an archive or loaded into a cluster.
 #[derive(Clone, Debug)]
 pub struct BuiltImage {
     /// The image reference: `trialnet.local/<program>:<16 hexadecimal digits>`.
@@ -47,7 +47,7 @@ pub struct BuiltImage {
 }
 
 impl BuiltImage {
-    /// Returns the image with a different reference.
+    /// Returns this image under the name `tag`, such as `registry.example/trialnet:1`.
     #[must_use]
     pub fn with_tag(self, tag: String) -> Self {
         Self { tag, ..self }
@@ -72,7 +72,7 @@ pub fn from_binary(program: &Path) -> Result<BuiltImage, InfraError> {
     from_binary_named(program, None)
 }
 
-/// Builds an image like [`from_binary`], naming the binary `called` in the image.
+/// Builds an image from the host binary `program`. `called` is its file name in the image; `None` keeps its own name.
 ///
 /// # Errors
 /// See [`from_binary`].
@@ -98,8 +98,8 @@ pub fn from_binary_named(program: &Path, called: Option<&str>) -> Result<BuiltIm
     })
 }
 
-/// Builds the agent's image from a binary that [`find_agent`] returned. [`AGENT_PATH`] starts the binary, and needs no
-/// file outside its directory, so that a copy of the directory runs in any container.
+/// Builds the image of the trialnet binary that runs in every pod. All files that it needs are in the directory of
+/// [`AGENT_PATH`], so that a copy of that directory runs in any other image.
 ///
 /// # Errors
 /// `infra/image-binary` if the binary cannot be read, or a library is missing.

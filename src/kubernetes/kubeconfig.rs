@@ -49,7 +49,7 @@ fn select_files(explicit: Option<&Path>, variable: Option<&OsStr>, home: Option<
     files.iter().filter_map(|file| std::path::absolute(file).ok()).collect()
 }
 
-/// Merges the `files` that exist. The first file that sets a value wins.
+/// Loads the kubeconfig `files` that exist, and merges them. The first file that sets a value wins.
 ///
 /// # Errors
 /// `infra/cluster-config` if none exists, or one cannot be read or parsed.
@@ -112,7 +112,7 @@ fn unset_empty_values(config: &mut Kubeconfig) {
     }
 }
 
-/// Returns the names of the contexts, formatted as the end of a message.
+/// Returns ` (available: a, b)` with the kubeconfig's context names, to append to a message; empty if there are none.
 pub(super) fn list_contexts(config: &Kubeconfig) -> String {
     let names: Vec<_> = config.contexts.iter().map(|named| named.name.as_str()).collect();
     if names.is_empty() {
@@ -122,15 +122,15 @@ pub(super) fn list_contexts(config: &Kubeconfig) -> String {
     }
 }
 
-/// A context with the entries that it refers to.
+/// A kubeconfig context, together with the cluster and user entries that it names.
 #[derive(Debug)]
 pub(super) struct Context {
     name: String,
-    /// The name of its cluster entry.
+    /// The name of the kubeconfig's cluster entry that the context refers to.
     pub cluster_name: String,
     /// The URL of the API server. It has a scheme and a host.
     pub server: Uri,
-    /// The proxy through which the server is reached.
+    /// The HTTP or SOCKS proxy through which the API server is reached; `None` for a direct connection.
     pub proxy: Option<Proxy>,
     cluster: Cluster,
     user: AuthInfo,
@@ -180,7 +180,7 @@ impl Context {
         extensions.any(|named| named.extension["provider"] == "minikube.sigs.k8s.io")
     }
 
-    /// Builds a client that does not retry. This runs the credential plugin, if any, but sends no request.
+    /// Builds an API server client without automatic retries. Runs the credential plugin, if any, but sends no request.
     ///
     /// # Errors
     /// `infra/cluster-config` if the certificates or credentials cannot be loaded.
@@ -252,7 +252,7 @@ impl Context {
         Ok(config)
     }
 
-    /// Returns the parts of the user entry that client-go would use.
+    /// Returns the credentials from the context's user entry, chosen by the same precedence rules as in kubectl.
     fn credentials(&self) -> Result<AuthInfo, BoxError> {
         let mut user = self.user.clone();
         if self.server.scheme_str() != Some("https") {

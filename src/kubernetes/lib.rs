@@ -41,7 +41,7 @@ pub use self::lifecycle::{gc, kube_nodes, node_agents, reaper, teardown};
 pub use self::managed::{Kubernetes, session};
 pub use self::run::KubernetesOptions;
 
-/// Returns the capabilities of this backend.
+/// Returns which scenario features the Kubernetes backend supports: all of them.
 #[must_use]
 pub fn capabilities() -> &'static Capabilities {
     static CAPABILITIES: LazyLock<Capabilities> = LazyLock::new(|| Capabilities {
@@ -52,7 +52,7 @@ pub fn capabilities() -> &'static Capabilities {
     &CAPABILITIES
 }
 
-/// Returns the directory of trialnet's run registry and lock files. Unit tests get a temporary one.
+/// Returns the directory of trialnet's run registry and lock files; a temporary directory in unit tests.
 fn state_dir() -> std::io::Result<PathBuf> {
     #[cfg(test)]
     {

@@ -1,4 +1,4 @@
-//! Creates and removes what a run holds in a cluster: its namespace, the node agents and faults on cluster nodes.
+//! Creates and removes a run's cluster resources: its namespace, the node agents, and cordons of cluster nodes.
 
 mod cleanup;
 pub mod gc;
@@ -9,7 +9,7 @@ pub mod teardown;
 
 use trialnet_agent::registry::GcReport;
 
-/// Returns the report of one cleanup: what it failed to remove (`left`), or the message `done` if that is empty.
+/// Builds a `trialnet gc` report: the resources that remain (`left`), or the success message `done` if none do.
 fn report(done: String, left: Vec<String>) -> GcReport {
     let done = left.is_empty().then_some(done).into_iter().collect();
     GcReport { done, left }

@@ -14,11 +14,11 @@ use super::kubeconfig::{Context, host_and_port};
 
 /// Timeout for one call to the container engine or minikube.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The container labels whose value is the name of the cluster.
+/// The docker label on a kind node's container; its value is the name of the cluster.
 pub(super) const KIND_LABEL: &str = "io.x-k8s.kind.cluster";
 const MINIKUBE_LABEL: &str = "name.minikube.sigs.k8s.io";
 
-/// A verified cluster on this host.
+/// A kind cluster or minikube profile that was confirmed to run on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LocalCluster {
     /// The tool that manages the cluster: kind or minikube.
@@ -27,7 +27,7 @@ pub(super) struct LocalCluster {
     pub name: String,
 }
 
-/// Why a context is not verified to be local, as a clause for a message.
+/// The reason why a kubeconfig context could not be confirmed to lead to a cluster on this host.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NotLocal {
     #[error("it is reached through the proxy {0}")]
@@ -97,7 +97,7 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// Returns the cluster of `container` if its API server has this address, on the host or in a container network.
+/// Returns the cluster that `container` (`docker inspect` output) belongs to, if it serves the API at `host:port`.
 fn match_container(container: &Value, host: &str, port: u16) -> Option<LocalCluster> {
     let labels = &container["Config"]["Labels"];
     let (provider, name) = match labels[MINIKUBE_LABEL].as_str() {
@@ -130,7 +130,7 @@ fn match_container(container: &Value, host: &str, port: u16) -> Option<LocalClus
     })
 }
 
-/// Returns the cluster of a minikube `profile` that has this address. This covers the drivers without containers.
+/// Returns the cluster of a `profile` from `minikube profile list`, if its API server is at `host:port`.
 fn match_profile(profile: &Value, host: &str, port: u16) -> Option<LocalCluster> {
     let config = &profile["Config"];
     // That driver installs Kubernetes on another host.

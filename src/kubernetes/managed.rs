@@ -34,7 +34,7 @@ use crate::lifecycle::kube_nodes::reserve_kube_nodes;
 use crate::objects::{self, observer};
 use crate::run::{Environment, KubernetesOptions, Run};
 
-/// The Kubernetes backend. Clones share the same state.
+/// The backend that deploys a network as StatefulSets in a new namespace. Clones share their state.
 #[derive(Clone)]
 pub struct Kubernetes(Arc<Inner>);
 
@@ -42,17 +42,17 @@ struct Inner {
     run: Run,
     jobs: Jobs,
     blueprint: Mutex<Blueprint>,
-    /// The engine's handles for controlling the nodes; unset until [`Deployer::apply`] succeeds.
+    /// The interfaces through which the engine controls the nodes; unset until [`Deployer::apply`] succeeds.
     ops: OnceLock<NodeOps>,
 }
 
-/// The addresses, links, observer and replacement nodes that the engine declares before [`Deployer::apply`].
+/// The description of the network that the engine passes in piece by piece before it calls [`Deployer::apply`].
 #[derive(Clone, Default)]
 struct Blueprint {
     addresses: Addresses,
     links: Vec<LinkId>,
     observer: Option<Observer>,
-    /// The specs that may replace nodes later in the run.
+    /// The node specs that upgrades may switch to later in the run.
     replacements: Vec<NodeSpec>,
 }
 
@@ -69,7 +69,7 @@ impl Kubernetes {
         }))
     }
 
-    /// Returns the run's namespace.
+    /// Returns the name of the run's namespace, which may not exist yet.
     #[must_use]
     pub fn namespace(&self) -> &str {
         &self.0.run.namespace

@@ -30,23 +30,23 @@ use trialnet_model::{Kubernetes, LinkFaults, Ms, NodeName, Persistence, PullPoli
 use self::manifest::with;
 pub use self::manifest::{Kind, Manifest};
 
-/// The field manager for server-side apply.
+/// The name under which trialnet manages objects: its field manager, and the value of the [`MANAGED_BY`] label.
 pub const MANAGER: &str = "trialnet";
 /// The label that every object carries, with the value [`MANAGER`].
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
-/// The label with the run's id.
+/// The label whose value is the run ID.
 pub const RUN: &str = "trialnet.dev/run";
 /// The label with the scenario's name.
 pub const SCENARIO: &str = "trialnet.dev/scenario";
 /// The label with the node's name, on all objects of that node.
 pub const NODE: &str = "trialnet.dev/node";
-/// The label, with the value `true`, of the pods that the disruption budget counts.
+/// The label, with the value `true`, on the pods of voting nodes, which the PodDisruptionBudget selects.
 pub const VOTING: &str = "trialnet.dev/voting";
-/// The namespace annotation that identifies the run's owner. Also a label, with only the user name.
+/// The namespace annotation with the run's `user@host pid`. A label with the same key has only the user name.
 pub const OWNER: &str = "trialnet.dev/owner";
 /// The namespace annotation with the time after which it may be deleted, RFC 3339 in UTC.
 pub const EXPIRES: &str = "trialnet.dev/expires";
-/// The label by which the scheduler identifies a cluster node.
+/// The well-known label with a cluster node's host name, which affinities and node selectors match.
 pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
 /// The label on control-plane nodes.
 pub(crate) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
@@ -59,62 +59,59 @@ pub(crate) const SESSION_SECRET: &str = "trialnet-session";
 pub(crate) const PULL_SECRET_TYPE: &str = "kubernetes.io/dockerconfigjson";
 /// The only key in a Secret of the type [`PULL_SECRET_TYPE`].
 pub(crate) const PULL_SECRET_KEY: &str = ".dockerconfigjson";
-/// A valid placeholder for credentials that are unknown or redacted.
+/// An empty Docker configuration, which stands in for registry credentials that are unknown or redacted.
 const PULL_SECRET_PLACEHOLDER: &[u8] = br#"{"auths":{}}"#;
 
-/// The control port of the supervisor of a pod's first component. Further components use the following ports.
+/// The port on which the supervisor in a pod's first container accepts requests. Further containers count up from it.
 const CONTROL_PORT_BASE: u16 = 20_000;
-/// Added to a peer's port to get the link proxy's port, so that the proxy does not conflict with a node that listens on
-/// `0.0.0.0`.
+/// A link's proxy listens on the peer's port plus this offset, because the local node may use the peer's port itself.
 const LINK_PORT_OFFSET: u16 = 10_000;
 /// A component's default resource requests: (cpu, memory). They are small enough for ten networks to fit on a host with
 /// two CPUs, half of which kind's own pods request. A request does not limit usage.
 pub const DEFAULT_REQUESTS: (&str, &str) = ("20m", "64Mi");
-/// The default volume size.
+/// The size of a node's PersistentVolumeClaim if the scenario sets no `storage`.
 const DEFAULT_STORAGE: &str = "1Gi";
 
 /// The inputs, other than node specs, for building a run's objects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The id of the run.
+    /// The run ID, which labels every object.
     pub run: String,
-    /// The scenario's name.
+    /// The name of the scenario, which labels every object.
     pub scenario: String,
-    /// The run's owner, for display; `None` omits the annotation.
+    /// The user and process that started the run, as `user@host pid`; `None` omits the [`OWNER`] annotation.
     pub owner: Option<String>,
-    /// The namespace; see [`namespace_name`].
+    /// The name of the run's namespace; see [`namespace_name`].
     pub namespace: String,
     /// The scenario's `[backend.kubernetes]` settings.
     pub settings: Kubernetes,
-    /// Whether volumes are PersistentVolumeClaims or are deleted with the pod.
+    /// Where nodes keep their data: in PersistentVolumeClaims, or in `emptyDir` volumes that are deleted with the pod.
     pub persistence: Persistence,
-    /// How long faults stay active after trialnet last renewed their lease.
+    /// The fault lease: faults are reverted automatically if trialnet does not renew them for this long.
     pub lease: Ms,
     /// The command prefix that runs trialnet in any container.
     pub agent_command: Vec<String>,
-    /// The image that contains trialnet itself.
+    /// The image that contains the trialnet binary, which every pod needs.
     pub own_image: Image,
-    /// The image of each component that does not run trialnet itself, by node and component name.
+    /// The image of each node component, by (node, component). Components without an entry run in [`Self::own_image`].
     pub images: BTreeMap<(NodeName, String), Image>,
-    /// The contents of the Secrets listed in `pull_secrets`. A Secret that was not read (in `render`) is copied with a
-    /// placeholder.
+    /// The contents of the image pull Secrets. Missing ones, as in `trialnet render`, get a placeholder.
     pub credentials: BTreeMap<PullSecret, ByteString>,
-    /// The nodes whose pods the disruption budget counts.
+    /// The nodes with voting power, whose pods the PodDisruptionBudget covers.
     pub voting: Vec<NodeName>,
-    /// The disruption budget's `minAvailable`; `None` creates no budget.
+    /// The PodDisruptionBudget's `minAvailable`, counted in voting nodes; `None` creates no PodDisruptionBudget.
     pub min_available: Option<u32>,
-    /// The nodes that need a dedicated cluster node.
+    /// The nodes whose pods must not share a cluster node with another node, because a fault targets that cluster node.
     pub dedicated: BTreeSet<NodeName>,
     /// The hostname labels of the cluster nodes reserved for the `dedicated` nodes; empty if not chosen yet.
     pub reserved_kube_nodes: Vec<String>,
-    /// The `kubernetes.io/hostname` of the cluster node on which all pods must run, because only there are volumes
-    /// writable.
+    /// The host name of the cluster node to which all pods are restricted; see [`crate::storage::Pin`].
     pub pinned_to: Option<String>,
     /// The `kubernetes.io/arch` that all pods must select; see [`images::Images::required_arch`].
     pub arch: Option<String>,
-    /// The link faults that apply in new pods until their supervisors receive an update.
+    /// The link faults that a new pod starts with, so that an upgraded node cannot bypass an active partition.
     pub shapes: Vec<LinkShape>,
-    /// The digest of the token that the supervisors require; empty where no run will connect to them.
+    /// The digest of the token with which trialnet authenticates to the supervisors; empty in `trialnet render`.
     pub token_digest: String,
     /// The time after which the namespace may be deleted, RFC 3339 in UTC; `None` if it never expires.
     pub expires: Option<String>,
@@ -127,14 +124,14 @@ impl Options {
     }
 }
 
-/// An image and the binary to run in it.
+/// A container image, and the binary to run in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Image {
     /// The image reference in the pod spec.
     pub name: String,
-    /// The binary's path in the image, or its name on the image's PATH; `None` for trialnet itself.
+    /// The binary's path in the image, or its name on the image's PATH; `None` runs the trialnet binary.
     pub program: Option<String>,
-    /// The image pull policy.
+    /// The `imagePullPolicy` of containers that use this image.
     pub pull: PullPolicy,
 }
 
@@ -149,7 +146,7 @@ pub fn namespace_name(scenario: &str, run: &str) -> String {
     format!("trialnet-{scenario}-{run}").trim_end_matches('-').to_owned()
 }
 
-/// Returns the time `ahead` from now, in the format of [`EXPIRES`].
+/// Returns the current time plus `ahead`, as RFC 3339 in UTC, for the [`EXPIRES`] annotation.
 #[must_use]
 pub fn expires_in(ahead: Ms) -> String {
     humantime::format_rfc3339_seconds(SystemTime::now() + ahead.duration()).to_string()
@@ -171,7 +168,7 @@ pub fn control_port(component_index: usize) -> u16 {
     CONTROL_PORT_BASE + index
 }
 
-/// Assigns each node's listen addresses and the addresses of its links.
+/// Assigns the addresses that each node listens on, and the loopback address of each link's proxy.
 ///
 /// # Errors
 /// If a node's port conflicts with one of its link proxies, or is too high for the link port offset.
@@ -218,13 +215,13 @@ fn link_address(
     };
     let Some(listen) = number.checked_add(LINK_PORT_OFFSET) else {
         return reject(format!(
-            "port `{port}` of {to} is {number}, but must be at most 55535: its link proxy listens on that port plus \
-             10000"
+            "port `{port}` of {to} is {number}, but must be at most 55535, because trialnet proxies it on that \
+             port plus 10000"
         ));
     };
     if let Some((name, _)) = dialer.ports.iter().find(|(_, number)| **number == listen) {
         return reject(format!(
-            "port `{name}` is {listen}, which the link proxy to {to} needs: it listens on the peer's port plus 10000"
+            "port `{name}` is {listen}, but trialnet needs that port to proxy connections to {to}:{number}"
         ));
     }
     let fourth = u8::try_from(1 + at % 250).expect("at most 250");
@@ -234,7 +231,7 @@ fn link_address(
     }
 }
 
-/// Builds the run's Namespace.
+/// Builds the run's Namespace, which enforces the `restricted` Pod Security Standard.
 #[must_use]
 pub fn namespace(options: &Options) -> Manifest {
     let user = options.owner.as_deref().and_then(|owner| owner.split('@').next());
@@ -246,7 +243,7 @@ pub fn namespace(options: &Options) -> Manifest {
     } }))
 }
 
-/// Builds the run's Namespace and the objects that any pod in it depends on, in apply order.
+/// Builds the objects that must exist before any pod of the run: Namespace, LimitRange, PDB and image pull Secrets.
 #[must_use]
 pub fn shared(options: &Options) -> Vec<Manifest> {
     // Default requests, so that the quota does not reject pods that declare none. There are no default limits, since
@@ -272,7 +269,7 @@ fn pull_secret_name(secret: &PullSecret) -> String {
     format!("pull.{}", secret.name)
 }
 
-/// Builds copies of the pull secrets in a namespace.
+/// Builds a copy of each image pull Secret (`pull_secrets` in the scenario) for `namespace`.
 pub(crate) fn pull_secrets(options: &Options, namespace: &str) -> Vec<Manifest> {
     let placeholder = ByteString(PULL_SECRET_PLACEHOLDER.to_vec());
     let copy = |secret| {
@@ -285,8 +282,8 @@ pub(crate) fn pull_secrets(options: &Options, namespace: &str) -> Vec<Manifest> 
     options.settings.pull_secrets.iter().map(copy).collect()
 }
 
-/// Builds the namespace's ResourceQuota: exactly the nodes' requests, plus one small pod for a job or the observer. The
-/// scenario's `quota` settings take precedence.
+/// Builds the namespace's ResourceQuota: the sum of the nodes' requests, plus one small pod for a job or the observer.
+/// The scenario's `quota` settings override these values.
 fn quota(specs: &[NodeSpec], options: &Options) -> Result<Manifest, InfraError> {
     let small = (
         parse_quantity("cpu", DEFAULT_REQUESTS.0)?,
@@ -397,7 +394,7 @@ fn ports<'a>(
     (component.ports.iter()).filter_map(move |name| Some((name.as_str(), *numbers?.get(name)?)))
 }
 
-/// Returns a component's (cpu, memory) requests in thousandths. A limit below the default request lowers the request.
+/// Returns a component's resource requests as (millicores, thousandths of a byte). A default is capped by the limit.
 fn requests(spec: &NodeSpec, component: &Component) -> Result<(u128, u128), InfraError> {
     let of = |what: &str, given: &Option<String>, limit: &Option<String>, default: &str| {
         let parsed = |text: &str| parse_quantity(what, text).map_err(|error| error.on_node(&spec.name));
@@ -425,7 +422,7 @@ fn render_error(node: &str, message: impl Into<String>) -> InfraError {
     InfraError::new(InfraCode::Render, message).on_node(node)
 }
 
-/// Validates a node spec before its objects are built.
+/// Checks that a node can run as a pod: its names are valid in Kubernetes, its ports are free, and it is not root.
 fn validate_spec(spec: &NodeSpec, addresses: &Addresses) -> Result<(), InfraError> {
     let node = &spec.name;
     let reject = |message: String| Err(render_error(node, message));
@@ -450,17 +447,17 @@ fn validate_spec(spec: &NodeSpec, addresses: &Addresses) -> Result<(), InfraErro
         }
         if *user == Some(0) {
             return reject(format!(
-                "{name} runs as root, which the `restricted` Pod Security Standard forbids"
+                "the component {name} runs as root, which the `restricted` Pod Security Standard forbids"
             ));
         }
         if let Some(port) = ports.iter().find(|port| !reserved.ports.contains_key(*port)) {
-            return reject(format!("{name} lists the port `{port}`, which has no port number"));
+            return reject(format!("the component {name} lists the port `{port}`, which has no port number"));
         }
     }
     let control = CONTROL_PORT_BASE..CONTROL_PORT_BASE + 1000;
     if let Some((port, number)) = reserved.ports.iter().find(|(_, number)| control.contains(number)) {
         return reject(format!(
-            "port `{port}` is {number}, but the supervisors use 20000 to 20999"
+            "port `{port}` is {number}, but trialnet reserves the ports 20000 to 20999 in every pod"
         ));
     }
     let is_invalid = |volume: &&String| !is_dns_label(volume, 30) || volume.starts_with("trialnet");
@@ -488,7 +485,7 @@ fn node_meta(node: &str, options: &Options) -> Value {
     meta
 }
 
-/// Returns the image of a component.
+/// Returns the image that `options` assign to a node's component; fails if there is none.
 fn image_of<'a>(spec: &NodeSpec, component: &Component, options: &'a Options) -> Result<&'a Image, InfraError> {
     let key = (spec.name.clone(), component.name.clone());
     let own = (component.program == Program::Trialnet).then_some(&options.own_image);

@@ -21,13 +21,13 @@ use crate::local_cluster::{self, LocalCluster, NotLocal};
 /// The cluster options from the command line. They override the scenario's settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Flags {
-    /// The kubeconfig context.
+    /// The kubeconfig context from `--context`; `None` leaves the choice to the other options or the current context.
     pub context: Option<String>,
     /// The name of the kind cluster or minikube profile.
     pub cluster: Option<String>,
-    /// The cluster provider.
+    /// The kind of cluster (kind, minikube or other), from `--provider`; `None` leaves it to the scenario or detection.
     pub provider: Option<Provider>,
-    /// The kubeconfig; `None`: the files in `KUBECONFIG`, or else `~/.kube/config`.
+    /// The file from `--kubeconfig`; `None` uses the files in `KUBECONFIG`, or else `~/.kube/config`.
     pub kubeconfig: Option<PathBuf>,
     /// Whether `context` may refer to a remote cluster.
     pub allow_remote: bool,
@@ -38,19 +38,19 @@ pub struct Flags {
 /// The cluster of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
-    /// The provider, which determines how images are loaded.
+    /// The kind of cluster (kind, minikube or other), which determines how images are loaded into it.
     pub provider: Provider,
-    /// Its context in the kubeconfig.
+    /// The name of the cluster's context in the kubeconfig.
     pub context: String,
     /// The name of the kind cluster or minikube profile, or else the cluster's name in the kubeconfig.
     pub name: String,
-    /// The address of its API server and its proxy, for display; empty for a cluster that is not created yet.
+    /// The API server's URL, followed by its proxy if any, for display; empty for a cluster that is not created yet.
     pub server: String,
-    /// The kubeconfig, if one was given; `None`: the default files.
+    /// The file from `--kubeconfig`; `None` uses `KUBECONFIG` or `~/.kube/config`.
     pub kubeconfig: Option<PathBuf>,
-    /// Whether trialnet creates it, and therefore deletes it.
+    /// Whether trialnet creates this cluster for the run (`--create`), and deletes it afterwards.
     pub created: bool,
-    /// The kind node image to create it with; `None`: kind's default.
+    /// The node image for `kind create cluster --image`; `None` uses kind's default.
     pub node_image: Option<String>,
 }
 
@@ -142,7 +142,7 @@ fn choose_with(settings: &Kubernetes, flags: &Flags, verify: Verify) -> Result<C
     })
 }
 
-/// Guesses the provider from the kubeconfig. This decides how images are loaded, never whether the cluster is local.
+/// Guesses whether a context belongs to kind, minikube or another cluster, to decide how images are loaded.
 fn guess_provider(name: &str, context: &Context) -> Provider {
     if name.starts_with("kind-") {
         Provider::Kind
@@ -153,15 +153,14 @@ fn guess_provider(name: &str, context: &Context) -> Provider {
     }
 }
 
-/// Returns whether `name` is a minikube profile and not also a kind cluster.
+/// Returns whether the kubeconfig has a context for a minikube profile `name`, and none for a kind cluster `name`.
 fn is_profile(kubeconfig: &Kubeconfig, name: &str) -> bool {
     Context::resolve(kubeconfig, &format!("kind-{name}")).is_err()
         && Context::resolve(kubeconfig, name).is_ok_and(|context| guess_provider(name, &context) == Provider::Minikube)
 }
 
-/// Returns why the cluster of a registered run may be changed only with `--allow-remote`; blocks like [`choose`].
-/// `None` if it is verified to be local, or if its context no longer resolves, in which case [`connect_registered`]
-/// fails.
+/// Returns why a registered run's cluster is not known to be local, so that modifying it needs `--allow-remote`. `None`
+/// if it is local, or its context no longer exists. Blocks while it runs docker or minikube.
 pub(super) fn remote_reason(cluster: &ClusterLocation) -> Option<String> {
     let reason = local_cluster::verify(&resolve_registered(cluster).ok()?).err()?;
     Some(reason.to_string())
@@ -175,8 +174,8 @@ fn resolve_registered(cluster: &ClusterLocation) -> Result<Context, InfraError> 
     Context::resolve(&kubeconfig::load(&files)?, &cluster.context)
 }
 
-/// Returns the flags that a command needs to select this cluster from any directory, and, with `change`, to modify it.
-/// Empty for the default cluster.
+/// Returns the command-line flags that select the cluster of `context`; empty for the default cluster. With `change`,
+/// includes `--allow-remote` if modifying the cluster requires it.
 #[must_use]
 pub fn cluster_args(kubeconfig: Option<&Path>, context: &str, change: bool) -> String {
     cluster_args_with(kubeconfig, context, change, local_cluster::verify)

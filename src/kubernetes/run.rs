@@ -1,4 +1,4 @@
-//! What the managed and the attached backend share: a run's namespace with its reaper, and the pods of its nodes.
+//! The state that the backends for deployed and for attached pods share: a run's cluster, namespace and pods.
 
 mod pods;
 
@@ -32,53 +32,53 @@ use crate::{image, kubeconfig, objects};
 
 /// The file in the log directory that receives the reaper's stderr.
 const REAPER_LOG: &str = "trialnet.reaper.log";
-/// The default time to live of a namespace.
+/// The default time from the reaper's last renewal of a run's namespace until `trialnet gc` may delete it.
 const EXPIRY: Ms = Ms::secs(120);
-/// The longest interval at which the reaper extends the expiry of a run's namespace.
+/// The longest interval at which the reaper process postpones the expiry of a run's namespace.
 const RENEWAL: Ms = Ms::secs(30);
-/// How long the API server must be unresponsive to count as lost.
+/// How long the API server must be unresponsive before the run fails with `infra/cluster-unreachable`.
 const API_LOST_AFTER: Duration = Duration::from_secs(8);
 
-/// Per-run options of the backend.
+/// The settings of the Kubernetes backend for one run, taken from the plan and the command line.
 #[derive(Clone, Debug)]
 pub struct KubernetesOptions {
     /// The trialnet binary. It runs the hidden subcommands and is copied into the pods.
     pub exe: PathBuf,
-    /// The run directory, which holds logs, events and dumps.
+    /// The run directory, which receives container logs, Kubernetes events and copies of the namespace's objects.
     pub run_dir: PathBuf,
-    /// The id of the run.
+    /// The run ID, which becomes part of the namespace's name.
     pub run_id: String,
-    /// The scenario's name.
+    /// The name of the scenario, which becomes part of the namespace's name.
     pub scenario: String,
     /// The backend's settings from the scenario file.
     pub settings: trialnet_model::Kubernetes,
-    /// The backend's command-line flags.
+    /// The command-line flags that select the cluster, such as `--context`.
     pub flags: Flags,
-    /// Whether volumes outlive pods.
+    /// Where nodes keep their data, which decides whether it survives the deletion of a pod.
     pub persistence: Persistence,
-    /// How long faults stay active after trialnet last renewed their lease.
+    /// The fault lease: faults are reverted automatically if trialnet does not renew them for this long.
     pub lease: Ms,
-    /// Timeout for starting the network, or a replaced node.
+    /// Timeout for the network to start, and for an upgraded node to start again (`timeouts.start`).
     pub start: Ms,
-    /// The voting nodes, for the disruption budget.
+    /// The nodes with voting power, whose pods the PodDisruptionBudget covers.
     pub voting: Vec<NodeName>,
-    /// How many voting nodes must stay available; `None`: no disruption budget.
+    /// The PodDisruptionBudget's `minAvailable`, counted in voting nodes; `None` creates no PodDisruptionBudget.
     pub min_available: Option<u32>,
     /// The kinds of fault in the plan that need the node agents.
     pub agent_requirements: AgentRequirements,
-    /// The nodes whose cluster nodes are fault targets. Each gets a dedicated cluster node.
+    /// The nodes whose pods must not share a cluster node with another node, because a fault targets that cluster node.
     pub dedicated: BTreeSet<NodeName>,
     /// Whether the plan stops or pauses cluster nodes or the API server, which requires a kind cluster.
     pub outages: bool,
 }
 
-/// What a run has set up so far. The teardown can come at any moment, so each part is stored as soon as it exists.
+/// The resources that a run has set up so far. Each is stored at once, because teardown can start at any time.
 pub(crate) struct Run {
     pub(crate) options: KubernetesOptions,
-    /// The run's own namespace.
+    /// The name of the namespace that trialnet creates for the run.
     pub(crate) namespace: String,
     pub(crate) records: mpsc::UnboundedSender<Record>,
-    /// Cancelled when the teardown begins or the run is dropped. Ends all background tasks.
+    /// Cancelled when the teardown begins or the run is dropped, to end all of the run's background tasks.
     stopping: CancellationToken,
     reaper: OnceLock<Arc<Reaper>>,
     environment: OnceCell<Arc<Environment>>,
@@ -88,7 +88,7 @@ pub(crate) struct Run {
 /// A cluster that is ready for a run: it responds, the credentials suffice, and the reaper is running.
 pub(crate) struct Environment {
     pub(crate) options: KubernetesOptions,
-    /// The run's own namespace, which may not exist yet.
+    /// The name of the run's namespace, which may not have been created yet.
     pub(crate) namespace: String,
     pub(crate) cluster: Cluster,
     pub(crate) api: Api,
@@ -97,7 +97,7 @@ pub(crate) struct Environment {
     pub(crate) control_token: String,
     /// Image pull credentials for the pods.
     credentials: Credentials,
-    /// The cluster node to which the storage class restricts all pods; `None` if there is no restriction.
+    /// The one cluster node on which the storage class works, so that all pods must run there; usually `None`.
     pin: Option<Pin>,
 }
 
@@ -114,8 +114,8 @@ impl Run {
         }
     }
 
-    /// Returns the environment. The first call selects the cluster, starts the reaper, and checks connectivity and the
-    /// permissions, of which `need` is the main set.
+    /// Returns the run's cluster, ready for use. The first call selects the cluster, starts the reaper, and checks that
+    /// the credentials have the RBAC permissions `need` and those for the plan's faults.
     pub(crate) async fn environment(&self, need: Need<'_>) -> Result<&Arc<Environment>, InfraError> {
         self.environment.get_or_try_init(|| Box::pin(self.prepare(need))).await
     }
@@ -196,7 +196,7 @@ impl Run {
         Ok(Arc::clone(self.reaper.get_or_init(|| reaper.into())))
     }
 
-    /// Starts collecting the logs of the watched pods and reporting their external deletion, until the teardown.
+    /// Starts saving the logs of the watched pods, and reporting pod deletions that no step requested, until teardown.
     pub(crate) fn track(
         &self,
         api: &Api,
@@ -210,7 +210,7 @@ impl Run {
         Ok(pods)
     }
 
-    /// Returns the pods, once they are tracked.
+    /// Returns the run's pods; `None` until [`Self::track`] has been called.
     pub(crate) fn pods(&self) -> Option<&RunPods> {
         self.pods.get().map(Arc::as_ref)
     }
@@ -224,7 +224,7 @@ impl Run {
         trialnet_agent::host::check(directories, None).await.or(evicted)
     }
 
-    /// Ends the background tasks, so that nothing that happens from now on is reported.
+    /// Ends the run's background tasks, so that pod exits and deletions during teardown are not reported.
     pub(crate) fn stop(&self) {
         self.stopping.cancel();
         if let Some(pods) = self.pods() {
@@ -255,8 +255,8 @@ impl Drop for Run {
 }
 
 impl Environment {
-    /// Builds and loads the images of `specs` and of the specs that may replace them `later`. Returns the options for
-    /// building objects, and the images of each later spec.
+    /// Builds and loads the images for the node `specs` and for the `later` specs that upgrades switch to. Returns the
+    /// options for building the objects of `specs`, and the images of each later spec.
     pub(crate) async fn object_options(
         &self,
         specs: &[NodeSpec],
@@ -292,8 +292,7 @@ impl Environment {
         Ok((options, images))
     }
 
-    /// Registers the run with the node agents for these pods, and deploys the agents if necessary. The run's namespace
-    /// must exist.
+    /// Deploys the node agents unless another run has, and returns a client for `pods`. The run's namespace must exist.
     pub(crate) async fn join_agents(
         &self,
         pods: &RunPods,
@@ -303,8 +302,7 @@ impl Environment {
         NodeAgents::new(&self.api, options, &key, pods.watcher.clone(), pods.records.clone()).await
     }
 
-    /// Converts the error of a pod in the run's namespace. Adds the log of a crashed container, or the image's entry
-    /// point if a container found no binary to run.
+    /// Converts a [`PodError`] into an [`InfraError`], adding the crash cause from the log or the image's entry point.
     pub(crate) async fn explain(&self, pod: Option<Pod>, error: PodError) -> InfraError {
         let error = Box::pin(logs::explain(self.api.client(), &self.namespace, error)).await;
         if let Some(pod) = pod
@@ -322,9 +320,9 @@ pub(crate) async fn wait_until_unreachable(api: &Api) -> InfraError {
     Box::pin(provider::wait_until_unreachable(api.client(), API_LOST_AFTER)).await
 }
 
-/// Returns the namespace's time to live.
+/// Returns how long a namespace outlives its last renewal: [`EXPIRY`], unless an environment variable overrides it.
 fn expiry() -> Result<Ms, InfraError> {
-    let configured = env::expiry().context(InfraCode::SupervisorSetup, "invalid namespace expiry")?;
+    let configured = env::expiry().context(InfraCode::SupervisorSetup, "the environment sets an invalid namespace expiry")?;
     Ok(configured.unwrap_or(EXPIRY))
 }
 

@@ -19,33 +19,33 @@ use super::{Api, Failure, Manifest};
 use crate::objects::node_agents::{self, SYSTEM};
 use crate::objects::{MANAGED_BY, MANAGER, SESSION_SECRET};
 
-/// RBAC permissions on one resource.
+/// The RBAC verbs that trialnet needs on one Kubernetes resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Permission {
-    /// The resource, with a subresource after a slash and the API group after a dot.
+    /// The resource as kubectl writes it, such as `pods`, `pods/log` or `daemonsets.apps`.
     pub resource: &'static str,
-    /// The required verbs.
+    /// The RBAC verbs that trialnet needs on the resource, such as `get` and `list`.
     pub verbs: &'static [&'static str],
     /// The one object that the permission is limited to; `None`: all objects.
     pub name: Option<&'static str>,
     /// Whether the resource is cluster-scoped or namespaced, and whether the permission is optional.
     pub scope: Scope,
-    /// What the permission is used for.
+    /// Why trialnet needs the permission; shown to the user if it is missing.
     pub purpose: &'static str,
 }
 
-/// The scope of a permission.
+/// Where an RBAC permission must be granted, and whether a run can do without it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// Required on a cluster-scoped resource.
+    /// The resource is cluster-scoped, and a run fails without the permission.
     Cluster,
-    /// In the run's namespace, whose name is not known in advance.
+    /// The resource is namespaced, and a run fails without the permission in its namespace.
     Run,
-    /// Cluster-scoped and optional: without it, some checks are less precise.
+    /// The resource is cluster-scoped, and a run works without the permission but skips some checks.
     Optional,
 }
 
-/// Returns a permission in the run's namespace. `resource` has kubectl's form: `pods/log`, `daemonsets.apps`.
+/// Creates a permission that is needed in the run's namespace. `resource` is written as for kubectl: `pods/log`.
 const fn allow(resource: &'static str, verbs: &'static [&'static str], purpose: &'static str) -> Permission {
     Permission {
         resource,
@@ -137,7 +137,7 @@ pub const ATTACH_AGENTS: &[Permission] = &[
     allow("pods", WATCH, "watching the node agents"),
     allow("pods/portforward", CONNECT, "connecting to the node agents"),
     allow("events", WATCH, "diagnosing node agents that do not start"),
-    allow("services", &["list"], "the addresses of the nodes"),
+    allow("services", &["list"], "finding the nodes' Service IPs"),
 ];
 
 /// Additional permissions for plans that drain or fail cluster nodes: reading and cordoning them.
@@ -151,12 +151,12 @@ const PULL_SECRETS: Permission = allow("secrets", &["get"], "copying registry cr
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(8);
 const CONCURRENCY: usize = 16;
 
-/// A permission that the credentials lack.
+/// An RBAC verb on a resource that trialnet needs, but that the kubeconfig's user is not allowed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MissingPermission {
-    /// The required permission.
+    /// The permission that lists the denied verb, with its resource and purpose.
     pub permission: Permission,
-    /// The denied verb.
+    /// The RBAC verb that the credentials are not allowed, such as `create`.
     pub verb: &'static str,
     /// The API server's reason for denying the verb; often empty.
     pub reason: String,
@@ -178,7 +178,7 @@ impl std::fmt::Display for MissingPermission {
     }
 }
 
-/// Returns the permission tables that a plan needs, each with its namespace (`None`: all namespaces).
+/// Returns the lists of RBAC permissions that a plan needs, each after its namespace (`None`: all namespaces).
 #[must_use]
 pub fn required_permissions(plan: &Plan) -> Vec<(Option<&str>, &'static [Permission])> {
     let mut permissions = vec![match &plan.network.attach {
@@ -197,8 +197,7 @@ pub fn required_permissions(plan: &Plan) -> Vec<(Option<&str>, &'static [Permiss
     permissions
 }
 
-/// Returns those of `permissions` that the credentials lack, in the same order. The namespace need not exist yet;
-/// `None`: all namespaces.
+/// Returns the `permissions` that the credentials lack in `namespace` (`None`: all namespaces), which need not exist.
 ///
 /// # Errors
 /// If the API server does not respond, or rejects the credentials.
@@ -230,18 +229,18 @@ pub async fn check_for(
     Ok(missing.into_iter().flatten().collect())
 }
 
-/// A set of permissions that a run depends on.
+/// An activity of a run that needs its own set of RBAC permissions.
 #[derive(Clone, Copy, Debug)]
 pub enum Need<'a> {
-    /// Deploying a network in this namespace.
+    /// The permissions to deploy a network in the given namespace ([`RUN_PERMISSIONS`]).
     Run(&'a str),
-    /// Attaching to the pods in this namespace.
+    /// The permissions to attach to existing pods in the given namespace ([`ATTACH`]).
     Attach(&'a str),
-    /// Deploying the node agents.
+    /// The permissions to deploy the node agents, a privileged DaemonSet ([`NODE_AGENTS`]).
     NodeAgents,
-    /// Targeting attached pods through the node agents.
+    /// The additional permissions to use the node agents on attached pods ([`ATTACH_AGENTS`]).
     AttachAgents,
-    /// Draining or failing cluster nodes.
+    /// The permissions to cordon, drain, stop or pause cluster nodes ([`KUBE_NODES`]).
     KubeNodes,
 }
 
@@ -280,12 +279,12 @@ fn review(permission: Permission, verb: &str, namespace: Option<&str>) -> Manife
     } } }))
 }
 
-/// The subject that a role is bound to.
+/// The user, group or service account that an RBAC role is bound to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RoleSubject {
-    /// A user, by the name in the credentials.
+    /// A user, by the name that the API server derives from the credentials.
     User(String),
-    /// A group.
+    /// A group of users, by its name.
     Group(String),
     /// A service account: namespace and name.
     ServiceAccount(String, String),
@@ -293,11 +292,10 @@ pub enum RoleSubject {
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// The kinds of run that a role must allow.
+/// The features that the RBAC roles from [`role`] must allow.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RoleOptions<'a> {
-    /// The namespace of the pods to attach to; `None`: runs create their own namespace, whose name is not known in
-    /// advance.
+    /// The namespace of existing pods that the runs attach to; `None` if the runs deploy their own networks.
     pub attach: Option<&'a str>,
     /// Additional lists of permissions that only some plans need ([`NODE_AGENTS`], [`KUBE_NODES`]).
     pub extra: &'a [&'a [Permission]],

@@ -25,23 +25,23 @@ const NAMESPACE_TIMEOUT: Duration = Duration::from_secs(3);
 /// the containers have exited.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Watches the pods of one run for external deletions and records each as an infrastructure error.
+/// Detects pod deletions and evictions that no scenario step requested, and records each as an infrastructure error.
 pub(crate) struct Deletions {
     api: Api,
     pods: PodWatcher,
     records: mpsc::UnboundedSender<Record>,
     tracker: Mutex<Tracker>,
-    /// Held from detecting a deletion until it is recorded, so that no [`Self::check`] returns in between.
+    /// Locked while a detected deletion is being recorded, so that a concurrent [`Self::check`] waits for the record.
     reporting: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
 struct Tracker {
-    /// The live pods of the run, by UID.
+    /// The run's pods that were neither terminating nor terminated at the last update, by UID.
     live: BTreeMap<String, Pod>,
-    /// The UIDs of pods that a step deletes.
+    /// The UIDs of the pods that scenario steps delete on purpose.
     expected: BTreeSet<String>,
-    /// Nodes whose StatefulSet a step is rolling out.
+    /// The nodes that a step is upgrading, so that the StatefulSet controller is expected to delete their pods.
     replacing: BTreeSet<NodeName>,
     /// Whether an external deletion or eviction of a pod has been detected.
     detected: bool,
@@ -75,13 +75,13 @@ impl Deletions {
         deleted
     }
 
-    /// Declares that a step may make the cluster delete the current pod of `node`.
+    /// Notes that a step may cause `node`'s current pod to be deleted, so that this is not reported as an error.
     pub(crate) fn expect_current(&self, node: &str) {
         let uid = self.pods.with_view(|view| view.pod_of(node).map(|pod| pod.uid.clone()));
         lock(&self.tracker).expected.extend(uid);
     }
 
-    /// Sets whether a step is rolling out `node`'s StatefulSet. During a rollout, its pod deletions are not reported.
+    /// Sets whether a step is upgrading `node`. While it is, deletions of the node's pods are not reported as errors.
     pub(crate) fn set_replacing(&self, node: &str, is_replacing: bool) {
         if is_replacing {
             self.expect_current(node);
@@ -105,7 +105,7 @@ impl Deletions {
         }
     }
 
-    /// Returns once every external deletion that the pod watch has seen is recorded.
+    /// Records an error for each pod deletion seen so far that no step requested. Returns only after they are recorded.
     pub(crate) async fn check(&self) {
         let _reporting = self.reporting.lock().await;
         let deleted = self.pods.with_view(|view| lock(&self.tracker).update(view));
@@ -124,8 +124,8 @@ impl Deletions {
         }
     }
 
-    /// Like [`Self::check`], for a container of `node` that was terminated without a request from trialnet. Waits up to
-    /// [`REPORT_TIMEOUT`] for the pod watch to show the cause, which can arrive after the container's exit.
+    /// Called when a container of `node` in the pod `uid` shuts down unexpectedly. Waits up to [`REPORT_TIMEOUT`] for
+    /// the cluster to report a deletion or eviction, and records that as the cause.
     pub(crate) async fn await_cause(&self, node: &str, uid: &str) {
         let deadline = Instant::now() + REPORT_TIMEOUT;
         let mut pods = self.pods.clone();

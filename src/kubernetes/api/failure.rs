@@ -10,35 +10,35 @@ use trialnet_model::error::{InfraCode, InfraError, with_causes};
 
 use super::kubectl;
 
-/// Why a call failed.
+/// The category of a failed API server call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// RBAC denied the call, or the credentials were rejected.
     Forbidden,
-    /// A ResourceQuota rejected the object.
+    /// A ResourceQuota of the namespace rejected the object.
     Quota,
-    /// Another admission rule rejected the object.
+    /// An admission controller other than ResourceQuota, such as Pod Security, rejected the object.
     Refused,
     /// The namespace still lacks the service account that pods need.
     NoServiceAccount,
     /// The namespace is being deleted.
     NamespaceGone,
-    /// The object is invalid.
+    /// The API server rejected the object or the request as invalid.
     Invalid,
     /// The object or its kind does not exist.
     Missing,
     /// The object was modified concurrently, or a precondition does not hold.
     Conflict,
-    /// A disruption budget forbids the eviction.
+    /// A PodDisruptionBudget forbids the eviction of the pod.
     EvictionRefused,
-    /// The server is reachable but cannot serve the request.
+    /// The API server is reachable but cannot serve the request, as with HTTP 429 or 5xx.
     Busy,
-    /// The server does not respond.
+    /// The API server does not respond.
     Unreachable,
 }
 
 impl Cause {
-    /// Returns the stable finding code.
+    /// Returns the `infra/…` error code that is reported for this cause.
     #[must_use]
     pub const fn code(self) -> InfraCode {
         match self {
@@ -55,22 +55,22 @@ impl Cause {
         }
     }
 
-    /// Returns whether the same call may succeed later.
+    /// Returns whether a call that failed with this cause may succeed if it is repeated later.
     #[must_use]
     pub const fn is_transient(self) -> bool {
         matches!(self, Self::Busy | Self::Unreachable | Self::Conflict)
     }
 }
 
-/// A failed API call.
+/// An API server call that failed permanently or ran out of retries.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot {operation}: {message}")]
 pub struct Failure {
-    /// The cause of the failure.
+    /// The category of the failure, which determines the error code.
     pub cause: Cause,
-    /// The error message from the server or the connection.
+    /// The error message from the API server, or that of the failed connection.
     pub message: String,
-    /// The failed call in words, such as `delete Pod NAME in NAMESPACE`.
+    /// The verb and object of the failed call, such as `delete Pod NAME in NAMESPACE`.
     operation: String,
     /// The chain node that the call's object belongs to, if any.
     node: Option<NodeName>,
@@ -85,7 +85,7 @@ impl From<Failure> for InfraError {
     }
 }
 
-/// The operation that a call performs.
+/// The kind of request that an API server call makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verb {
     Apply,
@@ -101,7 +101,7 @@ pub(super) enum Verb {
 }
 
 impl Verb {
-    /// Returns the verb for messages, and the RBAC verb.
+    /// Returns two names of the verb: the one for error messages, and the one for `kubectl auth can-i`.
     const fn names(self) -> (&'static str, &'static str) {
         match self {
             Self::Apply => ("apply", "patch"),
@@ -116,7 +116,7 @@ impl Verb {
     }
 }
 
-/// The verb and target of a call.
+/// An API server call, as far as error messages describe it: the verb and the object that it acts on.
 pub(super) struct Operation<'a> {
     pub(super) verb: Verb,
     pub(super) resource: ApiResource,
@@ -176,7 +176,7 @@ pub(super) struct AttemptError {
 }
 
 impl AttemptError {
-    /// A failure that is retried after the usual backoff.
+    /// Creates an error after which the API call is retried with the usual backoff.
     pub(super) const fn transient(cause: Cause, message: String) -> Self {
         let retry_after = Some(Duration::ZERO);
         Self {
@@ -195,7 +195,7 @@ impl AttemptError {
         failed
     }
 
-    /// Classifies a response by status and message, as returned by Kubernetes 1.33 to 1.37.
+    /// Classifies an HTTP error response of the API server, and decides whether to retry. `wait` is its `Retry-After`.
     pub(super) fn from_response(verb: Verb, status: StatusCode, wait: Option<Duration>, body: &[u8]) -> Self {
         let parsed: Status = serde_json::from_slice(body).unwrap_or_default();
         let message = match parsed.message.as_str() {

@@ -27,9 +27,9 @@ const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 pub struct KubeNode {
     /// The name of the Kubernetes Node object.
     pub name: String,
-    /// Whether its `Ready` condition is true.
+    /// Whether the cluster node's `Ready` condition is true.
     pub ready: bool,
-    /// Whether pods without tolerations can be scheduled on it.
+    /// Whether the cluster node accepts pods without tolerations: it is neither cordoned nor tainted.
     pub schedulable: bool,
     /// The CPU architecture, as Kubernetes names it, such as `amd64`.
     pub architecture: String,
@@ -37,19 +37,19 @@ pub struct KubeNode {
     pub free: ResourceAmount,
 }
 
-/// An amount of schedulable resources.
+/// An amount of CPU, memory and pod slots, as the Kubernetes scheduler counts them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResourceAmount {
     /// CPU, in millicores.
     pub cpu: u128,
-    /// Memory, in thousandths of a byte.
+    /// Memory, in thousandths of a byte, the unit of [`quantity::parse`].
     pub memory: u128,
-    /// The number of pods.
+    /// A number of pods, as in a cluster node's allocatable `pods`.
     pub pods: u128,
 }
 
 impl ResourceAmount {
-    /// Returns the sum of both amounts.
+    /// Adds `other` to each resource.
     #[must_use]
     pub const fn plus(self, other: Self) -> Self {
         Self {
@@ -59,7 +59,7 @@ impl ResourceAmount {
         }
     }
 
-    /// Subtracts `other`, saturating at zero.
+    /// Subtracts `other` from each resource, saturating at zero.
     const fn minus(self, other: Self) -> Self {
         Self {
             cpu: self.cpu.saturating_sub(other.cpu),
@@ -68,7 +68,7 @@ impl ResourceAmount {
         }
     }
 
-    /// Returns whether `other` fits into this amount.
+    /// Returns whether this amount has at least as much of each resource as `other`.
     #[must_use]
     pub const fn covers(self, other: Self) -> bool {
         self.cpu >= other.cpu && self.memory >= other.memory && self.pods >= other.pods

@@ -92,8 +92,8 @@ impl Logs {
         self.collector.teardown.cancel();
     }
 
-    /// Reads the remaining lines and stops. Call it before the pods are deleted to get complete logs. Returns the
-    /// reason for each incomplete log.
+    /// Reads the containers' remaining log lines, for at most `limit`, and stops. Call this before the pods are
+    /// deleted. Returns the reason for each incomplete log.
     pub async fn finish(&self, limit: Duration) -> Vec<LogGap> {
         self.collector.stop.cancel();
         let Some(task) = self.task.lock().await.take() else {
@@ -109,7 +109,7 @@ pub(crate) fn log_path(dir: &Path, node: &str, container: &str) -> PathBuf {
     dir.join("logs").join(format!("{node}.{container}.log"))
 }
 
-/// Converts a pod's error, and adds the cause from the log of a container that crashed.
+/// Converts a [`PodError`] into an [`InfraError`]. If a container crashed, appends the cause found in its log.
 pub async fn explain(client: &Client, namespace: &str, mut error: PodError) -> InfraError {
     if let Some(crashed) = &error.crashed {
         error.message += &exit_log(client, namespace, crashed).await.explanation();
@@ -117,7 +117,7 @@ pub async fn explain(client: &Client, namespace: &str, mut error: PodError) -> I
     error.into()
 }
 
-/// The end of a terminated container's output; empty if it cannot be fetched.
+/// Fetches the end of a terminated container's log; empty if it cannot be fetched.
 pub async fn exit_log(client: &Client, namespace: &str, crashed: &CrashedContainer) -> ExitLog {
     /// The number of log lines to fetch: enough to reach a crash's cause behind a dump of thousands of goroutines.
     const LINES: i64 = 100_000;
@@ -148,11 +148,11 @@ fn append(path: &Path) -> io::Result<File> {
 struct Collector {
     api: Api<Pod>,
     pods: PodWatcher,
-    /// The run directory.
+    /// The run directory, into which the logs and events are written.
     dir: PathBuf,
     stop: CancellationToken,
     teardown: CancellationToken,
-    /// The earliest time of lines to read; `None` reads all.
+    /// Log lines older than this time are not collected; `None` collects all lines.
     from: Option<Timestamp>,
     /// The tasks that stream container logs into files, by node name.
     followers: Mutex<BTreeMap<String, Vec<Follower>>>,

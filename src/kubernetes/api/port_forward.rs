@@ -40,19 +40,19 @@ pub const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 pub const OPEN_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of port-forwards being opened at once per port. More would only add load to a busy cluster.
 const MAX_CONCURRENT_OPENS: usize = 4;
-/// How long a half-closed connection stays open after the pod's last byte.
+/// How long a forwarded connection waits for more data from the pod after the local client has stopped sending.
 pub const LINGER: Duration = Duration::from_secs(2);
-/// If a port-forward takes longer than this to open, a request's failure is attributed to it, not to the node.
+/// If a port-forward takes longer than this to open, a failed RPC is blamed on the port-forward instead of the node.
 const SLOW_OPEN_THRESHOLD: Duration = Duration::from_millis(300);
 /// If no "connection refused" arrives this soon after a port-forward opens, the pod is assumed to be listening.
 const REFUSAL_WINDOW: Duration = Duration::from_millis(100);
 /// Timeout for reading a pod's status to explain why a port-forward to it failed.
 const POD_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for a closed port-forward to report its error.
+/// How long to wait, after a port-forward's stream has ended, for an error that explains why.
 const CLOSE_REASON_TIMEOUT: Duration = Duration::from_millis(50);
-/// Delay before retrying to open a port-forward, or to accept a local connection after an error.
+/// Delay before another attempt to open a port-forward, or to accept a local connection after an error.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// The size of the copy buffer, in bytes.
+/// The size of the buffer for copying data through a port-forward, in bytes.
 const CHUNK: usize = 32 * 1024;
 
 /// A loopback port that forwards to a pod's port. Dropping it closes all its connections.
@@ -64,7 +64,7 @@ pub struct PortForward {
 }
 
 impl PortForward {
-    /// Returns the local address and the port-forward's status.
+    /// Returns the loopback address to connect to, with a handle that explains failed connections.
     #[must_use]
     pub fn endpoint(&self) -> Endpoint {
         self.endpoint.clone()
@@ -81,8 +81,7 @@ pub fn open(client: Client, namespace: &str, pod: &str, port: u16) -> Result<Por
     open_dynamic(client, namespace, pod, port, move || name.clone())
 }
 
-/// Like [`open`], for a pod whose name changes: `pod` returns the name for each connection. `node` is the name used in
-/// messages.
+/// Like [`open`], but calls `pod` for each connection to get the pod's current name. Errors name the chain node `node`.
 ///
 /// # Errors
 /// `infra/address` if there is no free port.
@@ -135,7 +134,7 @@ pub async fn connect(client: Client, namespace: &str, pod: &str, port: u16) -> O
     target.connect().await
 }
 
-/// The result of opening a port-forward.
+/// An open port-forward, or the kind of failure with a message.
 pub type OpenResult = Result<Connection, (RpcFailure, String)>;
 
 #[derive(Clone)]
@@ -146,7 +145,7 @@ struct Target {
 }
 
 impl Target {
-    /// Opens a port-forward, retrying on transient failures.
+    /// Opens a port-forward to the pod. While the cluster is busy, retries for up to [`OPEN_RETRY_TIMEOUT`].
     async fn open(self) -> OpenResult {
         let deadline = Instant::now() + OPEN_RETRY_TIMEOUT;
         (|| self.connect())
@@ -160,7 +159,7 @@ impl Target {
         let ports = [*port];
         let opening = Box::pin(timeout(OPEN_TIMEOUT, pods.portforward(pod, &ports)));
         match opening.await {
-            Ok(Ok(forwarder)) => Connection::new(forwarder, *port).ok_or_else(|| self.still_opening("no data stream")),
+            Ok(Ok(forwarder)) => Connection::new(forwarder, *port).ok_or_else(|| self.still_opening("it opened without a data stream")),
             // A refusal here comes from the API server or the kubelet. The pod's own refusal arrives over the
             // port-forward.
             Ok(Err(error)) => {
@@ -175,7 +174,7 @@ impl Target {
         }
     }
 
-    /// Attributes the failure of an open port-forward to the pod or to the port-forward itself.
+    /// Classifies an error on an open port-forward: either the pod is not listening, or the port-forward itself broke.
     async fn classify_failure(&self, reason: &str) -> (RpcFailure, String) {
         let Self { pod, port, .. } = self;
         if is_refused(reason) {
@@ -184,7 +183,7 @@ impl Target {
         self.classify_by_pod_state(reason).await
     }
 
-    /// Attributes a failure by the pod's state, as the API server reports it.
+    /// Looks up the pod to classify a failed port-forward: the pod is down, the cluster is busy, or it is unreachable.
     async fn classify_by_pod_state(&self, reason: &str) -> (RpcFailure, String) {
         let Self { pods, pod, port } = self;
         let found = match timeout(POD_LOOKUP_TIMEOUT, pods.get_opt(pod)).await {
@@ -203,14 +202,14 @@ impl Target {
         }
     }
 
-    /// Returns a failure of the port-forward itself, after which a retry may succeed.
+    /// Builds the error for a port-forward that a busy cluster failed to open, so that a retry may succeed.
     fn still_opening(&self, reason: &str) -> (RpcFailure, String) {
         let Self { pod, port, .. } = self;
         (RpcFailure::Opening, format!("port-forward to {pod}:{port}: {reason}"))
     }
 }
 
-/// Returns whether the API server denied the request, by a `Status` or a bare HTTP code.
+/// Returns whether the API server rejected a port-forward request with HTTP 401 or 403.
 fn is_denied(error: &Error) -> bool {
     match error {
         Error::Api(status) => [401, 403].contains(&status.code),
@@ -218,12 +217,12 @@ fn is_denied(error: &Error) -> bool {
     }
 }
 
-/// Returns whether the message reports a refused connection inside the pod.
+/// Returns whether a port-forward's error message means that nothing listens on the pod's port.
 fn is_refused(reason: &str) -> bool {
     reason.to_ascii_lowercase().contains("connection refused")
 }
 
-/// Returns why the pod cannot be listening, or `None` if it can.
+/// Returns why a pod cannot accept connections, such as "is being deleted"; `None` if one of its containers runs.
 fn not_running_reason(pod: &Pod) -> Option<String> {
     if pod.metadata.deletion_timestamp.is_some() {
         return Some("is being deleted".to_owned());
@@ -281,7 +280,7 @@ async fn accept(listener: TcpListener, target: impl Fn() -> Target, status: Port
     }
 }
 
-/// Sends the result to the most recent client that is still waiting.
+/// Hands an `opened` port-forward to the most recent local client that is still waiting for one.
 fn send_to_newest<T>(waiting: &mut Vec<oneshot::Sender<T>>, mut opened: T) {
     while let Some(last) = waiting.pop() {
         match last.send(opened) {
@@ -311,7 +310,7 @@ async fn forward_connection(
     }
 }
 
-/// Waits for a port-forward to open. If it is slow, notes that in `status`, to explain a client's timeout.
+/// Waits for a port-forward to open. If that is slow, stores the cause in `status` to explain a client's timeout.
 async fn wait_for_open(
     mut opened: oneshot::Receiver<OpenResult>,
     target: &Target,
@@ -343,7 +342,7 @@ async fn wait_for_open(
     opened
 }
 
-/// Copies bytes in both directions, with backpressure, until the pod or the client closes the connection.
+/// Copies bytes between a local client and a pod, in both directions, until either side closes the connection.
 async fn relay(
     local: &mut TcpStream,
     connection: Connection,
@@ -409,7 +408,7 @@ async fn relay(
     }
 }
 
-/// Resolves [`LINGER`] after the client has stopped sending.
+/// Resolves [`LINGER`] after `ended` is cancelled, which signals that the local client has stopped sending.
 async fn idle(ended: &tokio_util::sync::CancellationToken) {
     ended.cancelled().await;
     sleep(LINGER).await;
@@ -421,9 +420,9 @@ async fn idle(ended: &tokio_util::sync::CancellationToken) {
 pub struct Connection {
     stream: DuplexStream,
     forwarder: Option<Portforwarder>,
-    /// The port's error channel, which yields at most one message.
+    /// The port-forward's error channel, which yields at most one message, such as "connection refused".
     error: Option<BoxFuture<'static, Option<String>>>,
-    /// Waits for the port-forward's own error after EOF.
+    /// Set at EOF: yields the error if the port-forward broke, or `None` if the pod closed the connection.
     ending: Option<BoxFuture<'static, Option<String>>>,
     ended: Option<Option<(io::ErrorKind, String)>>,
 }
@@ -441,7 +440,7 @@ impl Connection {
         })
     }
 
-    /// Polls the error channel, and records its message if there is one.
+    /// Checks the port-forward's error channel without blocking. A message there ends the connection with that error.
     fn poll_error(&mut self, cx: &mut Context<'_>) {
         let Some(error) = &mut self.error else { return };
         if let Poll::Ready(text) = error.poll_unpin(cx) {

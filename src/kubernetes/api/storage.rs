@@ -1,4 +1,4 @@
-//! Storage classes whose volumes work on one cluster node only.
+//! Detects storage classes whose volumes are writable on only one cluster node.
 //!
 //! minikube's default provisioner creates a volume's directory on the primary node and gives the volume no node
 //! affinity (minikube issues 9305 and 11765). On any other node the kubelet creates an empty directory that only root
@@ -23,12 +23,12 @@ pub const REMEDY: &str = "to use all cluster nodes, set `storage_class` in [back
     affinity (`minikube addons enable storage-provisioner-rancher` adds `local-path`), or set \
     `persistence = \"ephemeral\"` in [network]";
 
-/// A restriction of all pods to one of several cluster nodes.
+/// A requirement that all pods run on one cluster node, because the storage class does not work on the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pin {
-    /// The storage class whose volumes are writable on only that cluster node.
+    /// The name of the storage class whose volumes are writable on only one cluster node.
     pub class: String,
-    /// The cluster node's `kubernetes.io/hostname`.
+    /// The `kubernetes.io/hostname` of the cluster node to which the pods are restricted.
     pub hostname: String,
 }
 
@@ -67,8 +67,7 @@ impl Pin {
         }))
     }
 
-    /// Builds the error for a scenario that drains or cordons a cluster node, whose targets need dedicated cluster
-    /// nodes.
+    /// Builds the error for a scenario with `drain` or `cordon`, which cannot work if all pods share one cluster node.
     #[must_use]
     pub fn conflict(&self) -> InfraError {
         let message = format!("each target of `drain` and `cordon` needs its own cluster node, but {self}");

@@ -33,20 +33,20 @@ const MAX_EVENTS: usize = 20_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of deleted pods whose last state a [`NamespaceView`] keeps.
 const MAX_DELETED_PODS: usize = 1000;
-/// The delays before restarting a watch.
+/// The backoff before a failed watch on pods or events is restarted.
 const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
     .with_min_delay(Duration::from_millis(200))
     .with_max_delay(Duration::from_secs(3))
     .without_max_times();
 
-/// A live view of the pods and events of a namespace. Clones share the watch, which stops when the last is dropped.
+/// A watch on the pods and events of a namespace. Clones share the watch, which stops when the last one is dropped.
 #[derive(Clone, Debug)]
 pub struct PodWatcher {
     view: Receiver<NamespaceView>,
     _watching: Arc<AbortOnDropHandle<()>>,
 }
 
-/// The known state of a namespace.
+/// A snapshot of a namespace's pods and events, which a [`PodWatcher`] keeps up to date.
 #[derive(Clone, Debug, Default)]
 pub struct NamespaceView {
     /// The cluster's kubeconfig context, if one was given.
@@ -57,11 +57,11 @@ pub struct NamespaceView {
     pub synced: bool,
     /// The pods by name.
     pub pods: BTreeMap<String, Pod>,
-    /// The events in the order received. A repeated event appears again.
+    /// The namespace's Kubernetes events, in the order received. An event is appended again each time it recurs.
     pub events: VecDeque<Event>,
     /// The number of old events dropped from the front of `events`.
     pub dropped: u64,
-    /// The last state of deleted pods, in order of deletion; only the first thousand.
+    /// The last known state of deleted pods, in order of deletion. Holds at most the first 1000.
     pub deleted_pods: Vec<Arc<v1::Pod>>,
     /// The current error of the pod watch, if any.
     pub watch_error: Option<String>,
@@ -69,19 +69,19 @@ pub struct NamespaceView {
     pub bindings: Option<PodBindings>,
 }
 
-/// A condition on a namespace did not hold in time.
+/// The error of [`PodWatcher::wait_until`]: the awaited condition did not hold before the timeout.
 #[derive(Debug, thiserror::Error)]
 #[error("{state} (after {timeout}{watch_error})")]
 pub struct TimedOut {
     state: String,
     timeout: Ms,
-    /// The error of the watch as a suffix of the message; empty if there is none.
+    /// The text `; the watch is failing: …` if the pod watch has an error; otherwise empty.
     watch_error: String,
 }
 
 impl PodWatcher {
-    /// Watches the pods of a namespace that match `selector` (all, if `None`), and all its events. A failed watch is
-    /// retried, and its error is shown in the view meanwhile. Must be called within a tokio runtime.
+    /// Starts watching a namespace: the pods that match `selector` (all, if `None`), and all events. A failed watch is
+    /// retried; see [`NamespaceView::watch_error`]. Must be called within a tokio runtime.
     #[must_use]
     pub fn spawn(cluster: &api::Api, namespace: &str, selector: Option<&str>) -> Self {
         Self::start(cluster, namespace, selector, None)
@@ -120,7 +120,7 @@ impl PodWatcher {
         read(&self.view.borrow())
     }
 
-    /// Waits until the view has changed since the last call on this clone.
+    /// Waits until a pod or event has changed since the last call on this clone of the watcher.
     ///
     /// Cancel safe.
     pub async fn changed(&mut self) {
@@ -130,7 +130,7 @@ impl PodWatcher {
         }
     }
 
-    /// Waits for the view to change, but at most half a second, so that callers can re-check time-based conditions.
+    /// Waits until a pod or event changes, but at most [`POLL_INTERVAL`], so that callers can re-check timeouts.
     pub(crate) async fn tick(&mut self) {
         drop(timeout(POLL_INTERVAL, self.changed()).await);
     }
@@ -164,20 +164,20 @@ impl PodWatcher {
         }
     }
 
-    /// Returns the current pod of a node.
+    /// Returns the pod that currently runs a chain node, if any.
     pub(crate) fn pod_of(&self, node: &str) -> Option<Pod> {
         self.with_view(|view| view.pod_of(node).cloned())
     }
 }
 
 impl NamespaceView {
-    /// Returns the pods of the run. A namespace with attached pods may also contain others.
+    /// Returns the run's pods: all pods in the namespace or, in an attached run, only those that run a node.
     pub fn run_pods(&self) -> impl Iterator<Item = &Pod> {
         let ours = |pod: &&Pod| self.bindings.is_none() || pod.node.is_some();
         self.pods.values().filter(ours)
     }
 
-    /// Returns the pod of a node.
+    /// Returns the pod that currently runs a chain node, if any.
     #[must_use]
     pub fn pod_of(&self, node: &str) -> Option<&Pod> {
         if let Some(bindings) = &self.bindings {

@@ -20,7 +20,7 @@ use crate::lifecycle::node_agents;
 /// The namespace annotation that holds a run's [`Claim`] as JSON.
 pub(super) const CLAIM_ANNOTATION: &str = "trialnet.dev/targets";
 
-/// The pods in a namespace that match any of the selectors.
+/// The attached pods that a run targets: those in `namespace` that match any of the label `selectors`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
     namespace: String,
@@ -28,7 +28,7 @@ pub(super) struct Claim {
 }
 
 impl Claim {
-    /// Returns the claim on all pods that `attach` selects.
+    /// Returns a claim that covers all pods that the scenario's `attach` table selects.
     pub(super) fn of(attach: &Attach) -> Self {
         let groups = attach.parts.iter().map(|group| group_selector(attach, &group.selector));
         let mut selectors: Vec<String> = groups.collect();
@@ -41,12 +41,12 @@ impl Claim {
         }
     }
 
-    /// Returns the annotation value.
+    /// Serializes the claim as the value of the [`CLAIM_ANNOTATION`] annotation.
     pub(super) fn to_json(&self) -> String {
         serde_json::json!(self).to_string()
     }
 
-    /// Returns the name of one of this claim's pods (`own`) that `other` also selects.
+    /// Returns the name of the first of this run's pods (`own`) that another run's claim (`other`) also covers.
     fn overlapping_pod<'a>(&self, other: &Self, own: &'a [Pod]) -> Option<&'a str> {
         let selectors: Vec<_> = (other.selectors.iter())
             .filter_map(|selector| labels::parse(selector).ok())
@@ -65,7 +65,7 @@ pub(super) fn group_selector(attach: &Attach, own: &str) -> String {
         .join(",")
 }
 
-/// Checks that no other run registered with the node agents targets any of the claimed pods (`own`).
+/// Checks that no other run targets any of this run's attached pods (`own`).
 ///
 /// # Errors
 /// `infra/attach-pods`, naming the pod and the other run; or an API error.

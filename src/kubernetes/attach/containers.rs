@@ -8,7 +8,7 @@ use trialnet_model::record::NodeEvent;
 
 use crate::api::watch::{CrashedContainer, NamespaceView, strip_runtime_prefix};
 
-/// Tracks the containers of all nodes.
+/// Tracks the containers of attached pods, to detect when they start and exit.
 #[derive(Default)]
 pub(super) struct Containers {
     /// The last observed state of each container, by node and container name.
@@ -25,19 +25,19 @@ struct TrackedContainer {
     id: String,
     generation: u32,
     running: bool,
-    /// Whether the container's start was recorded. Until then it is not shown as running, so that no consequence is
-    /// recorded before the start.
+    /// Whether the container's start is in the run's records. Until then the container is shown as not running, so that
+    /// the start precedes its consequences in the records.
     reported: bool,
 }
 
 impl TrackedContainer {
-    /// Returns whether a step has terminated this container or its pod.
+    /// Returns whether this container's ID or its pod's UID is among `expected_exits`.
     fn is_in(&self, expected_exits: &BTreeSet<String>) -> bool {
         expected_exits.contains(&self.uid) || expected_exits.contains(strip_runtime_prefix(&self.id))
     }
 }
 
-/// An event on a node, and the container whose last log lines explain it.
+/// A container start or exit and, for an unexpected exit, the container whose log may show the cause.
 pub(super) type Change = (NodeEvent, Option<CrashedContainer>);
 
 /// Returns the names of a node's containers, which are known even while it has no pod.
@@ -98,12 +98,12 @@ impl Containers {
         changes
     }
 
-    /// Notes that the changes which [`Self::update`] has returned are recorded.
+    /// Notes that the container starts which [`Self::update`] returned are now in the run's records.
     pub(super) fn mark_reported(&mut self) {
         self.tracked.values_mut().for_each(|known| known.reported = true);
     }
 
-    /// Returns whether a node is down because of a step. Its pod may take a while to come back.
+    /// Returns whether a step has terminated a node's pod or containers, and they are not running again yet.
     pub(super) fn is_restarting(&self, view: &NamespaceView, node: &str) -> bool {
         let mut own = self.tracked.iter().filter(|((name, _), _)| name == node);
         !view.pod_of(node).is_some_and(|pod| pod.is_running())

@@ -27,7 +27,7 @@ use crate::run::{RunPods, wait_until_unreachable};
 /// The attached pods of a run.
 pub(super) struct AttachedNetwork {
     pods: Arc<RunPods>,
-    /// The node agents, if the plan needs them.
+    /// The client of the node agents (a privileged DaemonSet); `None` if no fault in the plan needs them.
     agents: Option<NodeAgents>,
     versions: BTreeMap<NodeName, String>,
     persistence: Persistence,
@@ -54,7 +54,7 @@ impl AttachedNetwork {
         }
     }
 
-    /// Starts recording what happens to the pods, and returns the operations on them.
+    /// Starts recording the attached pods' container starts and exits. Returns the engine's interfaces to the nodes.
     pub(super) fn start(self: Arc<Self>) -> NodeOps {
         let this = Arc::clone(&self);
         self.pods.spawn(async move {
@@ -68,7 +68,7 @@ impl AttachedNetwork {
         }
     }
 
-    /// Records container starts and exits, and reports each pod error once.
+    /// Records the container starts and exits of the attached pods, and reports pods that cannot run. Never returns.
     async fn watch(&self) {
         let (client, namespace) = (self.pods.api.client(), &self.pods.namespace);
         let mut watcher = self.pods.watcher.clone();
@@ -118,21 +118,21 @@ impl AttachedNetwork {
         }
     }
 
-    /// Returns the node agents, or an error that `action` needs them.
+    /// Returns the client of the node agents. If they are not deployed, fails with "cannot `action` the attached pods".
     fn agents(&self, action: &str) -> Result<&NodeAgents, InfraError> {
         self.agents.as_ref().ok_or_else(|| self.unsupported(action))
     }
 
     fn unsupported(&self, action: &str) -> InfraError {
         let message = format!(
-            "cannot {action} the attached pods in {}, which have no supervisor",
+            "cannot {action} the attached pods in {}, because trialnet did not deploy them",
             self.pods.namespace
         );
         InfraError::new(InfraCode::Unsupported, message)
             .with_help("use another fault, or let trialnet deploy the nodes")
     }
 
-    /// Runs `terminate`. Unless it fails, the exits of these containers or pods count as requested.
+    /// Awaits `terminate`, which ends the containers or pods `ids`, and marks their exits as requested.
     async fn expect_exits(
         &self,
         ids: &[String],
@@ -173,7 +173,7 @@ impl Nodes for AttachedNetwork {
             match op {
                 ProcessOp::Start | ProcessOp::Replace(_) => Err(self.unsupported("start a process in")),
                 ProcessOp::Stop(_) => Err(self.unsupported("stop a process in")),
-                ProcessOp::Kill(_) => Err(self.unsupported("keep a process down in")),
+                ProcessOp::Kill(_) => Err(self.unsupported("keep a killed process down in")),
                 ProcessOp::Crash(component) => self.crash(node, component).await,
                 ProcessOp::Pause => {
                     lock(&self.ever_paused).insert(node.to_owned());
@@ -290,8 +290,7 @@ impl Pods for AttachedNetwork {
     }
 }
 
-/// Checks that a node's pod is recreated after deletion, and keeps its data unless the scenario declares that it is
-/// lost.
+/// Checks that deleting an attached pod is safe: a controller recreates it, and no data is lost unexpectedly.
 fn check_removable(node: &str, pod: &Pod, persistence: Persistence) -> Result<(), InfraError> {
     let (reason, help) = if pod.owner.is_none() {
         (

@@ -1,4 +1,5 @@
-//! The client of the node agents: keeps the desired faults of a run's pods, and sends them to the agents under a lease.
+//! The client of the node agents, the privileged DaemonSet that injects faults into pods from outside. It resends the
+//! active faults periodically, because a node agent reverts those whose lease is not renewed.
 
 mod connection;
 mod rules;
@@ -31,7 +32,7 @@ use crate::api::{Api, on_node};
 use crate::lifecycle::node_agents::{NAME, SYSTEM, placement};
 use crate::objects::Options;
 
-/// A client for the node agents on the cluster nodes of one run's pods.
+/// A run's client for the node agents: the privileged DaemonSet pods that inject packet faults into the run's pods.
 pub(crate) struct NodeAgents {
     inner: Arc<Inner>,
     _following: AbortOnDropHandle<()>,
@@ -42,7 +43,7 @@ struct Inner {
     run: String,
     /// The node agents' shared key, from which the run derives its authentication tokens.
     key: Vec<u8>,
-    /// The last error in updating the DaemonSet's node affinity to cover the run's cluster nodes, if it failed.
+    /// Why the last attempt to schedule node agents on the run's cluster nodes failed; `None` if it succeeded.
     placement_error: Mutex<Option<String>>,
     lease: Ms,
     records: mpsc::UnboundedSender<Record>,
@@ -50,29 +51,29 @@ struct Inner {
     pods: PodWatcher,
     agents: PodWatcher,
     services: Vec<ServiceAddress>,
-    /// The faults that should be active.
+    /// The faults that the node agents should currently apply.
     desired: Mutex<DesiredState>,
     applied: tokio::sync::Mutex<AppliedState>,
     /// When the leases of the run's fault rules were last renewed on all agents; `None` if there are no rules.
     renewed: Mutex<Option<Instant>>,
-    /// Idle connections, by cluster node. Probes use these, so that slow probes do not delay commands.
+    /// Spare connections to the node agents, by cluster node, so that slow probes do not delay rule updates.
     idle_connections: Mutex<BTreeMap<String, Vec<AgentConnection>>>,
 }
 
-/// The state that the agents have acknowledged.
+/// The fault rules that the node agents have acknowledged, and the connections over which they were sent.
 #[derive(Default)]
 struct AppliedState {
     /// Control connections to the agents, by cluster node.
     connections: BTreeMap<String, AgentConnection>,
-    /// By cluster node: a random ID that changes when its agent restarts, and when the agent last acknowledged rules.
+    /// By cluster node: the random ID of its node agent's process, and when that agent last acknowledged fault rules.
     agents: BTreeMap<String, (u64, Instant)>,
-    /// The active rules and cluster node of each pod, by UID.
+    /// The fault rules that the node agents have acknowledged, by pod UID.
     rules: BTreeMap<String, PlacedRules>,
 }
 
 impl AppliedState {
-    /// Records the fault rules that a cluster node's agent has acknowledged; they last for `lease`. Returns the pods
-    /// whose earlier rules were interrupted by an agent restart or an expired lease.
+    /// Notes that the node agent on `host` has applied the rules in `pods`, except for the `absent` pods. Returns the
+    /// UID of each pod whose earlier rules had lapsed in the meantime, with the cause.
     fn record_ack(
         &mut self,
         (host, incarnation): (&str, u64),
@@ -105,17 +106,17 @@ impl AppliedState {
     }
 }
 
-/// The reason why an agent's faults on a pod were temporarily inactive.
+/// The reason why a fault that a node agent had injected into a pod was temporarily not in effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Interruption {
-    /// The agent exited.
+    /// The node agent's process exited, which ends pauses and other faults that need a live process.
     AgentExited,
-    /// The lease was not renewed in time.
+    /// Trialnet did not resend the fault rules before their lease expired, so the kernel dropped them.
     LeaseExpired,
 }
 
 impl NodeAgents {
-    /// Creates the client for a registered run. `key` is the agents' key. Interrupted faults are reported to `records`.
+    /// Creates the client for a run; `key` comes from registering the run. Faults that lapse are reported to `records`.
     pub(crate) async fn new(
         api: &Api,
         options: &Options,
@@ -156,8 +157,7 @@ impl NodeAgents {
         })
     }
 
-    /// Remounts a directory in a node's containers as read-only or writable. Reverting succeeds if the pod does not
-    /// exist.
+    /// Makes a node agent remount `path` in a node's containers as read-only, or as writable again.
     ///
     /// # Errors
     /// `infra/agent-timeout` or an agent's error; a missing pod or mount, if `read_only` is set.
@@ -165,7 +165,7 @@ impl NodeAgents {
         let inner = &self.inner;
         let no_mount = || match read_only {
             true => Err(
-                InfraError::new(InfraCode::AgentFailed, "the node agent found no mount of the volume").on_node(node),
+                InfraError::new(InfraCode::AgentFailed, "the node's volume is not mounted in any running pod").on_node(node),
             ),
             false => Ok(()),
         };
@@ -186,9 +186,8 @@ impl NodeAgents {
         if absent.is_empty() { Ok(()) } else { no_mount() }
     }
 
-    /// Waits until an agent responds on every cluster node of the run's pods, and checks that it supports the required
-    /// faults. Uses at most half of the `start` timeout, so that this specific error is reported before the general
-    /// startup timeout.
+    /// Waits until a node agent responds on every cluster node that hosts the run's pods, and checks that each supports
+    /// the required faults. Waits at most half of `start`, so that its error precedes the general startup timeout.
     ///
     /// # Errors
     /// `infra/agent-unsupported`; `infra/agent-timeout` with the state of the agent's pod; any error that keeps that
@@ -213,7 +212,7 @@ impl NodeAgents {
         for (host, connection) in &state.connections {
             for (is_needed, feature, name) in features {
                 if let Some(reason) = connection.info.unsupported.get(&feature).filter(|_| is_needed) {
-                    let message = format!("no support for {name} on {host}: {reason}");
+                    let message = format!("the cluster node {host} does not support {name}: {reason}");
                     return Err(InfraError::new(InfraCode::AgentUnsupported, message));
                 }
             }
@@ -221,12 +220,12 @@ impl NodeAgents {
         Ok(())
     }
 
-    /// Locates the processes of a node, or of one of its components.
+    /// Returns the running containers of a node, or only that of `component`, with their pod and cluster node.
     pub(crate) fn target(&self, node: &str, component: Option<&str>) -> Result<Target, InfraError> {
         self.inner.pods.with_view(|view| target(view, node, component))
     }
 
-    /// Returns a node's current pod.
+    /// Returns the pod that currently runs a chain node, if any.
     pub(super) fn pod_of(&self, node: &str) -> Option<watch::Pod> {
         self.inner.pods.pod_of(node)
     }
@@ -249,8 +248,7 @@ impl NodeAgents {
         self.update(|desired| drop(desired.paused.remove(node))).await
     }
 
-    /// Sets the CPU stressors in a node's containers, by fault ID. A stressor also applies to replacement containers,
-    /// unless it is set to be dropped on restart.
+    /// Makes exactly the CPU stressors in `all`, keyed by fault ID, run in a node's containers.
     pub(crate) async fn set_stressors(&self, node: &str, all: &BTreeMap<String, Stress>) -> Result<(), InfraError> {
         let containers = self.target(node, None).map(|target| target.ids()).unwrap_or_default();
         self.update(|desired| {
@@ -260,7 +258,7 @@ impl NodeAgents {
         .await
     }
 
-    /// Replaces all packet faults: losses and rate limits (`packets`), and link delays (`delayed`).
+    /// Makes the node agents apply exactly these packet losses and rate limits (`packets`) and delays (`delayed`).
     pub(super) async fn set_packet_rules(
         &self,
         packets: Vec<PacketShape>,
@@ -270,7 +268,7 @@ impl NodeAgents {
             .await
     }
 
-    /// Sends a request to a cluster node's agent on a separate connection, concurrently with rule updates.
+    /// Sends a request to the node agent on `host`, on a spare connection so that it does not delay rule updates.
     pub(crate) async fn request<T: DeserializeOwned>(
         &self,
         host: &str,
@@ -295,7 +293,7 @@ impl NodeAgents {
         inner.pods.with_view(|view| addresses(view, &inner.services, node))
     }
 
-    /// Renews the leases. Call this at intervals of [`RENEW_TIMEOUT`].
+    /// Resends the fault rules to the node agents, so that they do not expire. Call this every [`RENEW_TIMEOUT`].
     ///
     /// # Errors
     /// If renewal has failed for so long that the rules in the kernel are about to expire.
@@ -326,13 +324,13 @@ impl NodeAgents {
         if last.is_some() && late && *lock(&inner.renewed) == renewed {
             return Err(failed);
         }
-        tracing::debug!("could not renew the node agents' rules: {failed}");
+        tracing::debug!("could not renew the fault leases on the node agents: {failed}");
         Ok(())
     }
 }
 
-/// Returns the deadline for a lease renewal that is the last chance before the fault rules expire, so that a failure is
-/// reported before the chain recovers. `None` if a later renewal, up to twice `timeout` from now, would be in time.
+/// Returns the deadline for the current lease renewal if it is the last one before the fault rules expire, given that
+/// the previous one was at `renewed`. Returns `None` if there is time for another attempt.
 fn final_renewal_deadline(renewed: Instant, lease: Duration, timeout: Duration) -> Option<Instant> {
     let (now, due) = (Instant::now(), renewed + lease * 4 / 5);
     (now + timeout * 2 >= due).then(|| due.max(now + timeout / 2))
@@ -363,13 +361,13 @@ async fn reapply_on_changes(inner: Arc<Inner>) {
                 .await
         {
             // The next renewal retries, and reports the error if necessary.
-            tracing::debug!("could not send a new pod's rules to its agent yet: {failed}");
+            tracing::debug!("could not send the fault rules to a node agent; will retry: {failed}");
         }
     }
 }
 
 impl Inner {
-    /// Sends the desired state to the agents.
+    /// Sends the desired fault rules of all pods to the node agents, which also renews their leases.
     async fn apply(&self, state: &mut AppliedState, limit: Deadlines) -> Result<(), InfraError> {
         let mut rules = self.rules()?;
         // Pods that no longer have faults get empty rules once, if they still exist.
@@ -396,7 +394,7 @@ impl Inner {
             .with_view(|view| lock(&self.desired).rules(view, &self.services))
     }
 
-    /// Sends each cluster node's rules to its agent, concurrently.
+    /// Sends `commands`, the fault rules by cluster node, to the node agents concurrently, and updates `state`.
     async fn send_rules(
         &self,
         state: &mut AppliedState,
@@ -433,8 +431,7 @@ impl Inner {
         result.inspect(|()| *lock(&self.renewed) = (!state.rules.is_empty()).then_some(begun))
     }
 
-    /// Builds the error for a fault that was temporarily inactive. Observations from that gap must not be blamed on the
-    /// chain.
+    /// Builds the error that reports that a fault on the pod with the UID `pod` was temporarily not in effect.
     fn interruption_error(&self, host: &str, pod: &str, interruption: Interruption) -> InfraError {
         let named = |view: &NamespaceView| view.pods.values().find(|known| known.uid == pod)?.node.clone();
         let (code, cause) = match interruption {
@@ -451,7 +448,7 @@ impl Inner {
         on_node(error, self.pods.with_view(named))
     }
 
-    /// Waits for an error that keeps an agent's pod from running.
+    /// Waits until a node agent's pod cannot be created or cannot run, and returns the error.
     async fn wait_for_pod_error(&self) -> InfraError {
         let mut agents = self.agents.clone();
         loop {
@@ -470,17 +467,17 @@ impl Inner {
     }
 }
 
-/// Returns the pods that are nodes of the run.
+/// Returns the pods that run chain nodes, as opposed to jobs or the observer.
 fn node_pods(view: &NamespaceView) -> impl Iterator<Item = &watch::Pod> {
     view.pods.values().filter(|pod| pod.node.is_some())
 }
 
-/// Returns the running agent pod on a cluster node.
+/// Returns the node agent's pod on the cluster node `host`, if that pod is running.
 fn agent<'a>(view: &'a NamespaceView, host: &str) -> Option<&'a watch::Pod> {
     (view.pods.values()).find(|pod| pod.host.as_deref() == Some(host) && pod.is_running())
 }
 
-/// Describes the state of the agent pod on a cluster node.
+/// Describes the state of the node agent's pod on the cluster node `host`, for an error message.
 fn describe(view: &NamespaceView, host: &str) -> String {
     let on = |pod: &&watch::Pod| pod.host.as_deref() == Some(host);
     match view.pods.values().find(on) {
@@ -490,11 +487,11 @@ fn describe(view: &NamespaceView, host: &str) -> String {
                 .collect();
             format!("its pod {} is {} ({})", pod.name, pod.phase, states.join("; "))
         }
-        None => format!("{NAME} in {SYSTEM} has no pod on that cluster node"),
+        None => format!("the DaemonSet {NAME} in {SYSTEM} has no pod on that cluster node"),
     }
 }
 
-/// Returns an error if the cluster rejects the DaemonSet's pods.
+/// Returns an error if the cluster refuses to create the pods of the node agents' DaemonSet.
 fn pod_creation_error(view: &NamespaceView) -> Option<InfraError> {
     let event = (view.events.iter()).find(|event| {
         event.kind == "DaemonSet" && event.warning && !event.predates_run && event.reason == "FailedCreate"
@@ -504,7 +501,7 @@ fn pod_creation_error(view: &NamespaceView) -> Option<InfraError> {
         return None;
     }
     let message = format!(
-        "the cluster rejects the privileged pods of {NAME} in {SYSTEM}: {}",
+        "the cluster rejects the privileged pods of the DaemonSet {NAME} in {SYSTEM}: {}",
         event.message
     );
     Some(InfraError::new(InfraCode::AgentTimeout, message))

@@ -24,7 +24,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for the API server to respond again after the outage.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A script that pauses kube-apiserver for `$0` seconds. It starts the job that resumes the server before pausing it.
+/// A shell script that pauses kube-apiserver. A background job, started first, resumes it after `$0` seconds.
 const PAUSE_SCRIPT: &str = r#"
 servers=
 for process in /proc/[0-9]*; do

@@ -22,18 +22,18 @@ use crate::provider::{self, Cluster, Flags};
 pub struct ClusterCapabilities {
     /// The cluster's kubeconfig context.
     pub context: String,
-    /// Whether the node agents, which inject packet faults, can be deployed; `Err` says why not.
+    /// Whether the node agents, which inject packet faults, can be deployed: details, or the reason why not.
     pub agents: Result<String, InfraError>,
-    /// Whether cluster nodes can be drained; `Err` says why not.
+    /// Whether the cluster supports `drain` and `cordon` faults: `Ok` with details, or `Err` with the reason.
     pub drains: Result<String, InfraError>,
-    /// Whether cluster nodes can be stopped or paused; `Err` says why not.
+    /// Whether cluster nodes can be stopped or paused: `Ok` with details, or `Err` with the reason.
     pub outages: Result<String, InfraError>,
-    /// Whether the API server can be paused; `Err` says why not.
+    /// Whether the API server can be paused: `Ok` with details, or `Err` with the reason.
     pub api_outages: Result<String, InfraError>,
 }
 
-/// Detects the capabilities of the named cluster, or else of the current context's cluster if it is local. Returns
-/// `None` if no cluster is named and none responds within `timeout`.
+/// Detects which faults the cluster that `flags` select supports. Returns `None` if `flags` select no cluster and the
+/// current context is not a local cluster that responds within `timeout`.
 ///
 /// # Errors
 /// If the named cluster does not exist or does not respond.

@@ -32,21 +32,19 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for the supervisor's handshake response.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// The signal reported for a process whose pod disappeared. The real exit status is unknown, and the kubelet's last
-/// resort is SIGKILL.
+/// The signal recorded for a process whose pod disappeared, since its real exit status is unknown.
 const SIGKILL: i32 = 9;
 
-/// Connects to the supervisor in the current pod. Returns the pod's UID and the connection, or the same errors as
-/// [`crate::api::port_forward::connect`].
+/// A function that connects to the supervisor in a node's current pod. It returns the pod's UID and the stream, or the
+/// kind of failure with a message.
 pub type Connect =
     Arc<dyn Fn() -> BoxFuture<'static, Result<(String, Box<dyn ByteStream>), (RpcFailure, String)>> + Send + Sync>;
 
-/// A hook that is awaited before a process exit is recorded, so that the exit's cause can be recorded first. The
-/// argument is the pod's UID if the supervisor terminated the process without a request from trialnet, as it does when
-/// its container is stopped.
+/// A hook that is awaited before a process exit is recorded, so that a pod deletion that caused it is recorded first.
+/// Its argument is the pod's UID if the container is shutting down without a request from trialnet; otherwise `None`.
 pub type BeforeExit = Arc<dyn Fn(Option<String>) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// The supervisor at the other end of a control connection.
+/// Identifies the supervisor, the PID 1 of a node's container, that a [`Control`] connects to.
 #[derive(Clone)]
 pub struct Peer {
     /// The node that the supervisor belongs to.
@@ -65,41 +63,41 @@ impl std::fmt::Debug for Peer {
     }
 }
 
-/// The state of the connection and the supervised process.
+/// The state of the connection to a supervisor, and of the node process that it supervises.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ControlStatus {
-    /// Whether the connection is up.
+    /// Whether trialnet is currently connected to the supervisor.
     pub connected: bool,
-    /// Whether the connection has ever been up.
+    /// Whether trialnet has connected to the supervisor at least once.
     pub ever_connected: bool,
-    /// The UID of the most recently connected pod.
+    /// The UID of the pod whose supervisor was connected last; empty before the first connection.
     pub pod: String,
-    /// The reason why the connection is down, if it is.
+    /// Why the connection to the supervisor is down; empty while it is up.
     pub reason: String,
-    /// Whether the connection is down but expected to come up: the pod exists, and the cluster is busy.
+    /// Whether the connection to the supervisor is down only because the cluster is busy, so that waiting may help.
     pub connecting: bool,
-    /// The PID of the most recently started process.
+    /// The PID, inside its container, of the node's most recently started process; `None` before the first start.
     pub pid: Option<u32>,
-    /// How often the supervised process has been started, across all of the node's pods.
+    /// How many times the node's process has been started, counting all pods that the node has had.
     pub generation: u32,
-    /// Whether the process is running, according to the supervisor's last event.
+    /// Whether the node's process is running, according to the last start or exit that its supervisor reported.
     pub running: bool,
 }
 
-/// A control connection to a supervisor. Dropping it closes the connection.
+/// A connection to a supervisor (PID 1 of a node's container) that reconnects by itself until it is dropped.
 #[derive(Debug)]
 pub struct Control {
     shared: Arc<Shared>,
     _task: AbortOnDropHandle<()>,
 }
 
-/// The state that is shared with the connection task.
+/// The state that a [`Control`] shares with the background task that keeps its connection open.
 #[derive(Debug)]
 struct Shared {
     peer: Peer,
     client: Client<SupervisorRequest>,
     status: watch::Sender<ControlStatus>,
-    /// Whether a step is about to delete the pod.
+    /// Whether a step is about to delete the supervisor's pod, so that the process exit is not a crash.
     deletion_expected: AtomicBool,
     /// Whether a request to stop, kill or crash the process was sent since the process last started.
     exit_requested: AtomicBool,
@@ -132,7 +130,7 @@ impl Shared {
 }
 
 impl Control {
-    /// Opens the connection. Process events are sent to `records`.
+    /// Starts connecting to a supervisor in the background. Its process starts and exits are sent to `records`.
     #[must_use]
     pub fn open(peer: Peer, connect: Connect, records: mpsc::UnboundedSender<Record>) -> Self {
         let shared = Arc::new(Shared {
@@ -171,7 +169,7 @@ impl Control {
             .await
     }
 
-    /// Sends a request and waits at most `timeout`, even if the cluster is busy.
+    /// Like [`Control::request`], but never extends `timeout` while the connection is being re-established.
     ///
     /// # Errors
     /// See [`Control::request`].
@@ -207,7 +205,7 @@ impl Control {
         }
         let (Peer { node, component, .. }, status) = (&shared.peer, self.status());
         let reason = if status.connected {
-            "the connection is up"
+            "the connection to it is open"
         } else {
             &status.reason
         };
@@ -218,25 +216,25 @@ impl Control {
         Err(InfraError::new(InfraCode::SupervisorTimeout, message).on_node(node))
     }
 
-    /// Returns the current status.
+    /// Returns the current state of the connection and of the supervised process.
     #[must_use]
     pub fn status(&self) -> ControlStatus {
         self.shared.status.borrow().clone()
     }
 
-    /// Waits for the first connection and, if `started`, for the first start of the process.
+    /// Waits until the supervisor has connected once and, if `started` is set, has also started the node's process.
     pub async fn wait_until_up(&self, started: bool) {
         self.wait_until(move |status| status.ever_connected && (status.generation > 0 || !started))
             .await;
     }
 
-    /// Waits until the status satisfies `holds`.
+    /// Waits until `holds` returns true for the state of the connection and the supervised process.
     pub async fn wait_until(&self, holds: impl FnMut(&ControlStatus) -> bool) {
         // This cannot fail, because `self` owns the sender.
         drop(self.shared.status.subscribe().wait_for(holds).await);
     }
 
-    /// Returns the faults requested for the component's outgoing links.
+    /// Returns the link faults last sent to the supervisor, which it applies to its component's outgoing links.
     #[must_use]
     pub fn shapes(&self) -> Vec<LinkShape> {
         lock(&self.shared.shapes).clone().unwrap_or_default()
@@ -248,24 +246,24 @@ impl Control {
         !self.shapes().is_empty()
     }
 
-    /// Notes that a step deletes the current pod, so that the exit of its process counts as requested.
+    /// Notes that a step is about to delete the supervisor's pod, so that the process exit is recorded as requested.
     pub fn expect_deletion(&self) {
         self.shared.deletion_expected.store(true, Ordering::Relaxed);
     }
 
-    /// Cancels the expected deletion, after the request to delete the pod failed.
+    /// Undoes [`Self::expect_deletion`], because the request to delete the pod failed.
     pub fn clear_expected_deletion(&self) {
         self.shared.deletion_expected.store(false, Ordering::Relaxed);
     }
 }
 
-/// Follows a supervisor across connections, containers and pods, and records its events.
+/// The background task that keeps a supervisor connected across restarts, and records the events that it reports.
 struct Follower {
     shared: Arc<Shared>,
     records: mpsc::UnboundedSender<Record>,
-    /// The UID of the most recently connected pod.
+    /// The UID of the pod whose supervisor was connected last; empty before the first connection.
     pod: String,
-    /// The sequence number of the last connected container in the current pod; it changes on a container restart.
+    /// The supervisor's count of container starts in the current pod, as of the last connection; reveals a restart.
     container: u32,
     /// The sequence number of the last supervisor event received from the current pod.
     last_event: u64,
@@ -318,7 +316,8 @@ impl Follower {
         }
     }
 
-    /// Switches to `pod`. If it is a new pod, records the exit of the process in the old one.
+    /// Notes that the connection now leads to the pod with the UID `pod`. If that is a new pod, records that the
+    /// process in the old pod has exited.
     async fn switch_pod(&mut self, pod: String) {
         if self.pod == pod {
             return;
@@ -342,7 +341,7 @@ impl Follower {
         (self.pod, self.container, self.last_event, self.offset) = (pod, 0, 0, old.generation);
     }
 
-    /// Serves one connection until it ends.
+    /// Authenticates on a new connection to the supervisor, then relays requests and records events until it breaks.
     async fn serve(&mut self, mut connection: Connection) -> Result<std::convert::Infallible, Disconnect> {
         let shared = Arc::clone(&self.shared);
         let (after, token) = (self.last_event, shared.peer.token.clone());
@@ -393,7 +392,7 @@ impl Follower {
         }
     }
 
-    /// Records a process event before updating [`ControlStatus`], so that its consequences are recorded after it.
+    /// Records a process start or exit, and only then updates [`ControlStatus`], so that it precedes its consequences.
     fn record_event(&self, event: NodeEvent) {
         self.record(Record::Node {
             node: self.shared.peer.node.clone(),

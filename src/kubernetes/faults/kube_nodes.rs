@@ -21,9 +21,9 @@ use crate::lifecycle::kube_nodes::{
 };
 use crate::objects::{ANY_RUN, CONTROL_PLANE};
 
-/// Delay before retrying a failed `docker pause`.
+/// Delay before retrying a failed `docker pause` of a cluster node.
 const PAUSE_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// How many attempts are made to label a cluster node while the updates conflict.
+/// How many attempts are made to label a cluster node if the update conflicts with a concurrent one.
 const MARK_ATTEMPTS: u32 = 5;
 
 /// Returns the cluster nodes that host the target nodes. Fails if a target is not scheduled, or shares its cluster node
@@ -40,7 +40,7 @@ pub(crate) fn target_kube_nodes(view: &NamespaceView, targets: &[NodeName]) -> R
         })?;
         if let Some(other) = nodes_on(view, &host).find(|other| !targets.contains(other)) {
             let message = format!(
-                "{other} is also on {host}, but the fault targets only {}",
+                "the pod of {other} is also on the cluster node {host}, but the fault targets only {}",
                 targets.join(", ")
             );
             return Err(failed(InfraCode::KubeNodeShared, message));
@@ -50,13 +50,13 @@ pub(crate) fn target_kube_nodes(view: &NamespaceView, targets: &[NodeName]) -> R
     targets.iter().map(host_of).collect()
 }
 
-/// Returns the network's nodes on a cluster node.
+/// Returns the chain nodes whose pods are scheduled on the cluster node `host`.
 pub(crate) fn nodes_on<'a>(view: &'a NamespaceView, host: &str) -> impl Iterator<Item = &'a NodeName> {
     let hosted = view.pods.values().filter(move |pod| pod.host.as_deref() == Some(host));
     hosted.filter_map(|pod| pod.node.as_ref())
 }
 
-/// Stops or pauses a node of the kind cluster `cluster` for the run with this namespace.
+/// Kills or pauses the container of a node of the kind cluster `cluster`, after labeling it with the run's `namespace`.
 pub(crate) async fn inject_outage(
     api: &Api,
     kube_node: &str,
@@ -80,7 +80,7 @@ pub(crate) async fn inject_outage(
     }
 }
 
-/// Checks that a cluster node is a running container of this kind cluster.
+/// Checks that a cluster node is a running docker container that belongs to the kind cluster `cluster`.
 pub(super) async fn check_running(kube_node: &str, cluster: &str) -> Result<(), InfraError> {
     check_container(kube_node, cluster, "running", InfraCode::KubeNodeDocker).await
 }
@@ -95,7 +95,7 @@ pub(crate) async fn verify_outage(kube_node: &str, cluster: &str, outage: Outage
     Ok(state)
 }
 
-/// Fails with `code` unless the cluster node is a container of this kind cluster with docker's status `expected`.
+/// Fails with `code` unless a cluster node is a container of the kind cluster `cluster` with the status `expected`.
 async fn check_container(kube_node: &str, cluster: &str, expected: &str, code: InfraCode) -> Result<(), InfraError> {
     let found = match inspect_container(kube_node).await? {
         Some(KindNode { cluster: other, .. }) if other != cluster => format!("is not in the kind cluster {cluster}"),
@@ -118,13 +118,13 @@ async fn check_no_other_runs(api: &Api, kube_node: &str, namespace: &str) -> Res
     let Some(other) = runs.find(|run| run != namespace) else {
         return Ok(());
     };
-    let message = format!("the target cluster node {kube_node} also hosts pods of {other}");
+    let message = format!("the target cluster node {kube_node} also hosts pods of another run ({other})");
     let help = "run the scenarios sequentially, or use a cluster with more nodes";
     Err(InfraError::new(InfraCode::KubeNodeShared, message).with_help(help))
 }
 
-/// Labels a cluster node as a fault target of the run with this namespace. The [`CORDONED`] label also cordons it.
-/// Idempotent. Fails without a change if the cluster node is already unschedulable for another reason.
+/// Sets `label` on a cluster node to the run's `namespace`; [`CORDONED`] also cordons it. Idempotent. Fails if the
+/// cluster node is already unschedulable, or is the target of another fault.
 pub(crate) async fn mark(api: &Api, kube_node: &str, namespace: &str, label: &str) -> Result<(), InfraError> {
     let refuse = |reason: &str| Err(state_error(kube_node, &format!("cannot be a fault target: {reason}")));
     let mut tries = 0;
@@ -161,7 +161,7 @@ pub(crate) async fn mark(api: &Api, kube_node: &str, namespace: &str, label: &st
     }
 }
 
-/// Verifies that a cluster node is still cordoned by the run with this namespace.
+/// Verifies that a cluster node is still cordoned, and labeled with the run's `namespace`.
 pub(crate) async fn verify_cordoned(api: &Api, kube_node: &str, namespace: &str) -> Result<KubeNodeState, InfraError> {
     let node = get(api, kube_node).await?;
     let cordoned = node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
@@ -184,7 +184,7 @@ async fn get(api: &Api, kube_node: &str) -> Result<Node, InfraError> {
     node.ok_or_else(|| state_error(kube_node, "does not exist"))
 }
 
-/// Returns the error for a cluster node that is not in the state that a fault requires.
+/// Builds the `infra/kube-node-state` error with the message `cluster node NAME <predicate>`.
 pub(crate) fn state_error(kube_node: &str, predicate: &str) -> InfraError {
     InfraError::new(
         InfraCode::KubeNodeState,

@@ -18,8 +18,8 @@ use trialnet_model::{Ms, NodeName};
 use crate::faults::agents::NodeAgents;
 use crate::faults::udp_probe::{self, UdpProber};
 
-/// Replaces the cuts and delays (`shapes`) and the losses and rate limits (`packets`). Without agents, succeeds only if
-/// there are none.
+/// Makes the node agents apply exactly these cuts and delays (`shapes`), and packet losses and rate limits (`packets`).
+/// Fails if any is requested but `agents` is `None`.
 pub(crate) async fn set_packet_rules(
     agents: Option<&NodeAgents>,
     shapes: &[LinkShape],
@@ -44,20 +44,19 @@ pub(crate) async fn set_packet_rules(
 }
 
 impl NodeAgents {
-    /// Sends a request about a node's pod, given by its UID, to the agent of that pod's cluster node.
+    /// Sends a request to the node agent that is responsible for a node's pod. `request` builds it from the pod's UID.
     async fn request_about<T: DeserializeOwned>(
         &self,
         node: &str,
         request: impl FnOnce(String) -> AgentRequest,
     ) -> Result<T, InfraError> {
         let location = self.pod_of(node).and_then(|pod| Some((pod.host?, pod.uid)));
-        let none = || InfraError::new(InfraCode::Io, "the node has no scheduled pod to probe from").on_node(node);
+        let none = || InfraError::new(InfraCode::Io, "cannot probe links: the node has no scheduled pod").on_node(node);
         let (host, pod) = location.ok_or_else(none)?;
         self.request(&host, &request(pod)).await
     }
 
-    /// Probes links from inside the pods' network namespaces. All connections between two pods count for their link,
-    /// whichever side dialed.
+    /// Probes each link with a TCP connection between its two pods, and counts the bytes on their open connections.
     pub(crate) async fn probe_links(
         &self,
         links: &[LinkId],
@@ -105,8 +104,8 @@ impl UdpProber for NodeAgents {
     }
 }
 
-/// Returns the bytes received on connections from these addresses, keyed by each connection's higher port. The lower
-/// one may be a listening port, which many connections share.
+/// Returns the bytes received on each `open` connection from one of the addresses `from`. The key is the connection's
+/// higher port number, because the lower one is usually a listening port that many connections share.
 fn bytes_received(open: Option<&[OpenConnection]>, from: &[Ipv4Addr]) -> Option<BTreeMap<u16, u64>> {
     let mut received = BTreeMap::new();
     for connection in open? {

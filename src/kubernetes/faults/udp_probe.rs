@@ -12,7 +12,7 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{PacketEvidence, ProbeBurst};
 use trialnet_model::{Ms, NodeName};
 
-/// Performs UDP probes in pods.
+/// Sends and counts UDP probe datagrams inside pods, through either their supervisors or the node agents.
 pub(crate) trait UdpProber: Sync {
     /// Performs one step of a UDP probe (listen, send or read the counts) in a node's pod, and returns the reply.
     fn request<T: DeserializeOwned + Send>(
@@ -33,7 +33,7 @@ pub(crate) async fn listen(pods: &impl UdpProber, node: &str) -> Result<(IpAddr,
     Ok((ip.ok_or_else(missing)?, ports))
 }
 
-/// Sends a probe burst for each pair of nodes and returns the packet counts.
+/// Sends a `burst` of UDP datagrams for each (sender, receiver) pair of nodes, and returns how many arrived.
 pub(crate) async fn probe(
     pods: &impl UdpProber,
     pairs: &[(NodeName, NodeName)],

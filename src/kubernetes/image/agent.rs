@@ -1,4 +1,4 @@
-//! Chooses the agent, the binary that runs in every container, for the cluster's architecture.
+//! Chooses the agent: the trialnet binary that runs in every container, and must match the cluster's architecture.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use trialnet_model::{Kubernetes, ObserveFrom, Provider};
 use super::elf;
 use crate::provider::{API_SERVER_TIMEOUT, with_retries};
 
-/// The architectures that the agent is built for, as Kubernetes and as Rust name them.
+/// The supported CPU architectures, each as (Kubernetes name, Rust name).
 const ARCHITECTURES: [(&str, &str); 2] = [("amd64", "x86_64"), ("arm64", "aarch64")];
 
 /// The properties of a cluster that decide which images it can run.
@@ -27,14 +27,13 @@ pub struct Platform {
 }
 
 impl Platform {
-    /// Returns the platform of a cluster that has not been contacted, assuming the host's architecture.
+    /// Returns the platform without contacting the cluster, by assuming that it has the host's CPU architecture.
     #[must_use]
     pub fn assume(provider: Provider) -> Self {
         Self::new(provider, &BTreeSet::new())
     }
 
-    /// Reads the architectures of the cluster nodes. Listing them is an optional permission, so if it fails, the result
-    /// is that of [`Self::assume`].
+    /// Determines the platform from the cluster's Node objects, or from the host if they cannot be listed.
     pub async fn read(provider: Provider, client: &kube::Client) -> Self {
         if provider == Provider::Existing {
             // Trialnet builds no images for it.
@@ -50,7 +49,7 @@ impl Platform {
         )
     }
 
-    /// Prefers the host's architecture, because the chain's binaries on the host have it.
+    /// Picks one of the cluster's `architectures`, preferably the host's, for which the chain's binaries are built.
     fn new(provider: Provider, architectures: &BTreeSet<String>) -> Self {
         let host = ARCHITECTURES.iter().find(|(_, rust)| *rust == std::env::consts::ARCH);
         let host = host.map_or(std::env::consts::ARCH, |(name, _)| name);
@@ -63,14 +62,14 @@ impl Platform {
     }
 }
 
-/// Where the agent of a run comes from.
+/// The source of the agent, the trialnet binary that runs in every container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Agent {
-    /// The image that `agent_image` names.
+    /// A registry image, set by `agent_image` in `[backend.kubernetes]`.
     Image(String),
-    /// A binary on the host, from which trialnet builds the image.
+    /// A binary on the host, from which trialnet builds the image that its pods run.
     Binary(PathBuf),
-    /// The running executable, chosen because no other agent has the chains that it registers.
+    /// The running executable, a test binary with custom chains that the stock `trialnet-agent` does not contain.
     TestBinary(PathBuf),
 }
 
@@ -84,7 +83,7 @@ impl Agent {
         Self::choose_with(settings, platform, exe, has_own_chains())
     }
 
-    /// Returns whether this process registers chains that the agent does not have.
+    /// Returns whether this executable registers custom chains that the binary chosen for the pods does not contain.
     #[must_use]
     pub fn lacks_chains(&self) -> bool {
         has_own_chains() && !matches!(self, Self::TestBinary(_))
@@ -128,8 +127,8 @@ fn has_own_chains() -> bool {
     Registry::current().chains().count() > Registry::builtin().chains().count()
 }
 
-/// Finds the agent for `arch` on the host: `trialnet-agent-TARGET` beside the running executable `exe`, or else `exe`
-/// itself. For a test binary, which cargo puts in `deps`, the parent directory is searched too.
+/// Finds the binary to run in pods on `arch`: a file `trialnet-agent-TARGET` next to the running executable `exe`, or
+/// else `exe` itself. If `exe` is in cargo's `deps` directory, also searches the parent directory.
 ///
 /// # Errors
 /// `infra/agent-binary` if there is none, or if the file beside `exe` is not what its name says.
@@ -160,12 +159,12 @@ pub fn find_agent(exe: &Path, arch: &str) -> Result<PathBuf, InfraError> {
         Err(error) => error.to_string(),
     };
     Err(failed(format!(
-        "{} is not an agent for {arch}: {problem}",
+        "{} is not a trialnet-agent binary for {arch}: {problem}",
         found.display()
     )))
 }
 
-/// Returns a path from which `exe` can be read, if it is a Linux binary for `arch`.
+/// Returns a path from which `exe` can be copied into an image; `None` unless it is a Linux binary for `arch`.
 fn use_as_agent(exe: &Path, arch: &str) -> Option<PathBuf> {
     // If the file is replaced while trialnet runs, /proc still has the running binary.
     let running = PathBuf::from(format!("/proc/{}/exe", std::process::id()));

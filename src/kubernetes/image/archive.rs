@@ -13,7 +13,7 @@ use super::elf::FilePrefix;
 /// The files of an image by absolute path, each with its mode.
 pub(super) type Files = BTreeMap<PathBuf, (u32, Content)>;
 
-/// The content of a path in an image.
+/// The content of a file or directory in an image: nothing, generated text, or part of an ELF file.
 #[derive(Clone, Debug)]
 pub(super) enum Content {
     Directory,
@@ -21,16 +21,13 @@ pub(super) enum Content {
     Part(FilePrefix),
 }
 
-/// The digest and size of a layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LayerDigest {
-    /// The SHA-256 digest, in hexadecimal.
     pub sha256: String,
-    /// The size in bytes.
+    /// The size of the uncompressed image layer, in bytes.
     pub length: u64,
 }
 
-/// The tar block size in bytes.
 const BLOCK: u64 = 512;
 
 /// Computes a layer's digest without storing the layer.
@@ -72,7 +69,7 @@ pub(super) fn write(
     out.flush()
 }
 
-/// Writes one file of the outer archive. Its length is known in advance, and `write` supplies its content.
+/// Writes one tar entry of the Docker archive: a header, the `length` bytes that `write` produces, and padding.
 fn write_entry<W: Write>(
     out: &mut W,
     name: &str,

@@ -17,34 +17,34 @@ use object::read::elf::{FileHeader as _, ProgramHeader as _, SectionHeader as _}
 
 /// The length of the header of an ELF64 file.
 const HEADER: usize = 64;
-/// The program header count that means that the real count is stored elsewhere (`PN_XNUM`).
+/// The value of `e_phnum` in an ELF header which means that the real program header count is stored elsewhere.
 const PN_XNUM: u16 = 0xffff;
 
-/// An executable or shared library.
+/// The headers of a Linux executable or shared library, as far as building an image needs them.
 #[derive(Clone, Debug)]
 pub(super) struct Elf {
     /// The CPU architecture, as Kubernetes and images name it: `amd64` or `arm64`.
     pub arch: &'static str,
-    /// Whether it is a library rather than an executable.
+    /// Whether the file is a shared library rather than an executable.
     pub is_library: bool,
     /// The path of the dynamic loader; `None` if the file is linked statically.
     pub interpreter: Option<PathBuf>,
-    /// The part of the file that goes into an image.
+    /// The part of the ELF file that is copied into an image: usually everything except symbols and debug sections.
     pub part: FilePrefix,
 }
 
-/// The leading part of an open ELF file, with a rewritten ELF header. The file is kept open, so that replacing it on
-/// disk has no effect.
+/// The leading part of an ELF file that is needed to run it, without symbols and debug sections. The file is kept open,
+/// so that replacing it on disk has no effect.
 #[derive(Clone, Debug)]
 pub(super) struct FilePrefix {
     file: Arc<File>,
     header: Vec<u8>,
-    /// The length in bytes.
+    /// The length of the leading part of the file, in bytes.
     pub length: u64,
 }
 
 impl FilePrefix {
-    /// Returns a reader of the `length` bytes, starting with the rewritten header.
+    /// Returns a reader of the file's first [`Self::length`] bytes, with an ELF header that matches that length.
     pub(super) fn read(&self) -> impl Read + '_ {
         let rest = FileReader {
             file: &self.file,
@@ -137,9 +137,8 @@ pub(super) fn open(path: &Path) -> Result<Elf, ElfError> {
     })
 }
 
-/// Returns how many leading bytes are needed to run the file: up to the end of the last segment. The rest is usually
-/// symbols, debug sections and section headers, which dominate a debug build. `None`: the whole file is needed, because
-/// it has other trailing data, such as an archive that the binary reads itself.
+/// Returns the offset at which an ELF file's last segment ends; the symbols and debug sections after it are not needed
+/// to run it. `None` if the file has other trailing data, which the binary may read.
 fn loadable_length(data: &ReadCache<File>, header: &FileHeader64<LittleEndian>, size: u64) -> Option<u64> {
     let count = header.e_phnum.get(LittleEndian);
     let sections = header.section_headers(LittleEndian, data).ok()?;

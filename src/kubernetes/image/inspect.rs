@@ -7,8 +7,8 @@ use trialnet_model::{Provider, env};
 use super::load::{ctr, minikube_crictl};
 use crate::provider::Cluster;
 
-/// Adds the entry point of `image` to the error about a container that found no binary to run on the cluster node
-/// `host`. Returns the error unchanged if the runtime is unreachable, as on any cluster other than kind and minikube.
+/// Adds the entry point of `image` to an `error` about a missing binary, by asking the container runtime on the cluster
+/// node `host`. Returns `error` unchanged if that fails, as it does outside kind and minikube.
 pub async fn add_entry_point(cluster: &Cluster, host: &str, image: &str, error: InfraError) -> InfraError {
     let config = Box::pin(read_config(cluster, host, image)).await;
     let Some(command) = config.as_ref().and_then(entry_point) else {

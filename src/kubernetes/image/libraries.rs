@@ -28,9 +28,8 @@ pub(super) fn open(path: &Path) -> Result<FilePrefix, LibraryError> {
     Ok(elf.part)
 }
 
-/// Returns the direct and transitive libraries of `binary`, without the loader, by their paths in an image that has the
-/// binary in `image_dir`. A library that the binary names relative to `$ORIGIN` keeps that relative path; the others
-/// keep their paths on the host.
+/// Returns all shared libraries that `binary` needs, keyed by their paths in an image that has the binary in
+/// `image_dir`. A library found through `$ORIGIN` stays relative to the binary; the others keep their host paths.
 pub(super) fn find(
     loader: &Path,
     binary: &Path,
@@ -54,7 +53,7 @@ pub(super) fn find(
     paths.iter().map(|path| Ok((in_image(path), open(path)?))).collect()
 }
 
-/// Returns the paths that `loader --list` prints.
+/// Returns the paths of the shared libraries that `file` needs, by running the dynamic `loader` with `--list`.
 fn list(loader: &Path, file: &Path) -> Result<Vec<PathBuf>, LibraryError> {
     // Without `LD_LIBRARY_PATH`, because trialnet starts nodes without it.
     let output = Command::new(loader).arg("--list").arg(file).env_clear().output();

@@ -16,11 +16,10 @@ use crate::provider::Cluster;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for loading one image into one cluster node. On a busy host, unpacking 100 MB takes several seconds.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(120);
-/// How often to try an image import. containerd rejects it ("already exists") during a concurrent one of that image.
+/// How often an image import is tried. containerd rejects an import while another one of the same image is running.
 const IMPORT_ATTEMPTS: u32 = 3;
 
-/// Loads the images that the cluster nodes lack, into all of them in parallel. Several trialnet processes may do this
-/// concurrently. Dropping the future leaves no process and no partial image.
+/// Loads each image into the cluster nodes that lack it. Safe to cancel, and to call from several processes at once.
 ///
 /// # Errors
 /// `infra/image-load`, with the output of the failed command; also if the cluster can only pull images from a registry.
@@ -29,13 +28,13 @@ pub async fn load(cluster: &Cluster, images: &[BuiltImage]) -> Result<(), InfraE
         _ if images.is_empty() => Ok(()),
         Provider::Kind => load_into_kind(&env::kind_provider(), &cluster.name, images).await,
         Provider::Minikube => load_into_minikube(&cluster.name, images).await,
-        Provider::Existing => Err("only kind and minikube can load images; set a pullable `image`".into()),
+        Provider::Existing => Err("only kind and minikube can load images; set `image` to one in a registry".into()),
     };
     let message = format!("cannot load {} into the {cluster}", list_tags(images));
     loaded.context(InfraCode::ImageLoad, message)
 }
 
-/// Checks that images can be loaded and describes how, without loading any.
+/// Checks that images can be loaded into the cluster, without loading any. Returns a description of the method.
 ///
 /// # Errors
 /// See [`load`].
@@ -141,7 +140,7 @@ pub(super) async fn minikube_crictl(profile: &str, node: &str, args: &[&str]) ->
     }
 }
 
-/// Returns the image list of each running node. A stopped node runs no pods, and `minikube image load` skips it too.
+/// Returns the image listing of each running node of a minikube profile. Stopped nodes run no pods and are skipped.
 async fn list_minikube_images(profile: &str) -> Result<Vec<String>, CommandError> {
     let nodes = query("minikube", &["node", "list", "-p", profile]).await?;
     let nodes = nodes.lines().filter_map(|line| line.split_whitespace().next());

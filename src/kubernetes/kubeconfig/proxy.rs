@@ -18,8 +18,7 @@ pub(crate) struct Proxy {
     source: &'static str,
 }
 
-/// A proxy URL that cannot be used, with the key or variable that names it. The URL may hold a password, so the error
-/// does not repeat it.
+/// An unusable proxy URL. The error names the setting, but not the URL, which may contain a password.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ProxyError {
     #[error("{0}: {1}")]
@@ -29,7 +28,7 @@ pub(super) enum ProxyError {
 }
 
 impl Proxy {
-    /// Selects the proxy for `server`, given the cluster's `proxy_url` and the non-empty environment variables `var`.
+    /// Selects the proxy for `server`: the kubeconfig's `proxy_url`, or else one from the environment (`var`).
     pub(super) fn select(
         server: &Uri,
         proxy_url: Option<&str>,
@@ -68,7 +67,7 @@ impl Proxy {
         Ok(Self { url, source })
     }
 
-    /// Returns the URL with its credentials.
+    /// Returns the proxy's URL, including any user name and password.
     pub(super) fn url(&self) -> &Uri {
         &self.url
     }

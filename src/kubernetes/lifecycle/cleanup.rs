@@ -16,7 +16,7 @@ use crate::provider;
 /// How long a helper process of the run (kind) may take to exit after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An idempotent step of the cleanup.
+/// One step of removing a run from a cluster. Each step can safely be repeated.
 #[derive(Clone, Copy)]
 enum Action {
     DeleteNamespace,
@@ -24,18 +24,18 @@ enum Action {
     RestoreKubeNodes,
 }
 
-/// The cleanup actions that are performed twice, because a request from a killed trialnet process may reach the API
-/// server after the first pass. The namespace deletion handles such late requests itself.
+/// The cleanup actions that run twice, because a request from a killed trialnet process may reach the API server after
+/// the first pass.
 const REPEATED: [Action; 2] = [Action::LeaveNodeAgents, Action::RestoreKubeNodes];
 
-/// Connects to the cluster that a run's entry in this host's run registry names.
+/// Connects to the cluster of a run that was found in this host's run registry.
 pub(super) async fn connect(cluster: &ClusterLocation) -> Result<Api, InfraError> {
     let client = Box::pin(provider::connect_registered(cluster)).await?;
     Ok(Api::new(client).in_context(&cluster.context))
 }
 
 /// Removes a run from its cluster, or deletes the whole cluster if it was created for the run. Returns a description of
-/// each leftover. The run stays in the registry in `state_dir` if there are any, so that `trialnet gc` tries again.
+/// each resource that remains. If any remains, the run stays in the run registry, so that `trialnet gc` tries again.
 pub(super) async fn clean_up(state_dir: &Path, run: &str, cluster: &ClusterLocation, timeout: Duration) -> Vec<String> {
     let left = match &cluster.created {
         Some(name) => Box::pin(delete_cluster(run, name)).await,

@@ -24,14 +24,14 @@ use crate::provider::{self, Flags};
 /// How many namespaces are deleted concurrently.
 const CONCURRENCY: usize = 8;
 
-/// A run in a cluster.
+/// A run's namespace in a cluster, as `trialnet ps` lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterRun {
-    /// The run's namespace.
+    /// The name of the run's namespace.
     pub namespace: String,
-    /// The run ID.
+    /// The run ID, from the namespace's label.
     pub run: String,
-    /// The scenario's name.
+    /// The name of the scenario that the run executes.
     pub scenario: String,
     /// The run's owner, as `user@host pid`.
     pub owner: String,
@@ -41,14 +41,14 @@ pub struct ClusterRun {
     pub expires: Option<SystemTime>,
     /// Whether the namespace is being deleted.
     pub terminating: bool,
-    /// The number of pods.
+    /// The number of pods in the run's namespace.
     pub pods: usize,
-    /// The number of running pods.
+    /// How many of the run's pods are in the phase `Running`.
     pub running: usize,
 }
 
 impl ClusterRun {
-    /// Describes a namespace, counting those of `pods` that are in it.
+    /// Builds the entry for a run's `namespace`. `pods` may include pods of other namespaces, which are not counted.
     fn of(namespace: &Namespace, pods: &[Pod]) -> Self {
         let pods = pods
             .iter()
@@ -76,7 +76,7 @@ impl ClusterRun {
     }
 }
 
-/// Returns when a namespace expires.
+/// Returns the time in a namespace's [`EXPIRES`] annotation; `None` if the annotation is missing or invalid.
 fn expiry(namespace: &Namespace) -> Option<SystemTime> {
     humantime::parse_rfc3339(namespace.annotations().get(EXPIRES)?).ok()
 }
@@ -90,7 +90,7 @@ pub(crate) fn is_expired(namespace: &Namespace, older_than: Duration) -> bool {
     expiry(namespace).is_some_and(|expires| has_expired(expires, SystemTime::now(), older_than))
 }
 
-/// Lists the runs in a cluster, sorted by namespace.
+/// Lists the namespaces of all runs in a cluster, sorted by name. Includes that of the node agents if no run uses them.
 ///
 /// # Errors
 /// If the namespaces cannot be listed.
@@ -105,7 +105,7 @@ pub async fn list(api: &Api) -> Result<Vec<ClusterRun>, Failure> {
     Ok(found)
 }
 
-/// Describes the node agents' namespace if no registered run has a namespace any more.
+/// Returns a listing entry for the node agents' namespace, if it exists but no run uses the node agents any more.
 pub(super) async fn find_unused_agents(api: &Api) -> Result<Option<ClusterRun>, Failure> {
     let is_unused = |(system, stale): &(Namespace, Vec<String>)| {
         !is_terminating(system) && stale.len() == node_agents::registered(system).len()
@@ -124,8 +124,8 @@ pub(super) async fn find_unused_agents(api: &Api) -> Result<Option<ClusterRun>, 
     }))
 }
 
-/// Deletes the namespaces that expired at least `older_than` ago, each within `timeout`. Also deregisters runs without
-/// a namespace from the node agents, and uncordons the cluster nodes that such runs cordoned.
+/// Deletes the run namespaces that expired at least `older_than` ago, each within `timeout`. For runs whose namespace
+/// is gone, also restores their cluster nodes and removes node agents that are no longer needed.
 pub async fn sweep(api: &Api, older_than: Duration, dry_run: bool, timeout: Duration) -> GcReport {
     let mut expired = match api.list::<Namespace>(None, ANY_RUN).await {
         Ok(namespaces) => namespaces,
@@ -148,7 +148,7 @@ pub async fn sweep(api: &Api, older_than: Duration, dry_run: bool, timeout: Dura
     swept
 }
 
-/// Re-reads an expired namespace and deletes it if it is still expired. Returns its name and the outcome.
+/// Deletes an expired namespace, and returns its name and a report; `None` if it was renewed or deleted meanwhile.
 async fn sweep_one(
     api: &Api,
     found: Namespace,
@@ -175,15 +175,14 @@ async fn sweep_one(
     Some((namespace, run_report(&run, &done, &leftovers)))
 }
 
-/// Returns the report for one run: what could not be removed, or the message `done` if everything was.
+/// Builds a `trialnet gc` report for one run: the `leftovers` that remain, or the success message `done` if none do.
 fn run_report(run: &str, done: &str, leftovers: &[String]) -> GcReport {
     let left = leftovers.iter().map(|what| format!("run {run}: {what}"));
     report(format!("run {run}: {done}"), left.collect())
 }
 
-/// Deletes the cluster resources of this host's runs whose trialnet and reaper processes are both gone. The expiry
-/// matters only if `older_than` is nonzero. A remote cluster is touched only if `flags` name it and allow remote
-/// access.
+/// Removes the cluster resources of the runs in this host's registry whose trialnet and reaper processes are both gone.
+/// If `older_than` is nonzero, a run must have expired that long ago. Remote clusters need `--allow-remote`.
 pub async fn sweep_registered(
     state_dir: &Path,
     flags: &Flags,
@@ -229,8 +228,8 @@ pub async fn sweep_registered(
     swept
 }
 
-/// Returns whether an abandoned run's namespace expired at least `older_than` ago. If the namespace is missing or must
-/// not be queried, uses the run's start time, since it cannot have expired earlier.
+/// Returns whether an abandoned run expired at least `older_than` ago. If `cluster` is `None` or the run's namespace
+/// cannot be read, the run's start time stands in for its expiry.
 async fn is_old(entry: &RunEntry, cluster: Option<&ClusterLocation>, older_than: Duration) -> bool {
     let read_expiry = async {
         let cluster = cluster?;
@@ -244,7 +243,7 @@ async fn is_old(entry: &RunEntry, cluster: Option<&ClusterLocation>, older_than:
     has_expired(read_expiry.await.unwrap_or(began), SystemTime::now(), older_than)
 }
 
-/// Checks that a cluster responds. Clusters that the run created are not checked; kind manages them.
+/// Checks that a cluster's API server responds. Skips clusters from `--create`, which kind can delete without it.
 async fn check_reachable(cluster: &ClusterLocation) -> Result<(), InfraError> {
     if cluster.created.is_none() {
         let api = cleanup::connect(cluster).await?;
@@ -308,8 +307,8 @@ pub async fn sweep_clusters(state_dir: &Path, older_than: Duration, dry_run: boo
     swept
 }
 
-/// Connects to the cluster that `flags` name, or else to the current context if it is local. Returns `None` if no
-/// cluster is named and the default one is missing or does not respond within `timeout`.
+/// Connects to the cluster that `flags` select. If they select none, tries the current context, and returns `None`
+/// unless that is a local cluster that responds within `timeout`.
 ///
 /// # Errors
 /// If a named context, cluster or kubeconfig does not exist or does not respond.

@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::time::Instant;
 use trialnet_agent::registry::GcReport;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::{Provider, env};
+use trialnet_model::{Ms, Provider, env};
 
 use super::{report, teardown};
 use crate::api::{Api, Cause, Failure, hostname, is_schedulable};
@@ -29,16 +29,15 @@ pub const STOPPED_BY: &str = "trialnet.dev/stopped-by";
 pub(crate) const DOCKER_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for an API server call that reads or patches a Node object.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a cluster node's container must keep running to rule out a pending `docker kill` or `docker pause`.
+/// How long a cluster node's container must stay running before trialnet trusts that no `docker kill` is in progress.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
-/// How many attempts are made to restore a cluster node while updates conflict, as they often do after its start.
+/// How often the patch that restores a cluster node is tried while it conflicts with the kubelet's updates.
 const RESTORE_ATTEMPTS: u32 = 50;
-/// Delay before checking the cluster nodes again after restoring them.
+/// Delay before checking again that no cluster node is still cordoned or stopped by the run.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
-/// Chooses the cluster nodes to reserve for nodes that need a dedicated one, and returns their `kubernetes.io/hostname`
-/// labels. Reserves two per node where possible, so that a pod can be rescheduled. The network's other pods must avoid
-/// them, or the scheduler might spread those pods over all cluster nodes first.
+/// Chooses cluster nodes to reserve for `dedicated` fault targets, and returns their host names. Reserves two per
+/// target where possible, so that a drained pod can move. If `others` is set, leaves at least one for the other pods.
 ///
 /// # Errors
 /// `infra/kube-nodes-insufficient`, or any API failure.
@@ -65,7 +64,7 @@ pub async fn reserve_kube_nodes(api: &Api, dedicated: usize, others: bool) -> Re
     Ok(open.into_iter().take(kept).collect())
 }
 
-/// Returns the fault label on a cluster node and its value, the namespace of the run that set it.
+/// Returns the [`CORDONED`] or [`STOPPED_BY`] label of a cluster node as (key, namespace of the run that set it).
 pub(crate) fn fault_label(node: &Node) -> Option<(&'static str, &String)> {
     [CORDONED, STOPPED_BY]
         .into_iter()
@@ -84,7 +83,7 @@ pub fn check_outage_supported(cluster: &Cluster) -> Result<(), InfraError> {
         "context {} is not a kind cluster, so its nodes cannot be stopped or paused",
         cluster.context
     );
-    Err(InfraError::new(InfraCode::KubeNodeDocker, message).with_help("use `drain`, or kill or stop the nodes"))
+    Err(InfraError::new(InfraCode::KubeNodeDocker, message).with_help("use a `drain`, `kill` or `stop` fault instead"))
 }
 
 /// The container of a node of a kind cluster.
@@ -117,7 +116,7 @@ pub(crate) async fn docker(args: &[&str]) -> Result<String, InfraError> {
     )
 }
 
-/// Reverts any fault that the run with this namespace has injected into a cluster node.
+/// Uncordons, starts or unpauses a cluster node, if its fault label names the run's `namespace`.
 pub(crate) async fn restore(api: &Api, kube_node: &str, namespace: &str) -> Result<(), InfraError> {
     let api = api.with_timeout(REQUEST_TIMEOUT);
     let mut tries = 0;
@@ -147,14 +146,14 @@ pub(crate) async fn restore(api: &Api, kube_node: &str, namespace: &str) -> Resu
     Ok(())
 }
 
-/// Starts or unpauses a cluster node's container. A container that is already running must stay so for a while, because
-/// docker may still be executing a command from a process that has died.
+/// Starts or unpauses the docker container of a cluster node. If it is running already, watches it for [`SETTLE_TIME`],
+/// because a dead trialnet process may have left a `docker kill` in progress.
 async fn ensure_running(kube_node: &str) -> Result<(), InfraError> {
     let status = || async {
         let missing = || {
             InfraError::new(
                 InfraCode::KubeNodeDocker,
-                format!("this host has no container {kube_node}"),
+                format!("the cluster node {kube_node} has no container on this host"),
             )
         };
         Ok::<_, InfraError>(inspect_container(kube_node).await?.ok_or_else(missing)?.status)
@@ -175,8 +174,8 @@ async fn ensure_running(kube_node: &str) -> Result<(), InfraError> {
     }
 }
 
-/// Restores all cluster nodes changed by the run with this namespace, within `timeout`. Returns a message for each one
-/// that was not restored.
+/// Restores, within `timeout`, the cluster nodes that the run in `namespace` has cordoned, stopped or paused. Returns a
+/// message for each one that was not restored.
 pub(crate) async fn release(api: &Api, namespace: &str, timeout: Duration) -> Vec<String> {
     let work = async {
         let faulted = list_faulted(api).await?;
@@ -187,7 +186,7 @@ pub(crate) async fn release(api: &Api, namespace: &str, timeout: Duration) -> Ve
     let reason = match tokio::time::timeout(timeout, Box::pin(work)).await {
         Ok(Ok(left)) => return left,
         Ok(Err(failure)) => failure.to_string(),
-        Err(_) => format!("no response within {timeout:?}"),
+        Err(_) => format!("no response within {}", Ms::from(timeout)),
     };
     vec![format!(
         "cluster nodes may still be cordoned or stopped by {namespace}: {reason}"
@@ -195,7 +194,7 @@ pub(crate) async fn release(api: &Api, namespace: &str, timeout: Duration) -> Ve
 }
 
 /// Restores the cluster nodes that a run has cordoned, stopped or paused, retrying for [`teardown::DEFAULT_TIMEOUT`].
-/// Checks at least twice, because trialnet's last request may still be in flight.
+/// Always makes a second pass, in case a late request from trialnet disrupts one again.
 pub(super) async fn release_with_retries(api: &Api, namespace: &str) {
     let deadline = Instant::now() + teardown::DEFAULT_TIMEOUT;
     release(api, namespace, teardown::DEFAULT_TIMEOUT).await;

@@ -28,7 +28,7 @@ pub use crate::objects::node_agents::{AGENTS, NAME, SYSTEM, objects};
 use crate::objects::node_agents::{KEY, daemon_set, namespace, secret};
 use crate::objects::{ANY_RUN, MANAGED_BY, MANAGER, Options, pull_secrets};
 
-/// The prefix of a run's registration annotation. The run ID follows; the value is the run's namespace.
+/// The key prefix of the annotations that register runs with the node agents: `<prefix><run ID>: <run's namespace>`.
 pub const REGISTERED: &str = "run.trialnet.dev/";
 
 /// Timeout for a run to register with the node agents, including any wait for earlier agents to be deleted.
@@ -74,8 +74,8 @@ impl NotRegistered {
     }
 }
 
-/// Registers a run whose namespace exists, and creates the agents if needed. Returns the agents' key. Fails with
-/// `infra/agent-timeout` if the agents' namespace is not trialnet's or cannot be created in time.
+/// Registers a run as a user of the node agents, and deploys them if needed. The run's namespace must exist. Returns
+/// the key that authenticates requests to the node agents.
 pub(crate) async fn register(api: &Api, options: &Options) -> Result<Vec<u8>, InfraError> {
     let deadline = Instant::now() + REGISTER_TIMEOUT;
     let registered = (|| Box::pin(try_register(api, options)))
@@ -85,7 +85,7 @@ pub(crate) async fn register(api: &Api, options: &Options) -> Result<Vec<u8>, In
         (false, NotRegistered::Api(failure)) => failure.into(),
         (_, error) => {
             let message = format!(
-                "the namespace {SYSTEM} was not ready within {}",
+                "the node agents' namespace {SYSTEM} was not ready within {}",
                 Ms::from(REGISTER_TIMEOUT)
             );
             InfraError::new(InfraCode::AgentTimeout, message).caused_by(error)
@@ -116,7 +116,7 @@ async fn try_register(api: &Api, options: &Options) -> Result<Vec<u8>, NotRegist
     let Some(known) = api.get::<Secret>(Some(SYSTEM), NAME).await? else {
         // If another run creates the Secret first, its key is used.
         api.create(&secret(&hex::encode(rand::random::<[u8; 32]>()))).await?;
-        return pending("the key was just created");
+        return pending("its Secret was just created");
     };
     let Some(key) = known.data.unwrap_or_default().remove(KEY) else {
         return pending("its Secret has no key");
@@ -136,8 +136,8 @@ pub(crate) async fn registered_runs(api: &Api) -> Result<BTreeMap<String, String
     Ok(own_namespace(api).await?.as_ref().map(registered).unwrap_or_default())
 }
 
-/// Deregisters a run, if it is registered. The last run deletes the agents and waits up to `timeout` for their
-/// namespace to disappear. Returns a message for each leftover.
+/// Removes a run from the users of the node agents. If it was the last, deletes the node agents and waits up to
+/// `timeout` for their namespace to disappear. Returns a description of each resource that remains.
 pub(super) async fn deregister(api: &Api, run: &str, timeout: Duration) -> Vec<String> {
     let deregistered = async {
         if registered_runs(api).await?.contains_key(run) {
@@ -145,17 +145,17 @@ pub(super) async fn deregister(api: &Api, run: &str, timeout: Duration) -> Vec<S
             api.merge::<Namespace>(None, SYSTEM, &patch).await?;
             // `gc` may lack the permission. Another run's next update then removes the agents that this one needed.
             if let Err(failure) = placement::update(api, None).await {
-                tracing::debug!("the placement of the agents was not updated: {failure}");
+                tracing::debug!("cannot update the node affinity of the node agents: {failure}");
             }
         }
         // An unregistered run may still have created the namespace. A run that is about to register finds it deleted
         // and creates a new one.
         remove_unused(api, timeout).await
     };
-    (Box::pin(deregistered).await).unwrap_or_else(|failure| vec![format!("node agents in {SYSTEM}: {failure}")])
+    (Box::pin(deregistered).await).unwrap_or_else(|failure| vec![format!("could not remove the node agents in {SYSTEM}: {failure}")])
 }
 
-/// Removes the agents if no run uses them.
+/// Deletes the node agents' namespace if no run is registered. Returns a description of each resource that remains.
 async fn remove_unused(api: &Api, timeout: Duration) -> Result<Vec<String>, Failure> {
     let is_unused = |system: &Namespace| is_terminating(system) || registered(system).is_empty();
     // The namespace changes if another run registers, or also deletes it.
@@ -167,7 +167,8 @@ async fn remove_unused(api: &Api, timeout: Duration) -> Result<Vec<String>, Fail
     Ok(Vec::new())
 }
 
-/// Returns the agents' namespace, if it exists, and the registered runs whose own namespaces no longer exist.
+/// Returns the node agents' namespace and the IDs of the registered runs whose own namespaces no longer exist. `None`
+/// if the node agents are not deployed.
 pub(super) async fn stale_runs(api: &Api) -> Result<Option<(Namespace, Vec<String>)>, Failure> {
     let Some(system) = own_namespace(api).await? else {
         return Ok(None);
@@ -179,7 +180,7 @@ pub(super) async fn stale_runs(api: &Api) -> Result<Option<(Namespace, Vec<Strin
     Ok(Some((system, runs.into_keys().collect())))
 }
 
-/// Deregisters runs whose namespaces no longer exist. Reports what was done, or with `dry_run` what would be done.
+/// Removes runs whose namespaces no longer exist from the users of the node agents, and deletes unused node agents.
 pub(super) async fn sweep(api: &Api, dry_run: bool, timeout: Duration) -> GcReport {
     let mut swept = GcReport::default();
     let failed = |failure| vec![format!("could not check for node agents: {failure}")];

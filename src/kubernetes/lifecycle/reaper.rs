@@ -1,4 +1,4 @@
-//! The reaper: a process in its own process group that outlives trialnet, whatever signal ends it.
+//! The reaper: a helper process that deletes a run's namespace, even if trialnet is killed.
 //!
 //! While the run lasts, the reaper keeps its namespace from expiring. At the end, or when trialnet dies, it removes the
 //! run from the cluster. It connects to the cluster only when it needs to, so it can start before the cluster exists.
@@ -36,42 +36,42 @@ use crate::api::{Api, Failure};
 use crate::objects::{EXPIRES, RUN, expires_in};
 use crate::provider;
 
-/// How long the API server must be unresponsive before trialnet stops waiting for the teardown.
+/// How long the API server must be unresponsive before trialnet stops waiting for the reaper to delete the namespace.
 const API_LOST_AFTER: Duration = Duration::from_secs(4);
-/// Timeout for a request to the reaper other than the teardown, allowing for a busy host.
+/// Timeout for the reaper process to answer any request except `Teardown`; long enough for a busy host.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long trialnet keeps waiting for the reaper's response after the teardown's own timeouts have elapsed.
 const SLACK: Duration = Duration::from_secs(5);
-/// Timeout for trialnet's own teardown after the reaper has failed.
+/// Timeout for trialnet to delete the run's namespace itself, if the reaper process has failed to.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Arguments of the hidden subcommand `reaper`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ReaperArgs {
-    /// ID of the run, which identifies the process in listings
+    /// ID of the run; it only makes the reaper process recognizable in `ps` output
     #[arg(long)]
     pub run: String,
-    /// Only hold the lease on cluster node faults, which lasts this many milliseconds
+    /// Run as the reaper that only reverts cluster node faults, after this many milliseconds without a renewal
     #[arg(long)]
     pub lease: Option<u64>,
 }
 
-/// The run that a reaper is responsible for.
+/// The description of a run that trialnet sends to the reaper, the process that deletes the run's namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setup {
-    /// The id of the run.
+    /// The run ID, which the namespace's [`RUN`] label must match.
     pub run: String,
-    /// The scenario's name.
+    /// The name of the scenario that the run executes.
     pub scenario: String,
     /// The PID of the trialnet process.
     pub owner: u32,
-    /// The run directory.
+    /// The run directory, which holds the run's records, logs and reports.
     pub run_dir: PathBuf,
-    /// The directory of the run registry.
+    /// The directory of this host's run registry, which `trialnet ps` and `trialnet gc` read.
     pub state_dir: PathBuf,
     /// The run's namespace, and how to connect to its cluster.
     pub cluster: ClusterLocation,
-    /// The namespace's time to live.
+    /// How far into the future each renewal sets the namespace's expiry, after which `trialnet gc` may delete it.
     pub expiry: Ms,
     /// The interval at which the reaper extends the namespace's expiry.
     pub renewal: Ms,
@@ -81,24 +81,24 @@ pub struct Setup {
 enum Request {
     /// Tells the reaper which run it is responsible for. Must be the first request.
     Setup(Box<Setup>),
-    /// Renews the lease on cluster node faults.
+    /// Tells the `reaper --lease` process to keep the cluster node faults active for another lease period.
     RenewLease,
-    /// Asks the reaper to remove the run from the cluster within this time and exit. Returns an [`Outcome`].
+    /// Asks the reaper to remove the run within the given timeout, reply with an [`Outcome`], and exit.
     Teardown(Ms),
-    /// Asks the reaper to exit and leave the run in the cluster.
+    /// Asks the reaper to exit without deleting the run's namespace.
     Leave,
 }
 
-/// The result of a teardown.
+/// The reaper's response to [`Request::Teardown`].
 #[derive(Debug, Serialize, Deserialize)]
 struct Outcome {
     /// A description of each resource that the reaper has not removed.
     left: Vec<String>,
-    /// Whether the reaper continues the teardown after responding.
+    /// Whether the reaper keeps trying to remove the run after this response, because the API server was unreachable.
     continues: bool,
 }
 
-/// Runs the reaper process, which outlives trialnet. It reports [`InfraError`]s to trialnet as events on stdout.
+/// Runs the reaper: the helper process that deletes a run's namespace, even after trialnet has died.
 #[must_use]
 pub fn run(args: &ReaperArgs) -> ExitCode {
     process_group::run(Box::pin(async {
@@ -120,10 +120,10 @@ fn register(setup: &Setup) -> Result<(), InfraError> {
         cluster: Some(setup.cluster.clone()),
         ..RunEntry::new(&setup.run, &setup.scenario, setup.owner, &setup.run_dir)?
     };
-    registry::write_entry(&setup.state_dir, &entry).context(InfraCode::SupervisorSetup, "cannot register the run")
+    registry::write_entry(&setup.state_dir, &entry).context(InfraCode::SupervisorSetup, "cannot write to the run registry")
 }
 
-/// Keeps the namespace alive until trialnet ends the run or dies, and then cleans up.
+/// Runs the main reaper: extends the namespace's expiry until trialnet ends the run or dies, then removes the run.
 async fn serve_run(setup: &Setup, ready: Responder, connection: &mut Connection, mut signals: Signals) {
     match register(setup) {
         Ok(()) => ready.respond(Ok(())),
@@ -147,7 +147,7 @@ async fn serve_run(setup: &Setup, ready: Responder, connection: &mut Connection,
     }
 }
 
-/// Removes the run from its cluster. Responds early if the API server is unreachable, so as not to delay the verdict.
+/// Removes the run from its cluster. If the API server is unreachable, responds to trialnet early and keeps trying.
 async fn tear_down(setup: &Setup, timeout: Ms, responder: Responder) {
     let Setup {
         run,
@@ -179,8 +179,8 @@ async fn tear_down(setup: &Setup, timeout: Ms, responder: Responder) {
     }
 }
 
-/// Extends the namespace's expiry periodically, until it is deleted. A failed attempt is repeated at the next interval;
-/// there are three before the expiry.
+/// Moves the namespace's expiry annotation forward periodically, so that `trialnet gc` does not delete it. Notifies
+/// trialnet and returns if the namespace disappears.
 async fn extend_expiry(setup: &Setup, outbox: &Outbox) {
     let namespace = &setup.cluster.namespace;
     let api = OnceCell::new();
@@ -210,7 +210,7 @@ async fn extend_expiry(setup: &Setup, outbox: &Outbox) {
     outbox.send_event(&namespace_deleted(namespace));
 }
 
-/// Runs the second reaper, which restores the run's cluster nodes if trialnet stops renewing the lease on its faults.
+/// Runs `reaper --lease`: restores the run's cluster nodes if trialnet sends no lease renewal for `duration`.
 async fn serve_lease(setup: &Setup, duration: Ms, ready: Responder, connection: &mut Connection, mut signals: Signals) {
     let api = match connect(&setup.cluster).await {
         Ok(api) => api,
@@ -230,8 +230,8 @@ async fn serve_lease(setup: &Setup, duration: Ms, ready: Responder, connection: 
     .await;
 }
 
-/// Restores the run's cluster nodes whenever no renewal arrives within `duration`, and when the renewals end. A stopped
-/// cluster node cannot restart itself, and a cordon does not expire, so a process on the host must do that.
+/// Restores the run's cordoned or stopped cluster nodes if `renewals` yields nothing for `duration`, or ends. Unlike
+/// faults inside pods, these faults cannot expire by themselves.
 pub(crate) async fn hold_lease(
     api: &Api,
     namespace: &str,
@@ -250,7 +250,7 @@ pub(crate) async fn hold_lease(
             },
             () = lease.expired() => if kube_nodes::may_have_faults(api, namespace).await {
                 // Report first, so that the fault is not considered active while it is being reverted.
-                let message = format!("no renewal within {duration}: the fault lease expired; restoring cluster nodes");
+                let message = format!("the fault lease was not renewed for {duration}; restoring the cluster nodes");
                 report(InfraError::new(InfraCode::LeaseLost, message));
                 kube_nodes::release_with_retries(api, namespace).await;
             },
@@ -258,17 +258,17 @@ pub(crate) async fn hold_lease(
     }
 }
 
-/// A handle to a run's reaper. Dropping it closes the connection, which makes the reaper remove the run.
+/// A handle to the reaper, the process that deletes a run's namespace. Dropping the handle triggers the deletion.
 pub struct Reaper {
     launcher: Launcher,
     main: Arc<Helper<Request>>,
-    /// The second reaper process, which reverts cluster node faults if their lease expires; started by the first fault.
+    /// The `reaper --lease` process, which reverts cluster node faults if trialnet dies; started on demand.
     lease_holder: OnceCell<Helper<Request>>,
-    /// The teardown's result (what was not removed), shared because the reaper accepts that request only once.
+    /// The teardown's result, a list of remaining resources. Shared, because the reaper handles only one teardown.
     leftovers: OnceLock<Shared<BoxFuture<'static, Vec<String>>>>,
 }
 
-/// Starts instances of the reaper for one run.
+/// The settings needed to start a run's reaper processes.
 struct Launcher {
     exe: PathBuf,
     log: PathBuf,
@@ -333,18 +333,19 @@ impl Reaper {
         })
     }
 
-    /// Returns the reaper's PID.
+    /// Returns the PID of the reaper process that deletes the run's namespace.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.main.pid()
     }
 
-    /// Returns whether the cluster itself is created for the run.
+    /// Returns whether the run has its own kind cluster (`--create`), which the reaper must delete.
     pub(crate) const fn creates_cluster(&self) -> bool {
         self.launcher.setup.cluster.created.is_some()
     }
 
-    /// Starts or renews the lease after which a reaper reverts cluster node faults. Call it before injecting one.
+    /// Starts the `reaper --lease` process if needed, which reverts cluster node faults unless it is renewed within
+    /// `duration`. Call this before injecting such a fault.
     pub(crate) async fn acquire_lease(&self, duration: Ms) -> Result<(), InfraError> {
         let args = ["--lease".to_owned(), duration.0.to_string()];
         let launch = || self.launcher.launch("reaper for cluster node faults", &args);
@@ -352,7 +353,7 @@ impl Reaper {
         holder.request(Request::RenewLease, REQUEST_TIMEOUT).await
     }
 
-    /// Renews the lease on cluster node faults, if it was acquired.
+    /// Renews the lease on the run's cluster node faults. Does nothing before [`Self::acquire_lease`].
     pub(crate) async fn renew_lease(&self, timeout: Duration) {
         if let Some(holder) = self.lease_holder.get() {
             // If this fails, the holder's exit or the expiry of the lease is reported.
@@ -386,7 +387,7 @@ impl Reaper {
     }
 }
 
-/// Removes a run through its reaper, or directly if that fails. Returns descriptions of any leftovers.
+/// Asks the reaper process to remove a run; if it fails, removes the run directly. Returns the resources that remain.
 async fn remove(reaper: Arc<Helper<Request>>, setup: Setup, timeout: Duration) -> Vec<String> {
     let limit = timeout * (1 + teardown::VOLUME_TIMEOUT_FACTOR) + SLACK;
     match reaper.request(Request::Teardown(timeout.into()), limit).await {

@@ -1,4 +1,4 @@
-//! Deletes a run's namespace in the fastest order.
+//! Deletes a run's namespace, and force-deletes its pods and claims, which is faster than waiting for Kubernetes.
 //!
 //! The namespace is deleted first, so that neither an in-flight request nor a StatefulSet can create anything in it.
 //! The namespace controller first processes it 5 s later (`namespaceDeletionGracePeriod` in the Kubernetes source), and
@@ -24,15 +24,14 @@ use crate::objects::{MANAGED_BY, MANAGER, RUN};
 
 /// The default timeout for deleting a namespace.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The additional timeout for deleting volumes, as a multiple of the timeout for deleting the namespace. An idle
-/// provisioner deletes them at once, but it takes over a minute when ten runs on two CPUs end together.
+/// The timeout for deleting a namespace's PersistentVolumes, as a multiple of the timeout for the namespace. A busy
+/// provisioner can take over a minute.
 pub const VOLUME_TIMEOUT_FACTOR: u32 = 2;
-/// How long a namespace that was never observed must stay absent to count as deleted. A request of a killed trialnet
-/// process may still create it.
+/// How long a namespace that was never seen must stay absent to count as deleted, since a late request may create it.
 const LINGER: Duration = Duration::from_secs(2);
-/// The initial and maximum delay between checks whether a namespace or its volumes are gone.
+/// The (first, longest) delay between checks whether a deleted namespace or its volumes are gone.
 const POLL_DELAYS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
-/// The number of polls of a terminating namespace after which its pods and claims are deleted again.
+/// While a namespace is terminating, its pods and claims are deleted again once per this many polls.
 const POLLS_PER_RETRY: u32 = 10;
 /// The annotation on a dynamically provisioned volume.
 const PROVISIONED: &str = "pv.kubernetes.io/provisioned-by";
@@ -48,8 +47,7 @@ pub async fn remove(api: &Api, namespace: &str, timeout: Duration) -> Vec<String
     Box::pin(Removal::new(api, namespace, None).finish(timeout)).await
 }
 
-/// Like [`remove`], but returns `None` without deleting if the namespace has changed since it was read. Ignores a later
-/// namespace with the same name.
+/// Deletes the namespace `read` like [`remove`], unless its resource version has changed; then returns `None`.
 pub(super) async fn remove_if_unchanged(api: &Api, read: &Namespace, timeout: Duration) -> Option<Vec<String>> {
     let namespace = read.name_any();
     if !is_terminating(read) {
@@ -70,27 +68,26 @@ fn is_ours(namespace: &Namespace) -> bool {
     ours && (labels.contains_key(RUN) || labels.contains_key(AGENTS))
 }
 
-/// The result of one poll of the namespace.
+/// The state of a namespace that is being deleted.
 enum PollResult {
-    /// The namespace does not exist.
     Gone,
-    /// The namespace was not created by trialnet.
+    /// The namespace was not created by trialnet, so it must not be deleted.
     NotOurs,
-    /// The deletion is still in progress.
+    /// The namespace still exists, or may yet be created by a late request.
     Pending,
 }
 
-/// A namespace deletion in progress.
+/// The state of deleting one namespace and waiting for it to disappear.
 struct Removal<'a> {
     api: &'a Api,
     namespace: &'a str,
     begun: Instant,
-    /// The namespace's UID, once observed.
+    /// The UID of the namespace being deleted; `None` until it has been read once.
     uid: Option<String>,
     polls: u32,
-    /// The cluster's reasons why the namespace still exists.
+    /// The namespace's status conditions and finalizers that block its deletion, as messages.
     reasons: BTreeSet<String>,
-    /// The last API failure.
+    /// The last API call that failed during the deletion, to explain a timeout.
     last_failure: Option<Failure>,
 }
 
@@ -137,7 +134,7 @@ impl<'a> Removal<'a> {
         self.leftovers(timeout).await
     }
 
-    /// Checks whether the namespace still exists, and advances its deletion.
+    /// Reads the namespace once, and sends the delete requests for the namespace and its contents if they are due.
     async fn poll(&mut self) -> Result<PollResult, Failure> {
         let Some(found) = self.api.get::<Namespace>(None, self.namespace).await? else {
             let gone = self.uid.is_some() || self.begun.elapsed() >= LINGER;
@@ -167,8 +164,7 @@ impl<'a> Removal<'a> {
         Ok(PollResult::Pending)
     }
 
-    /// Force-deletes the pods and deletes the claims, whose volumes follow once no pod uses them. The namespace
-    /// controller handles the rest.
+    /// Force-deletes the namespace's pods and deletes its PersistentVolumeClaims, to speed up the namespace's deletion.
     async fn delete_contents(&mut self) {
         let Self { api, namespace, .. } = *self;
         let at_once = DeleteParams::default().grace_period(0);
@@ -226,7 +222,7 @@ impl<'a> Removal<'a> {
     }
 }
 
-/// Returns the endless sequence of delays between polls.
+/// Returns the growing delays between checks whether a deleted namespace or volume is gone. The sequence is endless.
 fn poll_delays() -> impl Iterator<Item = Duration> {
     std::iter::successors(Some(POLL_DELAYS.0), |pause| Some((*pause * 3 / 2).min(POLL_DELAYS.1)))
 }
@@ -260,9 +256,7 @@ async fn remaining<K: Kind>(api: &Api, namespace: &str) -> Vec<String> {
     objects.into_iter().map(describe).collect()
 }
 
-/// Waits until the volumes of the namespace's claims are gone, and returns a message for each leftover. Dynamically
-/// provisioned volumes get the reclaim policy `Delete`, since deleting only the PersistentVolume would orphan its
-/// storage.
+/// Waits until the PersistentVolumes of a deleted namespace are gone. Returns a description of each one that remains.
 async fn remove_volumes(api: &Api, namespace: &str, timeout: Duration) -> Vec<String> {
     let deadline = Instant::now() + timeout;
     let wait = async {
@@ -297,21 +291,21 @@ async fn remove_volumes(api: &Api, namespace: &str, timeout: Duration) -> Vec<St
         })
 }
 
-/// Lists the volumes of a namespace's claims, including deleted claims.
+/// Lists the PersistentVolumes that are or were bound to a claim in `namespace`.
 async fn volumes(api: &Api, namespace: &str) -> Result<Vec<PersistentVolume>, Failure> {
     let mut all = api.list::<PersistentVolume>(None, "").await?;
     all.retain(|volume| is_claimed_in(volume, namespace));
     Ok(all)
 }
 
-/// Applies [`reclaim_volume`] to all volumes of a namespace. Failures are reported after the namespace is gone.
+/// Sets the reclaim policy `Delete` on the PersistentVolumes of a namespace. [`remove_volumes`] reports failures.
 async fn reclaim_volumes(api: &Api, namespace: &str) {
     let all = volumes(api, namespace).await.unwrap_or_default();
     join_all(all.iter().map(|volume| reclaim_volume(api, volume))).await;
 }
 
-/// Sets the reclaim policy `Delete` on a volume that was provisioned for its claim. Returns the reason if the volume
-/// will be retained.
+/// Sets the reclaim policy `Delete` on a dynamically provisioned PersistentVolume. Returns `Some(reason)` if the
+/// PersistentVolume will not be deleted.
 async fn reclaim_volume(api: &Api, volume: &PersistentVolume) -> Option<String> {
     let spec = volume.spec.as_ref()?;
     if spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete") {
@@ -322,7 +316,7 @@ async fn reclaim_volume(api: &Api, volume: &PersistentVolume) -> Option<String> 
     let claim = spec.claim_ref.as_ref().and_then(|claim| claim.uid.as_deref());
     let provisioned = claim.is_some_and(|claim| name.contains(claim));
     if !provisioned || !volume.annotations().contains_key(PROVISIONED) {
-        return Some("it was not provisioned for this claim, so it is retained".to_owned());
+        return Some("it was not provisioned for this claim, so trialnet keeps it".to_owned());
     }
     let patch = json!({ "metadata": { "uid": volume.uid() }, "spec": { "persistentVolumeReclaimPolicy": "Delete" } });
     let failure = api.merge::<PersistentVolume>(None, &name, &patch).await.err()?;

@@ -15,17 +15,17 @@ use crate::faults::{api_outage, kube_nodes};
 use crate::lifecycle::kube_nodes::{CORDONED, restore};
 use crate::run::Environment;
 
-/// Disrupts cluster nodes under the reaper's lease, and tracks them by fault ID.
+/// Injects and reverts faults on cluster nodes and the API server.
 pub(super) struct ClusterDisruptor {
     network: Arc<Network>,
     env: Arc<Environment>,
     faults: Mutex<BTreeMap<String, KubeNodeFault>>,
 }
 
-/// A fault that was injected into cluster nodes.
+/// The record of a `cordon`, `drain` or `node_failure` fault, kept to probe and revert it.
 #[derive(Clone)]
 struct KubeNodeFault {
-    /// What was done to the cluster nodes; `None` once a cordon without a drain has been reverted.
+    /// How the cluster nodes are disrupted; `None` for a reverted `cordon`, whose revert has yet to be probed.
     disruption: Option<KubeNodeDisruption>,
     kube_nodes: BTreeSet<String>,
     nodes: Vec<NodeName>,
@@ -117,7 +117,7 @@ impl ClusterFaults for ClusterDisruptor {
         let unknown = || {
             InfraError::new(
                 InfraCode::KubeNodeMissing,
-                format!("fault {fault} targeted no cluster node"),
+                format!("the fault {fault} was not injected into any cluster node"),
             )
         };
         let entry = lock(&self.faults).get(fault).cloned().ok_or_else(unknown)?;

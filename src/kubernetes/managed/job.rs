@@ -1,4 +1,4 @@
-//! Jobs: runs a chain's binary to completion in a pod, before the network is applied.
+//! Runs setup jobs, such as key generation, in their own pods before the network is deployed.
 //!
 //! The pod mounts the same PersistentVolumeClaims as the node's pod, so that the job's output (such as a key) is there
 //! when the node starts. The pod is deleted afterwards, and its log is saved in the run directory.
@@ -56,7 +56,7 @@ impl Jobs {
         output
     }
 
-    /// Builds and loads the binary's image and creates the namespace, once per binary.
+    /// Returns the options for a job's pod. On a binary's first use, loads its image and creates the namespace.
     async fn prepare(&self, env: &Environment, job: &Job) -> Result<Options, InfraError> {
         let mut prepared = self.prepared.lock().await;
         if let Some((_, options)) = prepared.iter().find(|(program, _)| *program == job.program) {
@@ -69,9 +69,8 @@ impl Jobs {
     }
 }
 
-/// Waits for the job's container to terminate. Fails as soon as it is known that it cannot run, or on timeout. The
-/// job's timeout counts from the start of its container; the start timeout limits the time until then, including the
-/// image pull.
+/// Waits for a job's container to terminate. Fails if its pod cannot run, does not start within `timeouts.start`, or
+/// then runs for longer than the job's timeout.
 async fn wait_for_exit(
     env: &Environment,
     mut watcher: PodWatcher,

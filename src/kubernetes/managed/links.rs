@@ -20,7 +20,7 @@ use crate::faults::packet_links::set_packet_rules;
 use crate::faults::udp_probe::{self, UdpProber};
 
 impl Network {
-    /// Sends each supervisor the faults of the links that pass through its proxies.
+    /// Sends each supervisor the faults among `shapes` that affect the links whose proxies it runs.
     async fn set_proxies(&self, shapes: &[LinkShape]) -> Result<(), InfraError> {
         let mut requests = Vec::new();
         for supervisor in self.supervisors() {
@@ -38,7 +38,7 @@ impl Network {
     }
 }
 
-/// Probes those of `links` whose proxies this supervisor has.
+/// Probes the `links` whose proxies run in `supervisor`, and ignores the others.
 async fn probe_proxies(
     supervisor: &Supervisor,
     links: &[LinkId],
@@ -72,7 +72,7 @@ impl Links for Network {
 
     async fn probe_links(&self, links: &[LinkId], options: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
         if self.link_faults == LinkFaults::Packets {
-            let agents = self.agents.as_ref().ok_or_else(|| unsupported("drop packets"))?;
+            let agents = self.agents.as_ref().ok_or_else(|| unsupported("probe links without the node agents"))?;
             return agents.probe_links(links, &options).await;
         }
         let probes = (self.supervisors().into_iter()).map(|one| probe_proxies(one, links, options.clone()));

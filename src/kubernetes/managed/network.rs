@@ -29,34 +29,34 @@ use crate::faults::{RENEW_TIMEOUT, REQUEST_TIMEOUT};
 use crate::objects::observer;
 use crate::run::{Environment, RunPods, wait_until_unreachable};
 
-/// A supervisor lease renewal that takes longer than this is recorded as a [`Record::PollDelay`].
+/// If renewing the supervisors' leases takes longer than this, polls are slow too; see [`Record::PollDelay`].
 const SLOW_RENEWAL: Duration = Duration::from_millis(200);
-/// Delay before retrying an eviction that the disruption budget refused.
+/// Delay before retrying a pod eviction that the PodDisruptionBudget refused.
 const EVICT_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// The nodes of a network, and the connections to their supervisors.
+/// A network that trialnet has deployed: its nodes, and the connections to the supervisors in their containers.
 pub(super) struct Network {
     pub(super) pods: Arc<RunPods>,
     nodes: BTreeMap<NodeName, Node>,
     pub(super) link_faults: LinkFaults,
-    /// The node agents, if the plan needs them.
+    /// The client of the node agents (a privileged DaemonSet); `None` if no fault in the plan needs them.
     pub(super) agents: Option<NodeAgents>,
-    /// Whether an observer runs in the cluster.
+    /// Whether the nodes are polled by an observer pod inside the cluster, instead of from the host.
     pub(super) has_observer: bool,
-    /// How the network was deployed; `None` if another process deployed it, as in a session.
+    /// The settings with which this process deployed the network; `None` if it has reconnected to a session.
     pub(super) deployment: Option<Deployment>,
-    /// When supervisors began to leave lease renewals unanswered; `None` if the last renewals were answered in time.
+    /// Since when lease renewals to the supervisors have been timing out; `None` if the last ones were answered.
     renewal_pending_since: Mutex<Option<Instant>>,
 }
 
-/// A deployed node.
+/// A chain node that trialnet has deployed as a StatefulSet.
 pub(super) struct Node {
     pub(super) spec: NodeSpec,
-    /// One supervisor for each of the node's components; never empty.
+    /// The supervisor (PID 1) of each of the node's containers, in component order; never empty.
     pub(super) supervisors: Vec<Supervisor>,
-    /// How often the node has been replaced.
+    /// How many times an upgrade has replaced the node's pod.
     pub(super) replacements: AtomicU32,
-    /// The containers that a step has terminated, until the kubelet has restarted them.
+    /// The containers that a step has terminated; `None` once the kubelet has restarted them, or if there are none.
     terminated: Mutex<Option<Vec<ContainerIdentity>>>,
 }
 
@@ -66,13 +66,13 @@ impl Node {
         &self.supervisors[0]
     }
 
-    /// Sends a request to all supervisors.
+    /// Sends a request to the supervisor of each of the node's containers, and waits for all responses.
     pub(super) async fn request_all(&self, request: SupervisorRequest, timeout: Duration) -> Result<(), InfraError> {
         let requests = (self.supervisors.iter()).map(|one| one.control.request::<()>(request.clone(), timeout));
         try_join_all(requests).await.map(drop)
     }
 
-    /// Sends a request that sets lasting state, such as stressors, to all supervisors; see [`Supervisor::set`].
+    /// Calls [`Supervisor::set`] for each of the node's containers, to set state such as stressors.
     pub(super) async fn set_all(&self, request: SupervisorRequest) -> Result<(), InfraError> {
         try_join_all(self.supervisors.iter().map(|one| one.set(request.clone())))
             .await
@@ -96,7 +96,8 @@ impl Node {
             .map_or(Ok(()), Err)
     }
 
-    /// Terminates one or all components. The other components are notified first, because they may exit as a result.
+    /// Sends a kill or crash `request` to one component (`None`: all). Warns the node's other components first, because
+    /// they may exit as a result.
     async fn terminate(&self, component: Option<&str>, request: SupervisorRequest) -> Result<(), InfraError> {
         let Some(component) = component else {
             return self.request_all(request, REQUEST_TIMEOUT).await;
@@ -105,7 +106,7 @@ impl Node {
             (self.supervisors.iter()).partition(|one| one.component.name == component);
         let [target] = targets[..] else {
             let message = format!(
-                "there is no component {component}, only {}",
+                "the node has no component {component}; its components are {}",
                 self.component_names().join(", ")
             );
             return Err(InfraError::new(InfraCode::Io, message).on_node(&self.spec.name));
@@ -123,13 +124,13 @@ impl Node {
         self.spec.components.iter().map(|one| one.name.clone()).collect()
     }
 
-    /// Notes that a step terminates the containers, so that their downtime is not reported as an error.
+    /// Notes that a step terminates the node's containers, so that their downtime is not reported as an error.
     pub(super) fn expect_restart(&self) {
         let containers = self.supervisors.iter().filter_map(Supervisor::container);
         *lock(&self.terminated) = Some(containers.map(|(identity, _)| identity).collect());
     }
 
-    /// Cancels [`Self::expect_restart`].
+    /// Notes that the node's containers will not restart after all, so that errors of its pod are reported again.
     pub(super) fn cancel_restart(&self) {
         *lock(&self.terminated) = None;
     }
@@ -145,8 +146,7 @@ impl Node {
         terminated.is_some()
     }
 
-    /// Runs `remove`, which makes the cluster delete the node's pod. Unless it fails, the exits of the processes count
-    /// as requested.
+    /// Awaits `remove`, which deletes the node's pod, and marks the resulting process exits as requested.
     pub(super) async fn expect_deletion(
         &self,
         remove: impl Future<Output = Result<(), InfraError>>,
@@ -160,8 +160,8 @@ impl Node {
         result
     }
 
-    /// Renews one supervisor's fault lease, and returns the time at which it responded or the request timed out.
-    /// Returns `None` if its container is gone or expected to restart.
+    /// Renews the lease on one supervisor's faults. Returns when the request ended, to measure its latency; `None` if
+    /// the container was down or restarting, which would explain any delay.
     async fn renew(&self, supervisor: &Supervisor) -> Option<Instant> {
         let is_up = || supervisor.control.status().connected && !self.is_restarting();
         if !supervisor.control.status().connected {
@@ -199,7 +199,7 @@ impl Network {
         }
     }
 
-    /// Waits until the supervisors and the node agents are ready, and from then on reports nodes that cannot run.
+    /// Waits until all supervisors and node agents respond. Then starts the task that reports pods that cannot run.
     pub(super) async fn start(self, env: &Arc<Environment>) -> Result<NodeOps, InfraError> {
         let network = Arc::new(self);
         let ready = async {
@@ -255,7 +255,6 @@ impl Network {
         self.nodes.get(name).ok_or_else(unknown)
     }
 
-    /// Returns the supervisors of all nodes.
     pub(super) fn supervisors(&self) -> Vec<&Supervisor> {
         self.nodes.values().flat_map(|node| &node.supervisors).collect()
     }
@@ -267,7 +266,8 @@ impl Network {
         Some(env.explain(watcher.pod_of(node), error).await)
     }
 
-    /// Waits until a node or the observer cannot run for a reason that no step caused. Skips those in `known`.
+    /// Waits until the pod of a node or of the observer cannot run, and returns its owner's name and the error. Ignores
+    /// the names in `known`, and nodes that a step is restarting.
     async fn wait_for_pod_error(&self, env: &Environment, known: &BTreeSet<String>) -> (String, InfraError) {
         let mut watcher = self.pods.watcher.clone();
         loop {
@@ -284,7 +284,7 @@ impl Network {
         }
     }
 
-    /// Reports each node that cannot run, once.
+    /// Records an infrastructure error for each node whose pod cannot run, once per node. Never returns.
     async fn report_pod_errors(&self, env: &Environment) {
         let mut reported = BTreeSet::new();
         loop {
@@ -307,8 +307,7 @@ impl Network {
         removed.inspect_err(|_| node.cancel_restart())
     }
 
-    /// Evicts a node's pod. While another pod is restarting, the disruption budget may refuse an eviction that it
-    /// allows a moment later, so this retries for `timeout`.
+    /// Evicts a node's pod. Retries for up to `timeout` while the PodDisruptionBudget refuses the eviction.
     pub(super) async fn evict(&self, node: &str, timeout: Ms) -> Result<(), InfraError> {
         let deadline = Instant::now() + timeout.duration();
         (|| self.remove(node, Removal::Evict))
@@ -317,7 +316,7 @@ impl Network {
             .await
     }
 
-    /// Renews the supervisors' leases. A supervisor that is not reached reverts its faults and reports that.
+    /// Renews the leases on the supervisors' faults, and records a [`Record::PollDelay`] if that is slow.
     ///
     /// A renewal takes the same path as a poll, to a nearly idle process that shares its CPU with the node. A late
     /// response therefore means a slow path or a starved container, and RPC failures during that time are not the

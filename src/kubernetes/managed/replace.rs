@@ -28,12 +28,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The pod annotation that counts a node's replacements. It forces a new pod even if the spec is the same as before.
 const REPLACED: &str = "trialnet.dev/replaced";
 
-/// The inputs from which a network's objects were built, and from which those of a replacement are built.
+/// The settings with which a network was deployed, kept to build the objects of an upgraded node.
 pub(super) struct Deployment {
     pub(super) env: Arc<Environment>,
     pub(super) options: objects::Options,
     pub(super) links: Vec<LinkId>,
-    /// The specs that may replace nodes, each with the images of its components.
+    /// The node specs that upgrades may switch to later in the run, each with the images of its components.
     pub(super) replacements: Vec<(NodeSpec, ComponentImages)>,
 }
 
@@ -80,7 +80,7 @@ impl Network {
             let started = supervisor
                 .control
                 .wait_until(move |status| status.ever_connected && status.generation > before);
-            let late = |_| timed_out(env, name, "the new pod's supervisors have not started their binaries");
+            let late = |_| timed_out(env, name, "the node's processes have not started in the new pod");
             tokio::time::timeout_at(deadline, started).await.map_err(late)?;
         }
         Ok(())
@@ -107,11 +107,11 @@ impl Network {
         }
         loop {
             let state = match watcher.pod_of(node) {
-                Some(pod) if is_old(&pod) => format!("{} still has the revision {:?}", pod.name, pod.revision),
+                Some(pod) if is_old(&pod) => format!("its pod {} still runs the old revision", pod.name),
                 Some(pod) if pod.is_running() => return Ok(()),
                 new => match (self.pod_error(env, node).await, new) {
                     (Some(error), _) => return Err(error),
-                    (None, Some(pod)) => format!("{} of revision {revision} is {}", pod.name, pod.phase),
+                    (None, Some(pod)) => format!("its new pod {} (revision {revision}) is {}", pod.name, pod.phase),
                     (None, None) => "it has no pod".to_owned(),
                 },
             };
@@ -123,7 +123,7 @@ impl Network {
     }
 }
 
-/// Waits until the controller has observed the node's updated StatefulSet, and returns its new revision.
+/// Waits until the StatefulSet controller has seen the update of a node's StatefulSet, and returns the new revision.
 async fn wait_for_revision(env: &Environment, node: &str, deadline: Instant) -> Result<String, InfraError> {
     loop {
         let sets: Vec<StatefulSet> = env.api.list(Some(&env.namespace), &format!("{NODE}={node}")).await?;
@@ -138,7 +138,7 @@ async fn wait_for_revision(env: &Environment, node: &str, deadline: Instant) -> 
                 return Err(timed_out(
                     env,
                     node,
-                    "the controller has not observed the updated StatefulSet",
+                    "Kubernetes has not processed the updated StatefulSet",
                 ));
             }
             None => tokio::time::sleep(POLL_INTERVAL).await,
@@ -154,7 +154,7 @@ fn timed_out(env: &Environment, node: &str, state: &str) -> InfraError {
     not_replaced(node, &format!("after {}, {state}", env.options.start))
 }
 
-/// Annotates the pod template of each StatefulSet with the replacement count.
+/// Sets the [`REPLACED`] annotation to `count` in the pod template of each StatefulSet, to force a new pod.
 fn set_replacement_count(objects: &mut [Manifest], count: u32) {
     for set in objects.iter_mut().filter(|object| object.kind() == "StatefulSet") {
         set.value["spec"]["template"]["metadata"]["annotations"][REPLACED] = count.to_string().into();

@@ -31,31 +31,31 @@ use crate::objects::{self, EXPIRES, MANAGED_BY, MANAGER, RUN, SCENARIO, SESSION_
 use crate::provider::{self, Flags};
 use crate::run::{RunPods, owner};
 
-/// The label on session namespaces and on their state Secret.
+/// The label, with the value `true`, on the namespace of a session (`trialnet up`) and on its state Secret.
 pub const SESSION_LABEL: &str = "trialnet.dev/session";
-/// The Secret's key for the session state.
+/// The key of the session state in the session's Secret ([`SESSION_SECRET`]).
 const STATE_KEY: &str = "session.json";
-/// The Secret's key for the supervisors' token. No pod mounts this Secret.
+/// The key, in the session's Secret, of the token that authenticates trialnet to the supervisors.
 const TOKEN_KEY: &str = "control-token";
-/// The Secret's annotation with the holder and expiry of the session lock.
+/// The annotation on a session's Secret that names the command holding the session's lock, and when the lock expires.
 const LOCK_ANNOTATION: &str = "trialnet.dev/lock";
-/// How long the session lock stays valid if its holder dies.
+/// How long the lock on a session stays valid if the command that holds it dies.
 const LOCK_TTL: Ms = Ms(300_000);
 /// Timeout for connecting to the supervisors of a running network, or to a log stream.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The namespace of a session.
+/// A handle to the namespace of a session, a network that keeps running after `trialnet up`.
 #[derive(Clone)]
 pub struct SessionNamespace {
     api: Api,
     kubeconfig: Option<PathBuf>,
     /// The kubeconfig context of the session's cluster.
     pub context: String,
-    /// The namespace's name.
+    /// The name of the namespace that holds the session's pods and state.
     pub namespace: String,
-    /// The id of the run.
+    /// The ID of the `trialnet up` run that started the session.
     pub run: String,
-    /// The scenario's name.
+    /// The name of the scenario that the session was started from.
     pub scenario: String,
 }
 
@@ -65,7 +65,7 @@ impl std::fmt::Debug for SessionNamespace {
     }
 }
 
-/// The exclusive right to modify a session's network.
+/// Proof of holding the lock from [`SessionNamespace::try_lock`], which allows modifying a session's network.
 #[derive(Debug)]
 pub struct SessionLock(String);
 
@@ -95,14 +95,13 @@ pub async fn list_sessions(flags: &Flags, timeout: Duration) -> Result<Vec<Sessi
     Ok(namespaces.iter().map(session).collect())
 }
 
-/// Encodes a value of the Secret's `data`.
+/// Wraps `text` so that it is serialized in base64, as the values in a Secret's `data` must be.
 fn encode(text: &str) -> ByteString {
     ByteString(text.into())
 }
 
 impl SessionNamespace {
-    /// Returns the flags that a command needs to select this cluster, or to `change` something in it. See
-    /// [`provider::cluster_args`].
+    /// Returns the command-line flags that select this session's cluster. With `change`, they also allow modifying it.
     #[must_use]
     pub fn cluster_flags(&self, change: bool) -> String {
         provider::cluster_args(self.kubeconfig.as_deref(), &self.context, change)
@@ -137,7 +136,7 @@ impl SessionNamespace {
         String::from_utf8(state).map_err(|error| self.state_error(&format!("has an invalid key {key}: {error}")))
     }
 
-    /// Saves the session state.
+    /// Saves the serialized session `state` in the session's Secret, where later commands read it.
     ///
     /// # Errors
     /// If the API call fails.
@@ -157,7 +156,7 @@ impl SessionNamespace {
         }
     }
 
-    /// Acquires the session lock, without waiting.
+    /// Acquires the lock that lets only one command at a time modify the session's network. Does not wait for it.
     ///
     /// # Errors
     /// `infra/session-busy`, which names the current holder; any API failure.
@@ -183,7 +182,7 @@ impl SessionNamespace {
         }
     }
 
-    /// Releases the session lock.
+    /// Releases the lock from [`Self::try_lock`], so that other commands can modify the session's network.
     pub async fn release(&self, lock: SessionLock) {
         let is_ours = |secret: Secret| secret.annotations().get(LOCK_ANNOTATION) == Some(&lock.0);
         let patch = json!({ "metadata": { "annotations": { LOCK_ANNOTATION: null } } });
@@ -194,7 +193,7 @@ impl SessionNamespace {
         }
     }
 
-    /// Deletes the namespace and its contents. Returns descriptions of any leftovers.
+    /// Deletes the session's namespace and its contents. Returns a description of each resource that remains.
     pub async fn remove(&self, timeout: Duration) -> Vec<String> {
         teardown::remove(&self.api, &self.namespace, timeout).await
     }
@@ -224,8 +223,8 @@ impl SessionNamespace {
         Ok(Box::pin(stream.context(InfraCode::SessionLog, failed)?))
     }
 
-    /// Reconnects to the session's network. Past and future node events are sent to `records`. Dropping the result
-    /// leaves the network running.
+    /// Connects to the nodes of the running session, and returns the interfaces that control them. Their process starts
+    /// and exits, including earlier ones, go to `records`. Dropping the result leaves the network running.
     ///
     /// # Errors
     /// If the session's Secret cannot be read.
@@ -249,7 +248,7 @@ impl SessionNamespace {
 }
 
 impl Kubernetes {
-    /// Detaches from the network, which keeps running for `time`. Saves `state` for later commands.
+    /// Turns the run into a session: stops the reaper, lets the namespace expire after `time`, and saves `state` in it.
     ///
     /// # Errors
     /// If nothing has been applied yet, or an API call fails. The reaper then keeps running, unless it was already

@@ -1,4 +1,4 @@
-//! The supervisor of one component, in whichever pod and container it currently runs.
+//! The handle to a supervisor: the PID 1 of a component's container, which starts its process and injects faults.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,10 +24,10 @@ use crate::run::RunPods;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a request waits for a supervisor whose container is not running.
 const CONTAINER_DOWN_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long one attempt to connect to a supervisor waits for its container to run.
+/// How long one attempt to connect to a supervisor waits for the supervisor's container to start.
 const CONTAINER_START_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A component's supervisor: the connection to it, and the cluster's view of its container.
+/// A handle to a supervisor, the PID 1 of a component's container: the connection to it and the container's status.
 pub(super) struct Supervisor {
     pub(super) node: NodeName,
     pub(super) component: Component,
@@ -54,7 +54,7 @@ impl Supervisor {
         }
     }
 
-    /// Returns the identity of the container, and whether it is running.
+    /// Returns the identity of the supervisor's container, and whether it is running; `None` if the node has no pod.
     pub(super) fn container(&self) -> Option<(ContainerIdentity, bool)> {
         (self.watcher).with_view(|view| view.pod_of(&self.node)?.identity(&self.component.name))
     }
@@ -63,23 +63,23 @@ impl Supervisor {
         self.container().is_some_and(|(_, is_running)| is_running)
     }
 
-    /// Returns whether this supervisor runs the proxy through which the link's connections pass.
+    /// Returns whether `link` starts at this supervisor's component, so that this supervisor runs the link's proxy.
     pub(super) fn dials(&self, link: &LinkId) -> bool {
         link.from == self.node && self.component.ports.contains(&link.port)
     }
 
-    /// Sends a request that changes something, or that may take a few seconds.
+    /// Sends a request to the supervisor, and waits up to [`REQUEST_TIMEOUT`] for the response.
     pub(super) async fn request<T: DeserializeOwned>(&self, request: SupervisorRequest) -> Result<T, InfraError> {
         self.control.request(request, REQUEST_TIMEOUT).await
     }
 
-    /// Sends a request that only reads state.
+    /// Sends a read-only request to the supervisor, with the shorter [`QUERY_TIMEOUT`].
     pub(super) async fn query<T: DeserializeOwned>(&self, request: SupervisorRequest) -> Result<T, InfraError> {
         self.control.request(request, QUERY_TIMEOUT).await
     }
 
-    /// Sends a request that sets lasting state, such as link faults. Succeeds even if the container is down: link
-    /// faults and stressors are resent when it reconnects.
+    /// Sends a request that sets state in the supervisor, such as link faults. Succeeds even if the container is down,
+    /// because link faults and stressors are resent to the next container.
     pub(super) async fn set(&self, request: SupervisorRequest) -> Result<(), InfraError> {
         if !self.is_running() {
             drop(self.control.request_within::<()>(request, CONTAINER_DOWN_TIMEOUT).await);
@@ -92,7 +92,7 @@ impl Supervisor {
         }
     }
 
-    /// Reads the state of the component's process.
+    /// Reads the state of the component's process from its supervisor; [`RunState::Gone`] if the container is down.
     pub(super) async fn state(&self) -> Result<ComponentState, InfraError> {
         let status = self.control.status();
         let mut state = ComponentState {
@@ -117,7 +117,7 @@ impl Supervisor {
     }
 }
 
-/// Returns the function that connects to a control port once the container runs.
+/// Returns a function that waits for a node's `container` to run, and then port-forwards to its supervisor's `port`.
 fn connector(pods: &RunPods, node: &str, container: &str, port: u16) -> Connect {
     let names = (pods.namespace.clone(), objects::pod_name(node), container.to_owned());
     let target = Arc::new((pods.api.client().clone(), pods.watcher.clone(), names));
@@ -147,7 +147,7 @@ fn connector(pods: &RunPods, node: &str, container: &str, port: u16) -> Connect 
     })
 }
 
-/// Returns the hook that records an external deletion of the node's pod before the exit that it causes.
+/// Returns a hook that records an unrequested deletion of a node's pod before the process exit that it causes.
 fn record_deletions_first(pods: &RunPods, node: &str) -> BeforeExit {
     let (deletions, node) = (Arc::clone(&pods.deletions), node.to_owned());
     Arc::new(move |terminated| {

@@ -67,7 +67,7 @@ impl Stressors for Network {
     }
 }
 
-/// Keeps volumes read-only, also across container restarts.
+/// Injects `disk_read_only` faults, and remounts the volume read-only again after each container restart.
 pub(super) struct ReadOnlyMounts {
     network: Arc<Network>,
     /// For each node with a read-only volume, the task that remounts it in new containers.
@@ -111,7 +111,7 @@ impl Network {
             // If the fault ends with the container, give the engine time to revert it first.
             tokio::time::sleep(REMOUNT_DELAY).await;
             while let Err(error) = self.remount(&node, true).await {
-                tracing::debug!("the volume is not read-only yet: {error}");
+                tracing::debug!("cannot make the volume of {node} read-only yet: {error}");
                 tokio::time::sleep(REMOUNT_DELAY).await;
             }
         }

@@ -1,4 +1,4 @@
-//! The files mounted into a node's containers: configuration, keys and supervisor specs.
+//! The files mounted into a node's containers: the chain's configuration and keys, and the supervisors' settings.
 
 use std::collections::BTreeMap;
 use std::path::{Component as Part, Path, PathBuf};
@@ -16,7 +16,7 @@ use super::{Manifest, Options, control_port, image_of, pod, render_error};
 /// The maximum size of a ConfigMap or Secret, in bytes (the API's `MaxSecretSize`).
 const MAX_OBJECT_BYTES: usize = 1024 * 1024;
 
-/// The files mounted into a node's containers.
+/// The contents of a node's ConfigMap and Secret, which are mounted into its containers.
 #[derive(Default)]
 pub(super) struct MountedFiles {
     /// Non-secret files, by ConfigMap key.
@@ -69,7 +69,7 @@ impl MountedFiles {
         for (kind, size) in [("ConfigMap", plain + spec_bytes), ("Secret", secret)] {
             if size > MAX_OBJECT_BYTES {
                 let message =
-                    format!("the node's files have {size} bytes, but a {kind} holds at most {MAX_OBJECT_BYTES}");
+                    format!("the node's files total {size} bytes, but a {kind} holds at most {MAX_OBJECT_BYTES}");
                 let help = "shrink them, for example with fewer genesis accounts, or include them in the image";
                 return Err(InfraError::new(InfraCode::ObjectTooLarge, message)
                     .on_node(&spec.name)
@@ -79,7 +79,7 @@ impl MountedFiles {
         Ok(mounted)
     }
 
-    /// Adds a component's files, and returns their entries for the supervisor spec.
+    /// Adds a component's files to the ConfigMap or Secret. Returns where its supervisor must copy each file.
     fn add_files(&mut self, spec: &NodeSpec, component: &Component) -> Result<Vec<SpecFile>, InfraError> {
         let take = |file: &trialnet_model::spec::File| {
             let inside = |part: Part<'_>| matches!(part, Part::Normal(_) | Part::CurDir);
@@ -128,12 +128,12 @@ impl MountedFiles {
     }
 }
 
-/// Returns the file name of a component's supervisor spec.
+/// Returns the name of the configuration file of a component's supervisor.
 pub(super) fn spec_file(component: &str) -> String {
     format!("{component}.json")
 }
 
-/// Returns the working directory of a node's processes: its first volume, since root owns the parent directory.
+/// Returns the home and working directory of a node's processes: its first volume, or else the supervisors' state.
 fn home(spec: &NodeSpec) -> PathBuf {
     match spec.volumes.first() {
         Some(volume) => pod::volume_path(volume),
@@ -141,14 +141,14 @@ fn home(spec: &NodeSpec) -> PathBuf {
     }
 }
 
-/// Returns the initial faults on the links that a component dials.
+/// Returns the link faults that a component's proxies apply from the start of the pod to its outgoing links.
 fn initial_link_shapes(spec: &NodeSpec, component: &Component, options: &Options) -> Vec<LinkShape> {
     let own = |shape: &&LinkShape| shape.link.from == spec.name && component.ports.contains(&shape.link.port);
     options.shapes.iter().filter(own).cloned().collect()
 }
 
-/// Returns the links that a component dials: those to a port name that it also listens on. Links that match no
-/// component go to the first one.
+/// Returns the outgoing links whose proxies run in the component at `index`. A link belongs to the component that has a
+/// port of the same name, or else to the first component.
 fn outbound_links(
     spec: &NodeSpec,
     index: usize,
@@ -171,7 +171,7 @@ fn outbound_links(
             }),
             _ => Err(render_error(
                 &spec.name,
-                format!("its link to {} ({}) has no address", link.to, link.port),
+                format!("no proxy address is assigned to the link to {} ({})", link.to, link.port),
             )),
         }
     });

@@ -13,25 +13,25 @@ use super::Image;
 use crate::image::{self, Agent, BuiltImage, Platform};
 use crate::provider::Cluster;
 
-/// The image of each component that does not run the agent itself, by node and component.
+/// The image of each node component, by (node, component). Components that run the trialnet binary have no entry.
 pub type ComponentImages = BTreeMap<(NodeName, String), Image>;
 
 /// Chooses the images of a run, and builds those that come from binaries on the host.
 #[derive(Clone, Debug)]
 pub struct Images {
-    /// The agent's image.
+    /// The image of the trialnet binary that runs in every pod.
     pub agent: Image,
     platform: Platform,
-    /// Whether this process registers chains that the agent's binary lacks; see [`Agent::lacks_chains`].
+    /// Whether this executable registers custom chains that the trialnet binary in the pods does not contain.
     agent_lacks_chains: bool,
     /// The pull policy for images that come from a registry.
     pull: PullPolicy,
-    /// The images that were built, by the host path of their binary; the agent's under [`AGENT_PATH`].
+    /// The images built so far, by the host path of their binary. The key of trialnet's own image is [`AGENT_PATH`].
     built: BTreeMap<PathBuf, BuiltImage>,
 }
 
 impl Images {
-    /// Chooses the agent's image. `exe` is the running executable. Blocks while it reads a binary.
+    /// Chooses or builds the image of the trialnet binary. `exe` is the running executable. Blocks on file I/O.
     ///
     /// # Errors
     /// As [`Agent::choose`] and [`image::from_agent`].
@@ -63,7 +63,8 @@ impl Images {
         })
     }
 
-    /// Chooses, builds and loads the images for a cluster. Also returns the images of each of the `groups` of nodes.
+    /// Builds the images that `groups` of node specs need, and loads them into the cluster. Returns the builder and the
+    /// chosen images, one map per group.
     ///
     /// # Errors
     /// As [`Images::new`], [`Images::choose`] and [`image::load`].
@@ -91,14 +92,14 @@ impl Images {
         Ok((images, chosen))
     }
 
-    /// Returns the `kubernetes.io/arch` that pods must select, if the built images do not run on every cluster node.
+    /// Returns the `kubernetes.io/arch` that pods must select; `None` if any cluster node can run the images.
     #[must_use]
     pub fn required_arch(&self) -> Option<String> {
         (self.platform.is_mixed && !self.built.is_empty()).then(|| self.platform.arch.clone())
     }
 
-    /// Chooses the images of these nodes, building at most one image per binary. A binary on the host is preferred to
-    /// the configured `image`, unless the cluster cannot load or run it.
+    /// Chooses the image of each component in `specs`. Builds it from the binary on the host if the cluster can load
+    /// and run that; otherwise uses the scenario's `image`.
     ///
     /// # Errors
     /// If a component has neither a usable binary nor an image.
@@ -166,7 +167,7 @@ impl Images {
                     "{} is not a Linux binary for {arch}, the cluster's architecture",
                     path.display()
                 ),
-                format!("set `binary` in {table} to a static one, or set `image`"),
+                format!("set `binary` in {table} to a static Linux binary for {arch}, or set `image`"),
             ),
             None if *can_load => (
                 InfraCode::BinaryNotFound,

@@ -12,14 +12,14 @@ pub const JOB: &str = "trialnet.dev/job";
 /// The name of the container in a job's pod.
 pub const CONTAINER: &str = "job";
 
-/// Returns the name of a job's pod, which is also the value of its label.
+/// Returns the name of a job's pod, which is also the value of the pod's [`JOB`] label.
 #[must_use]
 pub fn pod_name(job: &str) -> String {
     let plain = label_value(&format!("job-{}", job.to_ascii_lowercase()));
     plain.replace(['.', '_'], "-")
 }
 
-/// Returns a single-component spec for the job's binary, used to choose its image.
+/// Wraps a job in a node spec with one component, so that its image can be chosen like that of a node.
 #[must_use]
 pub fn spec(job: &Job) -> NodeSpec {
     NodeSpec {
@@ -41,7 +41,7 @@ pub fn spec(job: &Job) -> NodeSpec {
     }
 }
 
-/// Builds the claims of the job's node under the names that its StatefulSet uses. A StatefulSet reuses existing claims.
+/// Builds the PersistentVolumeClaims that a job writes to, named so that the node's StatefulSet later reuses them.
 #[must_use]
 pub fn claims(job: &Job, options: &Options) -> Vec<Manifest> {
     let Some(node) = &job.node else { return Vec::new() };
@@ -53,8 +53,7 @@ pub fn claims(job: &Job, options: &Options) -> Vec<Manifest> {
     job.volumes.iter().map(claim).collect()
 }
 
-/// Builds a pod that runs the job's binary once. In an image other than trialnet's own, it starts through
-/// [`trialnet_agent::launch`], in the same environment as a node.
+/// Builds a pod that runs the job's binary once, with the same environment as a node; see [`trialnet_agent::launch`].
 #[must_use]
 pub fn pod(job: &Job, image: &Image, options: &Options) -> Manifest {
     let name = pod_name(&job.name);
@@ -80,7 +79,7 @@ pub fn pod(job: &Job, image: &Image, options: &Options) -> Manifest {
     Manifest::new::<Pod>(object)
 }
 
-/// Returns the command of a job's container, without the job's own arguments.
+/// Returns the command that starts a job's binary through `trialnet launch-job`; the job's arguments follow it.
 fn launcher(job: &Job, image: &Image, options: &Options) -> Vec<String> {
     let home = job.volumes.first().map(|volume| pod::volume_path(volume));
     let home = home.unwrap_or_else(|| pod::TMP.into());

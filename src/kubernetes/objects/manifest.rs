@@ -10,15 +10,15 @@ use trialnet_model::error::{Context as _, InfraCode, InfraError};
 
 use super::{PULL_SECRET_PLACEHOLDER, PULL_SECRET_TYPE};
 
-/// A k8s-openapi object type.
+/// A typed Kubernetes object from the `k8s-openapi` crate, such as `Pod`.
 pub trait Kind: Resource<DynamicType = ()> + Serialize + DeserializeOwned {}
 
 impl<K: Resource<DynamicType = ()> + Serialize + DeserializeOwned> Kind for K {}
 
-/// A serialized object of any kind.
+/// A Kubernetes object of any kind, as JSON.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Manifest {
-    /// The object's kind and API path.
+    /// The object's group, version, kind and plural name, which determine its API path.
     pub resource: ApiResource,
     /// The object itself, with `apiVersion`, `kind` and `metadata`.
     pub value: Value,
@@ -43,7 +43,7 @@ impl Manifest {
         Self { resource, value }
     }
 
-    /// Returns the kind, for example `StatefulSet`.
+    /// Returns the object's `kind`, for example `StatefulSet`.
     #[must_use]
     pub fn kind(&self) -> &str {
         &self.resource.kind
@@ -101,7 +101,7 @@ impl Manifest {
     }
 }
 
-/// Removes null fields, empty lists and maps that this empties from `value`. Returns whether to remove `value` too.
+/// Recursively removes nulls, empty lists, and maps that have only such fields. Returns whether `value` itself is one.
 fn remove_unset(value: &mut Value) -> bool {
     match value {
         Value::Null => true,

@@ -19,11 +19,10 @@ pub const NAME: &str = "trialnet-agent";
 pub(crate) const KEY: &str = "key";
 
 const KEY_DIR: &str = "/trialnet/key";
-/// An agent's CPU request, which sets its share on a busy cluster node. The agent reverts faults, so the chain's pods
-/// must not starve it.
+/// The CPU request of a node agent. It is high enough that busy chain pods cannot keep it from reverting faults.
 const AGENT_CPU: &str = "100m";
 
-/// Returns the objects that the first run creates for the agents, with a placeholder for the random key.
+/// Builds the node agents' namespace, Secrets and DaemonSet for `trialnet render`. The key is a placeholder.
 #[must_use]
 pub fn objects(options: &Options) -> Vec<Manifest> {
     let own = vec![namespace(), secret("REDACTED")];
@@ -34,7 +33,7 @@ pub(crate) fn labels() -> Value {
     json!({ MANAGED_BY: MANAGER, AGENTS: "true" })
 }
 
-/// Builds the agents' namespace. Each run adds its own annotation later.
+/// Builds the node agents' namespace, which allows privileged pods.
 pub(crate) fn namespace() -> Manifest {
     let mut labels = labels();
     for mode in ["enforce", "warn", "audit"] {
@@ -43,7 +42,7 @@ pub(crate) fn namespace() -> Manifest {
     Manifest::new::<Namespace>(json!({ "metadata": { "name": SYSTEM, "labels": labels } }))
 }
 
-/// Builds the Secret from which each run derives its token.
+/// Builds the Secret with the node agents' `key`, from which each run derives its authentication token.
 pub(crate) fn secret(key: &str) -> Manifest {
     Manifest::new::<Secret>(json!({
         "metadata": { "name": NAME, "namespace": SYSTEM, "labels": labels() },
@@ -51,8 +50,7 @@ pub(crate) fn secret(key: &str) -> Manifest {
     }))
 }
 
-/// Builds the DaemonSet, initially on no cluster node. It tolerates every taint, since its affinity names its cluster
-/// nodes.
+/// Builds the node agents' DaemonSet. Its affinity matches no cluster node until a run adds those that host its pods.
 pub(crate) fn daemon_set(options: &Options) -> Manifest {
     let key_file = format!("{KEY_DIR}/{KEY}");
     let container = json!({

@@ -1,4 +1,4 @@
-//! The in-cluster observer: a single-replica StatefulSet that runs trialnet, and its configuration.
+//! Builds the in-cluster observer: a pod that polls the nodes over RPC from inside the cluster.
 //!
 //! The observer has no node label, Service or claim, and the disruption budget does not count it. It spools its records
 //! to an emptyDir, which survives container restarts but not pod deletion.
@@ -18,11 +18,10 @@ use super::{Manifest, Options, labels, meta, pod, render_error};
 
 /// The name of the observer's StatefulSet and ConfigMap.
 pub const NAME: &str = "trialnet-observer";
-/// The observer's port on its pod's 127.0.0.1, equal to a node's first control port.
+/// The port on which the in-cluster observer accepts trialnet's connections, on its pod's 127.0.0.1.
 pub const PORT: u16 = super::CONTROL_PORT_BASE;
 /// The label that selects the observer's pod.
 const OBSERVER: &str = "trialnet.dev/observer";
-/// The name of the observer's only container.
 const CONTAINER: &str = "observer";
 /// The name of the observer's configuration file in its ConfigMap.
 const FILE: &str = "observer.json";
@@ -57,7 +56,7 @@ pub fn file(observer: &Observer, addresses: &Addresses) -> Result<ObserverFile, 
     })
 }
 
-/// Builds the observer's objects, in apply order.
+/// Builds the ConfigMap and the StatefulSet of the in-cluster observer, the pod that polls the nodes.
 ///
 /// # Errors
 /// As [`file()`].

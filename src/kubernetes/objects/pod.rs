@@ -18,31 +18,31 @@ use super::{
     pull_secret_name, quantity, requests,
 };
 
-/// The init container that copies trialnet into pods that use other images.
+/// The name of the init container that copies the trialnet binary into pods whose images do not contain it.
 pub(super) const INSTALL: &str = "install";
 /// The directory that the init container copies trialnet to.
 const INSTALL_TO: &str = "/trialnet/install";
-/// The directory that contains the trialnet binary.
+/// The container directory that holds the trialnet binary.
 const BIN: &str = "/trialnet/bin";
-/// The directory, in a container, of the supervisors' configuration files.
+/// The container directory with the configuration file of each supervisor, or of the observer.
 pub(super) const SPEC: &str = "/trialnet/spec";
-/// The directory of the node's non-secret files.
+/// The container directory at which the node's non-secret files are mounted from its ConfigMap.
 pub(super) const FILES: &str = "/trialnet/files";
-/// The directory of the node's keys.
+/// The container directory at which the node's Secret, with its private keys, is mounted.
 pub(super) const SECRETS: &str = "/trialnet/secrets";
-/// The directory of the supervisors' state.
+/// The container directory in which supervisors keep the state that must survive a container restart.
 pub(super) const STATE: &str = "/trialnet/state";
 /// The parent directory of the node's volumes. Not `/data`, which many images declare as a volume that only their own
 /// user can access.
 const DATA: &str = "/trialnet/data";
-/// The path of the writable temporary directory, which trialnet mounts because scratch images lack one.
+/// The mount path of a writable temporary directory, which images built `FROM scratch` do not have.
 pub(super) const TMP: &str = "/tmp";
 
 /// The user and group ID of all containers, and the group that owns the volumes.
 const USER: i64 = 1000;
-/// The first port of Linux's ephemeral port range.
+/// The first port of Linux's ephemeral range, from which outgoing connections get their source ports.
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
-/// The pod's termination grace period, in seconds. It does not affect faults that stop a node gracefully.
+/// The `terminationGracePeriodSeconds` of all pods. A `stop` fault has its own grace period.
 const TERMINATION_GRACE_SECS: i64 = 2;
 /// The file mode of mounted keys: readable only by their owner and the volumes' group.
 const SECRET_MODE: i32 = 0o440;
@@ -52,8 +52,7 @@ pub(crate) fn volume_path(volume: &str) -> PathBuf {
     Path::new(DATA).join(volume)
 }
 
-/// Returns the variables that override the image's environment. The pod's user may have no home directory, or even a
-/// name, in the image.
+/// Returns a process's environment: `HOME`, `TMPDIR` and `USER`, which the image may not define, overridden by `own`.
 pub(super) fn environment(home: &Path, own: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let mut env = BTreeMap::from([
         ("HOME".to_owned(), home.display().to_string()),
@@ -64,24 +63,23 @@ pub(super) fn environment(home: &Path, own: &BTreeMap<String, String>) -> BTreeM
     env
 }
 
-/// Returns the command that runs trialnet with these arguments in any container.
+/// Returns the container command that runs the trialnet binary with `args`.
 pub(super) fn agent_command(options: &Options, args: &[&str]) -> Vec<String> {
     let args = args.iter().map(|arg| (*arg).to_owned());
     options.agent_command.iter().cloned().chain(args).collect()
 }
 
-/// The volumes of a pod with an image other than trialnet's own: trialnet's binary, which [`install_container`] copies,
-/// and `/tmp`.
+/// Returns the extra volumes of a pod whose image lacks trialnet: one for a copy of the trialnet binary, and `/tmp`.
 pub(super) fn foreign_volumes() -> [Value; 2] {
     [empty_dir("trialnet-bin"), empty_dir("trialnet-tmp")]
 }
 
-/// The mounts of [`foreign_volumes`].
+/// Returns the volume mounts of a container whose image lacks trialnet: a copy of the trialnet binary, and `/tmp`.
 pub(super) fn foreign_mounts() -> [Value; 2] {
     [read_only_mount("trialnet-bin", BIN), mount("trialnet-tmp", TMP)]
 }
 
-/// The mounts of a container that runs trialnet with a configuration file and a state directory.
+/// Returns the volume mounts that a supervisor or the observer needs: its configuration and its state directory.
 pub(super) fn agent_mounts() -> Vec<Value> {
     vec![read_only_mount("trialnet-spec", SPEC), mount("trialnet-state", STATE)]
 }
@@ -100,7 +98,6 @@ pub(super) fn stateful_set(metadata: &Value, selector: &Value, pod_labels: &Valu
     })
 }
 
-/// Builds a node's StatefulSet.
 pub(super) fn node_stateful_set(
     spec: &NodeSpec,
     addresses: &Addresses,
@@ -133,9 +130,8 @@ pub(super) fn node_stateful_set(
     Ok(Manifest::new::<StatefulSet>(set))
 }
 
-/// Excludes the node's listen ports from the ephemeral range. Otherwise a client that dials a stopped component may be
-/// assigned that same port and connect to itself, so that the component cannot bind it again. A safe sysctl since
-/// Kubernetes 1.27.
+/// Returns the sysctl that excludes the node's listen ports from the ephemeral range; `None` if none is in it.
+/// Otherwise a client that dials a stopped component may get that port as its source port and block the restart.
 fn reserved_ports(spec: &NodeSpec, addresses: &Addresses) -> Option<Value> {
     let all = (spec.components.iter()).flat_map(|component| ports(spec, component, addresses));
     let numbers: BTreeSet<u16> = all.map(|(_, number)| number).collect();
@@ -143,7 +139,7 @@ fn reserved_ports(spec: &NodeSpec, addresses: &Addresses) -> Option<Value> {
     (!ephemeral.is_empty()).then(|| json!({ "name": "net.ipv4.ip_local_reserved_ports", "value": ephemeral }))
 }
 
-/// Returns the affinity that keeps a pod and all other nodes of the network on different cluster nodes.
+/// Returns the affinity that gives a node's pod a cluster node to itself, with no other pod of the network on it.
 fn dedicated_affinity(options: &Options) -> Value {
     json!({
         "nodeAffinity": reserved_node_affinity(options, "In"),
@@ -154,7 +150,7 @@ fn dedicated_affinity(options: &Options) -> Value {
     })
 }
 
-/// Returns the affinity for (`In`) or against (`NotIn`) the reserved cluster nodes, or `None` if none are reserved.
+/// Returns a node affinity for (`In`) or against (`NotIn`) [`Options::reserved_kube_nodes`]; `None` if that is empty.
 fn reserved_node_affinity(options: &Options, operator: &str) -> Option<Value> {
     let reserved = &options.reserved_kube_nodes;
     let term = json!({ "matchExpressions": [{ "key": HOSTNAME, "operator": operator, "values": reserved }] });
@@ -162,8 +158,8 @@ fn reserved_node_affinity(options: &Options, operator: &str) -> Option<Value> {
     (!reserved.is_empty()).then_some(affinity)
 }
 
-/// Returns the spec of a pod that meets the `restricted` Pod Security Standard. If a container has an image other than
-/// trialnet's own (`foreign`), an init container installs trialnet.
+/// Returns the spec of a pod that meets the `restricted` Pod Security Standard. Set `foreign` if a container's image
+/// lacks the trialnet binary; an init container then copies it in.
 pub(super) fn restricted_pod(options: &Options, containers: &[Value], volumes: &[Value], foreign: bool) -> Value {
     json!({
         "affinity": { "nodeAffinity": reserved_node_affinity(options, "NotIn") },
@@ -203,7 +199,7 @@ pub(super) fn image(image: &Image) -> Value {
     json!({ "image": image.name, "imagePullPolicy": policy })
 }
 
-/// Returns an unprivileged container with the default resource requests. `fields` add to it, or replace a default.
+/// Returns an unprivileged container that runs the image `from` as `user`. `fields` are merged over its defaults.
 pub(super) fn restricted_container(from: &Image, user: Option<u32>, fields: Value) -> Value {
     let defaults = json!({
         "resources": { "requests": { "cpu": DEFAULT_REQUESTS.0, "memory": DEFAULT_REQUESTS.1 } },
@@ -308,12 +304,12 @@ pub(super) fn read_only_mount(volume: &str, path: &str) -> Value {
     json!({ "name": volume, "mountPath": path, "readOnly": true })
 }
 
-/// Returns the mount of one of the node's volumes.
+/// Returns the `volumeMounts` entry for one of a node's data volumes.
 pub(super) fn data_mount(volume: &str) -> Value {
     mount(volume, &format!("{DATA}/{volume}"))
 }
 
-/// Builds the claim of a node's volume.
+/// Builds a PersistentVolumeClaim for one volume of a node, with the configured size and storage class.
 pub(super) fn claim(metadata: &Value, options: &Options) -> Manifest {
     Manifest::new::<PersistentVolumeClaim>(json!({
         "metadata": metadata,

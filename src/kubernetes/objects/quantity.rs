@@ -1,6 +1,7 @@
 //! Parses and formats Kubernetes quantities (`k8s.io/apimachinery/pkg/api/resource`, `quantity.go`).
 
-/// Parses a quantity into thousandths, rounded up. Returns `None` if it is invalid, negative or too large.
+/// Parses a Kubernetes quantity into thousandths, rounded up: `1` is 1000, `500m` is 500. `None` if it is invalid,
+/// negative or too large.
 #[must_use]
 pub fn parse(text: &str) -> Option<u128> {
     let end = text

@@ -21,13 +21,11 @@ use crate::local_cluster::KIND_LABEL;
 
 /// The name prefix of clusters that trialnet creates.
 const PREFIX: &str = "trialnet-run-";
-/// The argument that makes `kind create cluster` wait for the control plane.
 const CREATE_WAIT: &str = "--wait=180s";
 const CREATE_TIMEOUT: Duration = Duration::from_secs(360);
 const DELETE_TIMEOUT: Duration = Duration::from_secs(60);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long after kind was killed docker may still create containers that kind requested. This can be slow on a busy
-/// host.
+/// How long docker may keep creating a cluster's containers after the kind process that requested them was killed.
 const SETTLE_TIME: Duration = Duration::from_secs(25);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A cluster younger than this never counts as abandoned, since its run may not have created a namespace yet.
@@ -59,8 +57,8 @@ pub(super) fn plan(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, Infr
 }
 
 impl Cluster {
-    /// Creates the cluster if trialnet owns it, and waits until its control plane is ready. kind runs as a process of
-    /// the run `run`, so that the reaper kills it if trialnet dies.
+    /// Creates the kind cluster if `--create` was given, and waits until its control plane is ready. The kind process
+    /// is tagged with the run ID `run`, so that the reaper can kill it if trialnet dies.
     ///
     /// # Errors
     /// `infra/cluster-create` with kind's output. [`Cluster::delete`] removes a partially created cluster.
@@ -93,16 +91,15 @@ async fn query_kind(args: &[&str]) -> Result<String, CommandError> {
     Invocation::new("kind", args, QUERY_TIMEOUT).output().await
 }
 
-/// Lists the kind clusters that trialnet created, with their creation times. Empty if kind is not installed.
+/// Lists the kind clusters created by `--create`, as (name, creation time). Empty if kind is not installed.
 pub async fn list_created() -> Vec<(String, SystemTime)> {
     let listed = query_kind(&["get", "clusters"]).await.unwrap_or_default();
     let with_time = |name: &str| Some((name.to_owned(), created_at(name)?));
     listed.lines().filter_map(with_time).collect()
 }
 
-/// Returns whether a cluster that trialnet created is no longer used: it is older than ten minutes, and has either no
-/// unexpired run namespace or no running cluster node. `selector` selects trialnet's namespaces by label; `expired`
-/// checks a namespace's annotations.
+/// Returns whether a kind cluster created by `--create` is no longer used: it is over ten minutes old, and either
+/// `expired` holds for all namespaces that match `selector`, or none of its cluster nodes is running.
 pub async fn is_abandoned(
     name: &str,
     created: SystemTime,
@@ -157,7 +154,7 @@ pub async fn delete_created(name: &str) -> Result<(), InfraError> {
     deleted.context(InfraCode::ClusterCreate, message)
 }
 
-/// Deletes a cluster, and again whenever one of its nodes appears before `settled`.
+/// Deletes a kind cluster. Until the time `settled`, repeats the deletion if docker creates another of its nodes.
 async fn delete_until(name: &str, kubeconfig: &str, settled: Instant) -> Result<(), CommandError> {
     // An explicit kubeconfig keeps kind from modifying the user's own.
     let args = ["delete", "cluster", "--name", name, "--kubeconfig", kubeconfig];

@@ -25,8 +25,8 @@ pub async fn server_version(client: &Client, timeout: Duration) -> Result<Info, 
     response.map_err(|cause| unreachable_error("the cluster's API server does not respond", cause))
 }
 
-/// Resolves when the API server has not responded for `threshold` and has also failed several consecutive requests, so
-/// that a suspended host does not count as an outage.
+/// Returns an error once the API server has not responded for `threshold`. At least three requests in a row must fail,
+/// so that a host that wakes from suspend does not report an outage.
 pub async fn wait_until_unreachable(client: &Client, threshold: Duration) -> InfraError {
     let (mut responded_at, mut failures) = (Instant::now(), 0);
     loop {
@@ -47,10 +47,9 @@ fn unreachable_error(message: &str, cause: RequestError) -> InfraError {
     error.with_help("is the cluster running? Run `trialnet doctor --backend kubernetes` for details")
 }
 
-/// The reason why a request to the API server failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RequestError {
-    /// A permanent error from the server or the connection.
+    /// An error from the API server or the connection that a retry would not fix.
     #[error("{}", with_causes(.0.as_ref()))]
     Error(Box<kube::Error>),
     /// The timeout elapsed; includes the last transient error, if any.

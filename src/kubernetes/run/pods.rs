@@ -24,7 +24,7 @@ use crate::api::port_forward::{self, PortForward};
 use crate::api::watch::{NamespaceView, Pod, PodWatcher};
 use crate::objects::pod_name;
 
-/// Timeout for collecting the final log lines, and for the final object dump.
+/// Timeout for reading the last log lines at teardown, and for saving the namespace's objects in the run directory.
 const FINAL_LOGS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Watches, connects to and removes the pods of a run's nodes.
@@ -43,7 +43,7 @@ pub(crate) struct RunPods {
 }
 
 impl RunPods {
-    /// Wraps the watched pods, without collecting their logs.
+    /// Creates the handle to the pods that `watcher` sees. Logs are collected only after [`Self::tracked`].
     pub(crate) fn new(
         api: &Api,
         watcher: PodWatcher,
@@ -64,7 +64,7 @@ impl RunPods {
         }
     }
 
-    /// Streams the logs into `run_dir`, and watches for external deletions until `stopping` is cancelled.
+    /// Starts saving the pods' logs in `run_dir`, and reporting pod deletions that no step requested.
     pub(super) fn tracked(mut self, run_dir: &Path, stopping: CancellationToken) -> Result<Self, InfraError> {
         let logs = Logs::spawn(
             self.api.client().clone(),
@@ -89,7 +89,6 @@ impl RunPods {
         drop(self.records.send(record.into()));
     }
 
-    /// Returns a node's current pod, or an error if it has none.
     pub(crate) fn require_pod(&self, node: &str) -> Result<Pod, InfraError> {
         let missing = || InfraError::new(InfraCode::Io, format!("{node} currently has no pod")).on_node(node);
         self.watcher.pod_of(node).ok_or_else(missing)
@@ -122,7 +121,7 @@ impl RunPods {
         }
     }
 
-    /// Returns a local address that reaches a port of a node, whichever pod runs it.
+    /// Returns a local address that is port-forwarded to a node's named port, even after its pod is replaced.
     pub(crate) fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError> {
         let mut forwards = lock(&self.port_forwards);
         let entry = match forwards.entry((node.to_owned(), port.to_owned())) {
@@ -145,20 +144,21 @@ impl RunPods {
         logs::log_path(&self.run_dir, node, container)
     }
 
-    /// Resolves when the node's log files hold everything that it has written so far.
+    /// Waits until a node's log files contain everything that its containers have written so far.
     pub(crate) async fn sync_logs(&self, node: &str) -> Result<(), InfraError> {
         let synced = async { self.logs.as_ref().ok_or(LogGap::Stopped)?.sync(node).await };
         (synced.await).map_err(|gap| InfraError::new(InfraCode::Io, gap.to_string()))
     }
 
-    /// Saves the namespace's objects in the run directory, as far as possible.
+    /// Saves the namespace's objects in the run directory. Failures are only logged.
     pub(crate) async fn dump(&self) {
         for error in Box::pin(logs::dump(&self.api, &self.namespace, &self.run_dir)).await {
             tracing::debug!("{error}");
         }
     }
 
-    /// Prepares for the deletion of the namespace. With `dump`, saves its objects first.
+    /// Stops saving the state of deleted pods, since the namespace is about to be deleted. With `dump`, first saves the
+    /// namespace's objects in the run directory.
     pub(crate) async fn begin_teardown(&self, dump: bool) {
         if dump {
             drop(tokio::time::timeout(FINAL_LOGS_TIMEOUT, self.dump()).await);
@@ -166,7 +166,7 @@ impl RunPods {
         self.logs.iter().for_each(Logs::begin_teardown);
     }
 
-    /// Reads the remaining log lines, and closes the port-forwards.
+    /// Copies the last log lines into the run directory, stops the log streams, and closes the port-forwards.
     pub(crate) async fn close(&self) {
         if let Some(logs) = &self.logs {
             for gap in logs.finish(FINAL_LOGS_TIMEOUT).await {
@@ -177,7 +177,7 @@ impl RunPods {
     }
 }
 
-/// Returns how a container changed, or `None` if it did not. Each `bool` is whether the container was running.
+/// Compares two snapshots of a container, each (identity, is running). Returns the change, or `None` if there is none.
 fn replacement(
     before: Option<&(ContainerIdentity, bool)>,
     now: Option<&(ContainerIdentity, bool)>,

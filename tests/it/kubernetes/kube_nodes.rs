@@ -260,7 +260,7 @@ async fn a_cordon_keeps_pods_running_and_reverts_on_heal_or_lease_expiry() {
     assert_eq!(run.wait_for_exit(RUN_TIMEOUT).await, Some(96), "{}", run.output());
     assert!(
         run.records()
-            .contains("the fault lease expired; restoring cluster nodes"),
+            .contains("; restoring the cluster nodes"),
         "{}",
         run.output()
     );

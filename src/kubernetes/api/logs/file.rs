@@ -17,28 +17,28 @@ use trialnet_model::sync::lock;
 use super::append;
 use super::sync::{LogGap, Progress};
 
-/// Idle timeout when reading a log without `follow`.
+/// How long a log stream that is read to its end, rather than followed, may deliver nothing before it counts as broken.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// An interrupted log stream is resumed this many seconds before its last line.
 const RESUME_OVERLAP_SECS: i64 = 2;
-/// Log lines of the last this many seconds are remembered, to drop those that a resumed stream repeats.
+/// For how many seconds written log lines are remembered, in order to drop those that a resumed stream repeats.
 const DEDUP_WINDOW_SECS: i64 = 10;
 /// Log lines longer than this are written in chunks.
 const MAX_LINE_BYTES: usize = 1024 * 1024;
 /// How many leading bytes of a log line, including its timestamp, are hashed to recognize duplicates.
 const HASHED_PREFIX_BYTES: usize = 128;
 
-/// The outcome of reading a log stream.
+/// How a container's log stream ended.
 pub(super) enum StreamEnd {
-    /// The stream reached its end.
+    /// The API server closed the log stream without an error.
     Eof,
-    /// The stream failed or could not be opened.
+    /// The log stream failed or could not be opened; holds the error message.
     Broken(String),
-    /// Trialnet stopped reading, because the container was replaced or log collection is ending.
+    /// Trialnet stopped reading the log stream, because the container was replaced or log collection is ending.
     Cancelled,
 }
 
-/// Copies a stream into the log as data arrives. Fails only on file errors.
+/// Copies a container's log stream into the log file as data arrives. Returns `Err` only if writing the file fails.
 pub(super) async fn copy(
     mut stream: std::pin::Pin<&mut (impl AsyncBufRead + Send)>,
     log: &mut Log<impl Write + Send>,
@@ -71,19 +71,19 @@ pub(super) async fn copy(
 /// A log file, with the state needed to drop duplicate lines.
 pub(super) struct Log<W = File> {
     file: W,
-    /// How often each recent line was written to the file, by the second of its timestamp and by its hash.
+    /// The recent lines of the log file: timestamp in seconds → hash of the line → number of times written.
     recent: BTreeMap<i64, HashMap<u64, u32>>,
-    /// The hashes of written lines that the current stream may repeat, each with how many repeats to drop.
+    /// The lines that a resumed log stream may deliver again: hash of the line → number of repeats to drop.
     skip: HashMap<u64, u32>,
-    /// The start of an incomplete line, with its timestamp.
+    /// The bytes of a log line whose newline has not arrived yet, including its timestamp.
     partial: Vec<u8>,
     /// Whether the start of an overlong line has been written and its rest is pending.
     in_long_line: bool,
-    /// Whether any line of the current container has been written.
+    /// Whether the log file has any line from the container that is currently being read.
     pub(super) has_current_lines: bool,
     /// An error message that the kubelet sent instead of log lines.
     kubelet_error: Option<String>,
-    /// Whether a resumed stream has yet to deliver its first line. If that line is new, the log has a gap.
+    /// Whether a resumed log stream has delivered no line yet. Its first line must be a duplicate, or lines were lost.
     resuming: bool,
     /// The latest timestamp of a line in the file; `None` before the first line.
     newest: Option<Timestamp>,
@@ -115,14 +115,13 @@ impl<W: Write> Log<W> {
         }
     }
 
-    /// Returns the time at which to resume the current container's stream, or `None` to read from its start. The API
-    /// rounds to seconds.
+    /// Returns the `sinceTime` at which to resume the current container's log stream; `None` reads from its start.
     pub(super) fn since(&self) -> Option<Timestamp> {
         let (newest, _) = self.recent.last_key_value().filter(|_| self.has_current_lines)?;
         Timestamp::from_second(newest - RESUME_OVERLAP_SECS).ok()
     }
 
-    /// Resets the per-stream state for a new stream.
+    /// Prepares for a newly opened log stream, which may repeat lines that are already in the file.
     fn begin(&mut self) {
         self.skip.clear();
         for (line, count) in self.recent.values().flatten() {
@@ -160,7 +159,7 @@ impl<W: Write> Log<W> {
         Ok(())
     }
 
-    /// Flushes the last line of a complete stream.
+    /// Writes the last line of a finished log stream, if that line has no newline.
     fn end(&mut self) -> io::Result<()> {
         if self.partial.is_empty() && !self.in_long_line {
             return Ok(());

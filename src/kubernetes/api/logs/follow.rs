@@ -17,11 +17,11 @@ use super::file::{Log, StreamEnd, copy};
 use super::sync::{LogGap, Progress};
 use crate::api::watch::{Container, PodWatcher};
 
-/// Delay between attempts to open a log stream. Also how long to wait for the pod watch to report a container's exit.
+/// Delay between attempts to open a container's log stream.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long a replaced container's log is still read. A force-deleted container keeps running for a while.
 const REPLACED_GRACE: Duration = Duration::from_secs(2);
-/// How long log streams are still read after the request to stop following them.
+/// How long container logs are still read after [`super::Logs::finish`] is called.
 const STOP_GRACE: Duration = Duration::from_millis(200);
 /// How many attempts are made to read the remaining log of an exited container.
 const ATTEMPTS: usize = 4;
@@ -40,14 +40,14 @@ pub(super) struct Follower {
     pub(super) progress: Arc<Mutex<Progress>>,
 }
 
-/// The state of a container relative to its pod.
+/// Whether a container is running, has exited, or has been replaced in its pod. This decides how to read its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ContainerPhase {
-    /// The pod's current container, running.
+    /// The container is running.
     Running,
-    /// The pod's current container, exited.
+    /// The container has exited, and the kubelet has not restarted it yet.
     Exited,
-    /// Replaced by a newer container; its log is still available.
+    /// The kubelet has restarted the container; the old log is still available, as with `kubectl logs --previous`.
     Previous,
     /// The container is neither the pod's current nor its previous one, so its log is unavailable.
     Lost,
@@ -79,7 +79,7 @@ impl Follower {
         missing.map_or(Ok(()), Err)
     }
 
-    /// Reads the current log of a failed init container.
+    /// Copies the log of a failed init container into its log file.
     pub(super) async fn read_failed_init(self) -> Result<(), LogGap> {
         let mut log = Log::open(&self.path, Arc::default())?;
         for _ in 0..ATTEMPTS {
@@ -122,8 +122,7 @@ impl Follower {
         }
     }
 
-    /// Reads a container's log to its end. Returns `Some(reason)` if the last lines may be missing. Fails only on file
-    /// errors.
+    /// Copies the whole log of the container `id` into `log`. Returns `Some(reason)` if its last lines may be missing.
     async fn read(&self, id: &str, log: &mut Log) -> io::Result<Option<LogGap>> {
         let mut attempts = 0;
         let mut ended = false;
@@ -169,7 +168,7 @@ impl Follower {
         }
     }
 
-    /// Waits briefly for the watch to report a new phase of this container.
+    /// Waits up to [`RETRY_DELAY`] for the container `id` to leave the phase `from`.
     async fn wait_for_phase_change(&self, id: &str, from: ContainerPhase) {
         let mut pods = self.pods.clone();
         let moved = async {
@@ -194,7 +193,7 @@ impl Follower {
         sleep(STOP_GRACE).await;
     }
 
-    /// Opens a stream and writes its new lines. Fails only on file errors.
+    /// Opens the container's log stream, and appends its new lines to `log`. Fails only if writing the file fails.
     async fn stream(&self, log: &mut Log, phase: ContainerPhase, follow: bool) -> io::Result<StreamEnd> {
         let params = LogParams {
             container: Some(self.container.clone()),

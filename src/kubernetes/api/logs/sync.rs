@@ -36,7 +36,7 @@ pub enum LogGap {
     Lagged,
     #[error("the pod was removed before its log had been read")]
     PodRemoved,
-    #[error("the log stream of {0} stopped before the last line")]
+    #[error("the log stream of the pod {0} stalled before its last line")]
     Stalled(String),
     #[error("the logs are not being streamed")]
     Stopped,
@@ -52,27 +52,27 @@ impl From<io::Error> for LogGap {
     }
 }
 
-/// How far one log file has been written.
+/// The progress of copying a container's log into its file, used to tell whether the file is up to date.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     /// The latest timestamp of a line in the file.
     newest: Option<Timestamp>,
-    /// The last [`SUFFIX`] bytes that the log stream delivered.
+    /// The last [`SUFFIX`] bytes that the log stream delivered, to recognize the end of a very long line.
     suffix: Vec<u8>,
-    /// When the stream last delivered bytes.
+    /// When the log stream last delivered bytes; `None` if it has delivered none.
     received: Option<Instant>,
-    /// The number of bytes that the current log stream has delivered.
+    /// The number of bytes that the current log stream has delivered since it was opened.
     bytes: usize,
-    /// The stream's shortest time from a line's timestamp to its arrival, in seconds, including any clock offset.
+    /// The shortest time that a log line of this stream took to arrive, in seconds, including any clock offset.
     least_delay: Option<i64>,
-    /// How far the stream is behind, in seconds: the latest line's delivery delay minus `least_delay`.
+    /// The log stream's backlog in seconds: how much longer the latest line took to arrive than the fastest line.
     lag: i64,
     /// The first reason why the file may be missing lines; `None` if no gap is known.
     pub(super) gap: Option<LogGap>,
 }
 
 impl Progress {
-    /// Resets the counters for a new stream.
+    /// Resets the byte count and the lag when a log stream is opened or reopened.
     pub(super) fn begin(&mut self) {
         (self.bytes, self.least_delay, self.lag) = (0, None, 0);
     }
@@ -97,19 +97,19 @@ impl Progress {
         }
     }
 
-    /// Notes that the container was removed. Records that lines may be missing if its log stream was behind.
+    /// Notes that the container's log is no longer available. Records a gap if the log stream had a backlog.
     pub(super) fn cut_off(&mut self) {
         if self.lag > IDLE.as_secs().cast_signed() {
             self.record_gap(LogGap::PodRemoved);
         }
     }
 
-    /// Records the first reason why lines may be missing.
+    /// Notes that the log file may be missing lines. Only the first reason is kept.
     pub(super) fn record_gap(&mut self, gap: LogGap) {
         self.gap.get_or_insert(gap);
     }
 
-    /// Whether the file holds the container's last line, as the kubelet returns it with its timestamp.
+    /// Returns whether the log file has caught up with `last`, the container's latest log line including its timestamp.
     fn has_reached(&self, last: &[u8]) -> bool {
         let idle = self.received.is_none_or(|received| received.elapsed() >= IDLE);
         match split_timestamp(last) {
@@ -147,7 +147,7 @@ impl Follower {
         }
     }
 
-    /// The last line of the running container with its timestamp; empty if there is none.
+    /// Fetches the container's latest log line, with its timestamp; empty if the log is empty or the container is down.
     async fn last_line(&self) -> Result<Vec<u8>, LogGap> {
         if !self.current().is_some_and(|current| current.is_running()) {
             return Ok(Vec::new());

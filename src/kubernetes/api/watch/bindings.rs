@@ -1,4 +1,4 @@
-//! Tracks which pod runs which node, for attached pods, which have no node label.
+//! Tracks which attached pod runs which node. Trialnet does not label attached pods, so it must remember this.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use trialnet_model::labels::Selector;
 
 use super::{Pod, Terminated};
 
-/// The mapping from nodes to pods. A node keeps its binding while its pods are replaced.
+/// The assignment of attached pods to chain nodes. When a pod is replaced, its node is assigned the new pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PodBindings(pub(crate) Vec<PodBinding>);
 
@@ -20,20 +20,20 @@ pub(crate) struct PodBinding {
     uid: String,
     owner: Option<String>,
     workload: Option<String>,
-    /// The names of the main containers of the node's latest pod, kept even while the node has no pod.
+    /// The names of the non-init containers of the node's latest pod, kept even while the node has no pod.
     pub(crate) containers: Vec<String>,
     /// The UIDs of the node's previous pods.
     previous_uids: BTreeSet<String>,
-    /// The IDs of containers that exited before the run attached. `restarts` has the restart counts at that time, by
-    /// container name.
+    /// The IDs of the pod's containers that had already exited when the run attached.
     exited_before_attach: BTreeSet<String>,
+    /// The restart count of each container when the run attached, by container name.
     restarts: BTreeMap<String, u32>,
     /// The UID of the node's pod when the run attached.
     initial_uid: String,
 }
 
 impl PodBindings {
-    /// Binds nodes to pods in natural order of the pod names. Replacement pods must match `selector`.
+    /// Assigns `pods`, sorted by name with `x-2` before `x-10`, to `nodes` in order. Later pods must match `selector`.
     #[must_use]
     pub fn new(nodes: &[NodeName], selector: &Selector, mut pods: Vec<Pod>) -> Self {
         pods.sort_by_cached_key(|pod| natural_key(&pod.name));
@@ -61,8 +61,8 @@ impl PodBindings {
         self.get(node).map(|binding| binding.uid.as_str())
     }
 
-    /// Rebinds nodes whose pods are terminating or gone. Prefers a pod with the same name, then the same owner, then
-    /// the same workload (a rollout gives a Deployment a new ReplicaSet), then one of an unknown workload.
+    /// Assigns a new pod to each node whose pod is terminating or gone. Prefers a pod with the old pod's name, then its
+    /// owner, then its workload (such as a Deployment), and finally a pod of a workload that no node uses.
     pub fn rebind(&mut self, pods: &BTreeMap<String, Pod>) {
         for index in 0..self.0.len() {
             let binding = &self.0[index];
@@ -91,7 +91,7 @@ impl PodBindings {
         }
     }
 
-    /// Sets each pod's node. Also clears exits of running containers that happened before the run attached.
+    /// Sets [`Pod::node`] in each of `pods`, and hides container restarts that happened before the run attached.
     pub fn assign_nodes(&self, pods: &mut BTreeMap<String, Pod>) {
         for pod in pods.values_mut() {
             let binding = self.of(pod);
@@ -109,7 +109,7 @@ impl PodBindings {
         }
     }
 
-    /// Returns the binding of the node that this pod runs or has run.
+    /// Returns the binding whose current or earlier pod is `pod`; `None` if the pod never ran a node.
     fn of(&self, pod: &Pod) -> Option<&PodBinding> {
         (self.0.iter()).find(|binding| binding.uid == pod.uid || binding.previous_uids.contains(&pod.uid))
     }

@@ -13,31 +13,30 @@ use crate::api::{kubectl, on_node};
 
 /// How long a pod may be unschedulable before that is an error. Terminating pods may free capacity meanwhile.
 const UNSCHEDULABLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a pod may wait for a claim with immediate binding, as in minikube's storage class, where provisioning takes
-/// several seconds.
+/// How long a pod may be unschedulable because its PersistentVolumeClaim is still being provisioned.
 const UNBOUND_CLAIM_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long an operation that the kubelet retries (a volume, a sandbox) may keep failing.
+/// How long a warning about a pod's creation, volumes or sandbox may persist before it counts as an error.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An error that keeps a pod from running.
+/// An error that keeps a pod from running and that waiting will not resolve, such as a missing image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PodError {
     pub(crate) code: InfraCode,
     pub(crate) node: Option<NodeName>,
-    /// What is wrong with the pod.
+    /// The error message, such as "pod NAME cannot be scheduled: …".
     pub(crate) message: String,
-    /// The help text: a kubectl command, and possibly files, that show details.
+    /// The advice shown with the error: a kubectl command, and any files in the run directory, that give details.
     help: String,
     /// The crashed container whose log explains the error; `None` if no container crashed.
     pub(crate) crashed: Option<CrashedContainer>,
 }
 
-/// A container that exited.
+/// Identifies a container that exited unexpectedly, so that its log can be fetched.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CrashedContainer {
     /// The name of the container's pod.
     pub pod: String,
-    /// The container's name.
+    /// The name of the container that exited.
     pub container: String,
     /// Whether the kubelet has restarted the container since it exited.
     pub restarted: bool,
@@ -62,14 +61,15 @@ impl From<PodError> for InfraError {
 }
 
 impl Pod {
-    /// Returns an error whose message is this pod's name followed by `predicate`.
+    /// Builds an error with the message `pod NAME <predicate>`, where `predicate` is for example "was evicted".
     fn error(&self, code: InfraCode, predicate: &str) -> PodError {
         PodError::new(code, self.node.clone(), format!("pod {} {predicate}", self.name))
     }
 }
 
 impl NamespaceView {
-    /// Returns the error that keeps a node from running. The node must have no active fault.
+    /// Returns the error that keeps a node's pod from being created or running. Do not call this while a fault keeps
+    /// the node down, because its downtime would look like an error.
     #[must_use]
     pub fn diagnose_node(&self, node: &str, now: Instant) -> Option<PodError> {
         let (found, kind, name) = match self.pod_of(node) {
@@ -84,7 +84,7 @@ impl NamespaceView {
         Some(PodError { help, ..found })
     }
 
-    /// Returns the error that keeps a pod from running.
+    /// Returns the error that keeps `pod` from running; `None` if the pod runs or may still start.
     #[must_use]
     pub fn diagnose_pod(&self, pod: &Pod, now: Instant) -> Option<PodError> {
         let found = diagnose_pod(pod, &self.events, now)?;
@@ -97,8 +97,8 @@ impl NamespaceView {
         format!("for details, run: {command} {kind} {name}")
     }
 
-    /// Returns the first eviction of a pod of the run by its kubelet, which evicts under disk or memory pressure. The
-    /// event outlives the pod, and evictions through the API (`kill`, `drain`) do not cause it.
+    /// Returns an error for the first pod of the run that a kubelet evicted under disk or memory pressure, if any.
+    /// Evictions that faults request through the API do not count.
     #[must_use]
     pub fn eviction(&self) -> Option<InfraError> {
         let is_eviction = |event: &&Event| event.reason == "Evicted" && event.kind == "Pod" && !event.predates_run;
@@ -113,7 +113,7 @@ impl NamespaceView {
         })
     }
 
-    /// Describes what the nodes' pods are still waiting for.
+    /// Describes why each node's pod is not running yet, for the message of a startup timeout.
     pub(crate) fn describe_pending(&self) -> String {
         let of_container = |Container { name, init, state, .. }: &Container| match state {
             State::Waiting { reason, .. } if reason.is_empty() => Some(format!("{name} has not started")),
@@ -132,7 +132,7 @@ impl NamespaceView {
         let waiting: Vec<String> = self.pods.values().filter_map(of_pod).collect();
         match waiting.as_slice() {
             [] if self.pods.is_empty() => "no pod exists yet".to_owned(),
-            [] => "all containers are running, but not all supervisors have responded".to_owned(),
+            [] => "all containers are running, but trialnet cannot connect to all of them yet".to_owned(),
             waiting => waiting.join(", "),
         }
     }
@@ -199,10 +199,9 @@ fn diagnose_pod<'a>(pod: &Pod, events: impl IntoIterator<Item = &'a Event>, now:
     })
 }
 
-/// Returns how many failures with this reason mean that the pod is stuck. A busy kubelet fails once or twice and then
-/// succeeds, for example while its cache lacks the pod's Secret ("failed to sync secret cache"). It retries mounts
-/// after 0.5, 1, 2, 4 … s, so the fifth failure is at least 7.5 s after the first. It retries a sandbox about every 10
-/// s.
+/// Returns after how many warning events with this `reason` a pod counts as stuck; `None` if [`STUCK_TIMEOUT`] decides.
+/// A busy kubelet fails once or twice and then succeeds. It retries a mount after 0.5, 1, 2, 4 … s, and a sandbox about
+/// every 10 s.
 fn failure_threshold(reason: &str) -> Option<i32> {
     match reason {
         "FailedMount" | "FailedAttachVolume" => Some(5),
@@ -234,7 +233,7 @@ fn creation_error<'a>(node: &str, events: impl IntoIterator<Item = &'a Event>, n
     })
 }
 
-/// Returns the error of a container, based on the kubelet's status.
+/// Returns the error that keeps a container from running, according to its status; `None` if there is none.
 fn diagnose_container(pod: &Pod, container: &Container) -> Option<PodError> {
     let Container { name, image, .. } = container;
     let (reason, message) = match &container.state {
@@ -264,7 +263,7 @@ fn diagnose_container(pod: &Pod, container: &Container) -> Option<PodError> {
     Some(pod.error(code, &format!("cannot get {missing} for {name}: {reason}: {message}")))
 }
 
-/// Returns the error of a container that exits repeatedly, cannot start or was OOM-killed.
+/// Returns the error for a container that exits repeatedly, cannot start or was OOM-killed; otherwise `None`.
 fn diagnose_exit(pod: &Pod, container: &Container, reason: &str) -> Option<PodError> {
     let Container { name, image, .. } = container;
     if let Some(reason) = container.missing_binary() {
@@ -310,8 +309,8 @@ fn diagnose_exit(pod: &Pod, container: &Container, reason: &str) -> Option<PodEr
     Some(found)
 }
 
-/// Returns whether the kubelet only timed out on a busy container runtime or API server, and will retry. The timed-out
-/// request may still complete, so the retry can find the name reserved.
+/// Returns whether a kubelet `message` reports a temporary failure that the kubelet will retry: a timeout, or a
+/// container name that a timed-out request still reserves.
 fn is_transient(message: &str) -> bool {
     [
         "context deadline exceeded",

@@ -15,22 +15,22 @@ use crate::objects::NODE;
 /// A Kubernetes event from more than this many seconds before the watch started counts as predating the run.
 const PAST_SECS: i64 = 60;
 
-/// The state of a pod.
+/// The fields of a Kubernetes pod's spec and status that trialnet uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pod {
-    /// The pod's name.
+    /// The pod's `metadata.name`.
     pub name: String,
-    /// The pod's namespace.
+    /// The name of the namespace that the pod is in.
     pub namespace: String,
-    /// Its UID, which distinguishes it from other pods of the same name.
+    /// The pod's UID, which distinguishes it from earlier and later pods of the same name.
     pub uid: String,
-    /// The pod's labels.
+    /// The labels from the pod's metadata.
     pub labels: BTreeMap<String, String>,
-    /// The chain node that the pod runs, from its label or its [`super::PodBindings`] entry; `None` for other pods.
+    /// The chain node that the pod runs; `None` for other pods, such as those of jobs.
     pub node: Option<NodeName>,
-    /// The UID of its controlling owner.
+    /// The UID of the pod's controller, such as a StatefulSet or ReplicaSet; `None` if it has none.
     pub owner: Option<String>,
-    /// Its workload across revisions, as `Kind/name`: the Deployment rather than a ReplicaSet, otherwise the owner.
+    /// The workload that manages the pod, as `Kind/name`: the pod's owner, or the Deployment if that is a ReplicaSet.
     pub workload: Option<String>,
     /// The cluster node that the pod is scheduled on; `None` until it is scheduled.
     pub host: Option<String>,
@@ -38,28 +38,28 @@ pub struct Pod {
     pub phase: String,
     /// The pod's IP address, once it has one.
     pub ip: Option<String>,
-    /// Whether it uses the cluster node's network namespace.
+    /// Whether the pod uses the cluster node's network namespace (`hostNetwork`).
     pub host_network: bool,
-    /// Whether it is being deleted.
+    /// Whether the pod is terminating, that is, has a `deletionTimestamp`.
     pub deleting: bool,
-    /// The reason and message if the kubelet failed the pod, for example `Evicted`.
+    /// The (reason, message) with which the kubelet failed the pod, such as `Evicted`; `None` if it has not.
     pub reason: Option<(String, String)>,
-    /// The reason and message of its `DisruptionTarget` condition, which an eviction or a preemption sets.
+    /// The (reason, message) of the pod's `DisruptionTarget` condition, which an eviction or a preemption sets.
     pub disruption: Option<(String, String)>,
-    /// When the watch first saw it as unschedulable, and the scheduler's message.
+    /// When the pod was first seen to be unschedulable, and the scheduler's message; `None` if it is not unschedulable.
     pub unschedulable: Option<(Instant, String)>,
-    /// The StatefulSet revision that it was created from.
+    /// The StatefulSet revision that the pod was created from (`controller-revision-hash`); `None` for other pods.
     pub revision: Option<String>,
     /// Whether the pod has a volume whose data survives the pod's deletion.
     pub has_persistent_volume: bool,
-    /// Whether the kubelet restarts the pod's exited containers, and the pod has a volume that keeps their data.
+    /// Whether a killed container restarts with its data: the pod has a volume, and its restart policy allows it.
     pub restarts_with_data: bool,
-    /// Its containers, init containers first.
+    /// The pod's containers, init containers first.
     pub containers: Vec<Container>,
 }
 
 impl Pod {
-    /// Returns whether the pod is neither terminating nor terminated. Controllers leave terminated pods in place.
+    /// Returns whether the pod is neither being deleted nor in the phase `Succeeded` or `Failed`.
     pub(crate) fn is_live(&self) -> bool {
         !self.deleting && !matches!(self.phase.as_str(), "Succeeded" | "Failed")
     }
@@ -69,7 +69,7 @@ impl Pod {
         self.containers.iter().filter(|container| !container.init)
     }
 
-    /// Returns whether every main container is running or has run.
+    /// Returns whether every non-init container of the pod is running or has run.
     #[must_use]
     pub fn has_started(&self) -> bool {
         self.main_containers().next().is_some() && self.main_containers().all(|container| !container.id.is_empty())
@@ -99,18 +99,18 @@ impl Pod {
     }
 }
 
-/// A container of a pod.
+/// A container of a pod: its name and image from the pod's spec, and its state from the pod's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Container {
     /// The container's name, which is also the name of the node component that it runs.
     pub name: String,
-    /// Whether it is an init container.
+    /// Whether the container is an init container.
     pub init: bool,
-    /// The container's image reference.
+    /// The container's image, as the pod spec names it.
     pub image: String,
     /// The container ID that the runtime assigned; empty before the first start.
     pub id: String,
-    /// Its restart count in this pod.
+    /// How often the kubelet has restarted the container in this pod.
     pub restarts: u32,
     /// Whether the container is waiting, running or terminated.
     pub state: State,
@@ -144,44 +144,44 @@ impl Container {
     }
 }
 
-/// Strips the runtime prefix from a container ID.
+/// Strips the runtime prefix, such as `containerd://`, from a container ID.
 pub(crate) fn strip_runtime_prefix(id: &str) -> &str {
     id.rsplit('/').next().unwrap_or(id)
 }
 
-/// The state of a container.
+/// Whether a container is waiting, running or terminated, as in `status.containerStatuses[].state`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum State {
-    /// Waiting to start or restart.
+    /// The container has not started yet, or is waiting to be restarted.
     Waiting {
         /// The kubelet's reason for waiting, such as `ContainerCreating`; empty if it gives none.
         reason: String,
-        /// The kubelet's message.
+        /// The kubelet's explanation of why the container is waiting; may be empty.
         message: String,
     },
-    /// Running.
+    /// The container is running.
     Running,
-    /// Exited.
+    /// The container has exited.
     Terminated(Terminated),
 }
 
-/// The details of a container's termination.
+/// How a container exited, from its `terminated` state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Terminated {
-    /// The runtime's id of the container.
+    /// The ID of the terminated container, as the container runtime assigned it.
     pub id: String,
-    /// The exit code.
+    /// The exit code of the container's main process.
     pub code: i32,
-    /// The signal that killed the container, if the runtime reports it.
+    /// The number of the signal that killed the container, if the runtime reports it.
     pub signal: Option<i32>,
     /// The kubelet's reason for the termination, such as `Error` or `OOMKilled`.
     pub reason: String,
-    /// The termination message.
+    /// The container's termination message, often the end of its log; may be empty.
     pub message: String,
 }
 
 impl Terminated {
-    /// Returns whether the runtime could not start the container's command.
+    /// Returns whether the container runtime failed to start the container's command, so that no process ran.
     pub(crate) fn never_ran(&self) -> bool {
         matches!(self.reason.as_str(), "StartError" | "ContainerCannotRun")
     }
@@ -200,32 +200,32 @@ impl fmt::Display for Terminated {
     }
 }
 
-/// A Kubernetes event in the watched namespace.
+/// A Kubernetes event, as `kubectl get events` shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// When the watch received it.
+    /// When trialnet's watch received the event.
     pub received: Instant,
     /// Whether the event last occurred over a minute before the watch started, and so is unrelated to the run.
     pub predates_run: bool,
-    /// The time of its last occurrence, as the cluster reports it.
+    /// When the event last occurred, by the cluster's clock; `None` if it has no timestamp.
     pub time: Option<Timestamp>,
-    /// Whether it is a warning.
+    /// Whether the event's type is `Warning` rather than `Normal`.
     pub warning: bool,
-    /// The kind of the involved object.
+    /// The kind of the object that the event is about (`involvedObject`), such as `Pod`.
     pub kind: String,
-    /// The name of the involved object.
+    /// The name of the object that the event is about (`involvedObject`).
     pub name: String,
-    /// The UID of the involved object.
+    /// The UID of the object that the event is about (`involvedObject`).
     pub uid: String,
     /// The event's reason, such as `FailedCreate`.
     pub reason: String,
-    /// The event's message.
+    /// The human-readable description of the event.
     pub message: String,
-    /// The number of occurrences.
+    /// How often the event has occurred.
     pub count: i32,
 }
 
-/// Converts an API pod. `before` is the previous state of the pod with that name.
+/// Extracts the fields that trialnet uses from a Kubernetes pod. `before` is the last known pod with the same name.
 pub(crate) fn convert_pod(pod: v1::Pod, before: Option<&Pod>) -> Pod {
     let v1::Pod { metadata, spec, status } = pod;
     let (spec, status) = (spec.unwrap_or_default(), status.unwrap_or_default());
@@ -330,7 +330,7 @@ fn terminated(ended: v1::ContainerStateTerminated) -> Terminated {
     }
 }
 
-/// Converts an API event. `begun` is when the watch started.
+/// Extracts the fields that trialnet uses from a Kubernetes event. `begun` is when the event watch started.
 pub(super) fn convert_event(event: v1::Event, begun: Timestamp) -> Event {
     let series = event
         .series

@@ -1,4 +1,4 @@
-//! Connections to the node agents, over port-forwards.
+//! Connections from trialnet to the node agents' pods, over port-forwards.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,17 +19,16 @@ use crate::lifecycle::node_agents::SYSTEM;
 
 /// Timeout for one attempt at a request to a node agent.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for a busy cluster to open a port-forward to an agent, when a caller waits for the result. Other agents'
-/// leases are not renewed meanwhile.
+/// How long a request to a node agent waits for a busy cluster to open the port-forward. It blocks lease renewals.
 const PORT_FORWARD_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay between attempts at a request to a node agent.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The deadlines of a request to an agent.
+/// The times at which a request to a node agent stops being retried.
 #[derive(Clone, Copy)]
 pub(super) struct Deadlines {
     deadline: Instant,
-    /// The deadline that applies while a busy cluster is still opening the port-forward.
+    /// The later deadline that applies while a busy cluster is still opening the port-forward to the node agent.
     opening: Instant,
 }
 
@@ -43,33 +42,33 @@ impl Deadlines {
         Self::at(Instant::now() + timeout)
     }
 
-    /// Returns the deadlines of a request whose caller waits for the result.
+    /// Returns deadlines of [`REQUEST_TIMEOUT`], or [`PORT_FORWARD_TIMEOUT`] while the port-forward is still opening.
     pub(super) fn allowing_slow_connect() -> Self {
         let (deadline, opening) = (Instant::now() + REQUEST_TIMEOUT, Instant::now() + PORT_FORWARD_TIMEOUT);
         Self { deadline, opening }
     }
 }
 
-/// A control connection to a node agent.
+/// An open port-forward to a node agent, over which trialnet sends requests.
 pub(super) struct AgentConnection {
     connection: Connection,
-    /// The UIDs of the pods that this connection is authorized to act on; `None` before the first handshake.
+    /// The UIDs of the pods that this connection is authorized to act on; `None` before it has authenticated.
     allowed: Option<BTreeSet<String>>,
-    /// The agent's reply to the last handshake (`Hello`).
+    /// The node agent's description of itself, such as its unsupported features, from the last handshake.
     pub(super) info: AgentInfo,
 }
 
-/// The reason why one attempt at a request has failed.
+/// The reason why one attempt to send a request to a node agent failed.
 #[derive(Debug, thiserror::Error)]
 enum AttemptError {
-    /// The agent has returned an error, so a retry is pointless.
+    /// The node agent responded with an error, so the request is not retried.
     #[error(transparent)]
     Agent(#[from] InfraError),
     #[error(transparent)]
     Broken(#[from] wire::Error),
     #[error("{1}")]
     Connect(RpcFailure, String),
-    #[error("no agent is running")]
+    #[error("it is not running")]
     NoAgent,
     #[error("the request timed out")]
     TimedOut,
@@ -149,7 +148,7 @@ impl Inner {
     }
 }
 
-/// Returns the probe burst that a request sends, if any.
+/// Returns the burst of UDP datagrams that `request` tells a node agent to send; `None` for other requests.
 const fn burst_of(request: &AgentRequest) -> Option<ProbeBurst> {
     match request {
         AgentRequest::Udp {

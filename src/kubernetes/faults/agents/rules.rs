@@ -14,37 +14,37 @@ use crate::api::watch::{self, NamespaceView};
 /// A Service's pod selector and cluster IP. Replies to its clients have that IP as their source.
 pub(super) type ServiceAddress = (BTreeMap<String, String>, Ipv4Addr);
 
-/// The name of a pod's cluster node, and the fault rules that the node agent there applies to the pod.
+/// A pair of the cluster node that hosts a pod, and the fault rules that the node agent there applies to that pod.
 pub(super) type PlacedRules = (String, Rules);
 
-/// The location of a node's processes.
+/// The running containers of a node that a node agent acts on, with their pod and cluster node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Target {
-    /// The cluster node.
+    /// The name of the cluster node that hosts the pod.
     pub(crate) host: String,
-    /// The pod's UID.
+    /// The UID of the node's pod.
     pub(crate) pod: String,
-    /// The name and ID, without the runtime prefix, of each running container.
+    /// The (name, ID) of each running container. The ID has no runtime prefix such as `containerd://`.
     pub(crate) containers: Vec<(String, String)>,
 }
 
 impl Target {
-    /// Returns the container IDs.
+    /// Returns the IDs of the target's running containers, without the runtime prefix.
     #[must_use]
     pub(crate) fn ids(&self) -> Vec<String> {
         self.containers.iter().map(|(_, id)| id.clone()).collect()
     }
 }
 
-/// The faults that the agents should apply.
+/// The faults that the node agents should currently apply to the run's pods.
 #[derive(Default)]
 pub(super) struct DesiredState {
     pub(super) packets: Vec<PacketShape>,
-    /// Links whose packets are delayed in both directions.
+    /// The links whose packets the node agents delay, in both directions.
     pub(super) delayed: Vec<LinkShape>,
-    /// The containers of each paused node. Containers that replace them are not paused.
+    /// The containers that were running when each node was paused. Containers that start later are not paused.
     pub(super) paused: BTreeMap<NodeName, Target>,
-    /// For each node, the IDs of the containers in which its stressors started, and the stressors by fault ID.
+    /// By node: the IDs of the containers into which the stressors were injected, and the stressors by fault ID.
     pub(super) stressors: BTreeMap<NodeName, (Vec<String>, BTreeMap<String, Stress>)>,
 }
 
@@ -53,7 +53,7 @@ impl DesiredState {
         self.packets.is_empty() && self.delayed.is_empty() && self.paused.is_empty() && self.stressors.is_empty()
     }
 
-    /// Computes the rules of each pod, by UID.
+    /// Converts the desired faults into node agent rules for the pods in `view`, by pod UID.
     pub(super) fn rules(
         &self,
         view: &NamespaceView,
@@ -78,7 +78,7 @@ impl DesiredState {
     }
 }
 
-/// Computes the packet loss and rate limit rules of each pod, by UID, with its cluster node.
+/// Converts packet losses and rate limits (`shapes`) into node agent rules, by pod UID.
 fn packet_rules(
     view: &NamespaceView,
     services: &[ServiceAddress],
@@ -113,7 +113,7 @@ fn packet_rules(
     Ok(rules)
 }
 
-/// Adds the rules for delayed links to `rules`.
+/// Adds to `rules` the node agent rules that delay the packets of the `delayed` links, in both directions.
 fn add_delays(
     view: &NamespaceView,
     services: &[ServiceAddress],
@@ -132,7 +132,8 @@ fn add_delays(
     Ok(())
 }
 
-/// Returns the stressors that apply to a container. `began` lists the containers in which they started.
+/// Returns the CPU stressors among `all` that must run in `container`. A stressor that ends with a container restart
+/// runs only in the containers in which it was injected (`began`).
 fn container_stressors(container: &str, began: &[String], all: &BTreeMap<String, Stress>) -> Vec<CpuStressor> {
     let is_kept = |(_, stress): &(&String, &Stress)| !stress.drops || began.iter().any(|id| id == container);
     let stressor = |(fault, stress): (&String, &Stress)| CpuStressor {
@@ -143,7 +144,7 @@ fn container_stressors(container: &str, began: &[String], all: &BTreeMap<String,
     all.iter().filter(is_kept).map(stressor).collect()
 }
 
-/// Returns the rules of a node's pod, creating the entry if needed; `None` if the pod is not scheduled.
+/// Returns the entry of `rules` for a node's pod, and inserts it if needed; `None` if the node has no scheduled pod.
 fn rules_of<'a>(
     rules: &'a mut BTreeMap<String, PlacedRules>,
     view: &NamespaceView,
@@ -155,7 +156,7 @@ fn rules_of<'a>(
     Some(rules)
 }
 
-/// Locates the running containers of a node, or the container of one component.
+/// Returns the running containers of a node, or only that of `component`. Fails if there are none.
 pub(super) fn target(view: &NamespaceView, node: &str, component: Option<&str>) -> Result<Target, InfraError> {
     let failed = |message: String| InfraError::new(InfraCode::Io, message).on_node(node);
     let scheduled = view.pod_of(node).and_then(|pod| Some((pod, pod.host.clone()?)));
@@ -167,14 +168,14 @@ pub(super) fn target(view: &NamespaceView, node: &str, component: Option<&str>) 
     if containers.is_empty() {
         let all = pod.containers.iter().map(|container| &container.name).join(", ");
         return Err(failed(format!(
-            "no targeted container of {node} is running (its pod has the containers {all})"
+            "the fault targets no running container of {node}; its pod has the containers {all}"
         )));
     }
     let pod = pod.uid.clone();
     Ok(Target { host, pod, containers })
 }
 
-/// Returns the source addresses of a node's packets: its pod IP, and the IPs of Services that select no other node.
+/// Returns the source IPs of a node's packets: its pod IP, and the cluster IPs of Services that select only that pod.
 pub(super) fn addresses(
     view: &NamespaceView,
     services: &[ServiceAddress],
@@ -192,7 +193,7 @@ pub(super) fn addresses(
     }
     let mut addresses = Vec::new();
     if let Some(ip) = &pod.ip {
-        addresses.push(ip.parse().map_err(|_| cannot(format!("has the address {ip}")))?);
+        addresses.push(ip.parse().map_err(|_| cannot(format!("has the non-IPv4 address {ip}")))?);
     }
     let selects = |selector: &BTreeMap<String, String>, pod: &watch::Pod| {
         selector.iter().all(|(key, value)| pod.labels.get(key) == Some(value))

@@ -1,4 +1,4 @@
-//! Keeps the privileged agents on the cluster nodes that host pods of a run, and off all others.
+//! Schedules the privileged node agents only on the cluster nodes that host pods of a run.
 //!
 //! Each run lists its cluster nodes in an annotation of the DaemonSet, and the node affinity is the union of these
 //! lists. The update strategy is `OnDelete`, so a new affinity starts and stops agents without restarting the others.
@@ -18,12 +18,12 @@ use crate::api::watch::{NamespaceView, PodWatcher};
 use crate::api::{Api, Cause, Failure};
 use crate::objects::node_agents::affinity;
 
-/// The prefix of the DaemonSet annotation that lists a run's cluster nodes, comma-separated. The run ID follows.
+/// The key prefix of the DaemonSet annotations that list each run's cluster nodes: `<prefix><run ID>: <name>,<name>`.
 const HOSTS: &str = "hosts.trialnet.dev/";
 /// Delay before retrying a failed update of the node agents' DaemonSet.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Keeps node agents scheduled on the cluster nodes that host `pods`. Never returns; `error` holds the last failure.
+/// Keeps node agents scheduled on the cluster nodes that host `pods`. Never returns; stores any failure in `error`.
 pub(crate) async fn follow(api: &Api, run: &str, mut pods: PodWatcher, error: &Mutex<Option<String>>) {
     let mut last_hosts = BTreeMap::new();
     let mut placed = BTreeSet::new();
@@ -42,8 +42,8 @@ pub(crate) async fn follow(api: &Api, run: &str, mut pods: PodWatcher, error: &M
     }
 }
 
-/// Returns the cluster nodes that need an agent. A node without a scheduled pod keeps its entry of `last_hosts`,
-/// because its next pod usually returns there and must find the agent running.
+/// Returns the cluster nodes that need a node agent. This includes the last cluster node (`last_hosts`) of a chain node
+/// whose pod is gone, because its next pod usually returns there.
 fn desired_hosts(view: &NamespaceView, last_hosts: &mut BTreeMap<NodeName, String>) -> BTreeSet<String> {
     let mut hosts = BTreeSet::new();
     for pod in view.pods.values() {
@@ -58,7 +58,8 @@ fn desired_hosts(view: &NamespaceView, last_hosts: &mut BTreeMap<NodeName, Strin
     hosts
 }
 
-/// Sets the DaemonSet's node affinity to the cluster nodes of all registered runs. `change` gives one run's new set.
+/// Sets the node agents' affinity to the cluster nodes that the registered runs use. `change` is a run ID and the
+/// cluster nodes that this run now uses.
 pub(super) async fn update(api: &Api, change: Option<(&str, &BTreeSet<String>)>) -> Result<(), Failure> {
     loop {
         let Some(set) = api.get::<DaemonSet>(Some(SYSTEM), NAME).await? else {

@@ -276,7 +276,7 @@ async fn provisioned_volumes_are_deleted_despite_a_retain_policy() {
     assert_eq!(
         left,
         ["by-hand", "used-again"].map(|name| format!(
-            "PersistentVolume {name} of a claim in n: it was not provisioned for this claim, so it is retained"
+            "PersistentVolume {name} of a claim in n: it was not provisioned for this claim, so trialnet keeps it"
         ))
     );
 }
