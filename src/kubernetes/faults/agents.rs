@@ -479,16 +479,12 @@ fn agent<'a>(view: &'a NamespaceView, host: &str) -> Option<&'a watch::Pod> {
 
 /// Describes the state of the node agent's pod on the cluster node `host`, for an error message.
 fn describe(view: &NamespaceView, host: &str) -> String {
-    let on = |pod: &&watch::Pod| pod.host.as_deref() == Some(host);
-    match view.pods.values().find(on) {
-        Some(pod) => {
-            let states: Vec<String> = (pod.containers.iter())
-                .map(|container| format!("{:?}, {} restarts", container.state, container.restarts))
-                .collect();
-            format!("its pod {} is {} ({})", pod.name, pod.phase, states.join("; "))
-        }
-        None => format!("the DaemonSet {NAME} in {SYSTEM} has no pod on that cluster node"),
-    }
+    let pod = view.pods.values().find(|pod| pod.host.as_deref() == Some(host));
+    let Some((pod, container)) = pod.and_then(|pod| Some((pod, pod.containers.first()?))) else {
+        return format!("the DaemonSet {NAME} in {SYSTEM} has no pod on that cluster node");
+    };
+    let watch::Container { state, restarts, .. } = container;
+    format!("its pod {} is {}, and its container {state}; restart count: {restarts}", pod.name, pod.phase)
 }
 
 /// Returns an error if the cluster refuses to create the pods of the node agents' DaemonSet.
@@ -524,6 +520,45 @@ mod tests {
         }
         // After the host was suspended, the rules may still be active in the kernel.
         assert_eq!(tries, [None, None, Some(after(8.0)), Some(after(8.5))]);
+    }
+
+    /// Returns a view of one pod on the cluster node `host`, whose container has this ID and state.
+    fn view_of(id: &str, state: watch::State) -> NamespaceView {
+        let container = watch::Container {
+            name: "main".to_owned(),
+            init: false,
+            image: String::new(),
+            id: id.to_owned(),
+            restarts: 0,
+            state,
+            last: None,
+            initial_restarts: 0,
+        };
+        let pod = watch::Pod {
+            name: "p".to_owned(),
+            uid: "uid".to_owned(),
+            host: Some("host".to_owned()),
+            phase: "Pending".to_owned(),
+            containers: vec![container],
+            ..watch::Pod::default()
+        };
+        NamespaceView {
+            pods: BTreeMap::from([(pod.name.clone(), pod)]),
+            ..NamespaceView::default()
+        }
+    }
+
+    fn creating() -> watch::State {
+        let (reason, message) = ("ContainerCreating".to_owned(), String::new());
+        watch::State::Waiting { reason, message }
+    }
+
+    #[test]
+    fn the_state_of_an_agent_is_a_sentence() {
+        assert_eq!(
+            describe(&view_of("", creating()), "host"),
+            "its pod p is Pending, and its container is waiting (ContainerCreating); restart count: 0"
+        );
     }
 
     #[tokio::test(start_paused = true)]

@@ -99,7 +99,7 @@ async fn wait_for_exit(
                 false => format!("start within {start} (`timeouts.start`)"),
             };
             let state = match pod.as_ref().zip(container) {
-                Some((pod, container)) => format!("is {}: {:?}", pod.phase, container.state),
+                Some((pod, container)) => format!("is {}, and its container {}", pod.phase, container.state),
                 None => "does not exist".to_owned(),
             };
             let message = format!("the job {} did not {late}: the pod {name} {state}", job.name);

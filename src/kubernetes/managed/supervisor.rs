@@ -129,10 +129,8 @@ fn connector(pods: &RunPods, node: &str, container: &str, port: u16) -> Connect 
                 let found = view.pods.get(pod).ok_or_else(|| format!("pod {pod} does not exist"))?;
                 match found.container(name) {
                     Some(container) if container.is_running() => Ok(found.uid.clone()),
-                    other => Err(format!(
-                        "container {name} of pod {pod} is not running: {:?}",
-                        other.map(|one| &one.state)
-                    )),
+                    Some(container) => Err(format!("container {name} of pod {pod} {}", container.state)),
+                    None => Err(format!("pod {pod} has no container {name}")),
                 }
             };
             let uid = watcher.wait_until(CONTAINER_START_TIMEOUT, running_uid).await;

@@ -149,7 +149,7 @@ pub(crate) fn strip_runtime_prefix(id: &str) -> &str {
     id.rsplit('/').next().unwrap_or(id)
 }
 
-/// Whether a container is waiting, running or terminated, as in `status.containerStatuses[].state`.
+/// Whether a container is waiting, running or terminated. Displayed as a predicate, such as "is running".
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum State {
     /// The container has not started yet, or is waiting to be restarted.
@@ -163,6 +163,18 @@ pub enum State {
     Running,
     /// The container has exited.
     Terminated(Terminated),
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Waiting { reason, .. } if reason.is_empty() => write!(f, "has not started"),
+            Self::Waiting { reason, message } if message.is_empty() => write!(f, "is waiting ({reason})"),
+            Self::Waiting { reason, message } => write!(f, "is waiting ({reason}: {message})"),
+            Self::Running => write!(f, "is running"),
+            Self::Terminated(ended) => write!(f, "has exited ({ended})"),
+        }
+    }
 }
 
 /// How a container exited, from its `terminated` state.
