@@ -89,8 +89,6 @@ pub struct Options {
     pub persistence: Persistence,
     /// The fault lease: faults are reverted automatically if trialnet does not renew them for this long.
     pub lease: Ms,
-    /// The command prefix that runs trialnet in any container.
-    pub agent_command: Vec<String>,
     /// The image that contains the trialnet binary, which every pod needs.
     pub own_image: Image,
     /// The image of each node component, by (node, component). Components without an entry run in [`Self::own_image`].

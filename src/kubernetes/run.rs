@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use tokio::sync::{OnceCell, mpsc};
 use tokio_util::sync::CancellationToken;
-use trialnet_agent::binary::AGENT_PATH;
 use trialnet_agent::registry::ClusterLocation;
 use trialnet_agent::supervise::protocol::token_digest;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
@@ -275,7 +274,6 @@ impl Environment {
             settings: own.settings,
             persistence: own.persistence,
             lease: own.lease,
-            agent_command: vec![AGENT_PATH.to_owned()],
             arch: built.required_arch(),
             own_image: built.agent,
             images: images.remove(0),

@@ -124,7 +124,6 @@ pub fn objects_with_images(
         settings: settings.clone(),
         persistence: plan.network.persistence,
         lease: Ms::secs(10),
-        agent_command: vec![trialnet_agent::binary::AGENT_PATH.to_owned()],
         arch: None,
         own_image: images.own,
         images: images.components,

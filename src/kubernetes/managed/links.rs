@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::try_join_all;
 use itertools::Itertools as _;
 use serde::de::DeserializeOwned;
+use trialnet_agent::proxy::unknown_link;
 use trialnet_agent::supervise::protocol::{SocketReport, SupervisorRequest};
 use trialnet_agent::udp_probe::UdpProbe;
 use trialnet_engine::backend::{LinkState, Links, async_trait, unsupported};
-use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::error::InfraError;
 use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketEvidence, ProbeBurst};
 use trialnet_model::traffic::{Socket, Traffic, direct_routes};
 use trialnet_model::{LinkFaults, NodeName};
@@ -79,15 +80,7 @@ impl Links for Network {
         let evidence = try_join_all(probes).await?.into_iter().flatten();
         // The same link may be requested more than once.
         let mut by_link = evidence.into_group_map_by(|evidence| evidence.link.clone());
-        let take = |link @ LinkId { from, to, port }: &LinkId| {
-            let missing = || {
-                InfraError::new(
-                    InfraCode::Io,
-                    format!("there is no proxy for the link {from} -> {to} ({port})"),
-                )
-            };
-            by_link.get_mut(link).and_then(Vec::pop).ok_or_else(missing)
-        };
+        let take = |link| by_link.get_mut(link).and_then(Vec::pop).ok_or_else(|| unknown_link(link));
         links.iter().map(take).collect()
     }
 

@@ -43,7 +43,7 @@ impl MountedFiles {
                 node: spec.name.clone(),
                 component: component.name.clone(),
                 version: component.version.clone(),
-                agent_command: options.agent_command.clone(),
+                agent_command: pod::agent_command(&[]),
                 program: image_of(spec, component, options)?.program.clone().map(PathBuf::from),
                 args: component.args.clone(),
                 env: pod::environment(&home(spec), &component.env),

@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
+use trialnet_agent::binary::AGENT_PATH;
 use trialnet_model::spec::{Job, NodeSpec};
 
 use super::{Image, Manifest, NODE, Options, label_value, meta, pod};
@@ -67,7 +68,7 @@ pub fn pod(job: &Job, image: &Image, options: &Options) -> Manifest {
         mounts.extend(pod::foreign_mounts());
         volumes.extend(pod::foreign_volumes());
     }
-    let command = launcher(job, image, options);
+    let command = launch_command(job, image);
     let fields = json!({ "name": CONTAINER, "command": command, "args": job.args, "volumeMounts": mounts });
     let container = pod::restricted_container(image, job.user, fields);
     let mut object = json!({
@@ -80,21 +81,16 @@ pub fn pod(job: &Job, image: &Image, options: &Options) -> Manifest {
 }
 
 /// Returns the command that starts a job's binary through `trialnet launch-job`; the job's arguments follow it.
-fn launcher(job: &Job, image: &Image, options: &Options) -> Vec<String> {
+fn launch_command(job: &Job, image: &Image) -> Vec<String> {
     let home = job.volumes.first().map(|volume| pod::volume_path(volume));
     let home = home.unwrap_or_else(|| pod::TMP.into());
     let (table, unset_env) = job.program.launch_settings();
-    let mut command = options.agent_command.clone();
-    command.extend(["launch-job".into(), "--home".into(), home.display().to_string()]);
+    let mut command = pod::agent_command(&["launch-job", "--home", &home.to_string_lossy()]);
     command.push(format!("--table={table}"));
     command.extend(unset_env.iter().map(|prefix| format!("--unset={prefix}")));
     let env = pod::environment(&home, &job.env);
     command.extend(env.iter().map(|(name, value)| format!("--env={name}={value}")));
-    command.push("--".into());
-    match &image.program {
-        Some(program) => command.push(program.clone()),
-        None => command.extend(options.agent_command.iter().cloned()),
-    }
+    command.extend(["--", image.program.as_deref().unwrap_or(AGENT_PATH)].map(str::to_owned));
     command
 }
 

@@ -55,7 +55,7 @@ pub(crate) fn daemon_set(options: &Options) -> Manifest {
     let key_file = format!("{KEY_DIR}/{KEY}");
     let container = json!({
         "name": "agent",
-        "command": pod::agent_command(options, &["agent", "--key", &key_file, "--address", "$(POD_IP)"]),
+        "command": pod::agent_command(&["agent", "--key", &key_file, "--address", "$(POD_IP)"]),
         "env": [{ "name": "POD_IP", "valueFrom": { "fieldRef": { "fieldPath": "status.podIP" } } }],
         "resources": { "requests": { "cpu": AGENT_CPU, "memory": "16Mi" } },
         // It enters the network namespaces of other pods' processes.
@@ -108,6 +108,6 @@ mod tests {
         assert_eq!(spec["affinity"], affinity(&BTreeSet::new()));
         let container = &spec["containers"][0];
         assert_eq!(container["image"], options.own_image.name);
-        assert_eq!(container["command"][options.agent_command.len()], "agent");
+        assert_eq!(container["command"][1], "agent");
     }
 }

@@ -65,7 +65,7 @@ pub fn objects(observer: &Observer, addresses: &Addresses, options: &Options) ->
         serde_json::to_string_pretty(&file(observer, addresses)?).expect("the configuration has only string keys");
     let metadata = meta(NAME, options);
     let config_path = format!("{}/{FILE}", pod::SPEC);
-    let command = pod::agent_command(options, &[OBSERVE[0], OBSERVE[1], &config_path]);
+    let command = pod::agent_command(&[OBSERVE[0], OBSERVE[1], &config_path]);
     let fields = json!({ "name": CONTAINER, "command": command, "volumeMounts": pod::agent_mounts() });
     let container = pod::restricted_container(&options.own_image, None, fields);
     let volumes = [

@@ -7,6 +7,7 @@ use itertools::Itertools as _;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::{Value, json};
+use trialnet_agent::binary::AGENT_PATH;
 use trialnet_model::error::InfraError;
 use trialnet_model::spec::{Addresses, Component, NodeSpec};
 use trialnet_model::{MEMORY_STORAGE, Persistence, PullPolicy};
@@ -64,9 +65,8 @@ pub(super) fn environment(home: &Path, own: &BTreeMap<String, String>) -> BTreeM
 }
 
 /// Returns the container command that runs the trialnet binary with `args`.
-pub(super) fn agent_command(options: &Options, args: &[&str]) -> Vec<String> {
-    let args = args.iter().map(|arg| (*arg).to_owned());
-    options.agent_command.iter().cloned().chain(args).collect()
+pub(super) fn agent_command(args: &[&str]) -> Vec<String> {
+    [AGENT_PATH].iter().chain(args).map(|&word| word.to_owned()).collect()
 }
 
 /// Returns the extra volumes of a pod whose image lacks trialnet: one for a copy of the trialnet binary, and `/tmp`.
@@ -219,7 +219,7 @@ pub(super) fn restricted_container(from: &Image, user: Option<u32>, fields: Valu
 fn install_container(options: &Options) -> Value {
     let fields = json!({
         "name": INSTALL,
-        "command": agent_command(options, &["supervise-install", INSTALL_TO]),
+        "command": agent_command(&["supervise-install", INSTALL_TO]),
         "volumeMounts": [mount("trialnet-bin", INSTALL_TO)],
     });
     restricted_container(&options.own_image, None, fields)
@@ -250,7 +250,7 @@ fn container(
     let spec_path = format!("{SPEC}/{}", spec_file(&component.name));
     let fields = json!({
         "name": component.name,
-        "command": agent_command(options, &["supervise", "--spec", &spec_path]),
+        "command": agent_command(&["supervise", "--spec", &spec_path]),
         "ports": ports(spec, component, addresses).map(port).collect_vec(),
         "resources": {
             "requests": {

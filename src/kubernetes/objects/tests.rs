@@ -130,14 +130,6 @@ pub(crate) fn options(specs: &[NodeSpec]) -> Options {
         },
         persistence: Persistence::Volume,
         lease: Ms::secs(10),
-        agent_command: [
-            "/trialnet/bin/ld.so",
-            "--library-path",
-            "/trialnet/bin/lib",
-            "/trialnet/bin/trialnet",
-        ]
-        .map(str::to_owned)
-        .into(),
         own_image: image("trialnet.local/trialnet:fedcba9876543210", None),
         images: specs.iter().map(core).collect(),
         credentials: BTreeMap::from([(
