@@ -19,7 +19,6 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::node_agent::protocol::{AgentRequest, Feature, PodRules, Rules};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::{LinkShape, PacketShape};
 use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
 use trialnet_model::{AgentRequirements, Ms, Stress};
@@ -238,7 +237,7 @@ impl NodeAgents {
     }
 
     /// Changes the desired faults, and sends them to the agents.
-    async fn update(&self, change: impl FnOnce(&mut DesiredState)) -> Result<(), InfraError> {
+    pub(super) async fn update(&self, change: impl FnOnce(&mut DesiredState)) -> Result<(), InfraError> {
         change(&mut lock(&self.inner.desired));
         let mut state = self.inner.applied.lock().await;
         self.inner.apply(&mut state, Deadlines::allowing_slow_connect()).await
@@ -265,16 +264,6 @@ impl NodeAgents {
         .await
     }
 
-    /// Makes the node agents apply exactly these packet losses and rate limits (`packets`) and delays (`delayed`).
-    pub(super) async fn set_packet_rules(
-        &self,
-        packets: Vec<PacketShape>,
-        delayed: Vec<LinkShape>,
-    ) -> Result<(), InfraError> {
-        self.update(|desired| (desired.packets, desired.delayed) = (packets, delayed))
-            .await
-    }
-
     /// Sends a request to the node agent on `host`, on a spare connection so that it does not delay rule updates.
     pub(crate) async fn request<T: DeserializeOwned>(
         &self,
@@ -282,10 +271,8 @@ impl NodeAgents {
         request: &AgentRequest,
     ) -> Result<T, InfraError> {
         let idle = &self.inner.idle_connections;
-        let (connection, deadlines) = (
-            lock(idle).get_mut(host).and_then(Vec::pop),
-            Deadlines::allowing_slow_connect(),
-        );
+        let connection = lock(idle).get_mut(host).and_then(Vec::pop);
+ let deadlines = Deadlines::allowing_slow_connect();
         let (connection, reply) = self.inner.request(host, connection, request, deadlines).await?;
         lock(idle).entry(host.to_owned()).or_default().push(connection);
         Ok(reply)
@@ -501,7 +488,7 @@ fn describe(view: &NamespaceView, host: &str) -> String {
 
 /// Returns an error if the cluster refuses to create the pods of the node agents' DaemonSet.
 fn pod_creation_error(view: &NamespaceView) -> Option<InfraError> {
-    let event = (view.events.iter()).find(|event| {
+    let event = view.events.iter().find(|event| {
         event.kind == "DaemonSet" && event.warning && !event.predates_run && event.reason == "FailedCreate"
     })?;
     // This is transient right after the namespace is created.

@@ -155,41 +155,20 @@ impl Control {
         Self { shared, _task }
     }
 
-    /// Sends a request and waits up to `timeout` for the response, including the time to connect. Waits longer while a
-    /// busy cluster is still establishing the connection.
-    ///
-    /// # Errors
-    /// The supervisor's error, or `infra/supervisor-timeout`.
-    pub async fn request<T: DeserializeOwned>(
-        &self,
-        request: SupervisorRequest,
-        timeout: Duration,
-    ) -> Result<T, InfraError> {
-        self.send_and_wait(request, timeout, timeout.max(RECONNECT_TIMEOUT))
-            .await
+    /// Sends a request and waits up to `timeout` for the response, including the time to connect. Waits up to
+    /// [`RECONNECT_TIMEOUT`] instead while a busy cluster is still establishing the connection.
+    pub async fn request<T: DeserializeOwned>(&self, request: SupervisorRequest, timeout: Duration) -> Result<T, InfraError> {
+        self.send_and_wait(request, timeout, timeout.max(RECONNECT_TIMEOUT)).await
     }
 
     /// Like [`Control::request`], but never extends `timeout` while the connection is being re-established.
-    ///
-    /// # Errors
-    /// See [`Control::request`].
-    pub async fn request_within<T: DeserializeOwned>(
-        &self,
-        request: SupervisorRequest,
-        timeout: Duration,
-    ) -> Result<T, InfraError> {
+    pub async fn request_within<T: DeserializeOwned>(&self, request: SupervisorRequest, timeout: Duration) -> Result<T, InfraError> {
         self.send_and_wait(request, timeout, timeout).await
     }
 
-    async fn send_and_wait<T: DeserializeOwned>(
-        &self,
-        request: SupervisorRequest,
-        timeout: Duration,
-        max_timeout: Duration,
-    ) -> Result<T, InfraError> {
+    async fn send_and_wait<T: DeserializeOwned>(&self, request: SupervisorRequest, timeout: Duration, max_timeout: Duration) -> Result<T, InfraError> {
         let shared = &self.shared;
-        shared
-            .exit_requested
+        shared.exit_requested
             .fetch_or(ends_process(&request), Ordering::Relaxed);
         let mut response = shared.client.send(request.clone());
         shared.remember(&request);
@@ -240,20 +219,9 @@ impl Control {
         lock(&self.shared.shapes).clone().unwrap_or_default()
     }
 
-    /// Returns whether any of the component's outgoing links has a fault.
-    #[must_use]
-    pub fn has_link_faults(&self) -> bool {
-        !self.shapes().is_empty()
-    }
-
-    /// Notes that a step is about to delete the supervisor's pod, so that the process exit is recorded as requested.
-    pub fn expect_deletion(&self) {
-        self.shared.deletion_expected.store(true, Ordering::Relaxed);
-    }
-
-    /// Undoes [`Self::expect_deletion`], because the request to delete the pod failed.
-    pub fn clear_expected_deletion(&self) {
-        self.shared.deletion_expected.store(false, Ordering::Relaxed);
+    /// Sets whether a step is about to delete the supervisor's pod, so that the process exit is recorded as requested.
+    pub fn expect_deletion(&self, is_expected: bool) {
+        self.shared.deletion_expected.store(is_expected, Ordering::Relaxed);
     }
 }
 

@@ -42,12 +42,7 @@ impl ClusterDisruptor {
         kube_node: &str,
         disruption: Option<KubeNodeDisruption>,
     ) -> Result<KubeNodeState, InfraError> {
-        let Environment {
-            api,
-            namespace,
-            cluster,
-            ..
-        } = &*self.env;
+        let (api, namespace, cluster) = (&self.env.api, &self.env.namespace, &self.env.cluster);
         match disruption {
             None => kube_nodes::verify_schedulable(api, kube_node).await,
             Some(KubeNodeDisruption::Fail(outage)) => kube_nodes::verify_outage(kube_node, &cluster.name, outage).await,
@@ -74,17 +69,10 @@ impl ClusterFaults for ClusterDisruptor {
         nodes: &[NodeName],
         disruption: KubeNodeDisruption,
     ) -> Result<(), InfraError> {
-        let Environment {
-            api,
-            namespace,
-            cluster,
-            reaper,
-            options,
-            ..
-        } = &*self.env;
+        let Environment { api, namespace, .. } = &*self.env;
         let pods = &self.network.pods;
         let targets = (pods.watcher).with_view(|view| kube_nodes::target_kube_nodes(view, nodes))?;
-        reaper.acquire_lease(options.lease).await?;
+        self.env.reaper.acquire_lease(self.env.options.lease).await?;
         // Record the fault before injecting it, because a response may be lost.
         let entry = KubeNodeFault {
             disruption: Some(disruption),
@@ -98,7 +86,7 @@ impl ClusterFaults for ClusterDisruptor {
                 // The cluster evicts the pods of a cluster node that stays unreachable.
                 pods.deletions.expect_current(node);
             }
-            let run = (namespace.as_str(), cluster.name.as_str());
+            let run = (namespace.as_str(), self.env.cluster.name.as_str());
             let outages = (targets.iter()).map(|kube_node| kube_nodes::inject_outage(api, kube_node, run, outage));
             return try_join_all(outages).await.map(drop);
         }

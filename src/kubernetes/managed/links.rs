@@ -16,7 +16,6 @@ use trialnet_model::{LinkFaults, NodeName};
 
 use super::network::Network;
 use super::supervisor::Supervisor;
-use crate::faults::REQUEST_TIMEOUT;
 use crate::faults::packet_links::set_packet_rules;
 use crate::faults::udp_probe::{self, UdpProber};
 
@@ -25,13 +24,10 @@ impl Network {
     async fn set_proxies(&self, shapes: &[LinkShape]) -> Result<(), InfraError> {
         let mut requests = Vec::new();
         for supervisor in self.supervisors() {
-            let own = shapes
-                .iter()
-                .filter(|shape| supervisor.dials(&shape.link))
-                .cloned()
-                .collect_vec();
+            let mut own = shapes.to_vec();
+ own.retain(|shape| supervisor.dials(&shape.link));
             // The state that another process has left is unknown.
-            if !own.is_empty() || supervisor.control.has_link_faults() || self.deployment.is_none() {
+            if !own.is_empty() || !supervisor.control.shapes().is_empty() || self.deployment.is_none() {
                 requests.push(supervisor.set(SupervisorRequest::Shape(own)));
             }
         }
@@ -45,19 +41,12 @@ async fn probe_proxies(
     links: &[LinkId],
     options: LinkProbeOptions,
 ) -> Result<Vec<LinkEvidence>, InfraError> {
-    let links = links
-        .iter()
-        .filter(|link| supervisor.dials(link))
-        .cloned()
-        .collect_vec();
+    let mut links = links.to_vec();
+ links.retain(|link| supervisor.dials(link));
     if links.is_empty() {
         return Ok(Vec::new());
     }
-    let timeout = options.timeout.duration() + REQUEST_TIMEOUT;
-    supervisor
-        .control
-        .request(SupervisorRequest::Probe { links, options }, timeout)
-        .await
+    supervisor.request(SupervisorRequest::Probe { links, options }).await
 }
 
 #[async_trait]

@@ -25,7 +25,7 @@ use super::replace::Deployment;
 use super::supervisor::Supervisor;
 use super::volumes::ReadOnlyMounts;
 use crate::faults::agents::NodeAgents;
-use crate::faults::{RENEW_TIMEOUT, REQUEST_TIMEOUT};
+use crate::faults::RENEW_TIMEOUT;
 use crate::objects::observer;
 use crate::run::{Environment, RunPods, wait_until_unreachable};
 
@@ -67,40 +67,30 @@ impl Node {
     }
 
     /// Sends a request to the supervisor of each of the node's containers, and waits for all responses.
-    pub(super) async fn request_all(&self, request: SupervisorRequest, timeout: Duration) -> Result<(), InfraError> {
-        let requests = (self.supervisors.iter()).map(|one| one.control.request::<()>(request.clone(), timeout));
+    pub(super) async fn request_all(&self, request: SupervisorRequest) -> Result<(), InfraError> {
+ let requests = self.supervisors.iter().map(|one| one.request::<()>(request.clone()));
         try_join_all(requests).await.map(drop)
     }
 
     /// Calls [`Supervisor::set`] for each of the node's containers, to set state such as stressors.
     pub(super) async fn set_all(&self, request: SupervisorRequest) -> Result<(), InfraError> {
-        try_join_all(self.supervisors.iter().map(|one| one.set(request.clone())))
-            .await
-            .map(drop)
+        let requests = self.supervisors.iter().map(|one| one.set(request.clone()));
+ try_join_all(requests).await.map(drop)
     }
 
     /// Starts the components that are down. Fails if all of them are already running.
     pub(super) async fn start(&self) -> Result<(), InfraError> {
-        let results = join_all(
-            self.supervisors
-                .iter()
-                .map(|one| one.request::<()>(SupervisorRequest::Start)),
-        )
-        .await;
-        let started = results.iter().any(Result::is_ok);
-        let is_fatal = |error: &InfraError| !(started && error.code() == InfraCode::NodeRunning);
-        results
-            .into_iter()
-            .filter_map(Result::err)
-            .find(is_fatal)
-            .map_or(Ok(()), Err)
+        let starts = (self.supervisors.iter()).map(|one| one.request::<()>(SupervisorRequest::Start));
+        let (started, errors): (Vec<()>, Vec<_>) = join_all(starts).await.into_iter().partition_result();
+        let is_fatal = |error: &InfraError| started.is_empty() || error.code() != InfraCode::NodeRunning;
+        errors.into_iter().find(is_fatal).map_or(Ok(()), Err)
     }
 
     /// Sends a kill or crash `request` to one component (`None`: all). Warns the node's other components first, because
     /// they may exit as a result.
     async fn terminate(&self, component: Option<&str>, request: SupervisorRequest) -> Result<(), InfraError> {
         let Some(component) = component else {
-            return self.request_all(request, REQUEST_TIMEOUT).await;
+            return self.request_all(request).await;
         };
         let (targets, others): (Vec<_>, Vec<_>) =
             (self.supervisors.iter()).partition(|one| one.component.name == component);
@@ -111,12 +101,8 @@ impl Node {
             );
             return Err(InfraError::new(InfraCode::Io, message).on_node(&self.spec.name));
         };
-        try_join_all(
-            others
-                .into_iter()
-                .map(|other| other.set(SupervisorRequest::SiblingDown)),
-        )
-        .await?;
+        let warnings = others.into_iter().map(|one| one.set(SupervisorRequest::SiblingDown));
+ try_join_all(warnings).await?;
         target.request(request).await
     }
 
@@ -152,28 +138,22 @@ impl Node {
         remove: impl Future<Output = Result<(), InfraError>>,
     ) -> Result<(), InfraError> {
         self.expect_restart();
-        self.supervisors.iter().for_each(|one| one.control.expect_deletion());
-        let result = remove.await;
-        if result.is_err() {
-            (self.supervisors.iter()).for_each(|one| one.control.clear_expected_deletion());
-        }
-        result
+        let expect = |is_expected| (self.supervisors.iter()).for_each(|one| one.control.expect_deletion(is_expected));
+        expect(true);
+        remove.await.inspect_err(|_| expect(false))
     }
 
     /// Renews the lease on one supervisor's faults. Returns when the request ended, to measure its latency; `None` if
     /// the container was down or restarting, which would explain any delay.
     async fn renew(&self, supervisor: &Supervisor) -> Option<Instant> {
-        let is_up = || supervisor.control.status().connected && !self.is_restarting();
-        if !supervisor.control.status().connected {
+        let control = &supervisor.control;
+ let is_up = || control.status().connected && !self.is_restarting();
+ if !control.status().connected {
             return None;
         }
         let before = supervisor.container().filter(|(_, is_running)| *is_running && is_up());
-        drop(
-            supervisor
-                .control
-                .request_within::<()>(SupervisorRequest::Renew, RENEW_TIMEOUT)
-                .await,
-        );
+        let renewal = control.request_within::<()>(SupervisorRequest::Renew, RENEW_TIMEOUT);
+ drop(renewal.await);
         (before.is_some() && before == supervisor.container() && is_up()).then(Instant::now)
     }
 }
@@ -204,21 +184,13 @@ impl Network {
         let network = Arc::new(self);
         let ready = async {
             for node in network.nodes.values() {
-                join_all(
-                    node.supervisors
-                        .iter()
-                        .map(|one| one.control.wait_until_up(node.spec.started)),
-                )
-                .await;
-            }
-            match &network.agents {
-                Some(agents) => {
-                    agents
-                        .wait_until_ready(env.options.agent_requirements, env.options.start)
-                        .await
+                for supervisor in &node.supervisors {
+                    supervisor.control.wait_until_up(node.spec.started).await;
                 }
-                None => Ok(()),
             }
+            let Some(agents) = &network.agents else { return Ok(()) };
+            let options = &env.options;
+            agents.wait_until_ready(options.agent_requirements, options.start).await
         };
         let none = BTreeSet::new();
         tokio::select! {
@@ -228,12 +200,14 @@ impl Network {
         }
         let (watched, env) = (Arc::clone(&network), Arc::clone(env));
         network.pods.spawn(async move {
+            let report_lost_api = async {
+                // An in-cluster observer keeps polling the nodes without the API server.
+                if !watched.has_observer {
+                    watched.pods.record(wait_until_unreachable(&env.api).await);
+                }
+            };
             // The objects are dumped now, in case the final dump is not possible.
-            tokio::join!(
-                watched.pods.dump(),
-                watched.report_pod_errors(&env),
-                watched.report_lost_api()
-            );
+            tokio::join!(watched.pods.dump(), watched.report_pod_errors(&env), report_lost_api);
         });
         Ok(network.ops())
     }
@@ -294,13 +268,6 @@ impl Network {
         }
     }
 
-    /// Records an error once the API server stops responding, unless an in-cluster observer keeps polling the nodes.
-    async fn report_lost_api(&self) {
-        if !self.has_observer {
-            self.pods.record(wait_until_unreachable(&self.pods.api).await);
-        }
-    }
-
     async fn remove(&self, name: &str, how: Removal) -> Result<(), InfraError> {
         let (node, pod) = (self.node(name)?, self.pods.require_pod(name)?);
         let removed = node.expect_deletion(self.pods.remove(&pod, how)).await;
@@ -348,17 +315,14 @@ impl Nodes for Network {
         match op {
             ProcessOp::Start => node.start().await,
             ProcessOp::Replace(spec) => self.replace(node, spec).await,
-            ProcessOp::Stop(grace) => {
-                let timeout = grace.duration() + REQUEST_TIMEOUT;
-                node.request_all(SupervisorRequest::Stop(grace), timeout).await
-            }
+            ProcessOp::Stop(grace) => node.request_all(SupervisorRequest::Stop(grace)).await,
             ProcessOp::Kill(component) => node.terminate(component, SupervisorRequest::Kill).await,
             ProcessOp::Crash(component) => {
                 node.expect_restart();
                 node.terminate(component, SupervisorRequest::Crash).await
             }
-            ProcessOp::Pause => node.request_all(SupervisorRequest::Pause, REQUEST_TIMEOUT).await,
-            ProcessOp::Resume => node.request_all(SupervisorRequest::Resume, REQUEST_TIMEOUT).await,
+            ProcessOp::Pause => node.request_all(SupervisorRequest::Pause).await,
+            ProcessOp::Resume => node.request_all(SupervisorRequest::Resume).await,
         }
     }
 

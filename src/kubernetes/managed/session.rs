@@ -146,14 +146,8 @@ impl SessionNamespace {
     }
 
     async fn patch_secret(&self, patch: &serde_json::Value) -> Result<(), InfraError> {
-        match self
-            .api
-            .merge::<Secret>(Some(&self.namespace), SESSION_SECRET, patch)
-            .await?
-        {
-            true => Ok(()),
-            false => Err(self.state_error("does not exist")),
-        }
+        let patched = self.api.merge::<Secret>(Some(&self.namespace), SESSION_SECRET, patch);
+ (patched.await?.then_some(())).ok_or_else(|| self.state_error("does not exist"))
     }
 
     /// Acquires the lock that lets only one command at a time modify the session's network. Does not wait for it.

@@ -68,14 +68,15 @@ impl Supervisor {
         link.from == self.node && self.component.ports.contains(&link.port)
     }
 
-    /// Sends a request to the supervisor, and waits up to [`REQUEST_TIMEOUT`] for the response.
+    /// Sends a request to the supervisor, and waits for the response as long as that kind of request may take.
     pub(super) async fn request<T: DeserializeOwned>(&self, request: SupervisorRequest) -> Result<T, InfraError> {
-        self.control.request(request, REQUEST_TIMEOUT).await
-    }
-
-    /// Sends a read-only request to the supervisor, with the shorter [`QUERY_TIMEOUT`].
-    pub(super) async fn query<T: DeserializeOwned>(&self, request: SupervisorRequest) -> Result<T, InfraError> {
-        self.control.request(request, QUERY_TIMEOUT).await
+        let timeout = match &request {
+            SupervisorRequest::State | SupervisorRequest::Volume | SupervisorRequest::MeasureStress(_) => QUERY_TIMEOUT,
+            SupervisorRequest::Stop(grace) => grace.duration() + REQUEST_TIMEOUT,
+            SupervisorRequest::Probe { options, .. } => options.timeout.duration() + REQUEST_TIMEOUT,
+            _ => REQUEST_TIMEOUT,
+        };
+        self.control.request(request, timeout).await
     }
 
     /// Sends a request that sets state in the supervisor, such as link faults. Succeeds even if the container is down,
@@ -105,7 +106,7 @@ impl Supervisor {
         if !self.is_running() {
             return Ok(state);
         }
-        match self.query(SupervisorRequest::State).await {
+        match self.request(SupervisorRequest::State).await {
             // A force-deleted pod may still respond while its replacement exists but has not connected yet.
             Ok(_) if (state.container.as_ref()).is_some_and(|own| own.pod_uid != self.control.status().pod) => {}
             Ok(ProcessState { pid, run, .. }) => (state.pid, state.run) = (pid, run),

@@ -15,7 +15,6 @@ use trialnet_model::volume::{Damage, Digest, SnapshotOp, VolumeEvidence};
 use trialnet_model::{NodeName, Stress};
 
 use super::network::Network;
-use crate::faults::REQUEST_TIMEOUT;
 use crate::objects::pod::volume_path;
 
 /// Delay before making a volume read-only again, after its container was replaced or an attempt failed.
@@ -25,7 +24,7 @@ const REMOUNT_DELAY: Duration = Duration::from_secs(1);
 impl Volumes for Network {
     async fn wipe(&self, node: &str) -> Result<(), InfraError> {
         self.node(node)?
-            .request_all(SupervisorRequest::Wipe, REQUEST_TIMEOUT)
+            .request_all(SupervisorRequest::Wipe)
             .await
     }
 
@@ -59,7 +58,7 @@ impl Stressors for Network {
 
     async fn probe_stress(&self, node: &str, fault: &str) -> Result<Vec<StressEvidence>, InfraError> {
         try_join_all(self.node(node)?.supervisors.iter().map(|one| async move {
-            let observed = one.query(SupervisorRequest::MeasureStress(fault.to_owned())).await?;
+            let observed = one.request(SupervisorRequest::MeasureStress(fault.to_owned())).await?;
             let component = one.component.name.clone();
             Ok(StressEvidence { component, observed })
         }))
@@ -95,7 +94,7 @@ impl Mounts for ReadOnlyMounts {
 
     async fn probe_volume(&self, node: &str) -> Result<Vec<VolumeEvidence>, InfraError> {
         try_join_all(self.network.node(node)?.supervisors.iter().map(|one| async move {
-            let observed = one.query(SupervisorRequest::Volume).await?;
+            let observed = one.request(SupervisorRequest::Volume).await?;
             let component = one.component.name.clone();
             Ok(VolumeEvidence { component, observed })
         }))
@@ -130,7 +129,7 @@ impl Network {
         }
         // Killing the processes closes all files that are open for writing.
         for request in [SupervisorRequest::Kill, SupervisorRequest::MarkReadOnly(true)] {
-            node.request_all(request, REQUEST_TIMEOUT).await?;
+            node.request_all(request).await?;
         }
         agents.remount(name, &volume_path(volume), true).await?;
         node.start().await

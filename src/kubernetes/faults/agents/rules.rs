@@ -38,10 +38,10 @@ impl Target {
 
 /// The faults that the node agents should currently apply to the run's pods.
 #[derive(Default)]
-pub(super) struct DesiredState {
-    pub(super) packets: Vec<PacketShape>,
+pub(crate) struct DesiredState {
+ pub(crate) packets: Vec<PacketShape>,
     /// The links whose packets the node agents delay, in both directions.
-    pub(super) delayed: Vec<LinkShape>,
+    pub(crate) delayed: Vec<LinkShape>,
     /// The containers that were running when each node was paused. Containers that start later are not paused.
     pub(super) paused: BTreeMap<NodeName, Target>,
     /// By node: the IDs of the containers into which the stressors were injected, and the stressors by fault ID.

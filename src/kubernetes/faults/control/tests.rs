@@ -224,7 +224,7 @@ async fn new_pod_records_exit_and_continues_generations() {
         NodeEvent::Started { generation: 4, .. }
     ));
     assert_eq!(control.status().pod, "pod-b");
-    control.expect_deletion();
+    control.expect_deletion(true);
     drop(supervisor);
     let mut supervisor = FakeSupervisor::open(&connector, "pod-c");
     supervisor.hello(0).await;
@@ -280,7 +280,7 @@ async fn link_state_is_replayed_first_even_when_empty() {
     let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
     supervisor.hello(0).await;
     assert_eq!(supervisor.call().await.request, SupervisorRequest::Shape(Vec::new()));
-    assert!(!control.has_link_faults());
+    assert!(control.shapes().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
