@@ -16,7 +16,7 @@ pub mod watch;
 use std::time::Duration;
 
 use backon::{ExponentialBuilder, Retryable as _};
-use futures::stream::{self, TryStreamExt};
+use futures::stream::{self, StreamExt, TryStreamExt};
 use http::Request;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use kube::api::{DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
@@ -114,20 +114,25 @@ impl Api {
     /// # Errors
     /// The first failure, which stops the operation.
     pub async fn apply(&self, objects: &[Manifest]) -> Result<(), InfraError> {
-        for phase in [Phase::Namespaces, Phase::Dependencies, Phase::Workloads] {
+        // A pod that is created before its ConfigMap waits for the kubelet's next retry, and one that is created before
+        // the quota is not counted by it.
+        let phase_of = |object: &Manifest| match object.kind() {
+            "Namespace" => 0,
+            "StatefulSet" | "Pod" | "Job" | "Deployment" | "DaemonSet" => 2,
+            _ => 1,
+        };
+        for phase in 0..3 {
             let mut pending = Vec::new();
-            for object in objects.iter().filter(|object| Phase::of(object) == phase) {
-                pending.push(Ok::<_, Failure>(async move {
-                    match phase {
-                        Phase::Namespaces => self.claim_namespace(object).await,
-                        Phase::Dependencies | Phase::Workloads => self.apply_one(object).await,
+            for object in objects.iter().filter(|object| phase_of(object) == phase) {
+                pending.push(async move {
+                    match object.kind() {
+                        "Namespace" => self.claim_namespace(object).await,
+                        _ => self.apply_one(object).await,
                     }
-                }));
+                });
             }
-            stream::iter(pending)
-                .try_buffer_unordered(CONCURRENCY)
-                .try_collect::<()>()
-                .await?;
+            let applied = stream::iter(pending).buffer_unordered(CONCURRENCY);
+            applied.try_collect::<()>().await?;
         }
         Ok(())
     }
@@ -333,25 +338,6 @@ impl Api {
         }
         serde_json::from_slice(&body)
             .map_err(|error| AttemptError::transient(Cause::Busy, format!("the response is not JSON: {error}")))
-    }
-}
-
-/// The order in which objects are applied. A pod that is created before its ConfigMap waits for the kubelet's next
-/// retry, and one that is created before the quota is not counted by it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    Namespaces,
-    Dependencies,
-    Workloads,
-}
-
-impl Phase {
-    fn of(object: &Manifest) -> Self {
-        match object.kind() {
-            "Namespace" => Self::Namespaces,
-            "StatefulSet" | "Pod" | "Job" | "Deployment" | "DaemonSet" => Self::Workloads,
-            _ => Self::Dependencies,
-        }
     }
 }
 

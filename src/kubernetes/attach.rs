@@ -106,7 +106,7 @@ impl Attached {
         let (options, _) = env.object_options(&[], &[]).await?;
         let claim = Claim::of(&self.attach);
         let mut namespace = objects::namespace(&options);
-        namespace.value["metadata"]["annotations"][CLAIM_ANNOTATION] = claim.to_json().into();
+        namespace.value["metadata"]["annotations"][CLAIM_ANNOTATION] = serde_json::json!(claim).to_string().into();
         env.api.apply(&[namespace]).await?;
         let own: Vec<Pod> = pods.watcher.with_view(|view| view.run_pods().cloned().collect());
         let agents = env.join_agents(pods, &options).await?;
@@ -170,7 +170,7 @@ impl Deployer for Attached {
         let Attach {
             namespace, selector, ..
         } = &self.attach;
-        let watcher = PodWatcher::spawn_attached(&found.api, namespace, selector, found.bindings.clone());
+        let watcher = PodWatcher::with_bindings(&found.api, namespace, Some(selector), Some(found.bindings.clone()));
         let pods = self.run.track(&found.api, watcher, found.addresses.clone())?;
         let synced = pods
             .watcher
@@ -302,7 +302,10 @@ mod tests {
             part("role!=none,role!=validator", &["x-0"]),
         ]);
         assert!(
-            twice.unwrap_err().to_string().contains("a matches the selectors of two groups"),
+            twice
+                .unwrap_err()
+                .to_string()
+                .contains("a matches the selectors of two groups"),
             "one pod, two nodes"
         );
     }

@@ -3,7 +3,7 @@
 pub(crate) mod agents;
 pub(crate) mod api_outage;
 pub mod capabilities;
-pub mod control;
+pub(crate) mod control;
 pub(crate) mod kube_nodes;
 pub(crate) mod packet_links;
 pub(crate) mod udp_probe;

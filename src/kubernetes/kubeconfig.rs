@@ -16,6 +16,7 @@ use hyper_timeout::TimeoutConnector;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::SocksV5;
 use hyper_util::rt::TokioExecutor;
+use itertools::Itertools as _;
 use kube::client::{Body, ConfigExt};
 use kube::config::{AuthInfo, Cluster, ExecInteractiveMode, Kubeconfig, KubeconfigError};
 use kube::{Client, Config};
@@ -64,12 +65,8 @@ pub(super) fn load(files: &[PathBuf]) -> Result<Kubeconfig, InfraError> {
         match Kubeconfig::read_from(file) {
             Ok(mut next) => {
                 unset_empty_values(&mut next);
-                merged = Some(
-                    merged
-                        .unwrap_or_default()
-                        .merge(next)
-                        .map_err(|error| failed(error.into()))?,
-                );
+                let both = merged.unwrap_or_default().merge(next);
+                merged = Some(both.map_err(|error| failed(error.into()))?);
             }
             Err(KubeconfigError::ReadConfig(error, _)) if error.kind() == io::ErrorKind::NotFound => {
                 missing.push(format!("{}: {error}", file.display()));
@@ -114,11 +111,11 @@ fn unset_empty_values(config: &mut Kubeconfig) {
 
 /// Returns ` (available: a, b)` with the kubeconfig's context names, to append to a message; empty if there are none.
 pub(super) fn list_contexts(config: &Kubeconfig) -> String {
-    let names: Vec<_> = config.contexts.iter().map(|named| named.name.as_str()).collect();
+    let names = config.contexts.iter().map(|named| &named.name).join(", ");
     if names.is_empty() {
-        String::new()
+        names
     } else {
-        format!(" (available: {})", names.join(", "))
+        format!(" (available: {names})")
     }
 }
 

@@ -36,7 +36,7 @@ pub use kube::Client;
 use trialnet_model::spec::Capabilities;
 
 pub use self::api::{access, inspect, logs, port_forward, storage, watch};
-pub use self::faults::{capabilities, control};
+pub use self::faults::capabilities;
 pub use self::lifecycle::{gc, kube_nodes, node_agents, reaper, teardown};
 pub use self::managed::{Kubernetes, session};
 pub use self::run::KubernetesOptions;

@@ -160,8 +160,7 @@ pub fn pod_name(node: &str) -> String {
 ///
 /// # Panics
 /// With more than 45,000 components.
-#[must_use]
-pub fn control_port(component_index: usize) -> u16 {
+pub(crate) fn control_port(component_index: usize) -> u16 {
     let index = u16::try_from(component_index).expect("a pod has few components");
     CONTROL_PORT_BASE + index
 }
@@ -449,7 +448,9 @@ fn validate_spec(spec: &NodeSpec, addresses: &Addresses) -> Result<(), InfraErro
             ));
         }
         if let Some(port) = ports.iter().find(|port| !reserved.ports.contains_key(*port)) {
-            return reject(format!("the component {name} lists the port `{port}`, which has no port number"));
+            return reject(format!(
+                "the component {name} lists the port `{port}`, which has no port number"
+            ));
         }
     }
     let control = CONTROL_PORT_BASE..CONTROL_PORT_BASE + 1000;
@@ -502,22 +503,14 @@ fn is_dns_label(text: &str, longest: usize) -> bool {
 
 /// Converts `name` to a valid container port name: at most 15 letters, digits and dashes.
 fn port_name(name: &str) -> String {
-    let map_char = |char: char| if char.is_ascii_alphanumeric() { char } else { '-' };
-    let name: String = name.to_ascii_lowercase().chars().map(map_char).take(15).collect();
-    name.trim_matches('-').to_owned()
+    let name = name.replace(|char: char| !char.is_ascii_alphanumeric(), "-");
+    name[..name.len().min(15)].trim_matches('-').to_ascii_lowercase()
 }
 
 /// Converts `text` to a valid label value: at most 63 letters, digits, dashes, underscores and dots, starting and
 /// ending with a letter or digit.
 fn label_value(text: &str) -> String {
-    let map_char = |char: char| {
-        if char.is_ascii_alphanumeric() || "-_.".contains(char) {
-            char
-        } else {
-            '-'
-        }
-    };
-    let value: String = text.chars().map(map_char).collect();
+    let value = text.replace(|char: char| !char.is_ascii_alphanumeric() && !"_.".contains(char), "-");
     let value = value.trim_start_matches(['-', '_', '.']);
     value[..value.len().min(63)]
         .trim_end_matches(['-', '_', '.'])

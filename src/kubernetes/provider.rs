@@ -176,8 +176,7 @@ fn resolve_registered(cluster: &ClusterLocation) -> Result<Context, InfraError> 
 
 /// Returns the command-line flags that select the cluster of `context`; empty for the default cluster. With `change`,
 /// includes `--allow-remote` if modifying the cluster requires it.
-#[must_use]
-pub fn cluster_args(kubeconfig: Option<&Path>, context: &str, change: bool) -> String {
+pub(crate) fn cluster_args(kubeconfig: Option<&Path>, context: &str, change: bool) -> String {
     cluster_args_with(kubeconfig, context, change, local_cluster::verify)
 }
 

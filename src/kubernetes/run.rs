@@ -133,9 +133,7 @@ impl Run {
         }
         // Start the reaper before creating anything that it must delete, including the cluster.
         let reaper = self.start_reaper(&cluster).await?;
-        if cluster.created {
-            cluster.create(&options.run_id).await?;
-        }
+        cluster.create(&options.run_id).await?;
         let api = Api::connect(&cluster, provider::API_SERVER_TIMEOUT).await?;
         let agents = options.agent_requirements.any().then_some(Need::NodeAgents);
         let kube_nodes = (!options.dedicated.is_empty() || options.outages).then_some(Need::KubeNodes);
@@ -320,7 +318,10 @@ pub(crate) async fn wait_until_unreachable(api: &Api) -> InfraError {
 
 /// Returns how long a namespace outlives its last renewal: [`EXPIRY`], unless an environment variable overrides it.
 fn expiry() -> Result<Ms, InfraError> {
-    let configured = env::expiry().context(InfraCode::SupervisorSetup, "the environment sets an invalid namespace expiry")?;
+    let configured = env::expiry().context(
+        InfraCode::SupervisorSetup,
+        "the environment sets an invalid namespace expiry",
+    )?;
     Ok(configured.unwrap_or(EXPIRY))
 }
 

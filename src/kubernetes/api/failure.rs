@@ -56,8 +56,7 @@ impl Cause {
     }
 
     /// Returns whether a call that failed with this cause may succeed if it is repeated later.
-    #[must_use]
-    pub const fn is_transient(self) -> bool {
+    pub(crate) const fn is_transient(self) -> bool {
         matches!(self, Self::Busy | Self::Unreachable | Self::Conflict)
     }
 }

@@ -88,7 +88,7 @@ impl Logs {
     }
 
     /// Signals that teardown has begun, so the state of pods deleted from now on is not saved in the run directory.
-    pub fn begin_teardown(&self) {
+    pub(crate) fn begin_teardown(&self) {
         self.collector.teardown.cancel();
     }
 
@@ -118,7 +118,7 @@ pub async fn explain(client: &Client, namespace: &str, mut error: PodError) -> I
 }
 
 /// Fetches the end of a terminated container's log; empty if it cannot be fetched.
-pub async fn exit_log(client: &Client, namespace: &str, crashed: &CrashedContainer) -> ExitLog {
+pub(crate) async fn exit_log(client: &Client, namespace: &str, crashed: &CrashedContainer) -> ExitLog {
     /// The number of log lines to fetch: enough to reach a crash's cause behind a dump of thousands of goroutines.
     const LINES: i64 = 100_000;
     let api: Api<Pod> = Api::namespaced(client.clone(), namespace);

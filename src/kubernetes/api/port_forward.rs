@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use backon::Retryable as _;
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Fuse};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, Portforwarder};
 use kube::{Client, Error};
@@ -159,7 +159,9 @@ impl Target {
         let ports = [*port];
         let opening = Box::pin(timeout(OPEN_TIMEOUT, pods.portforward(pod, &ports)));
         match opening.await {
-            Ok(Ok(forwarder)) => Connection::new(forwarder, *port).ok_or_else(|| self.still_opening("it opened without a data stream")),
+            Ok(Ok(forwarder)) => {
+                Connection::new(forwarder, *port).ok_or_else(|| self.still_opening("it opened without a data stream"))
+            }
             // A refusal here comes from the API server or the kubelet. The pod's own refusal arrives over the
             // port-forward.
             Ok(Err(error)) => {
@@ -186,14 +188,10 @@ impl Target {
     /// Looks up the pod to classify a failed port-forward: the pod is down, the cluster is busy, or it is unreachable.
     async fn classify_by_pod_state(&self, reason: &str) -> (RpcFailure, String) {
         let Self { pods, pod, port } = self;
-        let found = match timeout(POD_LOOKUP_TIMEOUT, pods.get_opt(pod)).await {
-            Ok(Ok(found)) => found,
-            Ok(Err(_)) | Err(_) => {
-                let reason = format!(
-                    "port-forward to {pod}:{port}: {reason}, and the API server did not return the pod's status"
-                );
-                return (RpcFailure::PortForward, reason);
-            }
+        let Ok(Ok(found)) = timeout(POD_LOOKUP_TIMEOUT, pods.get_opt(pod)).await else {
+            let reason =
+                format!("port-forward to {pod}:{port}: {reason}, and the API server did not return the pod's status");
+            return (RpcFailure::PortForward, reason);
         };
         match found.as_ref().map(not_running_reason) {
             None => (RpcFailure::Refused, format!("pod {pod} does not exist")),
@@ -384,7 +382,7 @@ async fn relay(
             } else {
                 tokio::select! {
                     read = reading => read?,
-                    () = idle(&ended) => return Ok(()),
+                    () = ended.cancelled().then(|()| sleep(LINGER)) => return Ok(()),
                 }
             };
             if read == 0 {
@@ -408,12 +406,6 @@ async fn relay(
     }
 }
 
-/// Resolves [`LINGER`] after `ended` is cancelled, which signals that the local client has stopped sending.
-async fn idle(ended: &tokio_util::sync::CancellationToken) {
-    ended.cancelled().await;
-    sleep(LINGER).await;
-}
-
 /// A stream to a pod's port. Failures surface as read errors: [`io::ErrorKind::ConnectionRefused`] if nothing listens
 /// on the port, [`io::ErrorKind::ConnectionAborted`] if the port-forward broke. Shutting down the write side closes
 /// both directions.
@@ -421,7 +413,7 @@ pub struct Connection {
     stream: DuplexStream,
     forwarder: Option<Portforwarder>,
     /// The port-forward's error channel, which yields at most one message, such as "connection refused".
-    error: Option<BoxFuture<'static, Option<String>>>,
+    error: Fuse<BoxFuture<'static, Option<String>>>,
     /// Set at EOF: yields the error if the port-forward broke, or `None` if the pod closed the connection.
     ending: Option<BoxFuture<'static, Option<String>>>,
     ended: Option<Option<(io::ErrorKind, String)>>,
@@ -434,7 +426,7 @@ impl Connection {
         Some(Self {
             stream,
             forwarder: Some(forwarder),
-            error: Some(error),
+            error: error.fuse(),
             ending: None,
             ended: None,
         })
@@ -442,12 +434,8 @@ impl Connection {
 
     /// Checks the port-forward's error channel without blocking. A message there ends the connection with that error.
     fn poll_error(&mut self, cx: &mut Context<'_>) {
-        let Some(error) = &mut self.error else { return };
-        if let Poll::Ready(text) = error.poll_unpin(cx) {
-            self.error = None;
-            if let Some(text) = text {
-                self.ended = Some(Some(classify_error(text)));
-            }
+        if let Poll::Ready(Some(text)) = self.error.poll_unpin(cx) {
+            self.ended = Some(Some(classify_error(text)));
         }
     }
 

@@ -68,8 +68,7 @@ impl Pin {
     }
 
     /// Builds the error for a scenario with `drain` or `cordon`, which cannot work if all pods share one cluster node.
-    #[must_use]
-    pub fn conflict(&self) -> InfraError {
+    pub(crate) fn conflict(&self) -> InfraError {
         let message = format!("each target of `drain` and `cordon` needs its own cluster node, but {self}");
         InfraError::new(InfraCode::KubeNodesInsufficient, message).with_help(REMEDY)
     }

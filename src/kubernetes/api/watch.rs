@@ -69,31 +69,21 @@ pub struct NamespaceView {
     pub bindings: Option<PodBindings>,
 }
 
-/// The error of [`PodWatcher::wait_until`]: the awaited condition did not hold before the timeout.
-#[derive(Debug, thiserror::Error)]
-#[error("{state} (after {timeout}{watch_error})")]
-pub struct TimedOut {
-    state: String,
-    timeout: Ms,
-    /// The text `; the watch is failing: …` if the pod watch has an error; otherwise empty.
-    watch_error: String,
-}
-
 impl PodWatcher {
     /// Starts watching a namespace: the pods that match `selector` (all, if `None`), and all events. A failed watch is
     /// retried; see [`NamespaceView::watch_error`]. Must be called within a tokio runtime.
     #[must_use]
     pub fn spawn(cluster: &api::Api, namespace: &str, selector: Option<&str>) -> Self {
-        Self::start(cluster, namespace, selector, None)
+        Self::with_bindings(cluster, namespace, selector, None)
     }
 
-    /// Watches attached pods. `bindings` assigns them to nodes.
-    #[must_use]
-    pub fn spawn_attached(cluster: &api::Api, namespace: &str, selector: &str, bindings: PodBindings) -> Self {
-        Self::start(cluster, namespace, Some(selector), Some(bindings))
-    }
-
-    fn start(cluster: &api::Api, namespace: &str, selector: Option<&str>, bindings: Option<PodBindings>) -> Self {
+    /// Like [`Self::spawn`]. For attached pods, which have no node label, `bindings` assigns the pods to nodes.
+    pub(crate) fn with_bindings(
+        cluster: &api::Api,
+        namespace: &str,
+        selector: Option<&str>,
+        bindings: Option<PodBindings>,
+    ) -> Self {
         let empty = NamespaceView {
             context: cluster.context().map(str::to_owned),
             namespace: namespace.to_owned(),
@@ -138,12 +128,12 @@ impl PodWatcher {
     /// Waits until `condition` returns `Ok`. Evaluates it after every change and every half second.
     ///
     /// # Errors
-    /// Once `timeout` has elapsed, with the state that `condition` last returned.
+    /// Once `timeout` has elapsed, a message with the state that `condition` last returned.
     pub async fn wait_until<T, Pending: Display>(
         &self,
         timeout: Duration,
         mut condition: impl FnMut(&NamespaceView) -> Result<T, Pending>,
-    ) -> Result<T, TimedOut> {
+    ) -> Result<T, String> {
         let (mut pods, deadline) = (self.clone(), Instant::now() + timeout);
         loop {
             let state = match pods.with_view(&mut condition) {
@@ -153,12 +143,8 @@ impl PodWatcher {
             if Instant::now() >= deadline {
                 let failing =
                     self.with_view(|view| Some(format!("; the watch is failing: {}", view.watch_error.as_ref()?)));
-                let (timeout, watch_error) = (timeout.into(), failing.unwrap_or_default());
-                return Err(TimedOut {
-                    state,
-                    timeout,
-                    watch_error,
-                });
+                let (timeout, failing) = (Ms::from(timeout), failing.unwrap_or_default());
+                return Err(format!("{state} (after {timeout}{failing})"));
             }
             drop(timeout_at(deadline, pods.tick()).await);
         }
@@ -172,7 +158,7 @@ impl PodWatcher {
 
 impl NamespaceView {
     /// Returns the run's pods: all pods in the namespace or, in an attached run, only those that run a node.
-    pub fn run_pods(&self) -> impl Iterator<Item = &Pod> {
+    pub(crate) fn run_pods(&self) -> impl Iterator<Item = &Pod> {
         let ours = |pod: &&Pod| self.bindings.is_none() || pod.node.is_some();
         self.pods.values().filter(ours)
     }
@@ -277,22 +263,18 @@ async fn follow_events(events: Api<v1::Event>, view: &Sender<NamespaceView>) {
 }
 
 fn pod_changed(view: &mut NamespaceView, change: watcher::Event<v1::Pod>, listed: &mut BTreeSet<String>) {
+    if !matches!(change, watcher::Event::Init | watcher::Event::InitApply(_)) {
+        view.watch_error = None;
+    }
     match change {
-        watcher::Event::Apply(pod) => {
-            view.watch_error = None;
-            view.apply(pod);
-        }
-        watcher::Event::Delete(pod) => {
-            view.watch_error = None;
-            view.delete(pod);
-        }
+        watcher::Event::Apply(pod) => view.apply(pod),
+        watcher::Event::Delete(pod) => view.delete(pod),
         watcher::Event::Init => listed.clear(),
         watcher::Event::InitApply(pod) => {
             listed.extend(pod.metadata.name.clone());
             view.apply(pod);
         }
         watcher::Event::InitDone => {
-            view.watch_error = None;
             view.synced = true;
             view.pods.retain(|name, _| listed.contains(name));
         }

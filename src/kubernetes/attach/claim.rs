@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use itertools::Itertools as _;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
@@ -41,11 +42,6 @@ impl Claim {
         }
     }
 
-    /// Serializes the claim as the value of the [`CLAIM_ANNOTATION`] annotation.
-    pub(super) fn to_json(&self) -> String {
-        serde_json::json!(self).to_string()
-    }
-
     /// Returns the name of the first of this run's pods (`own`) that another run's claim (`other`) also covers.
     fn overlapping_pod<'a>(&self, other: &Self, own: &'a [Pod]) -> Option<&'a str> {
         let selectors: Vec<_> = (other.selectors.iter())
@@ -60,9 +56,7 @@ impl Claim {
 /// Combines the label selector of `attach` with a node group's selector (`own`), so that pods must match both.
 pub(super) fn group_selector(attach: &Attach, own: &str) -> String {
     let both = [&attach.selector, own].into_iter();
-    both.filter(|text| !text.trim().is_empty())
-        .collect::<Vec<_>>()
-        .join(",")
+    both.filter(|text| !text.trim().is_empty()).join(",")
 }
 
 /// Checks that no other run targets any of this run's attached pods (`own`).
@@ -113,7 +107,7 @@ mod tests {
 
     /// Checks a run's claim while another run with the given claim and expiry is registered.
     async fn check_against(other: &Claim, expires: &str, terminating: bool) -> Result<(), InfraError> {
-        let mut theirs: Value = json!({ "metadata": { "name": "trialnet-b", "annotations": { CLAIM_ANNOTATION: other.to_json(),
+        let mut theirs: Value = json!({ "metadata": { "name": "trialnet-b", "annotations": { CLAIM_ANNOTATION: json!(other).to_string(),
             "trialnet.dev/expires": expires } } });
         if terminating {
             theirs["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();

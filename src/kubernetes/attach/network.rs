@@ -78,31 +78,20 @@ impl AttachedNetwork {
                 let mut containers = lock(&self.containers);
                 let mut changes = Vec::new();
                 for (node, version) in &self.versions {
-                    changes.extend(
-                        containers
-                            .update(view, node, version)
-                            .into_iter()
-                            .map(|change| (node, change)),
-                    );
+                    let updates = containers.update(view, node, version);
+                    changes.extend(updates.into_iter().map(|change| (node, change)));
                 }
-                let mut undisturbed = self
-                    .versions
-                    .keys()
-                    .filter(|node| !containers.is_restarting(view, node));
-                (
-                    changes,
-                    undisturbed.find_map(|node| view.diagnose_node(node, Instant::now())),
-                )
+                let mut undisturbed = (self.versions.keys()).filter(|node| !containers.is_restarting(view, node));
+                let error = undisturbed.find_map(|node| view.diagnose_node(node, Instant::now()));
+                (changes, error)
             });
             self.pods.deletions.check().await;
             for (node, (mut event, crashed)) in changes {
                 // For an unexpected exit, add the last log lines if they are still available.
-                if let (
-                    NodeEvent::Exited {
+                if let Some(crashed) = crashed
+                    && let NodeEvent::Exited {
                         tail, cause, signal, ..
-                    },
-                    Some(crashed),
-                ) = (&mut event, crashed)
+                    } = &mut event
                 {
                     let log = logs::exit_log(client, namespace, &crashed).await;
                     (*tail, *cause) = (log.tail(), log.cause_of_exit(*signal));
@@ -146,12 +135,8 @@ impl AttachedNetwork {
     /// Kills a node's processes; the kubelet restarts them.
     async fn crash(&self, node: &str, component: Option<&str>) -> Result<(), InfraError> {
         let agents = self.agents("kill a process in")?;
-        if self
-            .pods
-            .watcher
-            .pod_of(node)
-            .is_some_and(|pod| !pod.restarts_with_data)
-        {
+        let pod = self.pods.watcher.pod_of(node);
+        if pod.is_some_and(|pod| !pod.restarts_with_data) {
             let message = format!(
                 "cannot kill the processes of {node}: its containers are not restarted (`restartPolicy: Never`), or \
                  have no volume and would lose their data"

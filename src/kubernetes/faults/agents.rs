@@ -170,9 +170,11 @@ impl NodeAgents {
     pub(crate) async fn remount(&self, node: &str, path: &Path, read_only: bool) -> Result<(), InfraError> {
         let inner = &self.inner;
         let no_mount = || match read_only {
-            true => Err(
-                InfraError::new(InfraCode::AgentFailed, "the node's volume is not mounted in any running pod").on_node(node),
-            ),
+            true => Err(InfraError::new(
+                InfraCode::AgentFailed,
+                "the node's volume is not mounted in any running pod",
+            )
+            .on_node(node)),
             false => Ok(()),
         };
         let Some((host, pod)) = self.pod_of(node).and_then(|pod| Some((pod.host?, pod.uid))) else {
@@ -272,7 +274,7 @@ impl NodeAgents {
     ) -> Result<T, InfraError> {
         let idle = &self.inner.idle_connections;
         let connection = lock(idle).get_mut(host).and_then(Vec::pop);
- let deadlines = Deadlines::allowing_slow_connect();
+        let deadlines = Deadlines::allowing_slow_connect();
         let (connection, reply) = self.inner.request(host, connection, request, deadlines).await?;
         lock(idle).entry(host.to_owned()).or_default().push(connection);
         Ok(reply)
@@ -483,7 +485,10 @@ fn describe(view: &NamespaceView, host: &str) -> String {
         return format!("the DaemonSet {NAME} in {SYSTEM} has no pod on that cluster node");
     };
     let watch::Container { state, restarts, .. } = container;
-    format!("its pod {} is {}, and its container {state}; restart count: {restarts}", pod.name, pod.phase)
+    format!(
+        "its pod {} is {}, and its container {state}; restart count: {restarts}",
+        pod.name, pod.phase
+    )
 }
 
 /// Returns an error if the cluster refuses to create the pods of the node agents' DaemonSet.

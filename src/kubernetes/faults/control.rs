@@ -37,16 +37,16 @@ const SIGKILL: i32 = 9;
 
 /// A function that connects to the supervisor in a node's current pod. It returns the pod's UID and the stream, or the
 /// kind of failure with a message.
-pub type Connect =
+pub(crate) type Connect =
     Arc<dyn Fn() -> BoxFuture<'static, Result<(String, Box<dyn ByteStream>), (RpcFailure, String)>> + Send + Sync>;
 
 /// A hook that is awaited before a process exit is recorded, so that a pod deletion that caused it is recorded first.
 /// Its argument is the pod's UID if the container is shutting down without a request from trialnet; otherwise `None`.
-pub type BeforeExit = Arc<dyn Fn(Option<String>) -> BoxFuture<'static, ()> + Send + Sync>;
+pub(crate) type BeforeExit = Arc<dyn Fn(Option<String>) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Identifies the supervisor, the PID 1 of a node's container, that a [`Control`] connects to.
 #[derive(Clone)]
-pub struct Peer {
+pub(crate) struct Peer {
     /// The node that the supervisor belongs to.
     pub node: NodeName,
     /// The name of the node component that the supervisor runs.
@@ -65,7 +65,7 @@ impl std::fmt::Debug for Peer {
 
 /// The state of the connection to a supervisor, and of the node process that it supervises.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ControlStatus {
+pub(crate) struct ControlStatus {
     /// Whether trialnet is currently connected to the supervisor.
     pub connected: bool,
     /// Whether trialnet has connected to the supervisor at least once.
@@ -86,7 +86,7 @@ pub struct ControlStatus {
 
 /// A connection to a supervisor (PID 1 of a node's container) that reconnects by itself until it is dropped.
 #[derive(Debug)]
-pub struct Control {
+pub(crate) struct Control {
     shared: Arc<Shared>,
     _task: AbortOnDropHandle<()>,
 }
@@ -131,8 +131,7 @@ impl Shared {
 
 impl Control {
     /// Starts connecting to a supervisor in the background. Its process starts and exits are sent to `records`.
-    #[must_use]
-    pub fn open(peer: Peer, connect: Connect, records: mpsc::UnboundedSender<Record>) -> Self {
+    pub(crate) fn open(peer: Peer, connect: Connect, records: mpsc::UnboundedSender<Record>) -> Self {
         let shared = Arc::new(Shared {
             peer,
             client: Client::default(),
@@ -157,18 +156,33 @@ impl Control {
 
     /// Sends a request and waits up to `timeout` for the response, including the time to connect. Waits up to
     /// [`RECONNECT_TIMEOUT`] instead while a busy cluster is still establishing the connection.
-    pub async fn request<T: DeserializeOwned>(&self, request: SupervisorRequest, timeout: Duration) -> Result<T, InfraError> {
-        self.send_and_wait(request, timeout, timeout.max(RECONNECT_TIMEOUT)).await
+    pub(crate) async fn request<T: DeserializeOwned>(
+        &self,
+        request: SupervisorRequest,
+        timeout: Duration,
+    ) -> Result<T, InfraError> {
+        self.send_and_wait(request, timeout, timeout.max(RECONNECT_TIMEOUT))
+            .await
     }
 
     /// Like [`Control::request`], but never extends `timeout` while the connection is being re-established.
-    pub async fn request_within<T: DeserializeOwned>(&self, request: SupervisorRequest, timeout: Duration) -> Result<T, InfraError> {
+    pub(crate) async fn request_within<T: DeserializeOwned>(
+        &self,
+        request: SupervisorRequest,
+        timeout: Duration,
+    ) -> Result<T, InfraError> {
         self.send_and_wait(request, timeout, timeout).await
     }
 
-    async fn send_and_wait<T: DeserializeOwned>(&self, request: SupervisorRequest, timeout: Duration, max_timeout: Duration) -> Result<T, InfraError> {
+    async fn send_and_wait<T: DeserializeOwned>(
+        &self,
+        request: SupervisorRequest,
+        timeout: Duration,
+        max_timeout: Duration,
+    ) -> Result<T, InfraError> {
         let shared = &self.shared;
-        shared.exit_requested
+        shared
+            .exit_requested
             .fetch_or(ends_process(&request), Ordering::Relaxed);
         let mut response = shared.client.send(request.clone());
         shared.remember(&request);
@@ -196,31 +210,29 @@ impl Control {
     }
 
     /// Returns the current state of the connection and of the supervised process.
-    #[must_use]
-    pub fn status(&self) -> ControlStatus {
+    pub(crate) fn status(&self) -> ControlStatus {
         self.shared.status.borrow().clone()
     }
 
     /// Waits until the supervisor has connected once and, if `started` is set, has also started the node's process.
-    pub async fn wait_until_up(&self, started: bool) {
+    pub(crate) async fn wait_until_up(&self, started: bool) {
         self.wait_until(move |status| status.ever_connected && (status.generation > 0 || !started))
             .await;
     }
 
     /// Waits until `holds` returns true for the state of the connection and the supervised process.
-    pub async fn wait_until(&self, holds: impl FnMut(&ControlStatus) -> bool) {
+    pub(crate) async fn wait_until(&self, holds: impl FnMut(&ControlStatus) -> bool) {
         // This cannot fail, because `self` owns the sender.
         drop(self.shared.status.subscribe().wait_for(holds).await);
     }
 
     /// Returns the link faults last sent to the supervisor, which it applies to its component's outgoing links.
-    #[must_use]
-    pub fn shapes(&self) -> Vec<LinkShape> {
+    pub(crate) fn shapes(&self) -> Vec<LinkShape> {
         lock(&self.shared.shapes).clone().unwrap_or_default()
     }
 
     /// Sets whether a step is about to delete the supervisor's pod, so that the process exit is recorded as requested.
-    pub fn expect_deletion(&self, is_expected: bool) {
+    pub(crate) fn expect_deletion(&self, is_expected: bool) {
         self.shared.deletion_expected.store(is_expected, Ordering::Relaxed);
     }
 }

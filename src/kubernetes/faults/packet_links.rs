@@ -37,7 +37,11 @@ pub(crate) async fn set_packet_rules(
     let mut delayed = shapes.to_vec();
     delayed.retain(|shape| shape.latency + shape.jitter > Ms(0));
     match agents {
-        Some(agents) => agents.update(|all| (all.packets, all.delayed) = (packets, delayed)).await,
+        Some(agents) => {
+            agents
+                .update(|all| (all.packets, all.delayed) = (packets, delayed))
+                .await
+        }
         None if packets.is_empty() && delayed.is_empty() => Ok(()),
         None => Err(unsupported("drop or delay packets without the node agents")),
     }

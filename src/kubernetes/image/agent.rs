@@ -84,8 +84,7 @@ impl Agent {
     }
 
     /// Returns whether this executable registers custom chains that the binary chosen for the pods does not contain.
-    #[must_use]
-    pub fn lacks_chains(&self) -> bool {
+    pub(crate) fn lacks_chains(&self) -> bool {
         has_own_chains() && !matches!(self, Self::TestBinary(_))
     }
 

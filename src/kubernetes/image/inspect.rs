@@ -14,10 +14,8 @@ pub async fn add_entry_point(cluster: &Cluster, host: &str, image: &str, error: 
     let Some(command) = config.as_ref().and_then(entry_point) else {
         return error;
     };
-    let extended = InfraError::new(
-        error.code(),
-        format!("the entry point of {image} is `{command}`, and {error}"),
-    );
+    let message = format!("the entry point of {image} is `{command}`, and {error}");
+    let extended = InfraError::new(error.code(), message);
     error.node().into_iter().fold(extended, InfraError::on_node)
 }
 

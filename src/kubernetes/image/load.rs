@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::time::Duration;
 
+use backon::Retryable as _;
 use futures::future::try_join_all;
 use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
 use trialnet_model::{Ms, Provider, env};
@@ -17,7 +18,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for loading one image into one cluster node. On a busy host, unpacking 100 MB takes several seconds.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(120);
 /// How often an image import is tried. containerd rejects an import while another one of the same image is running.
-const IMPORT_ATTEMPTS: u32 = 3;
+const IMPORT_ATTEMPTS: usize = 3;
 
 /// Loads each image into the cluster nodes that lack it. Safe to cancel, and to call from several processes at once.
 ///
@@ -93,15 +94,12 @@ async fn load_into_kind_node(docker: &str, node: &str, images: &[BuiltImage]) ->
     let args = [&exec[..], &["images", "import", "--all-platforms", "--digests", "-"]].concat();
     let present = ctr(docker, node, &["images", "ls", "-q"]).await?;
     for image in missing_from(&[present], images) {
-        for attempt in 1..=IMPORT_ATTEMPTS {
+        let import = || {
             let image = image.clone();
             let import = Invocation::new(docker, &args, LOAD_TIMEOUT).with_stdin(move |out| image.write(out));
-            match import.output().await {
-                Ok(_) => break,
-                Err(error) if attempt == IMPORT_ATTEMPTS => return Err(error),
-                Err(_) => {}
-            }
-        }
+            import.output()
+        };
+        import.retry([Duration::ZERO; IMPORT_ATTEMPTS - 1].into_iter()).await?;
     }
     Ok(())
 }

@@ -4,7 +4,6 @@
 use std::path::Path;
 use std::time::Duration;
 
-use futures::future::join_all;
 use trialnet_agent::registry::ClusterLocation;
 use trialnet_agent::{process_table, registry};
 use trialnet_model::error::InfraError;
@@ -15,18 +14,6 @@ use crate::provider;
 
 /// How long a helper process of the run (kind) may take to exit after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// One step of removing a run from a cluster. Each step can safely be repeated.
-#[derive(Clone, Copy)]
-enum Action {
-    DeleteNamespace,
-    LeaveNodeAgents,
-    RestoreKubeNodes,
-}
-
-/// The cleanup actions that run twice, because a request from a killed trialnet process may reach the API server after
-/// the first pass.
-const REPEATED: [Action; 2] = [Action::LeaveNodeAgents, Action::RestoreKubeNodes];
 
 /// Connects to the cluster of a run that was found in this host's run registry.
 pub(super) async fn connect(cluster: &ClusterLocation) -> Result<Api, InfraError> {
@@ -39,7 +26,7 @@ pub(super) async fn connect(cluster: &ClusterLocation) -> Result<Api, InfraError
 pub(super) async fn clean_up(state_dir: &Path, run: &str, cluster: &ClusterLocation, timeout: Duration) -> Vec<String> {
     let left = match &cluster.created {
         Some(name) => Box::pin(delete_cluster(run, name)).await,
-        None => Box::pin(perform_actions(run, cluster, timeout)).await,
+        None => Box::pin(remove_from_cluster(run, cluster, timeout)).await,
     };
     if left.is_empty() {
         registry::remove_entry(state_dir, run);
@@ -47,23 +34,23 @@ pub(super) async fn clean_up(state_dir: &Path, run: &str, cluster: &ClusterLocat
     left
 }
 
-async fn perform_actions(run: &str, cluster: &ClusterLocation, timeout: Duration) -> Vec<String> {
+async fn remove_from_cluster(run: &str, cluster: &ClusterLocation, timeout: Duration) -> Vec<String> {
     let namespace = &cluster.namespace;
     let api = &match connect(cluster).await {
         Ok(api) => api,
         Err(error) => return vec![format!("namespace {namespace}: {error}")],
     };
-    let perform = |action| {
+    let release = || {
         Box::pin(async move {
-            match action {
-                Action::DeleteNamespace => teardown::remove(api, namespace, timeout).await,
-                Action::LeaveNodeAgents => node_agents::deregister(api, run, timeout).await,
-                Action::RestoreKubeNodes => kube_nodes::release(api, namespace, timeout).await,
-            }
+            let agents = node_agents::deregister(api, run, timeout);
+            let (agents, kube_nodes) = tokio::join!(agents, kube_nodes::release(api, namespace, timeout));
+            [agents, kube_nodes].concat()
         })
     };
-    let (left, _) = tokio::join!(perform(Action::DeleteNamespace), join_all(REPEATED.map(perform)));
-    [left, join_all(REPEATED.map(perform)).await.concat()].concat()
+    // A request from a killed trialnet process may reach the API server after the first release, so there are two. The
+    // namespace deletion handles such late requests itself.
+    let (left, _) = tokio::join!(teardown::remove(api, namespace, timeout), release());
+    [left, release().await].concat()
 }
 
 async fn delete_cluster(run: &str, name: &str) -> Vec<String> {

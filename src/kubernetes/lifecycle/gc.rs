@@ -67,13 +67,6 @@ impl ClusterRun {
             running: pods.filter(is_running).count(),
         }
     }
-
-    /// Returns whether the run expired at least `older_than` before `now`.
-    #[must_use]
-    pub fn expired(&self, now: SystemTime, older_than: Duration) -> bool {
-        self.expires
-            .is_some_and(|expires| has_expired(expires, now, older_than))
-    }
 }
 
 /// Returns the time in a namespace's [`EXPIRES`] annotation; `None` if the annotation is missing or invalid.
@@ -132,16 +125,12 @@ pub async fn sweep(api: &Api, older_than: Duration, dry_run: bool, timeout: Dura
         Err(failure) => return report(String::new(), vec![failure.to_string()]),
     };
     expired.retain(|namespace| is_expired(namespace, older_than));
-    let mut swept = GcReport::default();
-    let mut removed = Vec::new();
-    let mut work = stream::iter(expired)
-        .map(|run| Box::pin(sweep_one(api, run, older_than, dry_run, timeout)))
-        .buffer_unordered(CONCURRENCY);
-    while let Some(one) = work.next().await {
-        if let Some((namespace, one)) = one {
-            removed.push(namespace);
-            swept.extend(one);
-        }
+    let work = stream::iter(expired).map(|run| Box::pin(sweep_one(api, run, older_than, dry_run, timeout)));
+    let reports: Vec<_> = work.buffer_unordered(CONCURRENCY).collect().await;
+    let (mut swept, mut removed) = (GcReport::default(), Vec::new());
+    for (namespace, report) in reports.into_iter().flatten() {
+        removed.push(namespace);
+        swept.extend(report);
     }
     swept.extend(node_agents::sweep(api, dry_run, timeout).await);
     swept.extend(kube_nodes::sweep(api, &removed, dry_run).await);
@@ -456,7 +445,7 @@ mod tests {
         assert_eq!((alive.run.as_str(), alive.scenario.as_str()), ("run-of-alive", "s"));
         let expired: Vec<_> = runs
             .iter()
-            .map(|run| run.expired(SystemTime::now(), Duration::ZERO))
+            .map(|run| run.expires.is_some_and(|expires| expires <= SystemTime::now()))
             .collect();
         assert_eq!(expired, [false, true, false]);
     }

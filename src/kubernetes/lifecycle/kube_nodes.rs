@@ -150,13 +150,9 @@ pub(crate) async fn restore(api: &Api, kube_node: &str, namespace: &str) -> Resu
 /// because a dead trialnet process may have left a `docker kill` in progress.
 async fn ensure_running(kube_node: &str) -> Result<(), InfraError> {
     let status = || async {
-        let missing = || {
-            InfraError::new(
-                InfraCode::KubeNodeDocker,
-                format!("the cluster node {kube_node} has no container on this host"),
-            )
-        };
-        Ok::<_, InfraError>(inspect_container(kube_node).await?.ok_or_else(missing)?.status)
+        let found = inspect_container(kube_node).await?.map(|container| container.status);
+        let message = format!("the cluster node {kube_node} has no container on this host");
+        found.ok_or_else(|| InfraError::new(InfraCode::KubeNodeDocker, message))
     };
     let begun = Instant::now();
     let verb = loop {

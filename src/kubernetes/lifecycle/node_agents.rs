@@ -26,7 +26,7 @@ use super::teardown;
 use crate::api::{Api, Cause, Failure, is_terminating};
 pub use crate::objects::node_agents::{AGENTS, NAME, SYSTEM, objects};
 use crate::objects::node_agents::{KEY, daemon_set, namespace, secret};
-use crate::objects::{ANY_RUN, MANAGED_BY, MANAGER, Options, pull_secrets};
+use crate::objects::{ANY_RUN, Options, pull_secrets};
 
 /// The key prefix of the annotations that register runs with the node agents: `<prefix><run ID>: <run's namespace>`.
 pub const REGISTERED: &str = "run.trialnet.dev/";
@@ -45,8 +45,7 @@ pub(super) fn registered(system: &Namespace) -> BTreeMap<String, String> {
 }
 
 fn is_ours(system: &Namespace) -> bool {
-    let labels = system.labels();
-    labels.get(MANAGED_BY).is_some_and(|value| value == MANAGER) && labels.contains_key(AGENTS)
+    teardown::is_ours(system) && system.labels().contains_key(AGENTS)
 }
 
 /// Returns the agents' namespace, if it exists and trialnet created it.
@@ -152,7 +151,8 @@ pub(super) async fn deregister(api: &Api, run: &str, timeout: Duration) -> Vec<S
         // and creates a new one.
         remove_unused(api, timeout).await
     };
-    (Box::pin(deregistered).await).unwrap_or_else(|failure| vec![format!("could not remove the node agents in {SYSTEM}: {failure}")])
+    (Box::pin(deregistered).await)
+        .unwrap_or_else(|failure| vec![format!("could not remove the node agents in {SYSTEM}: {failure}")])
 }
 
 /// Deletes the node agents' namespace if no run is registered. Returns a description of each resource that remains.
@@ -187,12 +187,7 @@ pub(super) async fn sweep(api: &Api, dry_run: bool, timeout: Duration) -> GcRepo
     let (total, stale) = match stale_runs(api).await {
         Ok(Some((system, stale))) => (registered(&system).len(), stale),
         Ok(None) => return swept,
-        Err(failure) => {
-            return GcReport {
-                left: failed(failure),
-                ..swept
-            };
-        }
+        Err(failure) => return super::report(String::new(), failed(failure)),
     };
     let unused = format!("the unused node agents (namespace {SYSTEM})");
     if dry_run {

@@ -77,6 +77,12 @@ pub struct Setup {
     pub renewal: Ms,
 }
 
+impl Setup {
+    async fn clean_up(&self, timeout: Duration) -> Vec<String> {
+        clean_up(&self.state_dir, &self.run, &self.cluster, timeout).await
+    }
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 enum Request {
     /// Tells the reaper which run it is responsible for. Must be the first request.
@@ -120,7 +126,8 @@ fn register(setup: &Setup) -> Result<(), InfraError> {
         cluster: Some(setup.cluster.clone()),
         ..RunEntry::new(&setup.run, &setup.scenario, setup.owner, &setup.run_dir)?
     };
-    registry::write_entry(&setup.state_dir, &entry).context(InfraCode::SupervisorSetup, "cannot write to the run registry")
+    registry::write_entry(&setup.state_dir, &entry)
+        .context(InfraCode::SupervisorSetup, "cannot write to the run registry")
 }
 
 /// Runs the main reaper: extends the namespace's expiry until trialnet ends the run or dies, then removes the run.
@@ -143,19 +150,14 @@ async fn serve_run(setup: &Setup, ready: Responder, connection: &mut Connection,
         }
         Some((Request::Teardown(timeout), responder)) => tear_down(setup, timeout, responder).await,
         // Trialnet has died or has sent an invalid request.
-        _ => drop(clean_up(&setup.state_dir, &setup.run, &setup.cluster, teardown::DEFAULT_TIMEOUT).await),
+        _ => drop(setup.clean_up(teardown::DEFAULT_TIMEOUT).await),
     }
 }
 
 /// Removes the run from its cluster. If the API server is unreachable, responds to trialnet early and keeps trying.
 async fn tear_down(setup: &Setup, timeout: Ms, responder: Responder) {
-    let Setup {
-        run,
-        state_dir,
-        cluster,
-        ..
-    } = setup;
-    let mut cleaning = Box::pin(clean_up(state_dir, run, cluster, timeout.duration()));
+    let cluster = &setup.cluster;
+    let mut cleaning = Box::pin(setup.clean_up(timeout.duration()));
     let unreachable = async {
         // A whole cluster is deleted through kind, without the API server. The cleanup reports a connection error.
         if cluster.created.is_none()
@@ -400,13 +402,7 @@ async fn remove(reaper: Arc<Helper<Request>>, setup: Setup, timeout: Duration) -
         Err(error) => {
             reaper.wait_or_kill(None).await;
             tracing::warn!("{error}; deleting {} without the reaper", setup.cluster.namespace);
-            clean_up(
-                &setup.state_dir,
-                &setup.run,
-                &setup.cluster,
-                timeout.min(FALLBACK_TIMEOUT),
-            )
-            .await
+            setup.clean_up(timeout.min(FALLBACK_TIMEOUT)).await
         }
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Namespace, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use kube::api::DeleteParams;
 use serde_json::json;
@@ -62,7 +62,7 @@ pub(super) async fn remove_if_unchanged(api: &Api, read: &Namespace, timeout: Du
 }
 
 /// Returns whether trialnet created this namespace.
-fn is_ours(namespace: &Namespace) -> bool {
+pub(super) fn is_ours(namespace: &Namespace) -> bool {
     let labels = namespace.labels();
     let ours = labels.get(MANAGED_BY).is_some_and(|value| value == MANAGER);
     ours && (labels.contains_key(RUN) || labels.contains_key(AGENTS))
@@ -150,7 +150,13 @@ impl<'a> Removal<'a> {
         }
         self.uid = Some(uid);
         if !is_terminating(&found) {
-            self.delete_namespace().await?;
+            let params = only_if(self.uid.clone(), None);
+            // After a conflict, it is already terminating or has another UID. The next poll shows which.
+            if let Err(failure) = self.api.delete::<Namespace>(None, self.namespace, &params).await
+                && failure.cause != Cause::Conflict
+            {
+                return Err(failure);
+            }
             self.delete_contents().await;
             self.polls = 1;
             return Ok(PollResult::Pending);
@@ -180,15 +186,6 @@ impl<'a> Removal<'a> {
             // The namespace is still deleted, only more slowly.
             tracing::debug!("removing {namespace}: {failure}");
             self.last_failure = Some(failure);
-        }
-    }
-
-    async fn delete_namespace(&mut self) -> Result<(), Failure> {
-        let params = only_if(self.uid.clone(), None);
-        match self.api.delete::<Namespace>(None, self.namespace, &params).await {
-            // It is already terminating, or has another UID. The next poll shows which.
-            Err(failure) if failure.cause == Cause::Conflict => Ok(()),
-            other => other.map(drop),
         }
     }
 
@@ -294,7 +291,7 @@ async fn remove_volumes(api: &Api, namespace: &str, timeout: Duration) -> Vec<St
 /// Lists the PersistentVolumes that are or were bound to a claim in `namespace`.
 async fn volumes(api: &Api, namespace: &str) -> Result<Vec<PersistentVolume>, Failure> {
     let mut all = api.list::<PersistentVolume>(None, "").await?;
-    all.retain(|volume| is_claimed_in(volume, namespace));
+    all.retain(|volume| claim_of(volume).and_then(|claim| claim.namespace.as_deref()) == Some(namespace));
     Ok(all)
 }
 
@@ -313,20 +310,15 @@ async fn reclaim_volume(api: &Api, volume: &PersistentVolume) -> Option<String> 
     }
     let name = volume.name_any();
     // Provisioners name a volume after its claim's UID. A pre-existing volume may hold unrelated data.
-    let claim = spec.claim_ref.as_ref().and_then(|claim| claim.uid.as_deref());
+    let claim = claim_of(volume).and_then(|claim| claim.uid.as_deref());
     let provisioned = claim.is_some_and(|claim| name.contains(claim));
     if !provisioned || !volume.annotations().contains_key(PROVISIONED) {
         return Some("it was not provisioned for this claim, so trialnet keeps it".to_owned());
     }
     let patch = json!({ "metadata": { "uid": volume.uid() }, "spec": { "persistentVolumeReclaimPolicy": "Delete" } });
     let failure = api.merge::<PersistentVolume>(None, &name, &patch).await.err()?;
-    let command = api.kubectl(
-        None,
-        &format!(
-            "patch persistentvolume {name} -p '{}'",
-            json!({ "spec": patch["spec"] })
-        ),
-    );
+    let manual = json!({ "spec": patch["spec"] });
+    let command = api.kubectl(None, &format!("patch persistentvolume {name} -p '{manual}'"));
     let reason = format!(
         "its reclaim policy is Retain and could not be changed: {}",
         failure.message
@@ -334,9 +326,8 @@ async fn reclaim_volume(api: &Api, volume: &PersistentVolume) -> Option<String> 
     (!failure.cause.is_transient()).then(|| format!("{reason}; delete it with `{command}`"))
 }
 
-fn is_claimed_in(volume: &PersistentVolume, namespace: &str) -> bool {
-    let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
-    claim.is_some_and(|claim| claim.namespace.as_deref() == Some(namespace))
+fn claim_of(volume: &PersistentVolume) -> Option<&ObjectReference> {
+    volume.spec.as_ref()?.claim_ref.as_ref()
 }
 
 fn describe_volume(volume: &PersistentVolume, namespace: &str, kept: Option<String>) -> String {

@@ -24,8 +24,8 @@ use super::cluster_faults::ClusterDisruptor;
 use super::replace::Deployment;
 use super::supervisor::Supervisor;
 use super::volumes::ReadOnlyMounts;
-use crate::faults::agents::NodeAgents;
 use crate::faults::RENEW_TIMEOUT;
+use crate::faults::agents::NodeAgents;
 use crate::objects::observer;
 use crate::run::{Environment, RunPods, wait_until_unreachable};
 
@@ -68,14 +68,14 @@ impl Node {
 
     /// Sends a request to the supervisor of each of the node's containers, and waits for all responses.
     pub(super) async fn request_all(&self, request: SupervisorRequest) -> Result<(), InfraError> {
- let requests = self.supervisors.iter().map(|one| one.request::<()>(request.clone()));
+        let requests = self.supervisors.iter().map(|one| one.request::<()>(request.clone()));
         try_join_all(requests).await.map(drop)
     }
 
     /// Calls [`Supervisor::set`] for each of the node's containers, to set state such as stressors.
     pub(super) async fn set_all(&self, request: SupervisorRequest) -> Result<(), InfraError> {
         let requests = self.supervisors.iter().map(|one| one.set(request.clone()));
- try_join_all(requests).await.map(drop)
+        try_join_all(requests).await.map(drop)
     }
 
     /// Starts the components that are down. Fails if all of them are already running.
@@ -102,7 +102,7 @@ impl Node {
             return Err(InfraError::new(InfraCode::Io, message).on_node(&self.spec.name));
         };
         let warnings = others.into_iter().map(|one| one.set(SupervisorRequest::SiblingDown));
- try_join_all(warnings).await?;
+        try_join_all(warnings).await?;
         target.request(request).await
     }
 
@@ -147,13 +147,13 @@ impl Node {
     /// the container was down or restarting, which would explain any delay.
     async fn renew(&self, supervisor: &Supervisor) -> Option<Instant> {
         let control = &supervisor.control;
- let is_up = || control.status().connected && !self.is_restarting();
- if !control.status().connected {
+        let is_up = || control.status().connected && !self.is_restarting();
+        if !control.status().connected {
             return None;
         }
         let before = supervisor.container().filter(|(_, is_running)| *is_running && is_up());
         let renewal = control.request_within::<()>(SupervisorRequest::Renew, RENEW_TIMEOUT);
- drop(renewal.await);
+        drop(renewal.await);
         (before.is_some() && before == supervisor.container() && is_up()).then(Instant::now)
     }
 }

@@ -49,7 +49,8 @@ impl Network {
             let (_, images) = (deployment.replacements.iter()).find(|(known, _)| has_same_binaries(known, spec))?;
             Some((deployment, images.clone()))
         });
-        let (deployment, images) = declared.ok_or_else(|| not_replaced(name, "no image was prepared for its new binary"))?;
+        let (deployment, images) =
+            declared.ok_or_else(|| not_replaced(name, "no image was prepared for its new binary"))?;
         let (env, links, mut options) = (&deployment.env, &deployment.links, deployment.options.clone());
         options.images.extend(images);
         // The new pod's binary may dial before its supervisor receives the link faults, so they go into its spec.

@@ -147,7 +147,7 @@ impl SessionNamespace {
 
     async fn patch_secret(&self, patch: &serde_json::Value) -> Result<(), InfraError> {
         let patched = self.api.merge::<Secret>(Some(&self.namespace), SESSION_SECRET, patch);
- (patched.await?.then_some(())).ok_or_else(|| self.state_error("does not exist"))
+        (patched.await?.then_some(())).ok_or_else(|| self.state_error("does not exist"))
     }
 
     /// Acquires the lock that lets only one command at a time modify the session's network. Does not wait for it.

@@ -135,7 +135,7 @@ fn connector(pods: &RunPods, node: &str, container: &str, port: u16) -> Connect 
                 }
             };
             let uid = watcher.wait_until(CONTAINER_START_TIMEOUT, running_uid).await;
-            let uid = uid.map_err(|late| (RpcFailure::Refused, late.to_string()))?;
+            let uid = uid.map_err(|late| (RpcFailure::Refused, late))?;
             let bytes = port_forward::connect(client.clone(), namespace, pod, port).await?;
             // A port-forward addresses the pod by name, not by UID.
             if watcher.get(pod).is_none_or(|found| found.uid != uid) {

@@ -23,9 +23,7 @@ const REMOUNT_DELAY: Duration = Duration::from_secs(1);
 #[async_trait]
 impl Volumes for Network {
     async fn wipe(&self, node: &str) -> Result<(), InfraError> {
-        self.node(node)?
-            .request_all(SupervisorRequest::Wipe)
-            .await
+        self.node(node)?.request_all(SupervisorRequest::Wipe).await
     }
 
     async fn corrupt(&self, node: &str, damages: &[Damage]) -> Result<(), InfraError> {

@@ -171,7 +171,10 @@ fn outbound_links(
             }),
             _ => Err(render_error(
                 &spec.name,
-                format!("no proxy address is assigned to the link to {} ({})", link.to, link.port),
+                format!(
+                    "no proxy address is assigned to the link to {} ({})",
+                    link.to, link.port
+                ),
             )),
         }
     });

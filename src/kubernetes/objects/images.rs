@@ -1,7 +1,6 @@
 //! Chooses the image for each component of a network.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
 
 use trialnet_agent::binary::{AGENT_PATH, find_binary};
@@ -36,10 +35,8 @@ impl Images {
     /// # Errors
     /// As [`Agent::choose`] and [`image::from_agent`].
     pub fn new(settings: &Kubernetes, platform: Platform, exe: &Path) -> Result<Self, InfraError> {
-        let (pull, mut built) = (
-            settings.pull_policy.unwrap_or(PullPolicy::IfNotPresent),
-            BTreeMap::new(),
-        );
+        let pull = settings.pull_policy.unwrap_or(PullPolicy::IfNotPresent);
+        let mut built = BTreeMap::new();
         let agent = Agent::choose(settings, &platform, exe)?;
         let agent_lacks_chains = agent.lacks_chains();
         let (name, agent_pull) = match agent {
@@ -135,29 +132,21 @@ impl Images {
         else {
             return Ok(None);
         };
+        let chosen = |name: &str, program: &str, pull| {
+            let (name, program) = (name.to_owned(), Some(program.to_owned()));
+            Ok(Some(Image { name, program, pull }))
+        };
         let Platform { can_load, arch, .. } = &self.platform;
         let on_host = binary.as_deref().filter(|_| *can_load).and_then(find_binary);
         if let Some(path) = on_host.clone().filter(|path| !image::is_foreign(path, arch)) {
-            let built = match self.built.entry(path) {
-                Entry::Occupied(entry) => entry.into_mut(),
-                Entry::Vacant(entry) => {
-                    let built = image::from_binary(entry.key())?;
-                    entry.insert(built)
-                }
-            };
-            let (name, program) = (built.tag.clone(), Some(built.program.clone()));
-            return Ok(Some(Image {
-                name,
-                program,
-                pull: PullPolicy::Never,
-            }));
+            if !self.built.contains_key(&path) {
+                self.built.insert(path.clone(), image::from_binary(&path)?);
+            }
+            let built = &self.built[&path];
+            return chosen(&built.tag, &built.program, PullPolicy::Never);
         }
-        if let Some(name) = image.clone() {
-            return Ok(Some(Image {
-                name,
-                program: Some(program.clone()),
-                pull: self.pull,
-            }));
+        if let Some(name) = image {
+            return chosen(name, program, self.pull);
         }
         let binary = binary.as_deref().unwrap_or(program);
         let (code, message, help) = match on_host {

@@ -13,37 +13,26 @@ pub fn parse(text: &str) -> Option<u128> {
         return None;
     }
     let digits: u128 = format!("{whole}{part}").parse().ok()?;
-    // The value is digits × up ÷ down.
-    let down = 10_u128.checked_pow(u32::try_from(part.len()).ok()?)?;
-    let binary = |power| Some((1000 * 1024_u128.pow(power), 1));
-    let decimal = |power| Some((10_u128.pow(3 + power), 1));
-    let (up, suffix_down) = match suffix {
-        "n" => Some((1, 1_000_000)),
-        "u" => Some((1, 1_000)),
-        "m" => Some((1, 1)),
-        "" => decimal(0),
-        "k" => decimal(3),
-        "M" => decimal(6),
-        "G" => decimal(9),
-        "T" => decimal(12),
-        "P" => decimal(15),
-        "E" => decimal(18),
-        "Ki" => binary(1),
-        "Mi" => binary(2),
-        "Gi" => binary(3),
-        "Ti" => binary(4),
-        "Pi" => binary(5),
-        "Ei" => binary(6),
-        exponent => {
-            let power: i32 = exponent.strip_prefix(['e', 'E'])?.parse().ok()?;
-            match u32::try_from(power) {
-                Ok(power @ 0..=18) => decimal(power),
-                Err(_) if power >= -9 => Some((1000, 10_u128.pow(power.unsigned_abs()))),
-                _ => None,
-            }
-        }
-    }?;
-    Some(digits.checked_mul(up)?.div_ceil(down * suffix_down))
+    let position = |suffixes: &[&str]| i32::try_from(suffixes.iter().position(|known| *known == suffix)?).ok();
+    // The suffix stands for 1024^binary × 10^decimal.
+    let (binary, decimal) = if let Some(index) = position(&["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]) {
+        (index.unsigned_abs(), 0)
+    } else if let Some(index) = position(&["n", "u", "m", "", "k", "M", "G", "T", "P", "E"]) {
+        (0, 3 * (index - 3))
+    } else {
+        let exponent = suffix.strip_prefix(['e', 'E'])?.parse().ok();
+        (0, exponent.filter(|exponent| (-9..=18).contains(exponent))?)
+    };
+    let power: i32 = decimal + 3 - i32::try_from(part.len()).ok()?;
+    let (digits, scale) = (
+        digits.checked_mul(1024_u128.pow(binary))?,
+        10_u128.pow(power.unsigned_abs()),
+    );
+    if power < 0 {
+        Some(digits.div_ceil(scale))
+    } else {
+        digits.checked_mul(scale)
+    }
 }
 
 /// Formats a CPU amount given in millicores.

@@ -21,7 +21,6 @@ use crate::local_cluster::KIND_LABEL;
 
 /// The name prefix of clusters that trialnet creates.
 const PREFIX: &str = "trialnet-run-";
-const CREATE_WAIT: &str = "--wait=180s";
 const CREATE_TIMEOUT: Duration = Duration::from_secs(360);
 const DELETE_TIMEOUT: Duration = Duration::from_secs(60);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -61,29 +60,18 @@ impl Cluster {
     /// is tagged with the run ID `run`, so that the reaper can kill it if trialnet dies.
     ///
     /// # Errors
-    /// `infra/cluster-create` with kind's output. [`Cluster::delete`] removes a partially created cluster.
+    /// `infra/cluster-create` with kind's output. [`delete_created`] removes a partially created cluster.
     pub async fn create(&self, run: &str) -> Result<(), InfraError> {
         if !self.created {
             return Ok(());
         }
         let (name, kubeconfig) = (&self.name, kubeconfig_of(&self.name)?.display().to_string());
         let mut args = vec!["create", "cluster", "--name", name, "--kubeconfig", &kubeconfig];
-        args.push(CREATE_WAIT);
+        args.push("--wait=180s");
         args.extend(self.node_image.iter().flat_map(|image| ["--image", image]));
         let output = Invocation::new("kind", &args, CREATE_TIMEOUT).for_run(run).output();
         let created = output.await.map(drop);
         created.context(InfraCode::ClusterCreate, format!("cannot create the cluster {name}"))
-    }
-
-    /// Deletes the cluster if trialnet owns it, even if it is only partially created. Idempotent.
-    ///
-    /// # Errors
-    /// `infra/cluster-create` with kind's output.
-    pub async fn delete(&self) -> Result<(), InfraError> {
-        if self.created {
-            delete_created(&self.name).await?;
-        }
-        Ok(())
     }
 }
 
@@ -137,17 +125,8 @@ pub async fn delete_created(name: &str) -> Result<(), InfraError> {
     }
     let kubeconfig = kubeconfig_of(name)?;
     // kind writes the kubeconfig once all cluster nodes exist. Without it, docker may still be creating one.
-    let settle_time = if kubeconfig.exists() {
-        Duration::ZERO
-    } else {
-        SETTLE_TIME
-    };
-    let deleted = Box::pin(delete_until(
-        name,
-        &kubeconfig.to_string_lossy(),
-        Instant::now() + settle_time,
-    ))
-    .await;
+    let settled = Instant::now() + SETTLE_TIME * u32::from(!kubeconfig.exists());
+    let deleted = Box::pin(delete_until(name, &kubeconfig.to_string_lossy(), settled)).await;
     for path in [kubeconfig.with_extension("kubeconfig.lock"), kubeconfig] {
         fs_err::remove_file(path).ok();
     }

@@ -299,7 +299,7 @@ async fn trialnet_creates_and_deletes_its_own_cluster() {
         image::check_loading(&cluster).await
     };
     let used = used.await;
-    cluster.delete().await.unwrap();
+    provider::delete_created(&cluster.name).await.unwrap();
     assert!(used.unwrap().contains(&format!("{}-control-plane", cluster.name)));
     assert!(
         !provider::list_created()
@@ -313,7 +313,7 @@ async fn trialnet_creates_and_deletes_its_own_cluster() {
         before.map(Result::unwrap) == after.map(Result::unwrap),
         "the user's kubeconfig must be unchanged"
     );
-    cluster.delete().await.unwrap();
+    provider::delete_created(&cluster.name).await.unwrap();
 }
 
 /// Returns the exit code and output of `trialnet doctor --backend kubernetes`.

@@ -259,8 +259,7 @@ async fn a_cordon_keeps_pods_running_and_reverts_on_heal_or_lease_expiry() {
     send_signal(u64::from(run.child.id()), Signal::SIGCONT);
     assert_eq!(run.wait_for_exit(RUN_TIMEOUT).await, Some(96), "{}", run.output());
     assert!(
-        run.records()
-            .contains("; restoring the cluster nodes"),
+        run.records().contains("; restoring the cluster nodes"),
         "{}",
         run.output()
     );

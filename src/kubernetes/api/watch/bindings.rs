@@ -63,7 +63,7 @@ impl PodBindings {
 
     /// Assigns a new pod to each node whose pod is terminating or gone. Prefers a pod with the old pod's name, then its
     /// owner, then its workload (such as a Deployment), and finally a pod of a workload that no node uses.
-    pub fn rebind(&mut self, pods: &BTreeMap<String, Pod>) {
+    pub(crate) fn rebind(&mut self, pods: &BTreeMap<String, Pod>) {
         for index in 0..self.0.len() {
             let binding = &self.0[index];
             if pods.values().any(|pod| pod.uid == binding.uid && pod.is_live()) {
@@ -92,7 +92,7 @@ impl PodBindings {
     }
 
     /// Sets [`Pod::node`] in each of `pods`, and hides container restarts that happened before the run attached.
-    pub fn assign_nodes(&self, pods: &mut BTreeMap<String, Pod>) {
+    pub(crate) fn assign_nodes(&self, pods: &mut BTreeMap<String, Pod>) {
         for pod in pods.values_mut() {
             let binding = self.of(pod);
             pod.node = binding.map(|binding| binding.node.clone());

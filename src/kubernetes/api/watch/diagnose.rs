@@ -85,8 +85,7 @@ impl NamespaceView {
     }
 
     /// Returns the error that keeps `pod` from running; `None` if the pod runs or may still start.
-    #[must_use]
-    pub fn diagnose_pod(&self, pod: &Pod, now: Instant) -> Option<PodError> {
+    pub(crate) fn diagnose_pod(&self, pod: &Pod, now: Instant) -> Option<PodError> {
         let found = diagnose_pod(pod, &self.events, now)?;
         let help = self.describe_hint("pod", &pod.name);
         Some(PodError { help, ..found })
@@ -325,10 +324,8 @@ fn is_transient(message: &str) -> bool {
 
 /// Returns whether the scheduler reports that no cluster node matches the pod, regardless of free capacity.
 fn never_fits(message: &str) -> bool {
-    let Some((_, rest)) = message.split_once("0/") else {
-        return false;
-    };
-    let Some((all, reasons)) = rest.split_once(" nodes are available: ") else {
+    let counted = message.split_once("0/");
+    let Some((all, reasons)) = counted.and_then(|(_, rest)| rest.split_once(" nodes are available: ")) else {
         return false;
     };
     let unfit = reasons.split(['.', ',']).next().unwrap_or_default();

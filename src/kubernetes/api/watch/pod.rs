@@ -70,8 +70,7 @@ impl Pod {
     }
 
     /// Returns whether every non-init container of the pod is running or has run.
-    #[must_use]
-    pub fn has_started(&self) -> bool {
+    pub(crate) fn has_started(&self) -> bool {
         self.main_containers().next().is_some() && self.main_containers().all(|container| !container.id.is_empty())
     }
 

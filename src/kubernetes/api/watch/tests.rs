@@ -90,11 +90,11 @@ async fn a_timeout_reports_the_last_observation() {
         some => Err(format!("{some} pods")),
     };
     let observed = pods.wait_until(Duration::from_secs(3), two).await;
-    assert_eq!(observed.unwrap_err().to_string(), "0 pods (after 3s)");
+    assert_eq!(observed.unwrap_err(), "0 pods (after 3s)");
     sender.send_modify(|view| view.watch_error = Some("refused".to_owned()));
     let observed = pods.wait_until(Duration::from_secs(3), two).await;
     assert_eq!(
-        observed.unwrap_err().to_string(),
+        observed.unwrap_err(),
         "0 pods (after 3s; the watch is failing: refused)"
     );
     let task = tokio::spawn(async move { pods.wait_until(Duration::from_secs(3), two).await });

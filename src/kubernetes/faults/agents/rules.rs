@@ -39,7 +39,7 @@ impl Target {
 /// The faults that the node agents should currently apply to the run's pods.
 #[derive(Default)]
 pub(crate) struct DesiredState {
- pub(crate) packets: Vec<PacketShape>,
+    pub(crate) packets: Vec<PacketShape>,
     /// The links whose packets the node agents delay, in both directions.
     pub(crate) delayed: Vec<LinkShape>,
     /// The containers that were running when each node was paused. Containers that start later are not paused.
@@ -193,7 +193,10 @@ pub(super) fn addresses(
     }
     let mut addresses = Vec::new();
     if let Some(ip) = &pod.ip {
-        addresses.push(ip.parse().map_err(|_| cannot(format!("has the non-IPv4 address {ip}")))?);
+        addresses.push(
+            ip.parse()
+                .map_err(|_| cannot(format!("has the non-IPv4 address {ip}")))?,
+        );
     }
     let selects = |selector: &BTreeMap<String, String>, pod: &watch::Pod| {
         selector.iter().all(|(key, value)| pod.labels.get(key) == Some(value))

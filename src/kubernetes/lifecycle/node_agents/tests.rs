@@ -187,7 +187,10 @@ async fn runs_without_a_namespace_are_deregistered() {
     api.merge::<Namespace>(None, SYSTEM, &patch).await.unwrap();
     let left = find_unused(&api).await.unwrap().unwrap();
     assert_eq!((left.namespace.as_str(), left.pods, left.running), (SYSTEM, 2, 1));
-    assert!(left.expired(SystemTime::now(), Duration::ZERO), "{left:?}");
+    assert!(
+        left.expires.is_some_and(|expires| expires <= SystemTime::now()),
+        "{left:?}"
+    );
     let would = sweep(&api, true, REGISTER_TIMEOUT).await;
     assert!(
         would.done[0].starts_with("would remove the unused node agents"),
