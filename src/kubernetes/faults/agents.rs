@@ -24,7 +24,8 @@ use trialnet_model::sync::lock;
 use trialnet_model::{AgentRequirements, Ms, Stress};
 
 use self::connection::{AgentConnection, Deadlines, RETRY_DELAY};
-use self::rules::{DesiredState, PlacedRules, ServiceAddress, Target, addresses, target};
+pub(super) use self::rules::DesiredState;
+use self::rules::{PlacedRules, ServiceAddress, Target, addresses, target};
 use super::{RENEW_TIMEOUT, REQUEST_TIMEOUT};
 use crate::api::watch::{self, NamespaceView, PodWatcher};
 use crate::api::{Api, on_node};
@@ -169,12 +170,9 @@ impl NodeAgents {
     /// `infra/agent-timeout` or an agent's error; a missing pod or mount, if `read_only` is set.
     pub(crate) async fn remount(&self, node: &str, path: &Path, read_only: bool) -> Result<(), InfraError> {
         let inner = &self.inner;
+        let message = "the node's volume is not mounted in any running pod";
         let no_mount = || match read_only {
-            true => Err(InfraError::new(
-                InfraCode::AgentFailed,
-                "the node's volume is not mounted in any running pod",
-            )
-            .on_node(node)),
+            true => Err(InfraError::new(InfraCode::AgentFailed, message).on_node(node)),
             false => Ok(()),
         };
         let Some((host, pod)) = self.pod_of(node).and_then(|pod| Some((pod.host?, pod.uid))) else {

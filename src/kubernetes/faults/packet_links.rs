@@ -15,7 +15,7 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketShape};
 use trialnet_model::{Ms, NodeName};
 
-use crate::faults::agents::NodeAgents;
+use crate::faults::agents::{DesiredState, NodeAgents};
 use crate::faults::udp_probe::{self, UdpProber};
 
 /// Makes the node agents apply exactly these cuts and delays (`shapes`), and packet losses and rate limits (`packets`).
@@ -36,13 +36,11 @@ pub(crate) async fn set_packet_rules(
     let packets: Vec<_> = cuts.chain(packets.iter().cloned()).collect();
     let mut delayed = shapes.to_vec();
     delayed.retain(|shape| shape.latency + shape.jitter > Ms(0));
+    let is_empty = packets.is_empty() && delayed.is_empty();
+    let replace = |desired: &mut DesiredState| (desired.packets, desired.delayed) = (packets, delayed);
     match agents {
-        Some(agents) => {
-            agents
-                .update(|all| (all.packets, all.delayed) = (packets, delayed))
-                .await
-        }
-        None if packets.is_empty() && delayed.is_empty() => Ok(()),
+        Some(agents) => agents.update(replace).await,
+        None if is_empty => Ok(()),
         None => Err(unsupported("drop or delay packets without the node agents")),
     }
 }

@@ -24,8 +24,8 @@ impl Network {
     async fn set_proxies(&self, shapes: &[LinkShape]) -> Result<(), InfraError> {
         let mut requests = Vec::new();
         for supervisor in self.supervisors() {
-            let mut own = shapes.to_vec();
-            own.retain(|shape| supervisor.dials(&shape.link));
+            let is_own = |shape: &&LinkShape| supervisor.dials(&shape.link);
+            let own = shapes.iter().filter(is_own).cloned().collect_vec();
             // The state that another process has left is unknown.
             if !own.is_empty() || !supervisor.control.shapes().is_empty() || self.deployment.is_none() {
                 requests.push(supervisor.set(SupervisorRequest::Shape(own)));
@@ -41,8 +41,8 @@ async fn probe_proxies(
     links: &[LinkId],
     options: LinkProbeOptions,
 ) -> Result<Vec<LinkEvidence>, InfraError> {
-    let mut links = links.to_vec();
-    links.retain(|link| supervisor.dials(link));
+    let is_own = |link: &&LinkId| supervisor.dials(link);
+    let links = links.iter().filter(is_own).cloned().collect_vec();
     if links.is_empty() {
         return Ok(Vec::new());
     }
@@ -62,21 +62,17 @@ impl Links for Network {
 
     async fn probe_links(&self, links: &[LinkId], options: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
         if self.link_faults == LinkFaults::Packets {
-            let agents = self
-                .agents
-                .as_ref()
-                .ok_or_else(|| unsupported("probe links without the node agents"))?;
+            let missing = || unsupported("probe links without the node agents");
+            let agents = self.agents.as_ref().ok_or_else(missing)?;
             return agents.probe_links(links, &options).await;
         }
         let probes = (self.supervisors().into_iter()).map(|one| probe_proxies(one, links, options.clone()));
         let evidence = try_join_all(probes).await?.into_iter().flatten();
         // The same link may be requested more than once.
         let mut by_link = evidence.into_group_map_by(|evidence| evidence.link.clone());
-        let take = |link| {
-            by_link
-                .get_mut(link)
-                .and_then(Vec::pop)
-                .ok_or_else(|| unknown_link(link))
+        let take = |link: &LinkId| {
+            let evidence = by_link.get_mut(link).and_then(Vec::pop);
+            evidence.ok_or_else(|| unknown_link(link))
         };
         links.iter().map(take).collect()
     }

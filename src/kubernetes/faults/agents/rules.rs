@@ -193,10 +193,8 @@ pub(super) fn addresses(
     }
     let mut addresses = Vec::new();
     if let Some(ip) = &pod.ip {
-        addresses.push(
-            ip.parse()
-                .map_err(|_| cannot(format!("has the non-IPv4 address {ip}")))?,
-        );
+        let not_v4 = |_| cannot(format!("has the non-IPv4 address {ip}"));
+        addresses.push(ip.parse().map_err(not_v4)?);
     }
     let selects = |selector: &BTreeMap<String, String>, pod: &watch::Pod| {
         selector.iter().all(|(key, value)| pod.labels.get(key) == Some(value))
