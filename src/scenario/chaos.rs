@@ -1,9 +1,8 @@
 //! Generates the chaos schedule from the seed. The same seed always gives the same faults at the same times.
 //!
-//! Start times follow a memoryless process with 10 ms ticks. All arithmetic is in integers, so the schedule does not
-//! depend on the platform or on library versions. A fault reserves its nodes from its start until a margin after its
-//! end, during which they catch up. Faults are generated in start order and the active set only shrinks between starts,
-//! so checking the budget at each start is sufficient.
+//! A fault starts in each 10 ms tick with a fixed probability. All arithmetic is in integers, so the schedule does not
+//! depend on the platform or on library versions. A fault reserves its nodes until they have had time to catch up after
+//! its end. Faults are generated in start order, so it suffices to check the [`Budget`] at each start.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +24,7 @@ const RESTART_TIME: Ms = Ms(1_500);
 /// after [`MAX_KUBELET_RESTARTS`] restarts.
 const KUBELET_RESTART_TIME: Ms = Ms::secs(20);
 const MAX_KUBELET_RESTARTS: usize = 3;
-/// On average, one in this many faults targets several nodes, if the budget allows it.
+/// On average, one in this many generated faults targets several nodes, if the [`Budget`] allows it.
 const MULTI_NODE_ODDS: u64 = 4;
 
 /// The parameters for generating a chaos schedule.
@@ -33,7 +32,7 @@ const MULTI_NODE_ODDS: u64 = 4;
 pub(super) struct ScheduleParams {
     /// The latest start time of a fault, measured from network readiness.
     pub(super) duration: Ms,
-    /// The mean interval between fault starts; at least [`TICK`].
+    /// The mean interval between the starts of consecutive faults; at least [`TICK`].
     pub(super) every: Ms,
     /// The minimum and maximum fault duration.
     pub(super) fault_duration: (Ms, Ms),
@@ -45,17 +44,17 @@ pub(super) struct ScheduleParams {
     pub(super) latency: (Ms, Ms),
     /// The minimum and maximum packet loss, in percent.
     pub(super) percent: (u64, u64),
-    /// How long a node still counts against the budget after its fault ends, so that it can catch up.
+    /// How long a node still counts against the [`Budget`] after its fault ends, so that it can catch up.
     pub(super) margin: Ms,
     pub(super) budget: Budget,
 }
 
-/// Limits on concurrent faults.
+/// The limits on how many nodes the faults of a chaos schedule may affect at the same time.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
-    /// The maximum number of nodes targeted at once. `None` sets no limit on the count.
+    /// The maximum number of nodes that faults may target at the same time; `None` for no fixed limit.
     pub(super) max_nodes: Option<usize>,
-    /// Whether faults may halt the chain.
+    /// Whether the concurrent faults may together leave the chain without a quorum.
     pub(super) allow_halt: bool,
 }
 
@@ -73,12 +72,12 @@ pub(super) enum Kind {
     OneWay,
 }
 
-/// The random choices for one fault, except for its targets.
+/// The randomly chosen parameters of one generated fault, except for its targets.
 #[derive(Clone, Copy, Debug)]
 struct Drawn {
     kind: Kind,
     duration: Ms,
-    /// The latency that a delay adds.
+    /// The latency to add if `kind` is a delay.
     latency: Ms,
     /// The percentage of packets that a `packet_loss` fault drops; 0 for other kinds.
     percent: u64,
@@ -86,7 +85,7 @@ struct Drawn {
     outbound: bool,
 }
 
-/// A fault's claim on its nodes during schedule generation.
+/// A generated fault that still counts against the [`Budget`], so that no other fault may target its nodes.
 struct Reservation {
     /// The indices of the nodes that no other fault may target before `until`.
     nodes: BTreeSet<usize>,
@@ -94,7 +93,7 @@ struct Reservation {
     until: Ms,
 }
 
-/// Generates a chaos schedule from the plan's seed. Skips a fault that would exceed the budget at its start time.
+/// Generates a chaos schedule from the plan's seed. Skips a fault that would exceed the [`Budget`] at its start time.
 pub(super) fn generate_schedule(plan: &Plan, consensus: ConsensusModel, draw: &ScheduleParams) -> Vec<ScheduledFault> {
     let net = net_of(plan, consensus);
     // A separate stream, so that the steps' `pick`s do not affect the schedule.
@@ -161,8 +160,8 @@ pub(super) fn generate_schedule(plan: &Plan, consensus: ConsensusModel, draw: &S
     schedule
 }
 
-/// Returns the distinct sets of effects that are active when a fault starts, which are the schedule's worst cases.
-/// Omits faults that the quorum analysis does not model.
+/// Returns the worst cases of a chaos schedule: for the start of each fault, the quorum effects of all faults that are
+/// active or ended less than `margin` ago. Omits empty and duplicate sets.
 pub(super) fn peak_effects(plan: &Plan, schedule: &[ScheduledFault], margin: Ms) -> Vec<Vec<Effect>> {
     let mut moments: Vec<Vec<Effect>> = Vec::new();
     for now in schedule {
@@ -209,7 +208,8 @@ fn quorum_effects(plan: &Plan, fault: &Fault) -> Vec<Effect> {
     effects_of(plan, fault, &plan.node_indices::<Vec<_>>(fault.targets.nodes()))
 }
 
-/// Whether the kubelet has restarted a node so often that its next back-off may be too long.
+/// Returns whether the schedule already makes the kubelet restart `node` so often that another back-off may be too
+/// long.
 fn is_at_restart_limit(plan: &Plan, schedule: &[ScheduledFault], node: usize) -> bool {
     let name = &plan.network.nodes[node].name;
     let killed = |timed: &&ScheduledFault| {
@@ -218,7 +218,8 @@ fn is_at_restart_limit(plan: &Plan, schedule: &[ScheduledFault], node: usize) ->
     schedule.iter().filter(killed).count() >= MAX_KUBELET_RESTARTS
 }
 
-/// Returns whether `fault` on `nodes` would have an effect and, together with the `active` faults, fit the budget.
+/// Returns whether `fault` on `nodes` would have an effect and, together with the `active` faults, stay within
+/// `budget`.
 fn fits_budget(
     plan: &Plan,
     net: &NetworkModel,

@@ -24,19 +24,19 @@ pub struct Problem {
     pub code: &'static str,
     /// Whether the problem keeps the scenario from running.
     pub severity: Severity,
-    /// A one-sentence description.
+    /// One sentence that says what is wrong.
     pub message: String,
     /// The byte range of the scenario file that the problem refers to.
     pub span: Range<usize>,
     /// The short text shown under the highlighted source range.
     pub label: String,
-    /// The suggested fix.
+    /// Advice that tells the user how to fix the problem, if there is any.
     pub help: Option<String>,
     /// Other byte ranges of the file that help explain the problem, each with its label.
     pub related: Vec<(Range<usize>, String)>,
 }
 
-/// The level of a [`Problem`].
+/// Whether a [`Problem`] is an error or a warning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
     /// The scenario is invalid, or certainly contradicts itself.
@@ -143,7 +143,7 @@ impl Diagnostics {
         text
     }
 
-    /// Whether a label of `problem` is on a line that is too long to show: miette panics beyond column 65,535.
+    /// Returns whether `problem` points into a line that is too long to quote. The renderer, miette, would panic on it.
     fn labels_long_line(&self, problem: &Problem) -> bool {
         const MAX_COLUMN: usize = 10_000;
         let spans = problem.related.iter().map(|(span, _)| span).chain([&problem.span]);

@@ -1,4 +1,4 @@
-//! Faults as scenario text: the examples for `trialnet faults`, and the smaller faults that `shrink` writes.
+//! Writes faults as TOML: the examples for `trialnet faults`, and the reduced faults that `trialnet shrink` tries.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ const EXAMPLE_OPTIONS: Options<'static> = Options {
     capabilities: &UNRESTRICTED,
 };
 
-/// Returns each example of every fault type, as the TOML of a step's action and the primitives that it consists of.
+/// Returns each example of every fault type, as the TOML of a step's action and the [`Disruption`]s that it causes.
 ///
 /// # Panics
 /// If an example is invalid, which the unit tests rule out.

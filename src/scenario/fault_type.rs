@@ -12,13 +12,13 @@ use crate::raw::{
 };
 use crate::validate::{Checker, StepContext};
 
-/// The parsed TOML keys that are specific to one fault type, excluding the [`SharedKeys`].
+/// A fault's own TOML keys (all but the [`SharedKeys`]), with their validation and translation to backend actions.
 pub(crate) trait FaultTable {
-    /// Validates the fault's own keys and translates them to primitives. Returns `None` if it reported a problem, or if
-    /// a required key is empty, which the parser has reported.
+    /// Validates the fault's own keys and translates them to [`Disruption`]s. Returns `None` if a problem was reported,
+    /// here or by the parser.
     fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered>;
 
-    /// Runs the checks that need the fault's resolved targets. Reporting a problem rejects the step.
+    /// Runs the checks that need the fault's resolved targets. If they report a problem, the step is rejected.
     fn check(&self, _check: &mut Checker<'_>, _step: &FaultStep<'_>, _fault: &Fault) {}
 }
 
@@ -27,12 +27,12 @@ pub(crate) trait FaultTable {
 pub(crate) struct FaultType {
     /// The TOML key that selects this fault in a step, such as `kill`.
     pub(crate) keyword: &'static str,
-    /// The [`SharedKeys`] that this fault accepts. Common code parses, documents and applies them.
+    /// The names of the [`SharedKeys`] that this fault accepts. The fault's module needs no code to handle them.
     pub(crate) shared_keys: &'static [&'static str],
     /// Example TOML keys for this fault on the nodes `validator-0` to `validator-3`, one example for each way to inject
     /// it. `trialnet faults` lists them, and the unit tests run them.
     pub(crate) examples: &'static [&'static str],
-    /// The kinds of session in which `trialnet inject` accepts this fault.
+    /// Whether `trialnet inject` accepts this fault on a network started by `trialnet up`, depending on the backend.
     pub(crate) sessions: Sessions,
     /// Whether `[[chaos.schedule]]` accepts this fault.
     pub(crate) in_schedules: bool,
@@ -40,7 +40,7 @@ pub(crate) struct FaultType {
     pub(crate) transient: bool,
     /// The TOML key that sets the fault's duration, such as `for` or `down`.
     pub(crate) duration_key: &'static str,
-    /// The TOML key that lists a link fault's sets of nodes, such as `between`. `trialnet shrink` writes them there.
+    /// The TOML key under which `trialnet shrink` writes a link fault's sets of nodes, such as `between` or `sides`.
     pub(crate) sets_key: &'static str,
     /// The documentation, parser and schema of the fault's TOML table. [`FaultType::new`] sets it.
     pub(crate) syntax: Syntax,
@@ -57,7 +57,7 @@ pub(crate) enum Sessions {
     None,
 }
 
-/// The documentation, parser and schema of a fault's table.
+/// The description of a fault's TOML table, and the functions that parse it and build its JSON schema.
 #[derive(Clone, Copy)]
 pub(crate) struct Syntax {
     doc: &'static str,
@@ -66,8 +66,8 @@ pub(crate) struct Syntax {
 }
 
 impl FaultType {
-    /// Returns the defaults for a fault with the table `T`. Its keyword is the table's title without the backticks.
-    /// Sessions and chaos schedules accept it.
+    /// Returns the default registration of a fault with the TOML table `T`, whose title is the fault's keyword in
+    /// backticks. By default, both `trialnet inject` and `[[chaos.schedule]]` accept the fault.
     pub(crate) const fn new<T: FaultTable + Table + Fields + 'static>() -> Self {
         Self {
             keyword: keyword_of::<T>(),
@@ -103,7 +103,7 @@ impl FaultType {
         Self::all().find(|kind| kind.keyword == keyword)
     }
 
-    /// Returns the fault's own keys, followed by its shared keys.
+    /// Returns the definitions of the keys in the fault's TOML table: its own, then the [`SharedKeys`] that it accepts.
     fn fields<T: Fields>(&self) -> Vec<Field> {
         let shared = SharedKeys::fields().into_iter();
         let shared = shared.filter(|field| self.shared_keys.contains(&field.key));
@@ -116,19 +116,19 @@ const fn keyword_of<T: Table>() -> &'static str {
 }
 
 tables! {
-    /// The keys that a fault can list in [`FaultType::shared_keys`].
+    /// The keys that many faults have in common. Each fault lists those that it accepts in [`FaultType::shared_keys`].
     SharedKeys "a fault" {
         /// Target nodes. Default: all started nodes without an active fault.
         nodes: Selectors,
-        /// Picks a subset of `nodes`, using the seed: a count such as "1", or "half", "f", "f+1" or "minority". Faults
-        /// on processes, `isolate` and `misbehave` also accept "leader".
+        /// Picks a random subset of `nodes`, using the seed: a count such as "1", "half", "f" (the most that can fail
+        /// without a halt), "f+1" or "minority". Faults on processes, `isolate` and `misbehave` also accept "leader".
         pick: String,
         /// Two lists of nodes, in place of `nodes`. Only the links between the two lists are affected.
         between: Vec<At<Selectors>>,
-        /// Duration of the fault. Default: until `heal` or the end of the run.
+        /// Duration of the fault. Default: until a `heal` step or the end of the run.
         r#for: Ms,
-        /// Deletes the targets' data. Required with `persistence = "ephemeral"`, and with "memory" if the pod is
-        /// removed. Validators also need `unsafe_double_sign`.
+        /// Deletes the targets' data. Required with `persistence = "ephemeral"`, and with `persistence = "memory"` if
+        /// the fault removes the pod. Wiping a validator also requires `unsafe_double_sign`.
         wipe: bool,
         /// Allows `wipe` on a validator, which loses its signing state and may double-sign.
         unsafe_double_sign: bool,
@@ -154,11 +154,11 @@ keywords! {
     }
 }
 
-/// The step that contains a fault.
+/// The context in which a fault is validated: its type, its step, and the keys that it shares with other faults.
 pub(crate) struct FaultStep<'a> {
     pub(crate) kind: &'static FaultType,
     pub(crate) here: &'a StepContext,
-    /// The values of the keys common to all faults. Their `present` list also includes the fault's own keys.
+    /// The values of the keys that faults have in common. `shared.present` lists every key in the fault's table.
     pub(crate) shared: &'a SharedKeys,
 }
 
@@ -174,24 +174,26 @@ impl FaultStep<'_> {
     }
 }
 
-/// A fault translated (lowered) to primitives, the basic actions that a backend applies.
+/// A fault translated ("lowered") from its TOML keys to [`Disruption`]s, the basic actions that a backend applies.
 #[derive(Default)]
 pub(crate) struct Lowered {
     pub(crate) disruptions: Vec<Disruption>,
     /// The template of the fault's description in reports; see [`Fault::description`].
     pub(crate) description: String,
-    /// The fault's targets. `None` means both ends of the listed links, or else what `nodes` and `pick` select.
+    /// The fault's targets. If `None`, they are the nodes at both ends of the links in `disruptions` or, without such
+    /// links, the nodes that `nodes` and `pick` select.
     pub(crate) targets: Option<Targets>,
     /// How long the fault lasts. `None` means the value of `for`, or else until the fault is healed.
     pub(crate) duration: Option<FaultDuration>,
     /// The one component of each target that the fault acts on; `None` for all components.
     pub(crate) component: Option<String>,
-    /// The setting to report if the backend does not support the primitives; `None` reports the fault's keyword.
+    /// The TOML setting, such as `method = "evict"`, that an "unsupported" error points at; `None` for the fault's
+    /// keyword.
     pub(crate) selected_by: Option<At<()>>,
 }
 
 impl Lowered {
-    /// Returns a fault that consists of one primitive.
+    /// Returns a fault that consists of a single [`Disruption`].
     pub(crate) fn new(disruption: Disruption, description: impl Into<String>) -> Self {
         Self {
             disruptions: vec![disruption],
@@ -231,7 +233,7 @@ fn read_fault<T: FaultTable + Table + Fields + 'static>(
     })
 }
 
-/// The fault keys of a step or, with `SCHEDULED`, of an entry of a chaos schedule.
+/// The fault that a step (or, if `SCHEDULED`, a chaos schedule entry) contains; `None` if it has no valid fault table.
 #[derive(Default)]
 pub(crate) struct AnyFault<const SCHEDULED: bool>(pub(crate) Option<ParsedFault>);
 

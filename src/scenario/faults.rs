@@ -1,8 +1,8 @@
 //! The faults of the scenario language.
 //!
-//! Each fault is one module with its table, its [`FaultType`] and its lowering to primitives. The module registers
-//! itself, so its `mod` line below is all that the parser, the schema, sessions, `trialnet faults` and `shrink` need.
-//! The keys and checks that faults share are in `validate/fault.rs`.
+//! Each fault is one module with its TOML table, its [`FaultType`] and its translation to backend actions. The module
+//! registers itself, so its `mod` line below is all that the parser, the schema and the CLI need. The keys and checks
+//! that faults share are in `validate/fault.rs`.
 
 mod bandwidth;
 mod cordon;

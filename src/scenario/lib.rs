@@ -30,25 +30,25 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::spec::Capabilities;
 use trialnet_model::{BackendKind, Fault, NodeName, Plan, Step};
 
-/// The settings and backend that a scenario is validated against.
+/// The seed and the backend with which a scenario is validated.
 #[derive(Clone, Copy)]
 pub struct Options<'a> {
-    /// Overrides the file's seed.
+    /// The seed to use instead of the scenario's; `None` uses the scenario's seed, or a random one if it sets none.
     pub seed: Option<u64>,
     /// The backend that will run the network.
     pub backend: BackendKind,
-    /// The features that the selected backend supports.
+    /// The features that the backend cannot provide. Validation rejects a scenario that uses one.
     pub capabilities: &'a Capabilities,
 }
 
 /// One validated run of a scenario file.
 #[derive(Clone, Debug)]
 pub struct LoadedScenario {
-    /// The compiled plan.
+    /// The validated scenario, with its defaults and node selectors resolved.
     pub plan: Plan,
     /// The scenario text that the plan was compiled from, with relative paths made absolute.
     pub text: String,
-    /// The warnings of the file. All runs of a `[matrix]` have the same ones.
+    /// The warnings about the scenario file. Each run of a `[matrix]` carries the warnings of all runs.
     pub warnings: Diagnostics,
 }
 
@@ -245,7 +245,10 @@ fn single_run(name: &str, mut runs: Vec<LoadedScenario>) -> Result<LoadedScenari
         (Some(run), 0) => Ok(run),
         (run, more) => {
             let text = run.map(|run| run.text).unwrap_or_default();
-            let message = format!("the file has {} runs, but exactly one is required here", more + 1);
+            let message = format!(
+                "`[matrix]` expands to {} runs, but this command requires exactly one",
+                more + 1
+            );
             let problem = Problem::new(code::MATRIX, &(0..0), message)
                 .label("several runs")
                 .help("remove `[matrix]`");
@@ -259,9 +262,9 @@ fn single_run(name: &str, mut runs: Vec<LoadedScenario>) -> Result<LoadedScenari
 pub struct NetworkContext<'a> {
     /// The plan that the network was created from.
     pub plan: &'a Plan,
-    /// The nodes that have been started.
+    /// The nodes that have been started at least once, including those that a fault now keeps down.
     pub started: &'a BTreeSet<NodeName>,
-    /// The active faults.
+    /// The faults that are currently injected into the network.
     pub active: Vec<ActiveFaultRef<'a>>,
 }
 
@@ -275,7 +278,7 @@ pub struct ActiveFaultRef<'a> {
 }
 
 /// Validates one step, written as in a file but without `[[steps]]`, against a running network. `name` is the source
-/// name shown in diagnostics. A fault without an ID gets an unused one.
+/// name shown in diagnostics. If `text` sets no ID, the step gets `id` or else an unused ID.
 ///
 /// # Errors
 /// All problems in the step.
@@ -324,7 +327,7 @@ fn read_source(path: &Path) -> io::Result<String> {
         .read_to_end(&mut bytes)?;
     if bytes.len() as u64 > MAX_FILE_SIZE {
         return Err(io::Error::other(format!(
-            "it exceeds the size limit of {} MiB",
+            "the file exceeds the size limit of {} MiB",
             MAX_FILE_SIZE >> 20
         )));
     }

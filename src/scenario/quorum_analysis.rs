@@ -45,16 +45,16 @@ pub struct PlanAnalysis {
 pub struct Problem {
     /// The index of the step that has the problem; 0 for a problem before the first step.
     pub step: usize,
-    /// The error code.
+    /// The diagnostic code, such as `scenario/already-down`, which `trialnet explain` describes.
     pub code: &'static str,
-    /// The error message, including the quorum calculation.
+    /// The message for the user, including the quorum calculation that led to it.
     pub message: String,
-    /// A suggested fix.
+    /// Advice that tells the user how to fix the scenario.
     pub help: String,
 }
 
 impl Problem {
-    /// Returns whether the problem is a certain contradiction or only a risk.
+    /// Returns [`Severity::Error`] if the scenario certainly contradicts itself, and [`Severity::Warning`] for a risk.
     #[must_use]
     pub fn severity(&self) -> Severity {
         match self.code {
@@ -111,7 +111,8 @@ struct Analyzer<'a> {
 }
 
 impl Analyzer<'_> {
-    /// Predicts liveness while step `index` is in effect; `None` if the step cannot affect the quorum.
+    /// Predicts whether the chain makes progress while the fault, upgrade or validator change of step `index` is in
+    /// effect; `None` for other steps.
     fn outlook_under(&self, index: usize) -> Option<Outlook> {
         match &self.plan.steps[index].action {
             Action::Fault(Fault {
@@ -245,10 +246,7 @@ impl Analyzer<'_> {
                 "the proposal of `{id}` cannot pass before height {height}: voting takes {voting}, by which time the \
                  chain is at height {decided}"
             );
-            let help = format!(
-                "use a height of {} or more, to leave a margin for busy nodes",
-                decided + 10
-            );
+            let help = format!("use a height of {} or more, to allow for slow votes", decided + 10);
             self.report(step.index, code::CONTRADICTION, message, help);
         }
     }
@@ -346,7 +344,7 @@ impl Analyzer<'_> {
         self.report(step.index, code::MAX_UNAVAILABLE, message, help);
     }
 
-    /// Explains a liveness prediction. If it depends on which faults are active, explains both cases.
+    /// Returns the quorum calculation behind a prediction, for a message. If it depends on timing, covers both cases.
     fn explain(&self, outlook: &Outlook) -> String {
         if outlook.liveness != Undetermined || outlook.is_inherently_undetermined() {
             return outlook.explanation().to_owned();
@@ -395,8 +393,8 @@ impl Analyzer<'_> {
     }
 }
 
-/// Returns the error code and the message wording ("cannot", "may or may not") for a step that needs new blocks; `None`
-/// if the chain is certain to make progress.
+/// Returns the error code and the verb phrase ("cannot" or "may or may not") for the message about a step that needs
+/// new blocks; `None` if the chain is certain to make progress.
 const fn doubt_about_progress(outlook: &Outlook) -> Option<(&'static str, &'static str)> {
     match outlook.liveness {
         MustProgress => None,

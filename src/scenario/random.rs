@@ -1,10 +1,10 @@
-//! Random choices that a seed reproduces. They are written out here, so that a library update cannot change them.
+//! Random choices that a seed reproduces. The algorithms are implemented here, so a library update cannot change them.
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use sha2::{Digest, Sha256};
 
-/// A random stream that is independent of those with other names.
+/// A random number generator derived from the run's seed and a name. Generators with different names are independent.
 pub(crate) struct SeededRng(ChaCha8Rng);
 
 impl SeededRng {

@@ -35,7 +35,7 @@ tables! {
         format: u64 = required,
         /// Name of the scenario: up to 40 lower-case letters, digits and dashes.
         name: String = required,
-        /// The initial network.
+        /// The network to start: its chain, nodes and configuration.
         network: Network = required,
         /// The steps, run in order.
         steps: Vec<At<Step>> = required,
@@ -43,20 +43,21 @@ tables! {
         description: String,
         /// Seed for all random choices. Default: a random seed, which is printed. `--seed` overrides it.
         seed: u64,
-        /// Version definitions by name. Only needed for versions that the chain adapter does not know.
+        /// Version definitions by name. Only needed for versions that trialnet does not have built in for the chain.
         versions: Named<Version>,
         /// Timeouts for starting the network, running the steps and letting nodes catch up.
         timeouts: Timeouts,
-        /// Invariants that are checked throughout the run. Each has a safe default.
+        /// Settings for the checks that run throughout every run, such as those for forks and stalls. All have
+        /// defaults.
         invariants: Invariants,
-        /// The result that a test runner expects from this scenario. `run` still reports the actual verdict.
+        /// The result that a test runner expects from this scenario. `trialnet run` still reports the actual verdict.
         outcome: Outcome,
         /// Background transaction load, from the time the network is ready until the steps finish.
         load: SteadyLoad,
-        /// A chaos schedule: faults injected at seeded random times, concurrently with the steps and within a fault
-        /// budget.
+        /// A chaos schedule: faults injected at seeded random times, concurrently with the steps. Its `budget` limits
+        /// how many nodes are affected at once.
         chaos: Chaos,
-        /// Backend-specific settings. Other backends ignore them.
+        /// Settings for a specific backend, such as Kubernetes. Each backend ignores the settings of the others.
         backend: Backend,
         /// Settings for the observer, which polls the nodes.
         observe: Observe,
@@ -85,17 +86,17 @@ tables! {
         storage_class: String,
         /// Size of each volume. Default: "1Gi", or "64Mi" with `persistence = "memory"`.
         storage: String,
-        /// Image pull policy.
+        /// Pull policy for the images that trialnet does not build itself. Default: "if-not-present".
         pull_policy: PullPolicy,
-        /// The image of trialnet's agent, which `trialnet image` builds. Required with the provider "existing".
-        /// Default on kind and minikube: an image built from a binary on the host.
+        /// The image with the trialnet helper binary that runs in each pod; `trialnet image` builds it. Required with
+        /// the provider "existing". Default on kind and minikube: an image built from a binary on the host.
         agent_image: String,
         /// Image pull secrets, each as "namespace/name" or as a name in the `default` namespace. They are copied
         /// into the run's namespace.
         pull_secrets: Vec<At<String>>,
         /// Hard limits of the namespace's ResourceQuota, for example { "requests.cpu" = "2" }.
         quota: Named<String>,
-        /// How `partition`, `isolate` and `delay` are injected. Default: "proxies".
+        /// How link faults such as `partition`, `isolate` and `delay` are injected. Default: "proxies".
         link_faults: LinkFaults,
     }
 
@@ -113,33 +114,36 @@ tables! {
         start: Ms,
         /// Timeout from the time the network is ready until the last step finishes. Default: 10m.
         run: Ms,
-        /// Timeout for a started node to catch up, and for the recovery check after the last step. Default: 30s.
+        /// Timeout for a started node to catch up, and for all nodes to recover after the last step. Default: 30s.
         settle: Ms,
     }
 
     /// Invariants that are checked throughout the run.
     Invariants "`invariants`" {
-        /// Longest time that the quorum height may stall while the active faults leave a quorum.
+        /// Longest time that the chain may produce no block while the active faults leave it a quorum.
         max_stall: Ms,
-        /// Maximum number of blocks that a node without an active fault may lag behind the quorum height.
+        /// Maximum number of blocks that a node without an active fault may be behind the height that a quorum has
+        /// reached.
         max_lag: u64,
-        /// Invariants to disable. They are listed with the verdict.
+        /// Invariants that are not checked. The run's result lists the disabled invariants.
         disabled: Vec<At<Invariant>>,
     }
 
     /// The result that a test runner expects from a scenario that is meant to fail.
     Outcome "`outcome`" {
-        /// The expected verdict.
+        /// The verdict with which the run must end.
         verdict: Verdict = required,
-        /// Code of a finding that must be reported.
+        /// Code of a finding (a problem detected during the run) that the run must report.
         code: String,
-        /// The node that the expected finding must refer to.
+        /// The node that the finding in `code` must refer to.
         node: String,
-        /// Text that the expected finding's observed value must contain.
+        /// Text that must appear in the observed value that the finding in `code` reports.
         message_contains: String,
-        /// Allows no findings besides the expected one, and requires every step without a finding to succeed.
+        /// If true, the run must report no finding except the one in `code`, and every step without a finding must
+        /// succeed.
         only: bool,
-        /// Codes of further findings that are allowed on the same node as the expected finding. Implies `only`.
+        /// Codes of other findings that the run may report for the same node as the finding in `code`. Implies `only =
+        /// true`.
         allowed_codes: Vec<At<String>>,
     }
 }
@@ -155,7 +159,7 @@ keywords! {
     }
 
     PullPolicy {
-        /// Always pulls the image.
+        /// Pulls the image each time a container starts.
         "always" => Self::Always,
         /// Pulls the image only if the cluster node does not have it.
         "if-not-present" => Self::IfNotPresent,
@@ -167,8 +171,8 @@ keywords! {
         /// TCP proxies inside the pods inject link faults. Needs no privileges, but the nodes must dial only the peer
         /// addresses that trialnet gives them.
         "proxies" => Self::Proxies,
-        /// The privileged node agent applies link faults to all packets between two pods. Works with peer discovery,
-        /// UDP and QUIC.
+        /// A privileged trialnet pod on each cluster node applies link faults to all packets between two pods. Works
+        /// with peer discovery, UDP and QUIC.
         "packets" => Self::Packets,
     }
 
@@ -189,7 +193,7 @@ keywords! {
         "hash-change" => Self::HashChange,
         /// A node's height never decreases.
         "height-regression" => Self::HeightRegression,
-        /// The parent of block h+1 is block h.
+        /// Each block's parent hash equals the hash of the block before it.
         "parent-link" => Self::ParentLink,
         /// A partition side without a quorum makes no progress.
         "minority" => Self::Minority,
@@ -199,7 +203,7 @@ keywords! {
         "max-lag" => Self::MaxLag,
         /// No node exits or restarts unless a step caused it.
         "restarts" => Self::Restarts,
-        /// The block at every height is compared between at least two nodes.
+        /// Every block height is observed on at least two nodes, so that their blocks can be compared.
         "coverage" => Self::Coverage,
     }
 
@@ -210,7 +214,7 @@ keywords! {
         "liveness-failed" => Self::LivenessFailed,
         /// An expectation in the scenario was not met.
         "expectation-failed" => Self::ExpectationFailed,
-        /// Something outside the chain failed.
+        /// Something other than the chain failed, such as the cluster or the injection of a fault.
         "infrastructure" => Self::Infrastructure,
         /// The run was interrupted.
         "interrupted" => Self::Interrupted,

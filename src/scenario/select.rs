@@ -16,14 +16,14 @@ use super::validate::{Checker, RefKind};
 /// A set of node indices.
 pub(super) type Nodes = BTreeSet<usize>;
 
-/// The statically known state of the network before a step.
+/// What validation knows about the network before a step: its started nodes, its faults and the elapsed time.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Timeline {
-    /// Nodes that have been started.
+    /// The nodes that have been started at least once.
     pub(super) started: Nodes,
-    /// Lower bound on the time since the network became ready.
+    /// The minimum time that the steps so far take, measured from when the network became ready.
     pub(super) elapsed: Ms,
-    /// All faults planned so far.
+    /// The faults of all steps validated so far, including those that have ended.
     pub(super) faults: Vec<TrackedFault>,
 }
 
@@ -31,15 +31,15 @@ pub(super) struct Timeline {
 #[derive(Clone, Debug)]
 pub(super) struct TrackedFault {
     pub(super) fault: Fault,
-    /// The fault's targets, minus those that a `start` step has brought back.
+    /// The fault's targets, except those that a later `start` step has started again.
     pub(super) targets: Nodes,
     /// Nodes that this fault makes unhealthy. Later steps that omit `nodes` do not select them.
     pub(super) impaired: Nodes,
-    /// [`Timeline::elapsed`] when the injection was verified.
+    /// The value of [`Timeline::elapsed`] at the step that injects the fault.
     pub(super) since: Ms,
-    /// Latest start of the last repetition, relative to the first injection.
+    /// For a repeated fault, the longest possible time from its first injection to its last; otherwise zero.
     pub(super) repeat_span: Ms,
-    /// Whether the fault has definitely ended.
+    /// Whether an earlier `heal`, `start` or `expect.recovery` step guarantees that the fault has ended.
     pub(super) ended: bool,
     /// Time within which Kubernetes restarts the targets; `None` if it does not restart them.
     pub(super) restart_timeout: Option<Ms>,
@@ -83,7 +83,7 @@ impl Timeline {
         self.faults.iter().filter(|tracked| tracked.may_be_active(self.elapsed))
     }
 
-    /// Returns the started nodes that no possibly active fault impairs.
+    /// Returns the started nodes, except those that a fault may be making unhealthy at this step.
     pub(super) fn healthy_nodes(&self) -> Nodes {
         let impaired = self.active_faults().flat_map(|tracked| &tracked.impaired);
         &self.started - &impaired.copied().collect()
@@ -95,7 +95,7 @@ impl Timeline {
         &self.started - &dead.flat_map(|tracked| &tracked.targets).copied().collect()
     }
 
-    /// Returns whether a fault impairs the node until another step ends it.
+    /// Returns whether a fault without a duration makes the node unhealthy, and no step has healed that fault yet.
     pub(super) fn is_impaired_until_healed(&self, node: usize) -> bool {
         let stays = |tracked: &&TrackedFault| !tracked.ended && tracked.fault.duration == FaultDuration::UntilHealed;
         self.faults
@@ -114,7 +114,7 @@ impl Timeline {
 }
 
 impl Checker<'_> {
-    /// Adds a fault on these targets to the timeline.
+    /// Records that `fault` is active on `targets` from the current step on. See [`TrackedFault::repeat_span`].
     pub(super) fn track_fault(&mut self, fault: &Fault, targets: &[NodeName], repeat_span: Ms) {
         let (targets, impact): (Nodes, _) = (self.plan.node_indices(targets), fault.impact());
         let impaired = match cut_off_nodes(&self.plan, fault, &self.powers) {
@@ -168,7 +168,7 @@ impl Checker<'_> {
         } else if selected.is_empty() {
             (
                 "this list selects no nodes",
-                "the `!` selectors exclude every selected node",
+                "the selectors that start with `!` exclude every node; remove one of them",
             )
         } else {
             return Some(selected);
@@ -260,12 +260,11 @@ impl Checker<'_> {
             return Some(self.plan.node_indices(names));
         }
         let message = format!("the targets of `{id}` are not known until run time");
-        let help =
-            "`pick = \"leader\"` is resolved when the step starts; list the nodes explicitly in one of the two steps";
+        let help = "`pick = \"leader\"` is resolved when the step starts; name the nodes in this step or in that fault";
         self.reject(code::PICK, &selector.at, message, "targets the current leader", help)
     }
 
-    /// Resolves a fault's `nodes` and `pick` to its targets. With `not_paused`, paused targets are rejected too.
+    /// Resolves a fault's `nodes` and `pick` to its targets. Rejects nodes that are down or, with `not_paused`, paused.
     pub(super) fn resolve_targets(&mut self, step: &FaultStep<'_>, not_paused: bool) -> Option<Targets> {
         let (nodes, pick) = (step.shared.nodes.as_ref(), step.shared.pick.as_ref());
         let healthy = self.timeline.healthy_nodes();
@@ -285,7 +284,10 @@ impl Checker<'_> {
         let span = pick.map_or(nodes.map_or(step.span(), |nodes| &nodes.at), |pick| &pick.at);
         if candidates.is_empty() {
             let message = "no eligible targets: every candidate may have an active fault or has not been started";
-            let help = format!("heal a fault first; possibly active: {}", self.list_active_faults());
+            let help = format!(
+                "heal a fault first; faults that may be active: {}",
+                self.list_active_faults()
+            );
             return self.reject(code::EMPTY_SELECTION, span, message, "no eligible nodes", help);
         }
         match pick {
@@ -324,7 +326,13 @@ impl Checker<'_> {
                 );
                 let help =
                     "`pick` chooses only among selected nodes that are started and certainly have no active fault";
-                return self.reject(code::PICK, &keyword.at, message, "too many", help);
+                return self.reject(
+                    code::PICK,
+                    &keyword.at,
+                    message,
+                    "more than the number of candidates",
+                    help,
+                );
             }
             _ => {
                 let mut net = net_of(&self.plan, self.plan.network.consensus);

@@ -44,7 +44,7 @@ use crate::select::{Nodes, Timeline};
 /// Validates the parts of a scenario that could be parsed, and returns its plan and warnings.
 ///
 /// # Errors
-/// All problems, including those passed in.
+/// The parse errors in `problems`, followed by the validation errors and warnings.
 pub(super) fn validate(
     raw: &raw::Scenario,
     source: &str,
@@ -85,23 +85,24 @@ pub(super) fn validate(
     check.finish()
 }
 
-/// Validation state: the plan so far and all problems found.
+/// The state of validation: the plan built so far, the network's state at the current step, and the problems found.
 pub(super) struct Checker<'a> {
     source: &'a str,
     options: &'a Options<'a>,
     pub(super) problems: Vec<Problem>,
     /// Problems that do not keep the scenario from running.
     warnings: Vec<Problem>,
-    /// Byte offsets of the parse errors.
+    /// The byte offset in the scenario file of each error that the parser reported.
     parse_errors: Vec<usize>,
-    /// Whether the current step has a parse error, in which case a key that seems missing may only be invalid.
+    /// Whether the current step has a parse error. If so, a key that seems to be missing may just have an invalid
+    /// value.
     pub(super) step_has_parse_error: bool,
-    /// Actions of steps that were rejected, or an empty string if the action is unknown. Used to suppress follow-on
-    /// errors in later steps.
+    /// The action keys, such as `kill`, of the steps rejected so far; "" for a step whose action is unknown. Later
+    /// steps omit errors that such a rejection may have caused.
     rejected_actions: BTreeSet<&'static str>,
-    /// Whether all inputs to quorum analysis are valid, so that its results are meaningful.
+    /// Whether the network, timeouts, invariants and steps are valid. Otherwise the quorum analysis is skipped.
     quorum_inputs_valid: bool,
-    /// The plan under construction. Complete only if there are no problems.
+    /// The plan that validation is building. It is complete only if no error was reported.
     pub(super) plan: Plan,
     /// The adapter for the scenario's chain; `None` if `chain` is missing or invalid.
     pub(super) chain: Option<&'static dyn Chain>,
@@ -114,37 +115,37 @@ pub(super) struct Checker<'a> {
     ids: Vec<NamedStep>,
     /// The index of the step that is being checked.
     current: usize,
-    /// Span of each step in the plan.
+    /// For each step in the plan, the byte range of its action key in the scenario file.
     spans: Vec<Span>,
-    /// Span of `timeouts.run`, if it is set.
+    /// The byte range of the `timeouts.run` value, if the scenario sets it.
     run_limit: Option<Span>,
-    /// Each node's voting power after the steps so far.
+    /// The voting power of each node after the steps validated so far, by node index.
     pub(super) powers: Vec<u64>,
-    /// Validators jailed by the steps so far, with their previous voting power.
+    /// The validators that are jailed at the current step, by node index, each with its voting power before jailing.
     jailed: BTreeMap<usize, u64>,
-    /// Each node's version after the upgrades so far.
+    /// The version that each node runs after the upgrades validated so far, by node index.
     node_versions: Vec<String>,
-    /// The `config` of the network (`None`) and of each group, kept to validate them against the target versions of
-    /// upgrades.
+    /// The `config` tables of the network and the groups, each with its group name (`None` for the network). They are
+    /// validated again against the target version of each upgrade.
     configs: Vec<(Option<String>, At<raw::Config>)>,
 }
 
 /// The ID, action and modifiers of the step that is being checked.
 #[derive(Clone, Debug)]
 pub(super) struct StepContext {
-    /// The step's ID, or `step-N`.
+    /// The step's `id`, or `step-N` if it has none.
     pub(super) id: String,
     /// The TOML key of the step's action, such as `kill` or `expect`.
     pub(super) action: &'static str,
-    /// Span of the action's key.
+    /// The byte range of the action's key, such as `kill`, in the scenario file.
     pub(super) key: Span,
     pub(super) background: bool,
     pub(super) continue_on_failure: bool,
-    /// The reason why faults cannot repeat in this context. `None` if they can.
+    /// Why `every` and `times` are not allowed in this step, as shown in the error; `None` if they are allowed.
     pub(super) no_repeat_reason: Option<&'static str>,
 }
 
-/// The default `timeouts.settle` is at least this many block times.
+/// The default `timeouts.settle`, the time that nodes get to catch up, is at least this many block times.
 const SETTLE_BLOCKS: u64 = 5;
 
 impl StepContext {
@@ -329,7 +330,7 @@ impl<'a> Checker<'a> {
         self.reject(code::UNSUPPORTED, at, message, "not supported on this chain", help)
     }
 
-    /// Rejects a feature that the backend lists as unsupported. `shown` is the feature as the scenario writes it.
+    /// Rejects the setting at `at` if the backend lacks `capability`. `shown` is the setting's name in the message.
     fn require_capability(&mut self, capability: &str, shown: &str, at: &Span) -> Option<()> {
         let capabilities = self.options.capabilities;
         let Some(reason) = capabilities.unsupported.get(capability) else {
@@ -339,19 +340,20 @@ impl<'a> Checker<'a> {
         self.reject(code::UNSUPPORTED, at, message, "not supported", *reason)
     }
 
-    /// Returns the source text of a span.
+    /// Returns the text of the scenario file in the byte range `at`.
     fn text(&self, at: &Span) -> &'a str {
         self.source.get(at.clone()).unwrap_or_default()
     }
 
-    /// Validates an input to quorum analysis, and disables the analysis if the input is invalid.
+    /// Runs the validation `part`. If it reports an error, the quorum analysis is skipped, as its input would be
+    /// invalid.
     fn check_quorum_input(&mut self, part: impl FnOnce(&mut Self)) {
         let before = self.problems.len();
         part(self);
         self.quorum_inputs_valid &= self.problems.len() == before;
     }
 
-    /// Reports a problem that does not keep the scenario from running.
+    /// Records `problem` as a warning, which does not keep the scenario from running.
     fn warn(&mut self, problem: Problem) {
         let severity = Severity::Warning;
         self.warnings.push(Problem { severity, ..problem });

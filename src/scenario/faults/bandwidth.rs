@@ -71,10 +71,11 @@ impl Read for Rate {
     }
 }
 
-/// The lowest rate limit that a probe can verify, in bits per second; below it, the initial burst dominates the
-/// measurement. Above `MAX_RATE`, a small host cannot send enough datagrams.
+/// The lowest rate limit that trialnet can verify, in bits per second. Below it, the initial burst that the limiter
+/// allows dominates the measurement.
 const MIN_RATE: u64 = 100_000;
 
+/// The highest rate limit that trialnet can verify. A small host cannot send test traffic any faster.
 const MAX_RATE: u64 = 100_000_000;
 
 fn parse_rate(text: &str) -> Option<u64> {

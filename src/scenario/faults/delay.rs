@@ -103,7 +103,7 @@ impl Delay {
         check.duration_or(&self.jitter, Ms(0)..=latency, Ms(0))
     }
 
-    /// Translates the latencies between regions to primitives: one delay for each distinct latency.
+    /// Builds the fault for latencies between regions, with one [`Disruption`] for each distinct latency.
     fn between_regions(
         &self,
         check: &mut Checker<'_>,

@@ -31,7 +31,7 @@ impl FaultTable for DiskFill {
         ))
     }
 
-    /// Checks that the volumes are size-limited and fit within the containers' memory limits.
+    /// Checks that the volumes to fill are size-limited, and that their contents fit in the containers' memory limits.
     fn check(&self, check: &mut Checker<'_>, step: &FaultStep<'_>, fault: &Fault) {
         let size = fault
             .stressor()

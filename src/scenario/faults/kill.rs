@@ -12,14 +12,14 @@ tables! {
     Kill "`kill`" {
         /// How long the nodes stay down: a duration, or "until-start" (default).
         down: Down,
-        /// Leaves the restart to the kubelet instead of keeping the nodes down. A local process stays down.
-        /// Excludes `down`.
+        /// Set to "kubelet" to let the kubelet restart the killed containers. On the local backend, the nodes stay
+        /// down. Cannot be combined with `down`.
         restart: Restarter,
         /// Whether to kill the "process" (default) or to remove the pod.
         method: Method,
         /// Termination grace period, in whole seconds. Only with `method = "delete"`.
         grace: Ms,
-        /// Kills only this component of each node, for example "app". Default: all components.
+        /// Kills only this component (process or container) of each node, for example "app". Default: all components.
         component: String,
     }
 }
@@ -152,7 +152,7 @@ fn is_whole_node(check: &mut Checker<'_>, name: &At<String>) -> Option<bool> {
 /// Validates a deletion's grace period: whole seconds, at least one.
 fn grace_period(check: &mut Checker<'_>, grace: &At<Ms>) -> Option<Ms> {
     if grace.value == Ms(0) {
-        let help = "to force the deletion, use `method = \"force-delete\"`; it can run two instances of a validator";
+        let help = "to force the deletion, use `method = \"force-delete\"`; two instances of a validator may then run";
         return reject(check, &grace.at, "a grace period of zero is a force deletion", help);
     }
     if !grace.value.0.is_multiple_of(1000) {

@@ -6,7 +6,7 @@ use super::prelude::*;
 use crate::diag::did_you_mean;
 
 tables! {
-    /// Makes nodes of the built-in `devnode` chain behave incorrectly, as `behavior` specifies.
+    /// Makes nodes of the built-in `devnode` chain behave incorrectly, in the way that the `behavior` key selects.
     Misbehave "`misbehave`" {
         /// The misbehavior's keyword, such as "silent". Some keywords take `=VALUE` or `:PEER+PEER`. Append `@HEIGHT`
         /// to start at a height. `trialnet explain` lists the keywords.

@@ -120,7 +120,7 @@ pub(crate) enum Direction {
 
 keywords! {
     Others {
-        /// Puts each unlisted node on its own side.
+        /// Puts each node that `sides` does not list on a side of its own.
         "alone" => Self::Alone,
         /// Adds the unlisted nodes to the first side.
         "with-first" => Self::WithFirst,

@@ -5,8 +5,8 @@ use crate::select::Nodes;
 use crate::validate::{MEBI, parse_bytes};
 
 tables! {
-    /// Runs stressors in each container of the target nodes, subject to the container's limits. Set `cpu`, `memory`, or
-    /// both. Requires a backend with resource limits.
+    /// Consumes CPU or memory in each container of the target nodes, subject to the container's limits. Set `cpu`,
+    /// `memory`, or both. Requires a backend with resource limits.
     Stress "`stress`" {
         /// Number of busy threads, from 1 to 64.
         cpu: u64,
@@ -94,7 +94,7 @@ impl FaultTable for Stress {
             };
             let (amount, limit, names) = (&memory.value, limit(first).unwrap_or_default(), check.list(&full));
             (
-                format!("{amount}{earlier} leaves no memory for the node under its limit of {limit}: {names}"),
+                format!("allocating {amount}{earlier} leaves no memory under the nodes' limit of {limit}: {names}"),
                 "reaches the memory limit",
                 "reduce `memory` or raise `memory_limit`; to terminate the node, use `kill`",
             )

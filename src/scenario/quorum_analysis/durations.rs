@@ -9,8 +9,8 @@ use trialnet_model::{
 use super::SHORT_STEP;
 use super::timeline::{FOREVER, millis};
 
-/// Returns the minimum and maximum milliseconds from network readiness to each point of the step sequence: point 0,
-/// then the start and the end of each step.
+/// Returns the minimum and maximum milliseconds from network readiness to each point of the step sequence. Point 0 is
+/// readiness itself; step `n` starts at point `2n + 1` and ends at point `2n + 2`.
 pub(super) fn points(plan: &Plan) -> Vec<(i64, i64)> {
     let mut now = (0, 0);
     let mut points = vec![now];

@@ -14,7 +14,7 @@ use super::{Analyzer, format_heal, list_names, ms};
 struct RequiredProgress {
     /// The scenario key that requires the progress, such as `expect.progress`.
     key: &'static str,
-    /// The timeout, measured from the start of the step or of its `when` wait.
+    /// The time allowed for the progress, from the start of the step or, for `when.height`, from the start of the wait.
     within: Ms,
     /// The minimum time for which the chain must make progress.
     min_time: Ms,
@@ -104,7 +104,7 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Returns whether the scenario's block time holds: the consensus model is known, and trialnet starts the nodes.
+    /// Returns whether the chain is known to follow `block_time`: its consensus model is known, and it is not attached.
     fn has_known_block_time(&self) -> bool {
         self.model_known && self.plan.network.attach.is_none()
     }
@@ -227,8 +227,8 @@ impl Analyzer<'_> {
         );
     }
 
-    /// Checks that a recovery can be observed: at least one of the fault's targets must be free of other faults before
-    /// `limit`.
+    /// Warns if an `expect.recovery` for fault `of` has no node to check, because other faults affect all of its
+    /// targets until the timeout, `limit` ms after the start of the step.
     fn check_recovery_observable(&mut self, step: &Step, of: &str, limit: i64) {
         let plan = self.plan;
         let Some(fault) = plan.fault(of) else { return };
@@ -264,15 +264,16 @@ impl Analyzer<'_> {
         );
     }
 
-    /// Checks that the chain makes the required progress before the step's timeout. If `after` is set, only the time
-    /// after that fault ends counts.
+    /// Checks that the chain makes the required progress before the step's timeout. If `after` is the step index of a
+    /// fault, only the time after that fault ends counts.
     fn check_progress(&mut self, step: &Step, required: Option<RequiredProgress>, after: Option<usize>) {
         let Some(required) = required else { return };
         let span = self.timeline.window(step, required.within);
         self.check_progress_in(step, &required, (Viewpoint::during(step), span), after);
     }
 
-    /// Checks that the chain makes the required progress in a time span, given as a viewpoint and offsets from it.
+    /// Checks that the chain makes the required progress in `span`: a [`Viewpoint`], and a start and end in
+    /// milliseconds after it. If `after` is a fault's step index, only the time after that fault ends counts.
     fn check_progress_in(
         &mut self,
         step: &Step,
@@ -299,8 +300,8 @@ impl Analyzer<'_> {
         self.check_progress_time(step, required, &intervals, to - begin, (at_best, at_worst));
     }
 
-    /// Checks progress after a fault that ends when Kubernetes restarts its targets. The restart time is unknown, and
-    /// the expectation's timeout starts only then.
+    /// Checks that the chain can make progress after Kubernetes restarts the targets of the fault at step index
+    /// `fault`. The expectation's timeout starts only at the restart, whose time is unknown.
     fn check_progress_after_restart(&mut self, step: &Step, required: &RequiredProgress, fault: usize) {
         let view = Viewpoint::during(step);
         let (begin, to) = self.timeline.window(step, required.within);
@@ -319,8 +320,8 @@ impl Analyzer<'_> {
         self.check_progress_time(step, required, &intervals, whole, (at_best, at_worst.max(0)));
     }
 
-    /// Reports a step for which the chain may not make progress long enough. `span` is the length of the step's time
-    /// window; `at_best` and `at_worst` are how long the chain makes progress in it. All are in milliseconds.
+    /// Reports a step if the chain may not make progress for long enough. `span` is the length of the step's time
+    /// window; `at_best` and `at_worst` are the longest and shortest time with progress in it. All are in milliseconds.
     fn check_progress_time(
         &mut self,
         step: &Step,
@@ -394,7 +395,7 @@ impl Analyzer<'_> {
         let duration = match (duration, self.plan.repetitions(fault)) {
             (_, Some((more, last))) => format!("is injected {} times (the last {last} after the first)", more + 1),
             (Some(FaultDuration::For(duration)), None) => format!("lasts {duration}"),
-            _ => "ends late".into(),
+            _ => "ends too late".into(),
         };
         let (code, message) = if earliest >= limit {
             let message = format!(

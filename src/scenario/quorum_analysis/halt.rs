@@ -9,7 +9,7 @@ use super::timeline::{self, Activity, Outlook, Viewpoint};
 use super::{Analyzer, ms};
 
 impl Analyzer<'_> {
-    /// Reports an undeclared or unpredictable halt after a step that changes faults, running nodes or voting powers.
+    /// Warns if, after step `index`, the chain halts without an `expect.halt`, or if its progress cannot be predicted.
     pub(super) fn check_state_change(&mut self, index: usize) {
         if !self.model_known {
             return;
@@ -204,7 +204,7 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Returns the latest end of a halt observation, in milliseconds from the start of the step.
+    /// Returns the latest time at which an `expect.halt` stops observing, in milliseconds from the start of its step.
     fn observation_end(&self, step: &Step, fault: usize, hold: Ms) -> i64 {
         let (earliest, _) = self
             .timeline
@@ -235,7 +235,7 @@ impl Analyzer<'_> {
         self.report(step.index, code::CONTRADICTION, message, help);
     }
 
-    /// Reports a halt that may end before its observation does, because a fault expires or a step ends it.
+    /// Reports an `expect.halt` during which the chain may resume, because a fault expires or a step ends it.
     fn report_early_halt_end(
         &mut self,
         step: &Step,
@@ -284,7 +284,8 @@ impl Analyzer<'_> {
         self.report(step.index, code::CONTRADICTION, message, help);
     }
 
-    /// Reports a timed fault that may expire before the halt observation ends.
+    /// Reports that the fault of step index `expiring` may expire before `expect.halt` has observed the halt for long
+    /// enough.
     fn report_halt_outlasts_fault(&mut self, step: &Step, of: &str, hold: Ms, expiring: usize, outlook: &Outlook) {
         let Action::Fault(Fault {
             id,

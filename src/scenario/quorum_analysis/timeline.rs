@@ -15,21 +15,22 @@ use trialnet_model::{Ms, Plan, Step};
 
 use super::durations::delay;
 
-/// An offset in milliseconds that stands for infinity. It is small enough that adding a few does not overflow.
+/// A time in milliseconds that stands for "never". It is small enough that a sum of several does not overflow.
 pub(super) const FOREVER: i64 = i64::MAX / 16;
 
-/// Converts a duration to an offset in milliseconds, capped at [`FOREVER`].
+/// Converts a duration to signed milliseconds, capped at [`FOREVER`].
 pub(super) fn millis(duration: Ms) -> i64 {
     i64::try_from(duration.0).unwrap_or(FOREVER).min(FOREVER)
 }
 
-/// A point in the step sequence from which offsets are measured, and the steps whose effects are visible from it.
+/// A point in the step sequence at which the quorum analysis makes a prediction, and which steps it takes into account.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Viewpoint {
+    /// The position in the step sequence: 0 is network readiness; step `n` starts at `2n + 1` and ends at `2n + 2`.
     point: usize,
-    /// The index of the first step whose effects are ignored; only earlier steps count.
+    /// The number of steps whose faults are taken into account. Steps from this index on are ignored.
     horizon: usize,
-    /// The background step being checked, if any. The analysis must not assume that this step succeeds.
+    /// The index of the background step that is being checked, if any. The analysis must not assume that it succeeds.
     checked_step: Option<usize>,
 }
 
@@ -43,7 +44,7 @@ impl Viewpoint {
         }
     }
 
-    /// The start of a step, after its `when` wait.
+    /// The start of step index `step`, once its `when` condition is met.
     pub(super) const fn before(step: usize) -> Self {
         Self {
             point: 2 * step + 1,
@@ -52,7 +53,7 @@ impl Viewpoint {
         }
     }
 
-    /// The start of a step's `when` wait. It sees the effects of the same steps as [`Self::during`].
+    /// The moment at which a step starts to wait for its `when` condition. Otherwise like [`Self::during`].
     pub(super) const fn waiting(step: &Step) -> Self {
         Self {
             point: 2 * step.index,
@@ -60,7 +61,7 @@ impl Viewpoint {
         }
     }
 
-    /// The end of a step.
+    /// The moment at which step index `step` has finished.
     pub(super) const fn after(step: usize) -> Self {
         Self {
             point: 2 * step + 2,
@@ -69,7 +70,7 @@ impl Viewpoint {
         }
     }
 
-    /// The viewpoint of a running step. A background step also sees the effects of later steps.
+    /// The start of a step, as seen by the step itself. For a background step, the faults of later steps also count.
     pub(super) const fn during(step: &Step) -> Self {
         let mut view = Self::before(step.index);
         if step.background {
@@ -92,19 +93,19 @@ pub(super) enum Activity {
 #[derive(Clone, Debug)]
 pub(super) struct Outlook {
     pub(super) liveness: ExpectedLiveness,
-    /// The result with only the certainly active effects.
+    /// The quorum calculation if only the faults that are certainly active are active.
     pub(super) best_case: QuorumAnalysis,
-    /// The result with the possibly active effects added.
+    /// The quorum calculation if every fault that may be active is active.
     pub(super) worst_case: QuorumAnalysis,
-    /// Indices into `Timeline::segments` of the effects that are certainly active.
+    /// The indices of the [`Segment`]s (faults, upgrades and unstarted nodes) that certainly affect the quorum.
     pub(super) certain: Vec<usize>,
-    /// Indices into `Timeline::segments` of the effects that may or may not be active.
+    /// The indices of the [`Segment`]s (faults, upgrades and unstarted nodes) that may or may not affect the quorum.
     pub(super) possible: Vec<usize>,
 }
 
 impl Outlook {
-    /// Returns whether liveness is undetermined even with only the certainly active effects, and so not because of
-    /// timing.
+    /// Returns whether the prediction is undetermined regardless of timing, that is, with only the certainly active
+    /// faults.
     pub(super) fn is_inherently_undetermined(&self) -> bool {
         self.liveness == ExpectedLiveness::Undetermined && self.best_case.liveness == ExpectedLiveness::Undetermined
     }
@@ -117,59 +118,61 @@ impl Outlook {
     }
 }
 
-/// A time span in which something affects the quorum: a fault on all or some of its targets, or a node that has not
-/// started.
+/// A period in which the quorum is affected: by a fault on some or all of its targets, by an upgrade, or by a node that
+/// has not started.
 struct Segment {
-    /// The index of the step that injects the fault; `None` for a node that waits for a `start` step.
+    /// The index of the step that injects the fault or upgrades; `None` for a node that waits for a `start` step.
     step: Option<usize>,
     effects: Vec<Effect>,
-    /// Whether the effects are certain while the segment is active.
+    /// Whether `effects` certainly apply while the segment is active. If false, the targets may keep working.
     certain: bool,
-    /// The earliest and latest point of the step sequence at which the segment begins; `None` if active from the start.
+    /// The earliest and latest [`Viewpoint::point`] at which the segment begins; `None` if it begins before the first
+    /// step.
     begins: Option<(usize, usize)>,
-    /// The events that can end the segment. It ends at whichever occurs first.
+    /// The events that can end this [`Segment`]. It ends at whichever occurs first.
     ends: Vec<EndEvent>,
 }
 
 /// An event that ends a [`Segment`], such as a fault's expiry or a `heal` step.
 struct EndEvent {
-    /// The step that ends the segment; the fault's own step if the fault expires.
+    /// The index of the step that causes the event. If a fault expires, this is the step that injected it.
     step: usize,
     cause: EndCause,
-    /// The event's earliest time, as a point of the step sequence and an offset in milliseconds; `None` if unknown.
+    /// The earliest time of the event, as ([`Viewpoint::point`], milliseconds after that point); `None` if unknown.
     earliest: Option<(usize, i64)>,
     latest: (usize, i64),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum EndCause {
-    /// The fault expires.
+    /// The fault's duration elapses, or the upgrade or restart finishes.
     Time,
     /// Another step, such as `heal` or `start`, ends the fault.
     Step,
-    /// The `expect.recovery` at this step index passes, which implies that the fault has ended.
+    /// The `expect.recovery` step with this index passes, which implies that the fault has ended.
     Recovery(usize),
 }
 
 pub(super) struct Timeline<'a> {
     plan: &'a Plan,
-    /// The network model at each stage: element `n` applies after the first `n` voting power changes.
+    /// The network's voting powers and links over time: element `n` applies after the first `n` voting power changes.
     nets: Vec<NetworkModel>,
-    /// The step index of each voting power change.
+    /// For each voting power change, in order, the index of the step that makes it.
     changes: Vec<usize>,
     segments: Vec<Segment>,
-    /// The minimum and maximum milliseconds from network readiness to each point (start or end of a step).
+    /// The minimum and maximum milliseconds from network readiness to each step's start and end, by
+    /// [`Viewpoint::point`].
     point_times: Vec<(i64, i64)>,
-    /// The sets of effects that the chaos schedule may have active at any time, excluding the empty set.
+    /// The worst cases of the chaos schedule: each is a non-empty set of quorum effects that are active together.
     chaos_effects: Vec<Vec<Effect>>,
     cache: RefCell<HashMap<CacheKey, QuorumAnalysis>>,
 }
 
-/// The key of a cached quorum calculation: indices into the `nets`, `chaos_effects` and `segments` of a [`Timeline`].
+/// The inputs of a cached quorum calculation, as indices into [`Timeline`]'s `nets`, `chaos_effects` and `segments`.
 type CacheKey = (usize, Option<usize>, Vec<usize>);
 
 impl<'a> Timeline<'a> {
-    /// Predicts whether the chain makes progress `offset` milliseconds after the viewpoint.
+    /// Predicts whether the chain makes progress `offset` milliseconds after the point `view` of the step sequence.
     pub(super) fn outlook(&self, view: Viewpoint, offset: i64) -> Outlook {
         self.evaluate_at(view, offset, &self.activities(view, offset, None))
     }
@@ -184,7 +187,8 @@ impl<'a> Timeline<'a> {
         self.outlook(Viewpoint::after(step), 0)
     }
 
-    /// Returns whether each segment is active `offset` ms after `view`. `forced` overrides one step's segments.
+    /// Returns whether each [`Segment`] is active `offset` ms after `view`. `forced` is a step index and the activity
+    /// to assume for that step's segments.
     fn activities(&self, view: Viewpoint, offset: i64, forced: Option<(usize, Activity)>) -> Vec<Activity> {
         let activity = |segment: &Segment| match forced {
             Some((step, activity)) if segment.step == Some(step) => activity,
@@ -193,12 +197,13 @@ impl<'a> Timeline<'a> {
         self.segments.iter().map(activity).collect()
     }
 
-    /// Predicts liveness at the viewpoint, assuming that the fault of step `fault` is active.
+    /// Predicts whether the chain makes progress at `view`, assuming that the fault of step index `fault` is active.
     pub(super) fn outlook_with(&self, view: Viewpoint, fault: usize) -> Outlook {
         self.evaluate_at(view, 0, &self.activities(view, 0, Some((fault, Activity::Certainly))))
     }
 
-    /// Predicts liveness during a step that changes voting powers, after `done` of its changes have taken effect.
+    /// Predicts whether the chain makes progress once the first `done` voting power changes of a step have taken
+    /// effect.
     pub(super) fn outlook_after_changes(&self, step: usize, done: usize) -> Outlook {
         let view = Viewpoint::before(step);
         let activities = self.activities(view, 0, None);
@@ -206,7 +211,7 @@ impl<'a> Timeline<'a> {
         self.evaluate_versions(version..=version, &activities)
     }
 
-    /// Calculates the quorum at the viewpoint with all possibly active faults plus `effect`.
+    /// Calculates the quorum at `view`, assuming that `effect` and all faults that may be active apply together.
     pub(super) fn evaluate_with(&self, view: Viewpoint, effect: Effect) -> QuorumAnalysis {
         let outlook = self.outlook(view, 0);
         let segments = outlook.certain.iter().chain(&outlook.possible);
@@ -216,8 +221,8 @@ impl<'a> Timeline<'a> {
         evaluate(&self.nets[version], &effects)
     }
 
-    /// Predicts liveness once the nodes of a governance upgrade are running again, even for a background step. Nodes
-    /// that the proposal stops but the step does not upgrade stay down.
+    /// Predicts whether the chain makes progress once the governance upgrade at index `step` has restarted its nodes.
+    /// Nodes that the proposal stops but the step does not upgrade stay down.
     pub(super) fn outlook_after_proposal(&self, step: usize) -> Outlook {
         let view = Viewpoint::after(step);
         let mut activities = self.activities(view, 0, None);
@@ -228,8 +233,8 @@ impl<'a> Timeline<'a> {
         self.evaluate_at(view, 0, &activities)
     }
 
-    /// Returns an explanation if the steps' faults alone leave a quorum, but may not when combined with the chaos
-    /// schedule.
+    /// Returns the quorum calculation, as text, if the chain keeps its quorum under the steps' faults alone but may
+    /// lose it when a fault of the chaos schedule is also active.
     pub(super) fn chaos_conflict(&self, outlook: &Outlook) -> Option<String> {
         if self.chaos_effects.is_empty() || outlook.worst_case.liveness == ExpectedLiveness::MustProgress {
             return None;
@@ -239,7 +244,8 @@ impl<'a> Timeline<'a> {
         (alone.liveness == ExpectedLiveness::MustProgress).then(|| outlook.worst_case.explanation.clone())
     }
 
-    /// Splits `from..to` (milliseconds after `view`) into intervals in which the liveness prediction is constant.
+    /// Splits `from..to` (milliseconds after `view`) into intervals with a constant prediction, as (start, end,
+    /// prediction).
     pub(super) fn intervals(&self, view: Viewpoint, from: i64, to: i64) -> Vec<(i64, i64, Outlook)> {
         let boundaries = self.boundaries(view, from, to);
         boundaries
@@ -248,7 +254,7 @@ impl<'a> Timeline<'a> {
             .collect()
     }
 
-    /// Like [`Self::intervals`], but treats the fault of step `fault` as inactive.
+    /// Like [`Self::intervals`], but assumes that the fault injected by step index `fault` is inactive.
     pub(super) fn intervals_without(
         &self,
         view: Viewpoint,
@@ -267,7 +273,7 @@ impl<'a> Timeline<'a> {
         boundaries.windows(2).map(outlook).collect()
     }
 
-    /// Returns the milliseconds after `view` at which the liveness prediction may change, including `from` and `to`.
+    /// Returns the times in milliseconds after `view` at which the prediction may change, in order from `from` to `to`.
     fn boundaries(&self, view: Viewpoint, from: i64, to: i64) -> Vec<i64> {
         let mut boundaries = BTreeSet::from([from]);
         for segment in self
@@ -291,7 +297,8 @@ impl<'a> Timeline<'a> {
             .collect()
     }
 
-    /// Returns the widest span in which a step's expectation is judged, as offsets from the point before the step.
+    /// Returns the earliest start and latest end of an expectation that lasts `duration`, in ms after
+    /// [`Viewpoint::during`].
     pub(super) fn window(&self, step: &Step, duration: Ms) -> (i64, i64) {
         let (from, to) = if step.background { delay(step) } else { (0, 0) };
         (from, to + millis(duration))
@@ -308,7 +315,8 @@ impl<'a> Timeline<'a> {
         all.find(|(_, known)| *known == id).map(|(step, _)| step)
     }
 
-    /// Returns whether a step's fault is active on any of its targets, `offset` milliseconds after `view`.
+    /// Returns whether the fault of step index `step` is active on any of its targets, `offset` milliseconds after
+    /// `view`.
     pub(super) fn fault_activity(&self, step: usize, view: Viewpoint, offset: i64) -> Activity {
         let segments = self.segments.iter().filter(|segment| segment.step == Some(step));
         segments
@@ -317,7 +325,7 @@ impl<'a> Timeline<'a> {
             .unwrap_or(Activity::Inactive)
     }
 
-    /// Returns the earliest and latest end of a step's fault on its last target, in milliseconds from `view`.
+    /// Returns the earliest and latest time, in ms after `view`, by which the fault of `step` has ended on all targets.
     pub(super) fn fault_end(&self, step: usize, view: Viewpoint) -> (i64, i64) {
         let ends = self
             .segments
@@ -328,12 +336,13 @@ impl<'a> Timeline<'a> {
             .unwrap_or((-FOREVER, -FOREVER))
     }
 
-    /// Returns the minimum and maximum time from one viewpoint to another, in milliseconds.
+    /// Returns the minimum and maximum time in milliseconds between two points of the step sequence.
     pub(super) fn time_between(&self, from: Viewpoint, to: Viewpoint) -> (i64, i64) {
         self.time_to_point(from, to.point)
     }
 
-    /// Returns the step of a fault in `segments` that may have expired by `offset` and that no step has ended.
+    /// Returns the step index of a fault in `segments` whose duration may have elapsed `offset` ms after `view`, and
+    /// that no step has ended by then.
     pub(super) fn expiring_fault(&self, segments: &[usize], view: Viewpoint, offset: i64) -> Option<usize> {
         let over = |end: &EndEvent| self.earliest(end, view).is_some_and(|at| at <= offset);
         let mut expiring = segments
@@ -347,7 +356,8 @@ impl<'a> Timeline<'a> {
         expiring.next().and_then(|segment| segment.step)
     }
 
-    /// Returns the last step that may have ended one of `segments` by `offset`.
+    /// Returns the index of the last step, such as a `heal`, that may have ended one of `segments` `offset` ms after
+    /// `view`.
     pub(super) fn ended_by_step(&self, segments: &[usize], view: Viewpoint, offset: i64) -> Option<usize> {
         let ends = segments
             .iter()
@@ -357,7 +367,7 @@ impl<'a> Timeline<'a> {
         over.filter(|end| end.cause == EndCause::Step).map(|end| end.step).max()
     }
 
-    /// Returns the IDs of the faults that these segments belong to.
+    /// Returns the IDs of the faults that the [`Segment`]s with these indices belong to.
     pub(super) fn fault_ids(&self, segments: &[usize]) -> Vec<&'a str> {
         let steps: BTreeSet<usize> = segments
             .iter()
@@ -367,7 +377,7 @@ impl<'a> Timeline<'a> {
         faults.map(|(_, fault)| fault.id.as_str()).collect()
     }
 
-    /// Returns the validators that have not started, according to these segments.
+    /// Returns the validators that, according to these [`Segment`] indices, still wait for their `start` step.
     pub(super) fn not_started(&self, segments: &[usize]) -> Vec<&'a str> {
         let segments = segments
             .iter()
@@ -393,7 +403,8 @@ impl<'a> Timeline<'a> {
         self.evaluate_versions(versions, activities)
     }
 
-    /// Predicts liveness over all validator sets that may be in effect. `versions` are their indices into `nets`.
+    /// Predicts whether the chain makes progress with any of the validator sets at the indices `versions` of `nets`.
+    /// `activities` says which segments are active.
     fn evaluate_versions(&self, versions: RangeInclusive<usize>, activities: &[Activity]) -> Outlook {
         let counts = |segment: usize, activity: Activity| {
             !self.segments[segment].effects.is_empty() && activities[segment] == activity
@@ -418,8 +429,8 @@ impl<'a> Timeline<'a> {
             .flat_map(|version| moments.clone().map(move |moment| (version, moment)))
             .map(|(version, moment)| self.evaluate_cached(version, moment, &all))
             .min_by_key(|analysis| analysis.liveness);
-        let at_best = best.expect("every completed power change has begun, so the range is not empty");
-        let at_worst = worst.expect("every completed power change has begun, so the range is not empty");
+        let at_best = best.expect("at least one validator set is in effect");
+        let at_worst = worst.expect("at least one validator set is in effect");
         let liveness = match (at_best.liveness, at_worst.liveness) {
             (ExpectedLiveness::MustHalt, _) => ExpectedLiveness::MustHalt,
             (_, ExpectedLiveness::MustProgress) => ExpectedLiveness::MustProgress,

@@ -5,17 +5,17 @@ use trialnet_model::Ms;
 use super::{Named, Selectors, tables};
 
 tables! {
-    /// An expectation: exactly one condition for the judge to check.
+    /// An expectation: exactly one condition that the network must meet.
     Expect "`expect`" {
-        /// Checks the height of nodes, or the quorum height.
+        /// Checks the block height of specific nodes, or the height that a quorum of the validators has reached.
         height: Height,
-        /// Expects the quorum height to grow.
+        /// Expects the chain to commit a number of new blocks.
         progress: Progress,
         /// Expects a fault to halt the chain.
         halt: Halt,
-        /// Expects the targets of a fault to catch up.
+        /// Expects the targets of a fault to catch up with the chain after the fault ends.
         recovery: Recovery,
-        /// Checks how many blocks nodes lag behind the quorum height.
+        /// Checks how many blocks each node is behind the height that a quorum has reached.
         lag: ExpectNumber,
         /// Checks the number of peers.
         peers: ExpectNumber,
@@ -33,13 +33,13 @@ tables! {
         balances: Balances,
     }
 
-    /// When a condition must hold.
+    /// The keys that set when an expectation's condition must hold. Without any of them, it is checked once.
     WindowKeys "this expectation" {
-        /// The condition must become true before this timeout.
+        /// The expectation's condition must become true within this time.
         within: Ms,
-        /// The condition must stay true for this duration.
+        /// The expectation's condition must hold continuously for this duration.
         r#for: Ms,
-        /// The condition must never be true from this step to the end of the run.
+        /// If true, the expectation fails if its condition holds at any time from this step to the end of the run.
         never: bool,
     }
 
@@ -49,17 +49,17 @@ tables! {
         at_least: u64,
         /// Maximum height.
         at_most: u64,
-        /// Nodes whose heights are checked. Default: the quorum height is checked instead.
+        /// Nodes whose heights are checked. If omitted, the height that a quorum has reached is checked.
         nodes: Selectors,
         ..window: WindowKeys,
     }
 
-    /// Expects the quorum height to grow by a number of blocks from the start of the step. If the step starts during a
-    /// fault, only blocks committed while that fault is active count.
+    /// Expects the quorum height (the height that a quorum has reached) to grow by a number of blocks from the start of
+    /// the step. If the step starts during a fault, only blocks committed while that fault is active count.
     Progress "`progress`" {
         /// Number of new blocks that the chain must commit, at least 1.
         blocks: u64 = required,
-        /// Time within which the expectation must be met.
+        /// Time within which the chain must commit the blocks.
         within: Ms = required,
     }
 
@@ -67,7 +67,7 @@ tables! {
     Halt "`halt`" {
         /// ID of the fault or `validators` step that causes the halt.
         of: String = required,
-        /// How long the chain must stay halted.
+        /// How long the chain must produce no blocks.
         r#for: Ms = required,
     }
 
@@ -75,15 +75,15 @@ tables! {
     Recovery "`recovery`" {
         /// ID of the fault whose targets must recover.
         of: String = required,
-        /// Time within which the expectation must be met.
+        /// Time within which the fault's targets must catch up with the chain.
         within: Ms = required,
     }
 
     /// Checks that each node's lag, peer count or restart count is within bounds.
     ExpectNumber "this expectation" {
-        /// Minimum value.
+        /// Minimum lag in blocks, number of peers or number of restarts (inclusive).
         at_least: u64,
-        /// Maximum value.
+        /// Maximum lag in blocks, number of peers or number of restarts (inclusive).
         at_most: u64,
         /// Nodes to check. Default: all started nodes without an active fault.
         nodes: Selectors,
@@ -110,15 +110,15 @@ tables! {
         ..window: WindowKeys,
     }
 
-    /// Checks for a line in the nodes' logs.
+    /// Checks whether a line with the given text appears in the nodes' logs.
     Log "`log`" {
         /// Text that the line must contain.
         contains: String = required,
         /// Nodes to check. Default: all started nodes without an active fault.
         nodes: Selectors,
-        /// The condition must become true before this timeout.
+        /// The line must appear within this time.
         within: Ms,
-        /// The condition must never be true from this step to the end of the run.
+        /// If true, the line must not appear from this step to the end of the run.
         never: bool,
     }
 
@@ -126,7 +126,7 @@ tables! {
     ExpectTx "`tx`" {
         /// ID of the `tx` step.
         of: String = required,
-        /// Time within which the expectation must be met.
+        /// Time within which the transaction must be committed.
         within: Ms = required,
     }
 

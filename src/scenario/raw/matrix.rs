@@ -30,7 +30,7 @@ pub(crate) struct Case<'i> {
     pub(crate) root: DeTable<'i>,
 }
 
-/// A matrix key and its values.
+/// One entry of `[matrix]`: a dotted key, and the values that the runs use for it.
 struct Axis<'i> {
     key: String,
     at: Range<usize>,

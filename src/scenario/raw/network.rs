@@ -12,7 +12,7 @@ use crate::diag::Problem;
 tables! {
     /// The initial network.
     Network "`network`" {
-        /// The chain that the nodes run.
+        /// The blockchain software that the nodes run, such as "cometbft".
         chain: Chain = required,
         /// Groups of identical nodes, by name. The nodes are named `NAME-0`, `NAME-1`, …
         groups: Named<Group> = required,
@@ -59,8 +59,8 @@ tables! {
         peer: String,
         /// Separator between the peers in `{peers}`. Default: ",".
         separator: String,
-        /// Handshake bytes that a probe must send to the `p2p` port to get a response, as text or as hex with a
-        /// `0x` prefix. Omit it if the node sends first.
+        /// Bytes that trialnet must send to the `p2p` port to get a response when it verifies a link fault, as text or
+        /// as hex with a `0x` prefix. Omit it if the node sends first.
         handshake: String,
         /// A built-in RPC dialect. Use `rpc` instead to define the queries yourself.
         dialect: BuiltinDialect,
@@ -69,7 +69,7 @@ tables! {
         /// Consensus model for quorum analysis. Default: "none", which does not predict whether the chain makes
         /// progress.
         consensus: ConsensusModel,
-        /// Number of confirmations after which a block counts as final. Only for "longest-chain".
+        /// Number of confirmations after which a block counts as final. Only with `consensus = "longest-chain"`.
         depth: u64,
     }
 
@@ -153,7 +153,7 @@ tables! {
         /// Voting power: one number for all validators in the group, or a list with one number per node. Default:
         /// 10.
         power: Power,
-        /// The version that these nodes run initially.
+        /// The version that the group's nodes run until an upgrade. Default: the network's `version`.
         version: String,
         /// Configuration that overrides the network's `config`.
         config: Config,
@@ -204,13 +204,14 @@ keywords! {
     }
 
     ConsensusModel {
-        /// Unspecified: quorum analysis is skipped.
+        /// The consensus model is unknown, so trialnet does not predict whether faults halt the chain.
         "none" => Self::Unknown,
-        /// Needs more than two thirds of the voting power.
+        /// Byzantine fault tolerant: progress requires more than two thirds of the voting power.
         "bft" => Self::Bft,
-        /// Needs a majority of the sealers, which may not seal consecutive blocks. Blocks become final by depth.
+        /// Clique (proof of authority): progress requires a majority of the validators, which take turns signing
+        /// blocks. A block counts as final once enough blocks follow it.
         "clique" => Self::Clique,
-        /// Needs a majority of the members.
+        /// Raft: progress requires a majority of the validators.
         "raft" => Self::Raft,
         /// Any block producer can make progress. Blocks are final after `depth` confirmations.
         "longest-chain" => Self::LongestChain { depth: 0 },
@@ -233,9 +234,9 @@ keywords! {
     } [reserved: "seed", "light"]
 
     Start {
-        /// Starts with the network.
+        /// The nodes start when the network starts, before the first step.
         "auto" => Self::Auto,
-        /// Starts in a `start` step.
+        /// The nodes stay down until a `start` step starts them.
         "manual" => Self::Manual,
     }
 
@@ -272,7 +273,7 @@ pub(crate) enum BuiltinDialect {
     Cometbft,
 }
 
-/// The chain that the nodes run, looked up in the registry.
+/// The adapter of the chain that a scenario's `chain` key names.
 pub(crate) type Chain = &'static dyn trialnet_chain::Chain;
 
 impl Read for Chain {

@@ -13,9 +13,9 @@ use crate::diag::{Problem, Span, did_you_mean};
 /// A value with its source spans.
 #[derive(Clone, Debug)]
 pub(crate) struct At<T> {
-    /// Span of the key. For a list element, the span of the value.
+    /// The byte range of the TOML key. A list element has no key, so this is the range of the element itself.
     pub(crate) key: Span,
-    /// Span of the value.
+    /// The byte range of the TOML value in the scenario file.
     pub(crate) at: Span,
     pub(crate) value: T,
 }
@@ -28,13 +28,13 @@ impl<T> At<T> {
     }
 }
 
-/// Accessors for the field of a table, which is empty if the key is absent or its value is invalid.
+/// Accessors for a field of a parsed table. Such a field is `None` if its key is absent or its value is invalid.
 pub(crate) trait OptionalKey<T> {
-    /// Returns the value without its spans.
+    /// Returns a copy of the key's parsed value, without its source location.
     fn value(&self) -> Option<T>
     where
         T: Clone;
-    /// Returns the span of the key.
+    /// Returns the byte range of the TOML key in the scenario file.
     fn key_span(&self) -> Option<&Span>;
 }
 
@@ -68,7 +68,7 @@ impl<T> Deref for At<T> {
 pub(crate) trait Read: Sized {
     /// Parses the value. Always reports a problem when it returns `None`.
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self>;
-    /// Returns the JSON schema of the value, and adds the tables that it refers to.
+    /// Returns the JSON schema of this type, and adds the schemas of any nested tables to `definitions`.
     fn schema(definitions: &mut Definitions) -> serde_json::Value;
 }
 
@@ -77,9 +77,9 @@ pub(crate) trait Read: Sized {
 pub(crate) struct Input<'a, 'i> {
     /// The name of the value's TOML key, for error messages.
     pub(crate) name: &'a str,
-    /// Span of the key.
+    /// The byte range of the value's TOML key in the scenario file.
     pub(crate) key: Span,
-    /// Span of the value.
+    /// The byte range of the TOML value in the scenario file.
     pub(crate) at: Span,
     pub(crate) value: &'a DeValue<'i>,
 }
@@ -117,7 +117,7 @@ impl<'a, 'i> Input<'a, 'i> {
         out.push(problem);
     }
 
-    /// Returns the entries of a table in file order.
+    /// Returns the entries of this value in file order. Reports a problem and returns `None` if it is not a table.
     pub(crate) fn table(&self, title: &str, out: &mut Vec<Problem>) -> Option<Entries<'a, 'i>> {
         let DeValue::Table(table) = self.value else {
             self.wrong_type(

@@ -11,21 +11,21 @@ tables! {
     Step "a step" {
         /// ID that other steps use to refer to this step. Default for faults: `step-N`.
         id: String,
-        /// Human-readable name.
+        /// Display name of the step in the output and the reports.
         name: String,
         /// A condition that must be met before the step starts.
         when: When,
-        /// Continues with the next step even if this one fails. For `expect` and `upgrade`.
+        /// Continues with the next step even if this one fails. Only for `expect`, `upgrade` and `rollback` steps.
         r#continue: bool,
-        /// Starts the next step without waiting for this one. For `load`, `wait`, `restart`, `upgrade` and
-        /// `expect`.
+        /// Starts the next step without waiting for this one. Only for `load`, `wait`, `restart`, `upgrade` and
+        /// `expect` steps.
         background: bool,
         /// Makes the Kubernetes API server unresponsive for this duration, from 2s to 45s. Requires a kind cluster
         /// and an in-cluster observer.
         api_outage: Ms,
         /// Starts nodes that have `start = "manual"` or were stopped or killed.
         start: StartNodes,
-        /// Scales a group by starting its next nodes or stopping its last ones.
+        /// Changes how many nodes of a group are running, by starting or stopping nodes.
         scale: Scale,
         /// Upgrades nodes to another version, keeping their data.
         upgrade: Upgrade,
@@ -50,28 +50,29 @@ tables! {
         tx: Tx,
         /// Waits for a background step to finish.
         join: Join,
-        /// Checks an expectation.
+        /// Checks a condition on the network, such as its height. The step fails if the condition is not met.
         expect: Expect,
         ..fault: AnyFault<false>,
     }
 
     /// Delays a step until a height, a time, or a point in an upgrade.
     When "`when`" {
-        /// Waits until the quorum height is at least this value.
+        /// Waits until a quorum of the validators has reached this block height.
         height: u64,
-        /// Timeout for `height` or `progress_of`.
+        /// Maximum time to wait for `height` or `progress_of`.
         within: Ms,
-        /// Waits for this duration.
+        /// Delays the step by this duration.
         after: Ms,
         /// ID of a background `upgrade` to wait on. Requires `nodes_done`.
         progress_of: String,
-        /// Number of nodes that must have been upgraded and passed the upgrade's `gate`. Requires `progress_of`.
+        /// Number of nodes that must have been upgraded and have passed the upgrade's health check. Requires
+        /// `progress_of`.
         nodes_done: u64,
     }
 
     /// A chaos schedule: faults that run concurrently with the steps, either generated from the seed (`every`,
     /// `duration`) or listed in `schedule`. Times are relative to when the network is ready, and the run continues
-    /// until the last fault ends. A fault that would exceed the budget when it is due is skipped, and the reason is
+    /// until the last fault ends. A fault that would exceed `budget` when it is due is skipped, and the reason is
     /// recorded.
     Chaos "`chaos`" {
         /// How long after the network is ready new faults may start.
@@ -84,17 +85,17 @@ tables! {
         kinds: Kinds,
         /// Nodes that generated faults may target. Default: all nodes that start with the network.
         nodes: Selectors,
-        /// How many nodes may have a fault at the same time: "f" (default) for as many as consensus tolerates, or a
-        /// count such as "1". A count is capped at f unless `allow_halt = true`.
+        /// How many nodes may have a fault at the same time: "f" (default) for as many as can fail without halting the
+        /// chain, or a count such as "1". Without `allow_halt = true`, the limit of "f" also applies to a count.
         budget: String,
-        /// Allows the chain to halt. `budget` must then be a node count.
+        /// Allows the scheduled faults to halt the chain. `budget` must then be a node count.
         allow_halt: bool,
         /// Minimum and maximum latency of a `delay`. Default: ["20ms", "200ms"].
         latency: Vec<At<Ms>>,
         /// Minimum and maximum percentage of packets that a `packet_loss` drops, from 1 to 90. Default: [5, 20].
         percent: Vec<At<u64>>,
-        /// Catch-up time after a fault ends, during which its targets still count against the budget when the
-        /// schedule is generated. Default: 3s.
+        /// Time that targets get to catch up after a fault ends. When generating the schedule, trialnet counts them
+        /// against `budget` for this long. Default: 3s.
         margin: Ms,
         /// Timeout for a fault's targets to catch up after it ends. Default: `timeouts.settle`.
         recovery: Ms,
@@ -118,10 +119,11 @@ tables! {
         partition: u64,
         /// Adds latency to the targets' links.
         delay: u64,
-        /// Drops packets on the targets' links. Only generated if given a weight. Requires a backend with
+        /// Drops packets on the targets' links. Only generated if `kinds` lists it. Requires a backend with
         /// packet-level faults.
         packet_loss: u64,
-        /// Partitions the targets from the other nodes in one direction. Same requirements as `packet_loss`.
+        /// Partitions the targets from the other nodes in one direction. Only generated if `kinds` lists it. Requires a
+        /// backend with packet-level faults.
         one_way: u64,
     }
 
@@ -140,49 +142,50 @@ tables! {
         nodes: Selectors = required,
     }
 
-    /// Sets the number of running nodes in a group, by starting the next ones (like `start`) or stopping the last ones
-    /// (like `stop`).
+    /// Sets the number of running nodes in a group. Starts the stopped nodes with the lowest numbers (like `start`), or
+    /// stops the running nodes with the highest numbers (like `stop`).
     Scale "`scale`" {
-        /// Name of the group.
+        /// Name of the node group to scale.
         group: String = required,
         /// Number of nodes that should be running, from 0 to the group's `count`.
         to: u64 = required,
     }
 
     /// Changes the version (a downgrade is allowed), the settings, or both, keeping the nodes' data. Nodes are upgraded
-    /// in batches, and each batch must pass a gate before the next one starts.
+    /// in batches, and each batch must pass a health check (`gate`) before the next one starts.
     Upgrade "`upgrade`" {
-        /// Target version: one that the chain adapter knows, or an entry of `versions`. Omit it to change only the
-        /// settings.
+        /// Target version: one that trialnet has built in for the chain, or an entry of `versions`. Omit it to change
+        /// only the settings.
         to: String,
         /// Configuration to merge into the nodes' current configuration. Genesis keys are allowed only if a running
         /// chain accepts them, such as Ethereum's hard fork heights.
         config: Config,
         /// Environment variables to merge into the nodes' current environment.
         env: Named<String>,
-        /// Additional command-line arguments.
+        /// Command-line arguments to append to those of the upgraded nodes.
         args: Vec<At<String>>,
         /// Nodes to upgrade. Default: all started nodes that have no active fault and run a different version.
         nodes: Selectors,
         /// How the nodes are divided into batches. Default: "rolling".
         strategy: Strategy,
-        /// Last height before the upgrade. Only with "at-height".
+        /// The last block height before the upgrade. Only with `strategy = "at-height"`.
         height: u64,
-        /// Name of an upgrade plan to pass through on-chain governance, as the new binary knows it. Only with
-        /// "at-height". All nodes halt at `height` and keep serving RPC. Without `to` or new settings, no node is
+        /// Name of an upgrade plan to pass through on-chain governance, as the new binary knows it. Only with `strategy
+        /// = "at-height"`. All nodes halt at `height` and keep serving RPC. Without `to` or new settings, no node is
         /// upgraded and the chain stays halted.
         plan: String,
-        /// Batch size. Required for "batch". For "canary", it applies after the first node and defaults to 1.
+        /// Number of nodes per batch. Required with `strategy = "batch"`. With "canary", it applies to the batches
+        /// after the first node and defaults to 1.
         batch: u64,
-        /// Time to wait after a batch passes its gate, before the next batch. Default: none.
+        /// Time to wait after a batch passes its health check (`gate`), before the next batch starts. Default: none.
         pause: Ms,
         /// The health check that each batch must pass before the next one starts.
         gate: Gate,
-        /// Maximum number of nodes that are unavailable at the same time. The network must make progress without
-        /// any set of nodes of this size.
+        /// Maximum number of nodes that the upgrade takes down at the same time. The chain must be able to make
+        /// progress with any such number of these nodes down.
         max_unavailable: u64,
-        /// Action to take if a node does not come back, reports the wrong version or fails the gate. Default:
-        /// "stop".
+        /// What to do if an upgraded node does not restart, reports the wrong version or fails the health check
+        /// (`gate`). Default: "stop".
         on_failure: OnFailure,
         /// The version string that the nodes must report afterwards. Default: the target version's
         /// `reported_version`.
@@ -190,7 +193,7 @@ tables! {
     }
 
     /// Rolls back an upgrade. Its nodes return to their previous version and settings, in reverse batch order, and keep
-    /// their current data. Each batch must pass the upgrade's gate.
+    /// their current data. Each batch must pass the upgrade's health check (`gate`).
     Rollback "`rollback`" {
         /// ID of the `upgrade` step.
         of: String = required,
@@ -199,9 +202,9 @@ tables! {
     /// The health check after each upgrade batch. The upgraded nodes must catch up beyond the highest height seen when
     /// they first responded, and the chain must make progress.
     Gate "`gate`" {
-        /// Number of blocks by which the quorum height must grow, at least 1. Default: 2.
+        /// Number of new blocks that the chain must commit, at least 1. Default: 2.
         blocks: u64,
-        /// Timeout for passing the gate, measured from when the upgraded nodes respond. Default: `timeouts.start`.
+        /// Timeout for this health check, measured from when the upgraded nodes respond. Default: `timeouts.start`.
         within: Ms,
     }
 
@@ -221,15 +224,15 @@ tables! {
         /// Waits until the chain jails these validators for downtime, which removes their voting power. Can only be
         /// combined with `within`.
         jailed: Selectors,
-        /// Unjails these validators, which must be back online, and restores their voting power. Can only be
-        /// combined with `within`.
+        /// Unjails these validators, which must be online again, and restores their voting power. Can only be combined
+        /// with `within`.
         unjail: Selectors,
         /// Timeout for all validator changes of this step together. Default: `timeouts.start`.
         within: Ms,
     }
 
-    /// Stops two nodes and swaps their consensus keys and signing state. `to` takes over as the validator, and `from`
-    /// continues as a full node.
+    /// Moves a validator's key: stops two nodes and swaps their consensus keys and signing state. `to` takes over as
+    /// the validator, and `from` continues as a full node.
     MoveKey "`move`" {
         /// The validator that currently has the key.
         from: String = required,
@@ -237,8 +240,8 @@ tables! {
         to: String = required,
     }
 
-    /// Flips bits in files of nodes that are down. This cannot be reverted. It counts as declared data loss, so the
-    /// nodes' heights may reset.
+    /// Flips bits in files of nodes that are down. This cannot be reverted. The nodes may lose data, so a decrease of
+    /// their height is not reported as a violation.
     CorruptFiles "`corrupt_files`" {
         /// Target nodes. An earlier `kill` or `stop` must be keeping all of them down.
         nodes: Selectors = required,
@@ -292,7 +295,7 @@ tables! {
 
     /// Sends one transaction: `value`, `power`, `code` or `call`.
     Tx "`tx`" {
-        /// A `key=value` transaction for the built-in application.
+        /// A `key=value` transaction for the chain's built-in key-value application.
         value: String,
         /// Changes a validator's voting power.
         power: TxPower,

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use super::{Input, missing_key, unknown_key};
 use crate::diag::{Problem, Span};
 
-/// The schemas of all tables, by name.
+/// The JSON schemas of all scenario tables by table name, which become the schema's `$defs`.
 pub(crate) type Definitions = Map<String, Value>;
 
 /// The definition of one key of a scenario table: its name, documentation and JSON schema.
@@ -16,7 +16,7 @@ pub(crate) struct Field {
     pub(crate) schema: fn(&mut Definitions) -> Value,
 }
 
-/// The name and the documentation of a table.
+/// The name and the documentation of a TOML table of the scenario language.
 pub(crate) trait Table {
     /// The table's name in the JSON schema and the reference documentation.
     const NAME: &str;
@@ -25,10 +25,10 @@ pub(crate) trait Table {
     const DOC: &str;
 }
 
-/// A group of keys, which forms a table or a part of one.
+/// A struct whose fields are TOML keys. It is a whole scenario table, or a set of keys that several tables include.
 pub(crate) trait Fields: Default {
     fn fields() -> Vec<Field>;
-    /// Parses an entry into its field. Returns `false` if the key is not in this group.
+    /// Parses a TOML entry into the field of the same name. Returns `false` if this type has no such field.
     fn read_field(&mut self, entry: &Input<'_, '_>, out: &mut Vec<Problem>) -> bool;
 }
 
@@ -51,7 +51,7 @@ impl PresentKeys {
         self.0.iter().filter_map(|(key, at)| Some((known(key)?, at))).collect()
     }
 
-    /// Returns the first key that is not one of `keys`.
+    /// Returns the first key of the table that is not one of `keys`, with its span.
     pub(crate) fn other_than(&self, keys: &[&str]) -> Option<&(String, Span)> {
         self.0.iter().find(|(key, _)| !keys.contains(&key.as_str()))
     }
@@ -62,7 +62,8 @@ pub(crate) fn keys_of<T: Fields>() -> Vec<&'static str> {
     T::fields().iter().map(|field| field.key).collect()
 }
 
-/// Passes each known entry of a table to `read_field`, and reports unknown and missing keys.
+/// Passes each known entry of a table to `read_field`, and reports unknown and missing keys. Returns the keys that the
+/// table contains, or `None` if `from` is not a table.
 pub(crate) fn read_table(
     from: &Input<'_, '_>,
     title: &str,
@@ -171,7 +172,8 @@ macro_rules! tables {
 }
 pub(crate) use tables;
 
-/// Parses types from a choice of keywords. Those in `[reserved: …]` are rejected as not yet supported.
+/// Implements [`Read`](super::Read) for enums that a scenario writes as one of several strings. The strings in
+/// `[reserved: …]` are rejected as not yet supported.
 macro_rules! keywords {
     ($($type:ident {
         $($(#[doc = $doc:literal])* $keyword:literal => $value:expr,)*

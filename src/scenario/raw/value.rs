@@ -200,7 +200,7 @@ fn parse_duration(text: &str) -> Result<Ms, DurationError> {
     Ok(duration.into())
 }
 
-/// One voting power for all nodes of a group, or one for each.
+/// A group's `power`: one voting power for all of its nodes, or a list with one per node.
 #[derive(Clone, Debug)]
 pub(crate) enum Power {
     Uniform(u64),
@@ -225,7 +225,7 @@ impl Read for Power {
     }
 }
 
-/// A table with user-defined keys, in file order.
+/// A TOML table whose keys the user chooses, such as group names, as (key, value) pairs in file order.
 #[derive(Clone, Debug)]
 pub(crate) struct Named<T>(pub(crate) Vec<(At<String>, At<T>)>);
 

@@ -15,16 +15,16 @@ use crate::{chaos, raw};
 const DEFAULT_DURATION: (Ms, Ms) = (Ms(500), Ms(3_000));
 const DEFAULT_LATENCY: (Ms, Ms) = (Ms(20), Ms(200));
 const DEFAULT_PERCENT: (u64, u64) = (5, 20);
-/// Default time after a fault ends during which it still counts against the budget.
+/// The default of `chaos.margin`: how long after a fault ends its targets still count against `chaos.budget`.
 const DEFAULT_MARGIN: Ms = Ms(3_000);
 
-/// Keys that apply only to a generated schedule. `budget` also applies to an explicit one that may halt the chain.
+/// The keys of `[chaos]` that apply only to a generated schedule, and so cannot be combined with `schedule`.
 const GENERATOR_KEYS: [&str; 8] = [
     "duration", "every", "for", "kinds", "nodes", "latency", "percent", "margin",
 ];
 
 impl Checker<'_> {
-    /// Validates `[chaos]` after the steps. `begin` is the timeline before the first step.
+    /// Validates `[chaos]`. Must be called after the steps are validated; `begin` is the state before the first step.
     pub(super) fn chaos(&mut self, raw: &At<raw::Chaos>, begin: Timeline) -> Option<Chaos> {
         if !self.nodes_known || self.chain.is_none() {
             return None;
@@ -85,7 +85,8 @@ impl Checker<'_> {
         })
     }
 
-    /// Generates a chaos schedule from `[chaos]`. Also returns the limit on concurrent targets, if any, and `margin`.
+    /// Generates the faults of `[chaos]`. Also returns the maximum number of concurrent targets if `budget` is a count,
+    /// and the catch-up time (`margin`).
     fn generated_schedule(
         &mut self,
         raw: &At<raw::Chaos>,
@@ -202,7 +203,7 @@ impl Checker<'_> {
         for (kind, weight) in kinds {
             let unsupported = attached && matches!(kind, Kind::Stop | Kind::Restart);
             if let Some(weight) = weight.filter(|weight| unsupported && weight.value > 0) {
-                self.require_supervisor("this kind of fault", &weight.key)?;
+                self.require_supervisor("a chaos schedule with `stop` or `restart`", &weight.key)?;
             }
             let needs = match kind {
                 Kind::Loss => Some(("loss", "packet_loss")),
@@ -240,10 +241,11 @@ impl Checker<'_> {
         Some(weighted)
     }
 
-    /// Returns the maximum number of concurrent targets. `Some(None)` means as many as consensus tolerates.
+    /// Validates `chaos.budget`, and returns the maximum number of concurrent targets: `Some(None)` for "f" (as many as
+    /// consensus tolerates), and `None` if the value is invalid.
     #[expect(
         clippy::option_option,
-        reason = "outer: whether a problem was reported; inner: the optional value in the plan"
+        reason = "`None` is an invalid budget, and `Some(None)` is a budget without a node count"
     )]
     fn budget(&mut self, raw: &At<raw::Chaos>, allow_halt: bool) -> Option<Option<usize>> {
         let (at, most) = match &raw.budget {
@@ -265,7 +267,8 @@ impl Checker<'_> {
         Some(most)
     }
 
-    /// Validates `chaos.schedule`. Returns its faults, the limit on concurrent targets, if any, and a margin of zero.
+    /// Validates `chaos.schedule`. Returns its faults, the maximum number of concurrent targets if `budget` sets one,
+    /// and the catch-up time (`margin`), which is zero for an explicit schedule.
     fn explicit_schedule(
         &mut self,
         raw: &At<raw::Chaos>,
@@ -291,11 +294,11 @@ impl Checker<'_> {
         }
         if given.is_empty() {
             let help = "add faults, or remove `schedule` to generate one";
-            return self.reject_chaos(&given.at, "the schedule is empty", help);
+            return self.reject_chaos(&given.at, "`chaos.schedule` lists no faults", help);
         }
         if let Some(early) = schedule.windows(2).position(|pair| pair[1].at < pair[0].at) {
             let (late, early) = (&given[early], &given[early + 1]);
-            let problem = Problem::new(code::CHAOS, &early.at, "this fault starts before the previous one")
+            let problem = Problem::new(code::CHAOS, &early.at, "this fault starts before the previous entry")
                 .label("out of order")
                 .related(&late.at, "starts later")
                 .help("list the faults in order of `at`");
@@ -326,8 +329,8 @@ impl Checker<'_> {
         let at = self.duration_in_range(raw.value.at.as_ref(), Ms(0), MAX_DURATION);
         let parsed = raw.fault.0.as_ref()?;
         let Action::Fault(fault) = self.fault(&here, parsed)? else {
-            let message = "this action cannot be scheduled, because it injects no fault";
-            return self.reject_chaos(key, message, "use a fault that affects its targets");
+            let message = "`expect_blocked` cannot be scheduled, because a blocked eviction injects no fault";
+            return self.reject_chaos(key, message, "remove `expect_blocked`, or move this entry to a step");
         };
         self.require_schedule_support(key, parsed, &fault)?;
         Some(ScheduledFault { at: at?, fault })
@@ -342,7 +345,7 @@ impl Checker<'_> {
             FaultDuration::UntilHealed => false,
         };
         if parsed.shared.present.has("regions") {
-            let help = "move this delay to a step; the schedule's delays then add to its latency";
+            let help = "move this `delay` to a step; scheduled delays add to the latency that it sets";
             self.reject_chaos(key, "`regions` is not supported in a schedule", help)
         } else if matches!(fault.targets, Targets::Leader { .. }) {
             let message = "a scheduled fault cannot target the leader: its targets must be known before the run";

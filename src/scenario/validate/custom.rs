@@ -18,8 +18,8 @@ use crate::raw::{self, At, BuiltinDialect, Config, Json, Named, OptionalKey as _
 const DEFAULT_RPC_PORT: u16 = 8545;
 
 impl Checker<'_> {
-    /// Validates `[network.custom]`, which must be present exactly when `chain = "custom"`. Call it after `versions` is
-    /// processed.
+    /// Validates `[network.custom]`, which must be present exactly when `chain = "custom"`. Must be called after
+    /// `[versions]` is validated.
     pub(super) fn custom(
         &mut self,
         chain: &At<raw::Chain>,
@@ -86,7 +86,7 @@ impl Checker<'_> {
         Some(())
     }
 
-    /// Resolves `consensus` and `depth` to a consensus model.
+    /// Returns the consensus model that a custom chain's `consensus` and `depth` keys describe.
     fn consensus_model(&mut self, consensus: Option<&At<ConsensusModel>>, depth: Option<&At<u64>>) -> ConsensusModel {
         match (consensus.map(|consensus| (consensus.value, &consensus.at)), depth) {
             (Some((ConsensusModel::LongestChain { .. }, _)), Some(_)) => ConsensusModel::LongestChain {
@@ -156,7 +156,7 @@ impl Checker<'_> {
         self.report(code::CUSTOM, at, message, "cannot determine the binary to run", help);
     }
 
-    /// Returns the ports by name, always including `rpc`.
+    /// Validates a custom chain's `ports`, and returns the port numbers by name. The result always includes `rpc`.
     fn ports(&mut self, ports: Option<&At<Named<u64>>>) -> BTreeMap<String, u16> {
         let mut all = BTreeMap::from([("rpc".to_owned(), DEFAULT_RPC_PORT)]);
         for (name, number) in ports.into_iter().flat_map(|ports| &ports.value.0) {
@@ -215,12 +215,12 @@ impl Checker<'_> {
         }
     }
 
-    /// Checks that every key that a custom chain overrides for some nodes has a network-wide default.
+    /// Checks that each key in the `config` of a custom chain's group or upgrade is also set in `[network.config]`.
     pub(super) fn require_config_defaults(&mut self, config: Option<&At<Config>>) {
         for (key, _) in config.into_iter().flat_map(|config| &config.value.0) {
             let network = &self.plan.network;
             if network.custom.is_some() && !network.config.contains_key(&key.value) {
-                let message = format!("config key `{key}` has no default value for the other nodes");
+                let message = format!("config key `{key}` is set for some nodes, but has no value for the others");
                 let help = "also set it in `[network.config]`";
                 self.report(code::CONFIG, &key.at, message, "missing default", help);
             }
@@ -371,7 +371,7 @@ impl Checker<'_> {
         Some(RpcRequest::of(text, params.into()))
     }
 
-    /// Validates a JSON pointer.
+    /// Returns `text` if it is a JSON pointer (empty, or starting with `/`), and otherwise reports it.
     fn json_pointer(&mut self, text: &str, at: &Span) -> Option<String> {
         if text.is_empty() || text.starts_with('/') {
             return Some(text.to_owned());
@@ -381,7 +381,7 @@ impl Checker<'_> {
         self.reject(code::CUSTOM, at, message, "must start with `/`", help)
     }
 
-    /// Reports a problem and returns `None` if the nodes cannot be queried for `what`.
+    /// Rejects the expectation or upgrade at `at` if the nodes have no RPC query for `what`.
     pub(super) fn require_query(&mut self, what: RpcData, at: &Span) -> Option<()> {
         if self.plan.network.exposes(what) {
             return Some(());
@@ -409,7 +409,7 @@ impl Checker<'_> {
         self.reject_on_chain(at, message, "list the nodes, or pick a number of them")
     }
 
-    /// Reports a problem and returns `None` if trialnet cannot build transactions for this chain.
+    /// Rejects the key at `at` if trialnet cannot build transactions for the scenario's chain.
     pub(super) fn require_transactions(&mut self, at: &Span) -> Option<()> {
         let custom = self.plan.network.custom.as_ref();
         let message = if custom.is_some_and(|custom| custom.dialect != Dialect::Comet) {

@@ -33,7 +33,8 @@ impl Checker<'_> {
         }))
     }
 
-    /// Rejects nodes with several components, because one snapshot cannot cover their data.
+    /// Rejects a snapshot of nodes that consist of several processes, because one snapshot cannot cover all of their
+    /// data.
     pub(super) fn require_single_component(&mut self, at: &Span) -> Option<()> {
         if self.chain?.layout(&self.plan.network).components.len() > 1 {
             let message = "cannot snapshot nodes whose data is spread over several components";
@@ -71,7 +72,7 @@ impl Checker<'_> {
         }))
     }
 
-    /// Returns the first of these nodes whose consensus key moved after `step`.
+    /// Returns the first of `nodes` whose consensus key is changed by a `validators.move` after step index `step`.
     fn first_rekeyed(&self, step: usize, nodes: &[NodeName]) -> Option<NodeName> {
         let later = self.plan.upgrades().filter(|(other, _)| other.index > step);
         let moves = later.filter(|(_, upgrade)| upgrade.keys.is_some());
@@ -101,8 +102,8 @@ impl Checker<'_> {
         }))
     }
 
-    /// Reports a problem unless earlier steps definitely keep all components of the nodes down. `operation` is used
-    /// in the message.
+    /// Rejects the step unless an earlier `kill` or `stop` keeps all components of the nodes down. The error has the
+    /// code `code` and says "cannot {operation} of" the node.
     fn require_down(&mut self, nodes: &Nodes, at: &Span, (code, operation): (&'static str, &str)) -> Option<()> {
         // If only one component is down, the others may still write.
         let whole = |node: &usize| {

@@ -36,7 +36,7 @@ impl Checker<'_> {
         if let Some((message, help)) = self.detect_vacuous(&expect) {
             // With `never`, a condition that always holds always fails.
             if expect.window == Window::Never {
-                let message = "this always fails: the forbidden condition holds in every run";
+                let message = "this always fails: `never` forbids a condition that holds in every run";
                 return self.reject(code::BOUNDS, at, message, "same result in every run", help);
             }
             self.warn(
@@ -119,7 +119,8 @@ impl Checker<'_> {
         None
     }
 
-    /// Builds an expectation from a condition, `nodes` and a time window. Validates both even if `condition` is `None`.
+    /// Builds an expectation on the selected `nodes`. Validates `nodes` and `window` even if `condition` is invalid
+    /// (`None`).
     fn on_nodes(
         &mut self,
         here: &StepContext,
@@ -153,7 +154,7 @@ impl Checker<'_> {
         })
     }
 
-    /// Validates a reference to an earlier step, and returns its ID.
+    /// Returns `id` if it names an earlier step of the given kind. Otherwise reports a problem, unless `id` is absent.
     fn reference(&mut self, id: &Option<At<String>>, kind: RefKind) -> Option<String> {
         let id = id.as_ref()?;
         self.resolve_ref(id, kind).map(|_| id.value.clone())
@@ -327,7 +328,7 @@ impl Checker<'_> {
                 "this can never fail: every value is at least 0",
             )
             .label("always true")
-            .help("use 1 or more"),
+            .help("set `at_least` to 1 or more"),
             _ => {
                 return Some(Bounds {
                     at_least: at_least.map(|least| least.value),

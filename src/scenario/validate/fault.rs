@@ -1,5 +1,5 @@
 //! Validates what all faults share: backend support, targets, duration, data loss and the behavior on restarts. The
-//! checks depend only on a fault's primitives.
+//! checks depend only on a fault's [`Disruption`]s, not on its keyword.
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
@@ -17,7 +17,7 @@ use crate::raw::{At, OptionalKey as _, Selectors};
 use crate::select::Nodes;
 
 impl Checker<'_> {
-    /// Validates a fault, and adds it to the timeline.
+    /// Validates a fault step and returns its action. Later steps are validated with the fault active.
     pub(super) fn fault(&mut self, here: &StepContext, parsed: &ParsedFault) -> Option<Action> {
         let known_problems = self.problems.len();
         let step = &FaultStep {
@@ -66,7 +66,8 @@ impl Checker<'_> {
         (self.problems.len() == known_problems).then(|| self.plan_fault(fault, interval))
     }
 
-    /// Checks that the backend can apply the primitives to this network.
+    /// Checks that the backend supports the fault's [`Disruption`]s, and that attached pods do if the network uses
+    /// them.
     fn require_support(
         &mut self,
         step: &FaultStep<'_>,
@@ -98,7 +99,8 @@ impl Checker<'_> {
         Some(())
     }
 
-    /// Returns the nodes at the ends of the listed links, or else those that `nodes` and `pick` select.
+    /// Returns a fault's targets: the nodes at both ends of its links if it lists links, or else those that `nodes` and
+    /// `pick` select.
     fn default_targets(&mut self, step: &FaultStep<'_>, lowered: &Lowered) -> Option<Targets> {
         let mut ends: Option<Nodes> = None;
         for disruption in &lowered.disruptions {
@@ -133,8 +135,8 @@ impl Checker<'_> {
         self.reject(code, &pick.at, message, "not known until run time", help)
     }
 
-    /// Selects a link fault's links from `nodes` and `pick`, or from `between`, and builds the fault with `lower`.
-    /// Validates the selection even if `lower` is `None` because the fault's own keys are invalid.
+    /// Selects a link fault's links from `nodes` and `pick`, or from `between`, and passes them to `lower` to build the
+    /// fault. `lower` is `None` if the fault's other keys are invalid; the selection is still validated.
     pub(crate) fn impair_links(
         &mut self,
         step: &FaultStep<'_>,
@@ -165,7 +167,7 @@ impl Checker<'_> {
         Some(lower?(LinkSet::Pairs(links)))
     }
 
-    /// Resolves a key with two lists of selectors to the links between the two.
+    /// Resolves a `between` key, which has two lists of node selectors, to the links from one list to the other.
     pub(crate) fn select_between(&mut self, between: &At<Vec<At<Selectors>>>) -> Option<LinkSet> {
         let [first, second] = between.as_slice() else {
             let key = self.text(&between.key);
@@ -177,7 +179,7 @@ impl Checker<'_> {
         Some(LinkSet::Between(vec![self.names(&first?), self.names(&second?)]))
     }
 
-    /// Checks that each link primitive affects at least one link.
+    /// Rejects a link fault, such as `delay`, whose selected nodes have no links for it to affect.
     fn require_links(&mut self, step: &FaultStep<'_>, fault: &Fault) -> Option<()> {
         let plan = &self.plan;
         let is_empty = |(links, _): &(&LinkSet, Impairment)| match links {
@@ -231,8 +233,8 @@ impl Checker<'_> {
     /// Checks that a fault on cluster nodes is compatible with `keys`, `persistence` and the other active faults.
     fn check_kube_nodes(&mut self, step: &FaultStep<'_>, fault: &Fault) {
         if self.plan.network.keys == Keys::InPlace {
-            let message =
-                "with `keys = \"in-place\"`, volumes are bound before the pods can get dedicated cluster nodes";
+            let message = "with `keys = \"in-place\"`, this fault cannot work: the volumes are bound before \
+                           trialnet can place each target on its own cluster node";
             let help = "use `keys = \"seed\"`, or target the pods instead (`kill` with `method`)";
             self.report_kube_nodes(step.span(), message, help);
         }
@@ -300,7 +302,7 @@ impl Checker<'_> {
         Some(Action::Evict { nodes, drain })
     }
 
-    /// Returns whether the targets lose their data, and checks that the step acknowledges the loss.
+    /// Returns whether the fault deletes its targets' data. Rejects a data loss without `wipe`, or an unsafe `wipe`.
     fn check_data_loss(&mut self, step: &FaultStep<'_>, fault: &Fault) -> Option<bool> {
         let network = &self.plan.network;
         let wipe = step.shared.wipe.as_ref().filter(|wipe| wipe.value);
@@ -355,7 +357,7 @@ impl Checker<'_> {
     }
 }
 
-/// Returns whether a disruption needs trialnet's supervisor, which existing pods (`attach`) do not run.
+/// Returns whether a disruption needs the supervisor, trialnet's parent process of a node, which attached pods lack.
 const fn needs_supervisor(disruption: &Disruption) -> bool {
     match disruption {
         Disruption::Process(ProcessAction::Stop | ProcessAction::Restart | ProcessAction::Upgrade)
@@ -369,14 +371,14 @@ const fn needs_supervisor(disruption: &Disruption) -> bool {
     }
 }
 
-/// Returns the error code and the reason if a primitive cannot be applied to the leader.
+/// Returns the error code and the reason if `disruption` does not support `pick = "leader"`.
 const fn leader_restriction(disruption: &Disruption) -> Option<(&'static str, &'static str)> {
     let reason = "its targets must be known before the run";
     match disruption {
         Disruption::Stress { .. } => Some((code::STRESS, reason)),
         Disruption::Volume(VolumeCondition::Fill(_)) => Some((code::DISK_FILL, reason)),
         Disruption::Volume(VolumeCondition::ReadOnly) => Some((code::DISK_READ_ONLY, reason)),
-        Disruption::KubeNode(_) => Some((code::KUBE_NODES, "dedicated cluster nodes are assigned before the run")),
+        Disruption::KubeNode(_) => Some((code::KUBE_NODES, "each target gets its own cluster node before the run")),
         Disruption::Process(_) | Disruption::Link(..) | Disruption::Misbehave { .. } | Disruption::Halt(_) => None,
     }
 }

@@ -25,7 +25,7 @@ impl Checker<'_> {
         }
         let jailing = self.chain?.capabilities().jailing;
         if !jailing.is_some_and(|jailing| jailing.has_fast_jailing(&self.plan.network)) {
-            let message = "this chain does not jail offline validators soon enough for a step to wait for the jailing";
+            let message = "this chain does not jail offline validators, or takes too long to do so for a test";
             let help = "on a Cosmos SDK chain, shorten the signing window: set \
                  `\"genesis.app_state.slashing.params.signed_blocks_window\" = \"10\"` under [network.config]";
             let label = "jailing is not available";
@@ -72,7 +72,8 @@ impl Checker<'_> {
         }))
     }
 
-    /// Records a validator as jailed and returns its new power, 0. A fault must keep it from signing.
+    /// Records a validator as jailed and returns its new power, 0. Rejects a validator that no fault keeps from
+    /// signing.
     fn jail_node(&mut self, node: usize, selectors: &At<Selectors>) -> Option<u64> {
         let name = self.name(node);
         let power = self.powers[node];
@@ -80,7 +81,7 @@ impl Checker<'_> {
             (
                 format!("`{name}` is not a validator at this step"),
                 "has no voting power",
-                "remove it from the list",
+                "remove the node from `jailed`",
             )
         } else if !self.timeline.is_impaired_until_healed(node) {
             (
@@ -107,7 +108,7 @@ impl Checker<'_> {
                     "`{}` still cannot sign, so it would be jailed again",
                     self.plan.network.nodes[node].name
                 );
-                let help = "heal its fault first";
+                let help = "heal the fault that keeps it offline before this step";
                 return self.reject(code::VALIDATORS, &selectors.at, message, "still offline", help);
             }
             self.jailed.remove(&node);

@@ -53,14 +53,20 @@ impl Checker<'_> {
             self.require_capability("packet-links", "link_faults = \"packets\"", &method.at)?;
         } else if attached {
             let help = "remove `link_faults`: link faults on attached pods always act on packets";
-            let message = "attached pods have no link proxies";
-            return self.reject(code::KUBERNETES, &method.at, message, "not with `attach`", help);
+            let message = "`link_faults = \"proxies\"` is not supported on attached pods, which run no proxies";
+            return self.reject(
+                code::KUBERNETES,
+                &method.at,
+                message,
+                "not supported with `attach`",
+                help,
+            );
         }
         self.plan.kubernetes.link_faults = method.value;
         Some(())
     }
 
-    /// Validates `[observe]`. Call it after the network is validated.
+    /// Validates `[observe]`. Must be called after `[network]` is validated, because it depends on `attach`.
     pub(super) fn observe(&mut self, raw: &raw::Scenario) {
         let Some(from) = raw.observe.as_ref().and_then(|observe| observe.from.as_ref()) else {
             return;
@@ -92,17 +98,17 @@ impl Checker<'_> {
             ))
         } else if let Some(tracked) = self.timeline.active_faults().next() {
             let message = format!(
-                "fault `{}` may be active, and cannot be maintained during an API outage",
+                "fault `{}` may be active, and trialnet needs the API server to keep it injected",
                 tracked.fault.id
             );
-            Some((message, "heal it first"))
+            Some((message, "heal the fault before this step"))
         } else {
             self.unjoined_steps().next().map(|step| {
                 let message = format!(
                     "background step {} may still be running during the API outage",
                     step.index + 1
                 );
-                (message, "wait for it with `join`")
+                (message, "add a `join` step for it before this step")
             })
         };
         if let Some((message, help)) = conflict {
@@ -280,7 +286,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Parses a Kubernetes quantity that must be at least `least`. Returns `None` if a problem was reported.
+    /// Parses the Kubernetes quantity in the key `name`. Rejects a value below `least`, which the message writes as
+    /// `shown`.
     pub(crate) fn check_quantity(&mut self, text: &At<String>, name: &str, least: f64, shown: &str) -> Option<f64> {
         let problem = match parse_quantity(text) {
             Some(value) if value >= least => return Some(value),

@@ -13,9 +13,9 @@ use crate::raw::{self, At};
 struct RequestedChange {
     node: usize,
     power: u64,
-    /// Span of the request.
+    /// The byte range of the scenario file that requests the change.
     at: Span,
-    /// The key that requests it: `add`, `powers` or `remove`.
+    /// The key of the `validators` step that requests the change: `add`, `powers` or `remove`.
     key: &'static str,
 }
 
@@ -147,7 +147,7 @@ impl Checker<'_> {
             (0, 0) => (
                 format!("`{name}` is not a validator at this step, and removing an unknown validator halts every node"),
                 "would break the chain",
-                "add it first, or do not remove it",
+                "add the node as a validator first, or do not remove it",
             ),
             (_, 0) if others == 0 => (
                 format!("cannot remove `{name}`: it is the last validator"),

@@ -43,7 +43,7 @@ impl Checker<'_> {
         if let Some(at) = between {
             let message =
                 format!("step {at} may still be upgrading one of these nodes, which would restore its old key");
-            let help = "wait for it with `join`";
+            let help = "add a `join` step for that upgrade before this step";
             let label = "conflicts with a background upgrade";
             return self.reject(code::VALIDATORS, &key.key, message, label, help);
         }
@@ -79,7 +79,8 @@ impl Checker<'_> {
         }))
     }
 
-    /// Checks that a key can move to another node together with its signing state.
+    /// Rejects `validators.move` if the chain or the `keys` setting does not allow a key to move with its signing
+    /// state.
     fn require_movable_key(&mut self, at: &Span) -> Option<()> {
         let chain = self.chain?;
         let help = "replace the validator instead: `validators = { add = [\"full-0\"], remove = [\"validator-0\"] }`";

@@ -105,7 +105,7 @@ impl Checker<'_> {
             .collect();
     }
 
-    /// Checks that the block time is a multiple of the chain's granularity.
+    /// Checks that the block time is a multiple of the smallest step that the chain can configure.
     fn check_block_time(&mut self, block_time: Option<&At<Ms>>) {
         let (Some(chain), Some(time)) = (self.chain, block_time) else {
             return;
@@ -122,7 +122,7 @@ impl Checker<'_> {
         self.report(code::OUT_OF_RANGE, &time.at, message, "unsupported block time", help);
     }
 
-    /// Validates a custom application.
+    /// Validates `[network.app]`, the ABCI application that runs next to each node.
     fn app(&mut self, app: &At<raw::App>) -> Option<App> {
         let (binary, image, program, args) = (&app.binary, &app.image, &app.program, &app.args);
         let read = [
@@ -299,7 +299,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Checks that the chain supports state sync, and that the nodes start late enough for a state to exist.
+    /// Checks a group's `sync = "state"`: the chain must support state sync, and the nodes must start after the
+    /// network.
     fn check_sync(&mut self, sync: &At<SyncMode>, start: Start) {
         if sync.value != SyncMode::State {
             return;

@@ -14,7 +14,7 @@ use crate::raw::{self, At, OptionalKey as _};
 #[derive(Clone, Debug)]
 pub(super) struct NamedStep {
     pub(super) id: String,
-    /// Span of the ID, or of the action if the step has no explicit ID.
+    /// The byte range of the step's `id` value, or of its action key if the step has no `id`.
     pub(super) at: Span,
     pub(super) index: usize,
     /// The TOML key of the step's action, such as `kill` or `expect`.
@@ -30,13 +30,13 @@ pub(crate) enum RefKind {
     Fault,
     /// A step that can halt the chain: a fault or a validator set change.
     HaltCause,
-    /// A fault that can be healed.
+    /// A fault that stays active after its step, so that a `heal` step can end it.
     Healable,
     Tx,
     Background,
-    /// An upgrade in the background.
+    /// An `upgrade` step with `background = true`.
     BackgroundUpgrade,
-    /// An `upgrade` step, in the foreground or the background.
+    /// An `upgrade` step, with or without `background = true`.
     AnyUpgrade,
     Snapshot,
 }
@@ -160,7 +160,7 @@ impl Checker<'_> {
     }
 }
 
-/// Returns the indefinite article for a word.
+/// Returns "a" or "an", whichever goes before `keyword`.
 fn article(keyword: &str) -> &'static str {
     if keyword.starts_with(['a', 'e', 'i', 'o', 'u']) {
         "an"

@@ -70,7 +70,7 @@ impl Checker<'_> {
         })
     }
 
-    /// Adds a fault to the timeline and its repetitions to the plan, and returns its action.
+    /// Records a validated fault as active, adds its repetitions to the plan, and returns the action for its step.
     pub(super) fn plan_fault(&mut self, fault: Fault, Repetition { repeats, every }: Repetition) -> Action {
         self.plan.repeats.extend((1..=repeats).map(|count| Repeat {
             step: self.current,

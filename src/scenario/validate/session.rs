@@ -12,7 +12,7 @@ use crate::{ActiveFaultRef, NetworkContext, Options, raw};
 /// Validates a step against a running network.
 ///
 /// # Errors
-/// All problems, including those passed in.
+/// The parse errors in `problems`, followed by the validation errors.
 pub(crate) fn step(
     raw: &At<raw::Step>,
     source: &str,
@@ -30,7 +30,7 @@ pub(crate) fn step(
 }
 
 impl<'a> Checker<'a> {
-    /// Returns a checker whose state is that of a running network.
+    /// Returns a [`Checker`] that validates a step against the running network `given` instead of a scenario file.
     pub(crate) fn for_session(
         source: &'a str,
         problems: Vec<Problem>,
@@ -61,8 +61,8 @@ impl<'a> Checker<'a> {
         check
     }
 
-    /// Returns why an action works only in `trialnet run`, with optional help; `None` if it also works in a session.
-    /// `ran` is the set of nodes that were already started.
+    /// Returns the error message and optional help if an action works only in `trialnet run`; `None` if `trialnet
+    /// inject` supports it too. `ran` holds the nodes that were started before the action.
     fn reason_to_require_run(
         &self,
         action: &Action,
@@ -83,11 +83,11 @@ impl<'a> Checker<'a> {
                 Some("write a scenario and `trialnet run` it, or start the network without `link_faults`"),
             )),
             Action::Fault(fault) if fault.on_restart == OnRestart::Drop => Some((
-                "`on_restart = \"drop\"` requires a run: restarts are not monitored after this command exits",
+                "`on_restart = \"drop\"` requires `trialnet run`: nothing watches for restarts after this command exits",
                 Some("remove `on_restart`, or write a scenario and `trialnet run` it"),
             )),
             Action::Start { nodes } if in_pods && nodes.iter().any(begins_with_state) => Some((
-                "starting a node with state sync requires a run, because its pod must be replaced",
+                "starting a node with state sync requires `trialnet run`, because its pod must be replaced",
                 Some("write a scenario and `trialnet run` it, or start the network without `sync`"),
             )),
             _ => None,

@@ -19,10 +19,10 @@ pub(super) static ACTIONS: LazyLock<Vec<&str>> = LazyLock::new(|| {
     actions
 });
 
-/// Actions that can run in the background, besides transient faults.
+/// Actions that can run in the background, besides faults that end within their step, such as `restart`.
 const BACKGROUND_ACTIONS: [&str; 4] = ["load", "wait", "upgrade", "expect"];
 
-/// Actions that work on attached pods. For faults, this depends on their primitives.
+/// The actions other than faults that work on attached pods. Whether a fault does depends on its disruptions.
 const ATTACH_ACTIONS: [&str; 8] = [
     "api_outage",
     "wait",
@@ -180,7 +180,7 @@ impl Checker<'_> {
             && !["expect", "upgrade", "rollback"].contains(&here.action)
         {
             let message = format!(
-                "`continue` only applies to `expect` and `upgrade`, not to `{}`",
+                "`continue` only applies to `expect`, `upgrade` and `rollback`, not to `{}`",
                 here.action
             );
             self.report(code::NO_EFFECT, at, message, "no effect", "remove `continue`");
@@ -257,7 +257,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Validates an `upgrade`, `rollback` or `validators` step, and checks that any replacement pods can be scheduled.
+    /// Validates an `upgrade`, `rollback` or `validators` step. Rejects it if it would replace a pod on a cordoned
+    /// cluster node.
     fn reconfigure_nodes(&mut self, here: &StepContext, step: &raw::Step) -> Option<Action> {
         let action = if let Some(upgrade) = &step.upgrade {
             self.upgrade(here, upgrade)
@@ -289,7 +290,7 @@ impl Checker<'_> {
         steps.filter(move |step| step.background && !joined(step))
     }
 
-    /// Advances the timeline by `time`, unless the step runs in the background.
+    /// Adds `time` to the minimum time that the steps have taken so far, unless the step runs in the background.
     pub(super) fn advance_time(&mut self, here: &StepContext, time: Ms) {
         if !here.background {
             self.timeline.elapsed = self.timeline.elapsed + time;
@@ -354,18 +355,18 @@ impl Checker<'_> {
         })
     }
 
-    /// Rejects an operation that needs a supervisor, if the nodes are attached pods.
+    /// Rejects `operation` on attached pods, which lack the supervisor (trialnet's parent process of a node).
     pub(super) fn require_supervisor(&mut self, operation: &str, at: &Span) -> Option<()> {
         if self.plan.network.attach.is_none() {
             return Some(());
         }
         let message = format!("{operation} requires trialnet's supervisor in the pod, which attached pods do not have");
         let help = "attached pods support `kill` (with `method` or `restart = \"kubelet\"`), `pause`, link faults and \
-                    CPU `stress`; for anything else, let trialnet create the nodes";
+                    CPU `stress`; for anything else, remove `attach`";
         self.reject(code::UNSUPPORTED, at, message, "not supported with `attach`", help)
     }
 
-    /// Returns the number of the first step that causes an API outage.
+    /// Returns the 1-based number of the first `api_outage` step, if there is one.
     pub(super) fn api_outage_step(&self) -> Option<usize> {
         let is_outage = |step: &&Step| matches!(step.action, Action::ApiOutage(_));
         self.plan.steps.iter().find(is_outage).map(|step| step.index + 1)

@@ -44,7 +44,7 @@ impl Checker<'_> {
         self.common_load(&raw.rate, &raw.size, &raw.nodes, &raw.key)
     }
 
-    /// Validates the keys that `[load]` and `load` steps share, and returns a load for the whole run.
+    /// Validates the keys that `[load]` and `load` steps share. The returned load has no duration; a step sets its own.
     fn common_load(
         &mut self,
         rate: &Option<At<f64>>,
@@ -168,7 +168,7 @@ impl Checker<'_> {
         self.forbid_attached(&power.key, message, help)?;
         self.require_known_keys(&power.key)?;
         if self.plan.network.consensus.has_equal_votes() {
-            let message = "a transaction cannot change this chain's validators: they vote to add or remove one";
+            let message = "a transaction cannot change this chain's validators, which are added and removed by vote";
             let help = "use a `validators` step: `validators = { add = [\"full-0\"] }`";
             return self.reject_on_chain(&power.key, message, help);
         }
@@ -204,7 +204,7 @@ impl Checker<'_> {
         self.reject(code::TX, at, message, "would break the chain", help)
     }
 
-    /// Validates a contract deployment.
+    /// Validates `tx.code`, the bytecode of a contract to deploy.
     fn tx_code(&mut self, code: &At<String>) -> Option<TxBody> {
         self.require_contracts(code)?;
         Some(TxBody::Code(self.hex_digits(code)?))

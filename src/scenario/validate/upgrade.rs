@@ -99,7 +99,7 @@ impl Checker<'_> {
         settings
     }
 
-    /// Adds the pauses between an upgrade's batches to the scenario's minimum elapsed time.
+    /// Validates the `binary` or `image` of a custom chain, and adds it to the plan as the network's version.
     fn advance_by_pauses(&mut self, here: &StepContext, upgrade: &Upgrade) {
         let pauses = upgrade.batches.len().saturating_sub(1) as u64;
         self.advance_time(here, upgrade.pause * pauses);
@@ -132,7 +132,7 @@ impl Checker<'_> {
         config
     }
 
-    /// Validates a `rollback` and plans it as a reverse upgrade.
+    /// Validates a `rollback` step, and returns an upgrade back to the previous version.
     pub(super) fn rollback(&mut self, here: &StepContext, rollback: &At<raw::Rollback>) -> Option<Action> {
         let of = rollback.of.as_ref()?;
         self.resolve_ref(of, RefKind::AnyUpgrade)?;
@@ -208,8 +208,8 @@ impl Checker<'_> {
         Some(Action::Upgrade(upgrade))
     }
 
-    /// Checks that no node inherits its version or settings from an upgrade that may have been rolled back or may not
-    /// have reached it. Node specs are built before the run, from all earlier upgrades.
+    /// Rejects an upgrade that would inherit settings (or, with `keeps_version`, the version) from an earlier upgrade
+    /// that may fail with `continue = true`. Nodes are configured before the run, as if every upgrade succeeds.
     fn require_known_base(&mut self, here: &StepContext, upgraded: &Nodes, keeps_version: bool) -> Option<()> {
         let conflict = self.names(upgraded).into_iter().find_map(|name| {
             let applied = self.applied_upgrades(&name);
@@ -232,13 +232,14 @@ impl Checker<'_> {
             })
         });
         let Some(message) = conflict else { return Some(()) };
-        let help = "remove `continue` from that upgrade, or move this step before it; if it changes no settings, \
-                    setting `to` here is enough";
+        let help = "remove `continue` from that upgrade, or move this step before it; if that upgrade changes no \
+                    settings, you can set `to` in this step instead";
         let label = "depends on an upgrade that may fail";
         self.reject(code::UPGRADE, &here.key, message, label, help)
     }
 
-    /// Returns the version that all of the nodes currently run, for a step that does not change it.
+    /// Returns the version that the `upgraded` nodes run, for a step without `to`. Rejects nodes with different
+    /// versions.
     pub(super) fn common_version(&mut self, here: &StepContext, upgraded: &Nodes) -> Option<At<String>> {
         self.require_known_base(here, upgraded, true)?;
         let mut versions: Vec<String> = upgraded.iter().map(|node| self.node_versions[*node].clone()).collect();
@@ -259,8 +260,8 @@ impl Checker<'_> {
         })
     }
 
-    /// Validates `height`, `plan` and `on_failure`. Returns the halt height, the governance proposal and the failure
-    /// policy.
+    /// Validates an upgrade's `height`, `plan` and `on_failure`. Returns the height at which the nodes exit, the
+    /// governance proposal (at most one of these two is set), and the action to take on failure.
     fn halt_and_failure_policy(
         &mut self,
         here: &StepContext,
@@ -302,7 +303,7 @@ impl Checker<'_> {
         }
     }
 
-    /// Validates the governance upgrade plan that halts the nodes.
+    /// Validates `upgrade.plan`, and returns the governance proposal that halts the nodes at `height`.
     fn proposal(
         &mut self,
         here: &StepContext,
@@ -369,8 +370,8 @@ impl Checker<'_> {
         Some(self.plan_fault(fault, Repetition::default()))
     }
 
-    /// Validates the height at which the nodes of an "at-height" upgrade exit. The nodes receive it in their initial
-    /// configuration, or with their previous upgrade.
+    /// Validates the height at which the nodes of an "at-height" upgrade exit, and adds it to their initial
+    /// configuration. A node that halts in an earlier upgrade receives the new height with that upgrade instead.
     fn halt_height(&mut self, here: &StepContext, height: Option<&At<u64>>, upgraded: &Nodes) -> Option<u64> {
         let chain = self.chain?;
         let Some(key) = chain.info().halt_key else {
@@ -402,7 +403,7 @@ impl Checker<'_> {
             }
             if let Some(earlier) = earlier.filter(|earlier| *earlier >= height) {
                 let message = format!("`{name}` already halts at height {earlier} in an earlier upgrade");
-                let help = "use a greater height";
+                let help = "use a `height` above that of the earlier upgrade";
                 let label = "must be after the earlier halt";
                 return self.reject(code::UPGRADE, &place.at, message, label, help);
             }
@@ -435,7 +436,7 @@ impl Checker<'_> {
         })
     }
 
-    /// Returns the batch size. For a canary, it applies after the first node.
+    /// Returns the number of nodes in each upgrade batch. The first batch of a canary upgrade always has one node.
     fn batch_size(&mut self, here: &StepContext, strategy: Strategy, batch: Option<&At<u64>>) -> Option<usize> {
         match (strategy, batch) {
             (Strategy::Batch | Strategy::Canary, Some(_)) => {
@@ -480,7 +481,7 @@ impl Checker<'_> {
         self.reject(code::UPGRADE, &to.at, message, "reported version unknown", help)
     }
 
-    /// Resolves the nodes to upgrade. With `to`, none of them may already run that version.
+    /// Resolves the nodes to upgrade. If `to` is given, none of the nodes may already run version `to`.
     fn nodes_to_upgrade(
         &mut self,
         here: &StepContext,
@@ -561,7 +562,7 @@ impl Checker<'_> {
     }
 }
 
-/// Splits the nodes into batches, each with an upgrade fault and a rollback fault.
+/// Splits the nodes of an upgrade into batches of at most `size`. The canary strategy starts with a batch of one.
 fn batches(id: &str, strategy: Strategy, names: &[NodeName], size: usize) -> Vec<Batch> {
     let (first, rest) = match strategy {
         Strategy::Canary => names.split_at(1),

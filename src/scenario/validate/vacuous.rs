@@ -30,7 +30,7 @@ impl Checker<'_> {
             Condition::Lag(bounds) | Condition::Restarts(bounds) if expect.window == Window::Never => {
                 (bounds.at_least.unwrap_or(0) == 0).then(|| {
                     (
-                        "this always fails: every node's count starts at 0, which `never` forbids here".to_owned(),
+                        "this always fails: `never` forbids the value 0, which every node starts with".to_owned(),
                         "set `at_least` to the lowest forbidden value".to_owned(),
                     )
                 })
@@ -41,7 +41,7 @@ impl Checker<'_> {
         }
     }
 
-    /// Returns a message and help if the expectation can never fail.
+    /// Returns a message and help text if the expectation can never fail, and so checks nothing.
     pub(super) fn detect_vacuous(&self, expect: &Expect) -> Option<(String, String)> {
         if !self.nodes_known || self.plan.network.attach.is_some() {
             return None;

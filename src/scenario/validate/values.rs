@@ -29,7 +29,7 @@ impl Checker<'_> {
         found
     }
 
-    /// Returns whether `name` is a DNS-style label of at most `longest` characters, and reports it otherwise.
+    /// Returns whether `name` is a DNS-style label of at most `longest` characters. If not, reports an invalid `what`.
     pub(crate) fn check_name(&mut self, what: &str, name: &At<String>, longest: usize) -> bool {
         let valid = name.len() <= longest
             && name.starts_with(|first: char| first.is_ascii_lowercase())
@@ -70,7 +70,8 @@ impl Checker<'_> {
         None
     }
 
-    /// Checks that a number is within an inclusive range. Returns `None` if it is invalid or absent.
+    /// Returns the number if it is in `min..=max`, and otherwise reports the key `name`. Returns `None` if it is
+    /// absent.
     pub(crate) fn number_in_range<'k>(
         &mut self,
         number: impl Into<Option<&'k At<u64>>>,
@@ -81,7 +82,7 @@ impl Checker<'_> {
         self.in_range(number.into()?, name, min, max)
     }
 
-    /// Checks an optional number, and returns `default` if it is absent.
+    /// Returns the number, or `default` if it is absent. Reports a number outside `range` and returns `None`.
     pub(crate) fn number_or(
         &mut self,
         number: &Option<At<u64>>,
@@ -95,7 +96,7 @@ impl Checker<'_> {
             .map_or(Some(default), |number| self.in_range(number, name, min, max))
     }
 
-    /// Checks that a duration is within an inclusive range. Returns `None` if it is invalid or absent.
+    /// Returns the duration if it is in `min..=max`, and otherwise reports it. Returns `None` if it is absent.
     pub(crate) fn duration_in_range<'k>(
         &mut self,
         time: impl Into<Option<&'k At<Ms>>>,
@@ -106,7 +107,7 @@ impl Checker<'_> {
         self.in_range(time, self.text(&time.key), min, max)
     }
 
-    /// Checks an optional duration, and returns `default` if it is absent.
+    /// Returns the duration, or `default` if it is absent. Reports a duration outside `range` and returns `None`.
     pub(crate) fn duration_or(&mut self, time: &Option<At<Ms>>, range: RangeInclusive<Ms>, default: Ms) -> Option<Ms> {
         let (min, max) = range.into_inner();
         time.as_ref()
@@ -138,7 +139,8 @@ impl Checker<'_> {
             .map_or(Some(self.plan.timeouts.start), |time| self.check_timeout(time))
     }
 
-    /// Returns the error for exceeding `timeouts.run`. `subject` starts the message and says what takes how long.
+    /// Returns the error for exceeding `timeouts.run`. `subject` starts the message, as in "the chaos schedule takes
+    /// 5m".
     pub(super) fn run_timeout_problem(&self, at: &Span, subject: &str, help: &str) -> Problem {
         let message = format!("{subject}, but `timeouts.run` is {}", self.plan.timeouts.run);
         let problem = Problem::new(code::RUN_TIMEOUT, at, message)

@@ -105,7 +105,7 @@ impl Checker<'_> {
         }
     }
 
-    /// Validates configuration for a subset of the nodes, which cannot include network-wide keys.
+    /// Validates the `config` of a group or an upgrade. Rejects genesis keys, which must be the same on all nodes.
     pub(super) fn config_overrides(&mut self, config: Option<&At<Config>>, version: &str) -> Settings {
         let keys = config.into_iter().flat_map(|config| &config.value.0);
         let shared = |key: &&At<String>| {
@@ -128,7 +128,7 @@ impl Checker<'_> {
         self.check_config(config, version)
     }
 
-    /// Reports a `config` that makes a node's settings inconsistent. `nodes` holds each node's overrides.
+    /// Reports a `config` that conflicts with a node's other settings. `nodes` holds the config overrides of each node.
     pub(super) fn check_combined_config(&mut self, config: Option<&At<Config>>, nodes: &[Settings]) {
         let (Some(chain), Some(config)) = (self.chain, config) else {
             return;
@@ -150,7 +150,11 @@ impl Checker<'_> {
             .collect();
         for (key, _) in &config.value.0 {
             if let Some(error) = errors.iter().find(|error| error.key == key.value) {
-                let problem = Problem::new(code::CONFIG, &key.at, format!("`{}` cannot be set", error.key));
+                let problem = Problem::new(
+                    code::CONFIG,
+                    &key.at,
+                    format!("config key `{}` cannot be set", error.key),
+                );
                 self.problems.push(problem.label("this key").help(error.reason.clone()));
             }
         }

@@ -1,4 +1,4 @@
-//! Builds the timeline of a plan: a segment for each effect, and the events that can end it.
+//! Builds the [`Timeline`] of a plan: the periods in which faults and upgrades affect the quorum, and what ends them.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +36,8 @@ impl<'a> Timeline<'a> {
         timeline
     }
 
-    /// Adds a segment for each validator change. It never ends and takes no node down.
+    /// Adds a [`Segment`] without effects for each `validators` step, so that `expect.halt` can refer to it like a
+    /// fault.
     fn add_memberships(&mut self) {
         for (step, _) in self.plan.memberships() {
             self.segments.push(Segment {
@@ -64,7 +65,7 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    /// Returns the network model at the start of a step.
+    /// Returns the voting powers and links of the network at the start of step index `step`.
     fn net_at(&self, step: usize) -> &NetworkModel {
         &self.nets[self.changes.iter().filter(|change| **change < step).count()]
     }
@@ -87,7 +88,8 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    /// Returns a fault's effects on the quorum, and whether they are certain. Any candidate may be the leader.
+    /// Returns a fault's effects on the quorum, and whether they certainly apply. With `pick = "leader"`, the target is
+    /// unknown, so the effect is that any one of the candidates is down.
     fn planned_effects(&self, step: &Step, fault: &Fault) -> (Vec<Effect>, bool) {
         let targets: Vec<usize> = self.plan.node_indices(fault.targets.nodes());
         let (effects, impact) = (effects_of(self.plan, fault, &targets), fault.impact());
@@ -106,7 +108,8 @@ impl<'a> Timeline<'a> {
         (vec![Effect::SomeDown { among, count: 1 }], is_certain)
     }
 
-    /// Adds the segments of an upgrade. At most one batch is down at any time during the step.
+    /// Adds a [`Segment`] for the upgrade, during which at most one batch of nodes is down, and another for any nodes
+    /// that its governance proposal stops but the step does not upgrade.
     fn add_upgrade(&mut self, step: &Step, upgrade: &Upgrade) {
         let effect = match upgrade.batches.as_slice() {
             [only] => Effect::Down(self.plan.node_indices(only.nodes())),
@@ -176,8 +179,8 @@ impl<'a> Timeline<'a> {
             .collect()
     }
 
-    /// Adds a segment for the repetitions of a fault. Their exact timing is unknown, so the fault is possibly active
-    /// from the first injection until the last one ends.
+    /// Adds a [`Segment`] for the repetitions of a fault. Their exact timing is unknown, so the fault counts as
+    /// possibly active from the first injection until the last one ends.
     fn add_repeats(&mut self, step: &Step, fault: &Fault) {
         let Some((_, last)) = self.plan.repetitions(step.index) else {
             return;
@@ -204,7 +207,7 @@ impl<'a> Timeline<'a> {
         });
     }
 
-    /// Returns the end events from later steps that heal a fault or expect recovery from it.
+    /// Returns an [`EndEvent`] for each later step that heals `fault` or expects recovery from it.
     fn later_ends(&self, step: &Step, fault: &Fault) -> Vec<EndEvent> {
         let later = self.plan.steps[step.index + 1..].iter();
         later
@@ -219,9 +222,9 @@ impl<'a> Timeline<'a> {
             .collect()
     }
 
-    /// Returns the end events from steps that may replace the pods or containers of a fault's targets, which drops the
-    /// fault. The end is certain only if all targets are observed to be replaced, which is impossible while a cluster
-    /// node is off.
+    /// Returns the events by which other steps may end a fault with `on_restart = "drop"`, by replacing its targets'
+    /// pods or containers. Such an end is certain only if a later fault replaces all targets while their cluster nodes
+    /// run.
     fn replacement_ends(&self, step: &Step, fault: &Fault) -> Vec<EndEvent> {
         if fault.on_restart == OnRestart::Reapply {
             return Vec::new();
@@ -306,7 +309,8 @@ impl<'a> Timeline<'a> {
         });
     }
 
-    /// Returns the end event implied by an `expect.recovery`: the run continues past it only after the fault has ended.
+    /// Returns the [`EndEvent`] that an `expect.recovery` step implies: once that step has passed, its fault has ended.
+    /// `None` for a background step that no step joins.
     fn recovery_end(&self, recovery: &Step) -> Option<EndEvent> {
         let joins = |step: &&Step| {
             let Action::Join { id, .. } = &step.action else {
@@ -335,8 +339,8 @@ impl<'a> Timeline<'a> {
     }
 }
 
-/// Returns the worst-case effect sets of the chaos schedule. Returns none if the schedule may halt the chain, because
-/// the scenario's expectations must then tolerate halts.
+/// Returns the chaos schedule's [`peak_effects`]. The result is empty with `allow_halt = true`, because the scenario's
+/// expectations must then tolerate halts.
 fn worst_chaos_effects(plan: &Plan) -> Vec<Vec<Effect>> {
     match &plan.chaos {
         Some(chaos) if !chaos.allow_halt => peak_effects(plan, &chaos.schedule, chaos.margin),
@@ -344,7 +348,7 @@ fn worst_chaos_effects(plan: &Plan) -> Vec<Vec<Effect>> {
     }
 }
 
-/// Returns the event by which `step` ends a fault, at some time between the step's start and its end.
+/// Returns the [`EndEvent`] for a fault that step index `step` ends, at some time while that step runs.
 fn ended_by(step: usize) -> EndEvent {
     EndEvent {
         step,
