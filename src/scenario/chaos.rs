@@ -4,7 +4,7 @@
 //! depend on the platform or on library versions. A fault reserves its nodes until they have had time to catch up after
 //! its end. Faults are generated in start order, so it suffices to check the [`Budget`] at each start.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::effects::{effects_of, linked_nodes, net_of};
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel, evaluate};
@@ -13,6 +13,7 @@ use trialnet_model::{
 };
 
 use crate::fault_text::write_duration;
+use crate::fault_type::Lowered;
 use crate::faults::{delay, packet_loss, partition};
 use crate::random::SeededRng;
 
@@ -232,7 +233,7 @@ fn fits_budget(
         return false;
     }
     let targeted: usize = active.iter().map(|active| active.nodes.len()).sum();
-    if budget.max_nodes.is_some_and(|most| targeted + nodes.len() > most) {
+    if budget.max_nodes.is_some_and(|max| targeted + nodes.len() > max) {
         return false;
     }
     // A link fault that affects no link would have no effect.
@@ -253,40 +254,27 @@ fn fits_budget(
 
 /// Builds a fault that affects `nodes`.
 fn build_fault(plan: &Plan, id: &str, nodes: &BTreeSet<usize>, drawn: Drawn) -> Fault {
-    let fault = |keyword, disruption, duration| {
-        Fault::new(
-            id,
-            keyword,
-            vec![disruption],
-            Targets::Nodes(plan.node_names(nodes)),
-            duration,
-        )
-    };
-    let timed = FaultDuration::For(drawn.duration);
-    let mut ends = nodes.clone();
-    let (keyword, lowered, setting) = match drawn.kind {
-        // Trialnet cannot keep a process down in an attached pod.
-        Kind::Kill if plan.network.attach.is_some() => {
-            return Fault {
-                settings: [("restart".to_owned(), "kubelet".into())].into(),
-                ..fault(
-                    "kill",
-                    Disruption::Process(ProcessAction::Kill),
-                    FaultDuration::UntilKubeletRestart,
-                )
-            };
+    let on_targets =
+        |keyword: &'static str, disruption| (keyword, Lowered::new(disruption, format!("{keyword} {{targets}}")));
+    let mut duration = FaultDuration::For(drawn.duration);
+    let mut settings = BTreeMap::new();
+    let mut targets = nodes.clone();
+    let (keyword, lowered) = match drawn.kind {
+        Kind::Kill => {
+            // Trialnet cannot keep a process down in an attached pod.
+            if plan.network.attach.is_some() {
+                settings.insert("restart".to_owned(), "kubelet".into());
+                duration = FaultDuration::UntilKubeletRestart;
+            }
+            on_targets("kill", Disruption::Process(ProcessAction::Kill))
         }
-        Kind::Kill => return fault("kill", Disruption::Process(ProcessAction::Kill), timed),
-        Kind::Pause => return fault("pause", Disruption::Process(ProcessAction::Pause), timed),
-        Kind::Stop => return fault("stop", Disruption::Process(ProcessAction::Stop), timed),
+        Kind::Pause => on_targets("pause", Disruption::Process(ProcessAction::Pause)),
+        Kind::Stop => on_targets("stop", Disruption::Process(ProcessAction::Stop)),
         Kind::Restart => {
-            return fault(
-                "restart",
-                Disruption::Process(ProcessAction::Restart),
-                FaultDuration::Immediate,
-            );
+            duration = FaultDuration::Immediate;
+            on_targets("restart", Disruption::Process(ProcessAction::Restart))
         }
-        Kind::Isolate => return fault("isolate", Disruption::Link(LinkSet::OfTargets, Impairment::Cut), timed),
+        Kind::Isolate => on_targets("isolate", Disruption::Link(LinkSet::OfTargets, Impairment::Cut)),
         Kind::Partition | Kind::OneWay => {
             let others = &(0..plan.network.nodes.len()).collect::<BTreeSet<_>>() - nodes;
             // A one-way cut drops traffic from the first side.
@@ -296,40 +284,28 @@ fn build_fault(plan: &Plan, id: &str, nodes: &BTreeSet<usize>, drawn: Drawn) -> 
                 [&others, nodes]
             };
             let links = LinkSet::Between(sides.map(|side| plan.node_names(side)).into());
-            ends = linked_nodes(plan, &links);
-            let one_way = drawn.kind == Kind::OneWay;
-            (
-                "partition",
-                partition::lower(links, one_way),
-                one_way.then(|| ("direction", "one-way".into())),
-            )
+            targets = linked_nodes(plan, &links);
+            if drawn.kind == Kind::OneWay {
+                settings.insert("direction".to_owned(), "one-way".into());
+            }
+            ("partition", partition::lower(links, drawn.kind == Kind::OneWay))
         }
         Kind::Delay => {
-            let lowered = delay::lower(LinkSet::Pairs(plan.links_of(nodes)), drawn.latency, Ms(0));
-            (
-                "delay",
-                lowered,
-                Some(("latency", write_duration(drawn.latency).into())),
-            )
+            settings.insert("latency".to_owned(), write_duration(drawn.latency).into());
+            let links = LinkSet::Pairs(plan.links_of(nodes));
+            ("delay", delay::lower(links, drawn.latency, Ms(0)))
         }
         Kind::Loss => {
-            let lowered = packet_loss::lower(LinkSet::Pairs(plan.links_of(nodes)), drawn.percent as f64);
-            ("packet_loss", lowered, Some(("percent", drawn.percent.into())))
+            settings.insert("percent".to_owned(), drawn.percent.into());
+            let links = LinkSet::Pairs(plan.links_of(nodes));
+            ("packet_loss", packet_loss::lower(links, drawn.percent as f64))
         }
     };
+    let targets = Targets::Nodes(plan.node_names(&targets));
     Fault {
         description: lowered.description,
-        settings: setting
-            .map(|(key, value)| (key.to_owned(), value))
-            .into_iter()
-            .collect(),
-        ..Fault::new(
-            id,
-            keyword,
-            lowered.disruptions,
-            Targets::Nodes(plan.node_names(&ends)),
-            timed,
-        )
+        settings,
+        ..Fault::new(id, keyword, lowered.disruptions, targets, duration)
     }
 }
 

@@ -76,12 +76,6 @@ impl Diagnostics {
         }
     }
 
-    /// Returns the file name as it was given.
-    #[must_use]
-    pub fn file(&self) -> &str {
-        &self.file
-    }
-
     /// Returns the problems, sorted by position.
     #[must_use]
     pub fn problems(&self) -> &[Problem] {
@@ -103,18 +97,13 @@ impl Diagnostics {
     /// Renders each problem with its source lines, followed by the summary.
     #[must_use]
     pub fn render(&self, style: RenderStyle) -> String {
-        let theme = match (style.unicode, style.color) {
-            (true, true) => GraphicalTheme::unicode(),
-            (true, false) => GraphicalTheme::unicode_nocolor(),
-            (false, color) => GraphicalTheme {
-                styles: if color {
-                    GraphicalTheme::unicode().styles
-                } else {
-                    GraphicalTheme::none().styles
-                },
-                ..GraphicalTheme::ascii()
-            },
-        };
+        let mut theme = GraphicalTheme::unicode();
+        if !style.unicode {
+            theme.characters = GraphicalTheme::ascii().characters;
+        }
+        if !style.color {
+            theme.styles = GraphicalTheme::none().styles;
+        }
         let handler = GraphicalReportHandler::new_themed(theme)
             .with_width(style.width)
             .with_wrap_lines(false)
@@ -152,7 +141,7 @@ impl Diagnostics {
     }
 
     fn render_without_source(&self, problem: &Problem) -> String {
-        let (line, column) = line_column(&self.source, problem.span.start);
+        let (line, column) = self.line_column(problem);
         let help = problem.help.as_ref().map(|help| format!("  help: {help}\n"));
         let (code, file, message) = (problem.code, &self.file, &problem.message);
         format!(
@@ -214,9 +203,9 @@ impl Problem {
         self
     }
 
-    pub(super) fn related(mut self, span: &Span, label: impl Into<String>) -> Self {
+    /// Points at another part of the file that helps explain the problem.
+    pub(super) fn add_related(&mut self, span: &Span, label: impl Into<String>) {
         self.related.push((span.clone(), label.into()));
-        self
     }
 }
 
@@ -302,16 +291,11 @@ fn wrap(text: &str, width: usize) -> String {
 }
 
 /// Adapts a [`Problem`] to miette's `Diagnostic` trait.
+#[derive(Debug)]
 struct MietteProblem<'a> {
     problem: &'a Problem,
     source: &'a NamedSource<String>,
     width: usize,
-}
-
-impl fmt::Debug for MietteProblem<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.problem.fmt(f)
-    }
 }
 
 impl fmt::Display for MietteProblem<'_> {
@@ -335,10 +319,8 @@ impl Diagnostic for MietteProblem<'_> {
     }
 
     fn help<'a>(&'a self) -> Option<Box<dyn fmt::Display + 'a>> {
-        self.problem
-            .help
-            .as_ref()
-            .map(|help| Box::new(wrap(help, self.width.saturating_sub(8))) as Box<dyn fmt::Display + 'a>)
+        let help = self.problem.help.as_ref()?;
+        Some(Box::new(wrap(help, self.width.saturating_sub(8))))
     }
 
     fn source_code(&self) -> Option<&dyn SourceCode> {
@@ -347,11 +329,8 @@ impl Diagnostic for MietteProblem<'_> {
 
     fn labels(&self) -> Option<Box<dyn Iterator<Item = LabeledSpan> + '_>> {
         let first = LabeledSpan::new_primary_with_span(Some(self.problem.label.clone()), self.problem.span.clone());
-        let others = self
-            .problem
-            .related
-            .iter()
-            .map(|(span, label)| LabeledSpan::new_with_span(Some(label.clone()), span.clone()));
+        let label = |(span, label): &(Span, String)| LabeledSpan::new_with_span(Some(label.clone()), span.clone());
+        let others = self.problem.related.iter().map(label);
         Some(Box::new(std::iter::once(first).chain(others)))
     }
 }

@@ -51,7 +51,7 @@ pub fn examples() -> Vec<(String, Vec<Disruption>)> {
         let fault = raw::read::<raw::Step>(root, &mut check.problems)?.fault.0?;
         let step = FaultStep {
             kind: fault.kind,
-            here: &StepContext::new(String::new(), fault.kind.keyword, &(0..0)),
+            ctx: &StepContext::new(String::new(), fault.kind.keyword, &(0..0)),
             shared: &fault.shared,
         };
         Some(fault.table.lower(&mut check, &step)?.disruptions)

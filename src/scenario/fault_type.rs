@@ -157,7 +157,7 @@ keywords! {
 /// The context in which a fault is validated: its type, its step, and the keys that it shares with other faults.
 pub(crate) struct FaultStep<'a> {
     pub(crate) kind: &'static FaultType,
-    pub(crate) here: &'a StepContext,
+    pub(crate) ctx: &'a StepContext,
     /// The values of the keys that faults have in common. `shared.present` lists every key in the fault's table.
     pub(crate) shared: &'a SharedKeys,
 }
@@ -165,7 +165,7 @@ pub(crate) struct FaultStep<'a> {
 impl FaultStep<'_> {
     /// Returns the span of the fault's keyword.
     pub(crate) fn span(&self) -> &Span {
-        &self.here.key
+        &self.ctx.key
     }
 
     /// Returns whether the fault's TOML table has this key, even with an invalid value.

@@ -9,13 +9,11 @@ pub mod quorum_analysis;
 
 mod chaos;
 mod diag;
-
 mod fault_type;
 mod faults;
 mod paths;
 mod random;
 mod raw;
-
 mod select;
 mod validate;
 
@@ -29,6 +27,8 @@ use toml::de::DeValue;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::spec::Capabilities;
 use trialnet_model::{BackendKind, Fault, NodeName, Plan, Step};
+
+use crate::raw::OptionalKey as _;
 
 /// The seed and the backend with which a scenario is validated.
 #[derive(Clone, Copy)]
@@ -68,29 +68,22 @@ pub fn load(path: &Path, options: &Options<'_>) -> Result<LoadedScenario, Diagno
 /// All problems in all runs.
 pub fn load_all(path: &Path, options: &Options<'_>) -> Result<Vec<LoadedScenario>, Diagnostics> {
     let name = path.display().to_string();
-    match read_source(path) {
-        Ok(text) => {
-            // Diagnostics quote the file as it was written.
-            let runs = load_all_text(&name, &text, options)?;
-            // A pipe has no directory of its own.
-            let directory = path.parent().filter(|_| path.is_file()).unwrap_or(Path::new("."));
-            match paths::resolve(&text, directory) {
-                Some(resolved) => {
-                    let resolved = load_all_text(&name, &resolved, options)?.into_iter().zip(runs);
-                    Ok(resolved
-                        .map(|(run, LoadedScenario { warnings, .. })| LoadedScenario { warnings, ..run })
-                        .collect())
-                }
-                None => Ok(runs),
-            }
-        }
-        Err(reason) => {
-            let problem = Problem::new(code::UNREADABLE, &(0..0), format!("cannot read the file: {reason}"))
-                .label("unreadable")
-                .help("check the path, or create a scenario with `trialnet init FILE`");
-            Err(Diagnostics::new(&name, "", vec![problem]))
-        }
-    }
+    let text = read_source(path).map_err(|reason| {
+        let problem = Problem::new(code::UNREADABLE, &(0..0), format!("cannot read the file: {reason}"))
+            .label("unreadable")
+            .help("check the path, or create a scenario with `trialnet init FILE`");
+        Diagnostics::new(&name, "", vec![problem])
+    })?;
+    // Diagnostics quote the file as it was written.
+    let runs = load_all_text(&name, &text, options)?;
+    // A pipe has no directory of its own.
+    let directory = path.parent().filter(|_| path.is_file()).unwrap_or(Path::new("."));
+    let Some(resolved) = paths::resolve(&text, directory) else {
+        return Ok(runs);
+    };
+    let keep_warnings = |(run, LoadedScenario { warnings, .. })| LoadedScenario { warnings, ..run };
+    let resolved = load_all_text(&name, &resolved, options)?;
+    Ok(resolved.into_iter().zip(runs).map(keep_warnings).collect())
 }
 
 /// Validates the text of a scenario that has a single run. `name` is the file name shown in diagnostics.
@@ -120,13 +113,14 @@ pub fn load_all_text(name: &str, text: &str, options: &Options<'_>) -> Result<Ve
         return Err(Diagnostics::new(name, text, vec![empty]));
     }
     let cases = raw::cases(root, text, options.seed, &mut problems);
-    let names: Vec<String> = cases.iter().map(|case| case.suffix.clone()).collect();
+    let run_count = cases.len();
     // 32 bits distinguish runs and are short enough to retype. All runs of a matrix share the seed, so they differ only
     // in the matrix values.
     let random_seed = u64::from(rand::random::<u32>());
     let mut plans = Vec::new();
-    let mut merged: Vec<MatrixProblem> = Vec::new();
-    for (index, case) in cases.into_iter().enumerate() {
+    let mut merged = Vec::new();
+    for case in cases {
+        let run = case.suffix.clone();
         let found = match build_plan(case, text, random_seed, options) {
             Ok((plan, warnings)) => {
                 plans.push(plan);
@@ -134,9 +128,14 @@ pub fn load_all_text(name: &str, text: &str, options: &Options<'_>) -> Result<Ve
             }
             Err(problems) => problems,
         };
-        merge_problems(&mut merged, index, found);
+        merge_problems(&mut merged, &run, found);
     }
-    problems.extend(merged.into_iter().map(|merged| merged.into_problem(&names)));
+    for (mut problem, runs) in merged {
+        if runs.len() < run_count {
+            problem.message = format!("{} (in {})", problem.message, diag::list(&runs, 3));
+        }
+        problems.push(problem);
+    }
     let has_errors = problems.iter().any(|problem| problem.severity == Severity::Error);
     let diagnostics = Diagnostics::new(name, text, problems);
     if has_errors {
@@ -190,12 +189,8 @@ fn build_plan(
     let Some(raw) = raw::read::<raw::Scenario>(root, &mut problems) else {
         return Err(problems);
     };
-    let seed = options.seed.or(raw.seed.as_ref().map(|seed| seed.value));
-    let options = Options {
-        seed: seed.or(Some(random_seed)),
-        ..*options
-    };
-    let (mut plan, warnings) = validate::validate(&raw, text, problems, &options)?;
+    let seed = options.seed.or(raw.seed.value()).unwrap_or(random_seed);
+    let (mut plan, warnings) = validate::validate(&raw, text, problems, options, seed)?;
     if !suffix.is_empty() {
         plan.scenario = format!("{}-{suffix}", plan.scenario);
     }
@@ -203,58 +198,32 @@ fn build_plan(
     Ok((plan, warnings))
 }
 
-/// A problem and the indices of the matrix runs that have it.
-struct MatrixProblem {
-    problem: Problem,
-    runs: Vec<usize>,
-}
-
-impl MatrixProblem {
-    /// Returns the problem. Its message names the affected runs unless all runs are affected.
-    fn into_problem(mut self, names: &[String]) -> Problem {
-        if self.runs.len() < names.len() {
-            let runs: Vec<&String> = self.runs.iter().map(|run| &names[*run]).collect();
-            self.problem.message = format!("{} (in {})", self.problem.message, diag::list(&runs, 3));
-        }
-        self.problem
-    }
-}
-
-/// Merges the problems of one run. Problems with the same code and span count as one, even if their messages differ.
-fn merge_problems(merged: &mut Vec<MatrixProblem>, run: usize, problems: Vec<Problem>) {
+/// Adds the problems of the matrix run named `run` to `merged`, which pairs each problem with the runs that have it.
+/// Problems of different runs with the same code and span count as one, even if their messages differ.
+fn merge_problems(merged: &mut Vec<(Problem, Vec<String>)>, run: &String, problems: Vec<Problem>) {
     for problem in problems {
-        let same = |old: &&mut MatrixProblem| {
-            let earlier = old.runs.last() != Some(&run);
-            earlier
-                && (old.problem.code, old.problem.severity, &old.problem.span)
-                    == (problem.code, problem.severity, &problem.span)
-        };
-        match merged.iter_mut().find(same) {
-            Some(old) => old.runs.push(run),
-            None => merged.push(MatrixProblem {
-                problem,
-                runs: vec![run],
-            }),
+        let identity = |problem: &Problem| (problem.code, problem.severity, problem.span.clone());
+        let same =
+            |(old, runs): &(Problem, Vec<String>)| runs.last() != Some(run) && identity(old) == identity(&problem);
+        match merged.iter().position(same) {
+            Some(index) => merged[index].1.push(run.clone()),
+            None => merged.push((problem, vec![run.clone()])),
         }
     }
 }
 
 /// Returns the file's single run, or an error if it has several.
 fn single_run(name: &str, mut runs: Vec<LoadedScenario>) -> Result<LoadedScenario, Diagnostics> {
-    match (runs.pop(), runs.len()) {
-        (Some(run), 0) => Ok(run),
-        (run, more) => {
-            let text = run.map(|run| run.text).unwrap_or_default();
-            let message = format!(
-                "`[matrix]` expands to {} runs, but this command requires exactly one",
-                more + 1
-            );
-            let problem = Problem::new(code::MATRIX, &(0..0), message)
-                .label("several runs")
-                .help("remove `[matrix]`");
-            Err(Diagnostics::new(name, &text, vec![problem]))
-        }
+    if runs.len() == 1 {
+        return Ok(runs.remove(0));
     }
+    let message = format!(
+        "`[matrix]` expands to {} runs, but this command requires exactly one",
+        runs.len()
+    );
+    let problem = Problem::new(code::MATRIX, &(0..0), message).label("several runs");
+    let text = runs.last().map_or("", |run| run.text.as_str());
+    Err(Diagnostics::new(name, text, vec![problem.help("remove `[matrix]`")]))
 }
 
 /// The state of a running network, used to validate a step that is not in its scenario file.
@@ -294,14 +263,11 @@ pub fn load_step(
     let Some(step) = root.and_then(|root| raw::read::<raw::Step>(root, &mut problems)) else {
         return Err(Diagnostics::new(name, text, problems));
     };
-    let whole = 0..text.len();
-    let step = raw::At {
-        key: whole.clone(),
-        at: whole,
-        value: step,
-    };
-    validate::session::step(&step, text, problems, id, context, options)
-        .map_err(|problems| Diagnostics::new(name, text, problems))
+    let mut check = validate::Checker::for_session(text, problems, options, context);
+    match check.session_step(&raw::At::new(&(0..text.len()), step), id) {
+        Some(step) if check.problems.is_empty() => Ok(step),
+        _ => Err(Diagnostics::new(name, text, check.problems)),
+    }
 }
 
 /// Returns the JSON Schema that editors use to validate scenario files.

@@ -80,16 +80,12 @@ pub fn analyze_plan(plan: &Plan, consensus: ConsensusModel) -> PlanAnalysis {
     if start.liveness == MustProgress || !check.model_known {
         (0..plan.steps.len()).for_each(|step| check.check_step(step));
     } else {
-        check.report(
-            0,
-            code::CONTRADICTION,
-            format!(
-                "the network can never become ready: {}{}",
-                start.explanation(),
-                check.causes_suffix(&start)
-            ),
-            "set `start = \"auto\"` on enough validators to reach a quorum",
+        let message = format!(
+            "the network can never become ready: {}",
+            check.state_with_causes(&start)
         );
+        let help = "set `start = \"auto\"` on enough validators to reach a quorum";
+        check.report(0, code::CONTRADICTION, message, help);
     }
     PlanAnalysis {
         steps: quorum,
@@ -115,11 +111,8 @@ impl Analyzer<'_> {
     /// effect; `None` for other steps.
     fn outlook_under(&self, index: usize) -> Option<Outlook> {
         match &self.plan.steps[index].action {
-            Action::Fault(Fault {
-                duration: FaultDuration::Immediate,
-                ..
-            })
-            | Action::Upgrade(_) => Some(self.timeline.outlook_with(Viewpoint::before(index), index)),
+            Action::Fault(fault) if fault.duration == FaultDuration::Immediate => Some(self.timeline.during(index)),
+            Action::Upgrade(_) => Some(self.timeline.during(index)),
             Action::Fault(_) | Action::Membership(_) => Some(self.timeline.after(index)),
             _ => None,
         }
@@ -182,12 +175,11 @@ impl Analyzer<'_> {
     /// Rejects a step that needs a running node while a timed fault certainly keeps that node down.
     fn check_targets_running(&mut self, step: &Step) {
         let (nodes, impact) = match &step.action {
-            Action::Fault(
-                fault @ Fault {
-                    targets: Targets::Nodes(nodes),
-                    ..
-                },
-            ) if fault.impact().needs_running_targets() => (nodes.as_slice(), fault.impact()),
+            Action::Fault(fault)
+                if matches!(fault.targets, Targets::Nodes(_)) && fault.impact().needs_running_targets() =>
+            {
+                (fault.targets.nodes(), fault.impact())
+            }
             Action::Tx(tx) => (std::slice::from_ref(&tx.node), Impact::default()),
             _ => return,
         };
@@ -200,7 +192,7 @@ impl Analyzer<'_> {
             // Pausing a paused node is allowed and extends the pause.
             let down = other.impact().stops_running && !(other.impact().pauses && impact.pauses);
             let is_active =
-                || self.timeline.fault_activity(at.index, Viewpoint::before(step.index), 0) == Activity::Certainly;
+                || self.timeline.fault_activity(at.index, Viewpoint::before(step.index)) == Activity::Certainly;
             let active = at.index < step.index && down && !plan.auto_restarts(other) && is_active();
             active.then(|| (other.id.clone(), other.keyword.clone(), duration, node.clone()))
         };
@@ -222,16 +214,13 @@ impl Analyzer<'_> {
         };
         if let Some(reason) = self.timeline.chaos_conflict(&outlook) {
             self.undetermined_reported = true;
-            self.report(
-                index,
-                code::QUORUM_CHAOS,
-                format!(
-                    "the chain may halt if this step overlaps with a fault of the chaos schedule: {reason}{}",
-                    self.causes_suffix(&outlook)
-                ),
-                "target fewer nodes here, lower `chaos.budget`, restrict `chaos.nodes` to other nodes, or set \
-                 `allow_halt = true`",
+            let causes = self.causes_suffix(&outlook);
+            let message = format!(
+                "the chain may halt if this step overlaps with a fault of the chaos schedule: {reason}{causes}"
             );
+            let help = "target fewer nodes here, lower `chaos.budget`, restrict `chaos.nodes` to other nodes, or set \
+                        `allow_halt = true`";
+            self.report(index, code::QUORUM_CHAOS, message, help);
         }
     }
 
@@ -325,9 +314,9 @@ impl Analyzer<'_> {
 
     /// Checks that the chain keeps its quorum with `max_unavailable` nodes down.
     fn check_max_unavailable(&mut self, step: &Step, upgrade: &Upgrade) {
-        let Some(most) = upgrade.max_unavailable else { return };
+        let Some(max) = upgrade.max_unavailable else { return };
         let among: BTreeSet<usize> = self.plan.node_indices(upgrade.nodes());
-        let count = most.min(among.len());
+        let count = among.len().min(max);
         let view = Viewpoint::before(step.index);
         let analysis = self.timeline.evaluate_with(view, Effect::SomeDown { among, count });
         if analysis.liveness == MustProgress {
@@ -335,7 +324,7 @@ impl Analyzer<'_> {
         }
         let outlook = self.timeline.outlook(view, 0);
         let message = format!(
-            "with `max_unavailable = {most}`, the chain may halt while `{}` upgrades its nodes: {}{}",
+            "with `max_unavailable = {max}`, the chain may halt while `{}` upgrades its nodes: {}{}",
             upgrade.id,
             analysis.explanation,
             self.causes_suffix(&outlook)
@@ -361,6 +350,11 @@ impl Analyzer<'_> {
         self.explain(outlook) + &self.causes_suffix(outlook)
     }
 
+    /// Like [`Self::explain_with_causes`], but gives only the case that decides the prediction.
+    fn state_with_causes(&self, outlook: &Outlook) -> String {
+        outlook.explanation().to_owned() + &self.causes_suffix(outlook)
+    }
+
     /// Returns a message suffix that lists the certainly active faults and the validators that have not started.
     fn causes_suffix(&self, outlook: &Outlook) -> String {
         let faults = list_names(&self.timeline.fault_ids(&outlook.certain));
@@ -374,8 +368,7 @@ impl Analyzer<'_> {
     }
 
     fn heal_help(&self, outlook: &Outlook, then: &str) -> String {
-        let all: Vec<usize> = outlook.certain.iter().chain(&outlook.possible).copied().collect();
-        let faults = self.timeline.fault_ids(&all);
+        let faults = self.timeline.fault_ids(&outlook.segments());
         if faults.is_empty() {
             return "start the nodes that are not running, or allow more time".into();
         }

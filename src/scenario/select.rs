@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::effects::{cut_off_nodes, effects_of, net_of};
 use trialnet_model::quorum::{Effect, Pick};
-use trialnet_model::{Fault, FaultDuration, Ms, NodeName, Role, Targets, quorum};
+use trialnet_model::{Fault, FaultDuration, Ms, Node, NodeName, Role, Targets, quorum};
 
 use super::diag::{Span, did_you_mean, list};
 use super::fault_type::FaultStep;
@@ -138,40 +138,29 @@ impl Checker<'_> {
         if !self.nodes_known {
             return None;
         }
-        let mut included = Nodes::new();
-        let mut excluded = Nodes::new();
-        let mut only_exclusions = true;
-        let mut valid = true;
+        let (mut included, mut excluded, mut valid) = (Nodes::new(), Nodes::new(), true);
         for selector in selectors.iter() {
             let (text, set) = match selector.strip_prefix('!') {
                 Some(rest) => (rest, &mut excluded),
-                None => {
-                    only_exclusions = false;
-                    (selector.as_str(), &mut included)
-                }
+                None => (selector.as_str(), &mut included),
             };
             match self.resolve_selector(selector, text) {
                 Some(found) => set.extend(found),
                 None => valid = false,
             }
         }
-        if !valid {
-            return None;
-        }
-        if only_exclusions && !selectors.is_empty() {
+        if selectors.iter().all(|selector| selector.starts_with('!')) {
             included = self.all_nodes();
         }
         let selected = &included - &excluded;
         let (message, help) = if selectors.is_empty() {
             let help = "omit the key to select all started nodes without an active fault, or write [\"all\"]";
             ("an empty list selects no nodes", help)
-        } else if selected.is_empty() {
-            (
-                "this list selects no nodes",
-                "the selectors that start with `!` exclude every node; remove one of them",
-            )
+        } else if valid && selected.is_empty() {
+            let help = "the selectors that start with `!` exclude every node; remove one of them";
+            ("this list selects no nodes", help)
         } else {
-            return Some(selected);
+            return valid.then_some(selected);
         };
         self.reject(code::EMPTY_SELECTION, &selectors.at, message, "empty selection", help)
     }
@@ -196,59 +185,45 @@ impl Checker<'_> {
 
     /// Resolves one selector, given without its `!` prefix.
     fn resolve_selector(&mut self, selector: &At<String>, text: &str) -> Option<Nodes> {
-        let nodes = &self.plan.network.nodes;
-        let all = || nodes.iter().enumerate();
         if text == "all" {
-            return Some((0..nodes.len()).collect());
+            return Some(self.all_nodes());
         }
         if let Some(id) = text.strip_prefix('@') {
             return self.targets_of(selector, id);
         }
+        let nodes = &self.plan.network.nodes;
         let groups: BTreeSet<&str> = nodes.iter().map(|node| node.group.as_str()).collect();
-        if let Some(group) = text.strip_prefix("group:") {
-            if groups.contains(group) {
-                return Some(all().filter(|(_, node)| node.group == group).map(|(i, _)| i).collect());
+        let groups = Vec::from_iter(groups);
+        let (found, message, help) = if let Some(group) = text.strip_prefix("group:") {
+            let found = self.nodes_where(|node| node.group == group);
+            (found, format!("unknown group `{group}`"), did_you_mean(group, groups))
+        } else if let Some(keyword @ ("validator" | "full")) = text.strip_prefix("role:") {
+            let role = if keyword == "full" { Role::Full } else { Role::Validator };
+            let (found, help) = (self.nodes_where(|node| node.role == role), list(&groups, 12));
+            (
+                found,
+                format!("no node has the role `{keyword}`"),
+                format!("groups: {help}"),
+            )
+        } else if let Some(keyword) = text.strip_prefix("role:") {
+            let help = did_you_mean(keyword, ["validator", "full"]);
+            (Nodes::new(), format!("unknown role `{keyword}`"), help)
+        } else if self.plan.node_index(text).is_some() && groups.contains(&text) {
+            let message = format!("`{text}` is both a node and a group");
+            let help = format!("write `group:{text}` to select the group, or rename the group");
+            return self.reject(code::UNKNOWN_NODE, &selector.at, message, "ambiguous name", help);
+        } else {
+            let found = self.nodes_where(|node| node.name == text || node.group == text);
+            if !found.is_empty() {
+                return Some(found);
             }
-            let help = did_you_mean(group, groups.iter().copied());
-            return self.report_unknown_node(selector, format!("unknown group `{group}`"), help);
+            let help = did_you_mean(text, nodes.iter().map(|node| node.name.as_str()).chain(groups));
+            (found, format!("unknown node or group `{text}`"), help)
+        };
+        if found.is_empty() {
+            return self.reject(code::UNKNOWN_NODE, &selector.at, message, "not found", help);
         }
-        if let Some(keyword) = text.strip_prefix("role:") {
-            let role = match keyword {
-                "validator" => Role::Validator,
-                "full" => Role::Full,
-                _ => {
-                    let help = did_you_mean(keyword, ["validator", "full"]);
-                    return self.report_unknown_node(selector, format!("unknown role `{keyword}`"), help);
-                }
-            };
-            let found: Nodes = all().filter(|(_, node)| node.role == role).map(|(i, _)| i).collect();
-            if found.is_empty() {
-                let help = format!("groups: {}", list(&groups.into_iter().collect::<Vec<_>>(), 12));
-                return self.report_unknown_node(selector, format!("no node has the role `{keyword}`"), help);
-            }
-            return Some(found);
-        }
-        let node = self.plan.node_index(text);
-        let group: Nodes = all().filter(|(_, node)| node.group == text).map(|(i, _)| i).collect();
-        match (node, group.is_empty()) {
-            (Some(node), true) => Some([node].into()),
-            (None, false) => Some(group),
-            (Some(_), false) => {
-                let message = format!("`{text}` is both a node and a group");
-                let help = format!("write `group:{text}` to select the group, or rename the group");
-                self.reject(code::UNKNOWN_NODE, &selector.at, message, "ambiguous name", help)
-            }
-            (None, true) => {
-                let mut known: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
-                known.extend(groups);
-                let help = did_you_mean(text, known);
-                self.report_unknown_node(selector, format!("unknown node or group `{text}`"), help)
-            }
-        }
-    }
-
-    fn report_unknown_node(&mut self, selector: &At<String>, message: String, help: String) -> Option<Nodes> {
-        self.reject(code::UNKNOWN_NODE, &selector.at, message, "not found", help)
+        Some(found)
     }
 
     /// Returns the targets of an earlier fault.
@@ -292,7 +267,7 @@ impl Checker<'_> {
         }
         match pick {
             None => Some(Targets::Nodes(self.names(&candidates))),
-            Some(pick) => self.pick(&step.here.id, pick, &candidates),
+            Some(pick) => self.pick(&step.ctx.id, pick, &candidates),
         }
     }
 
@@ -318,21 +293,11 @@ impl Checker<'_> {
             // A count needs no quorum calculation.
             Pick::Count(count) if count <= order.len() => order[..count].to_vec(),
             Pick::Count(count) => {
-                let names = self.names(candidates);
-                let message = format!(
-                    "cannot pick {count} nodes from {} candidates: {}",
-                    names.len(),
-                    list(&names, 12)
-                );
+                let names = list(&self.names(candidates), 12);
+                let message = format!("cannot pick {count} nodes from {} candidates: {names}", order.len());
                 let help =
                     "`pick` chooses only among selected nodes that are started and certainly have no active fault";
-                return self.reject(
-                    code::PICK,
-                    &keyword.at,
-                    message,
-                    "more than the number of candidates",
-                    help,
-                );
+                return self.reject(code::PICK, &keyword.at, message, "too few candidates", help);
             }
             _ => {
                 let mut net = net_of(&self.plan, self.plan.network.consensus);
@@ -406,18 +371,19 @@ impl Checker<'_> {
 
     /// Checks that no earlier fault keeps any of the nodes down, or paused if `or_paused` is set.
     pub(super) fn require_up(&mut self, nodes: &Nodes, at: &Span, or_paused: bool) -> Option<()> {
-        let down = |&node| {
-            Some((
-                self.name(node),
-                &self.timeline.fault_keeping_down(node, or_paused)?.fault,
-            ))
-        };
-        let Some((name, Fault { id, keyword, .. })) = nodes.iter().find_map(down) else {
+        let down = |&node| Some((node, &self.timeline.fault_keeping_down(node, or_paused)?.fault));
+        let Some((node, Fault { id, keyword, .. })) = nodes.iter().find_map(down) else {
             return Some(());
         };
+        let name = self.name(node);
         let message = format!("`{name}` is down: the {keyword} fault `{id}` has not been healed");
         let help = format!("heal it first (`heal = [\"{id}\"]`), or exclude the node with \"!{name}\"");
         self.reject(code::ALREADY_DOWN, at, message, &format!("`{name}` is down here"), help)
+    }
+
+    pub(super) fn nodes_where(&self, matches: impl Fn(&Node) -> bool) -> Nodes {
+        let nodes = &self.plan.network.nodes;
+        (0..nodes.len()).filter(|index| matches(&nodes[*index])).collect()
     }
 
     pub(super) fn all_nodes(&self) -> Nodes {

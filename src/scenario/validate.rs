@@ -1,9 +1,7 @@
 //! Validates a parsed scenario and builds its plan. Contains every check that involves more than one value.
 
 mod chaos;
-
 mod custom;
-
 mod data;
 mod expect;
 mod fault;
@@ -15,8 +13,7 @@ mod network;
 mod references;
 mod repeat;
 mod scale;
-pub(super) mod session;
-
+mod session;
 mod steps;
 mod transactions;
 mod upgrade;
@@ -24,11 +21,13 @@ mod vacuous;
 mod values;
 mod versions;
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_chain::Chain;
 use trialnet_model::codes::scenario as code;
-
 use trialnet_model::{FORMAT, Ms, Network, Outcome, Plan, Timeouts};
 
 pub(crate) use self::kubernetes::{MEBI, parse_bytes};
@@ -50,12 +49,19 @@ pub(super) fn validate(
     source: &str,
     problems: Vec<Problem>,
     options: &Options<'_>,
+    seed: u64,
 ) -> Result<(Plan, Vec<Problem>), Vec<Problem>> {
     let mut check = Checker::new(source, problems, options);
-    if check.reject_other_format(raw) {
+    if let Some(format) = raw.format.as_ref().filter(|format| format.value != u64::from(FORMAT)) {
+        check.report_other_format(format);
         return Err(check.problems);
     }
-    check.header(raw);
+    if let Some(name) = &raw.name {
+        check.check_name("scenario name", name, 40);
+        check.plan.scenario.clone_from(name);
+    }
+    check.plan.description = raw.description.value();
+    check.plan.seed = seed;
     check.kubernetes(raw);
     check.check_quorum_input(|check| {
         if let Some(network) = &raw.network {
@@ -204,39 +210,17 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Returns whether the file uses an unsupported format version. If so, reports it.
-    fn reject_other_format(&mut self, raw: &raw::Scenario) -> bool {
-        match &raw.format {
-            Some(format) if format.value != u64::from(FORMAT) => {
-                let problem = Problem::new(
-                    code::FORMAT,
-                    &format.at,
-                    format!("unsupported scenario format: expected {FORMAT}, found {format}"),
-                )
-                .label("unsupported format")
-                .help(if format.value > u64::from(FORMAT) {
-                    "this file requires a newer version of trialnet"
-                } else {
-                    "write `format = 2`, and replace the old names that the other errors point to"
-                });
-                // The keys of a newer format are unknown, so errors about them would mislead.
-                if format.value > u64::from(FORMAT) {
-                    self.problems.clear();
-                }
-                self.problems.push(problem);
-                true
-            }
-            _ => false,
-        }
-    }
-
-    fn header(&mut self, raw: &raw::Scenario) {
-        if let Some(name) = &raw.name {
-            self.check_name("scenario name", name, 40);
-            self.plan.scenario.clone_from(name);
-        }
-        self.plan.description = raw.description.value();
-        self.plan.seed = self.options.seed.unwrap_or_default();
+    /// Reports that the file's `format` is older or newer than the supported one.
+    fn report_other_format(&mut self, format: &At<u64>) {
+        let help = if format.value > u64::from(FORMAT) {
+            // The keys of a newer format are unknown, so errors about them would mislead.
+            self.problems.clear();
+            "this file requires a newer version of trialnet"
+        } else {
+            "write `format = 2`, and replace the old names that the other errors point to"
+        };
+        let message = format!("unsupported scenario format: expected {FORMAT}, found {format}");
+        self.report(code::FORMAT, &format.at, message, "unsupported format", help);
     }
 
     fn timeouts(&mut self, raw: Option<&At<raw::Timeouts>>) {
@@ -275,10 +259,8 @@ impl<'a> Checker<'a> {
 
     fn outcome(&mut self, raw: Option<&At<raw::Outcome>>) {
         let Some(raw) = raw else { return };
-        let named = raw
-            .code
-            .iter()
-            .chain(raw.allowed_codes.iter().flat_map(|codes| codes.iter()));
+        let allowed = raw.allowed_codes.iter().flat_map(|codes| codes.iter());
+        let named = raw.code.iter().chain(allowed);
         for finding in named.filter(|finding| trialnet_model::codes::find(finding).is_none()) {
             let known: Vec<&str> = trialnet_model::codes::all().map(|(code, _, _)| *code).collect();
             let help = nearest(finding, &known).map_or_else(
@@ -299,7 +281,7 @@ impl<'a> Checker<'a> {
         });
     }
 
-    /// Records an error at the span `at` of the scenario file.
+    /// Records an error at the span `at` of the scenario file. Returns the error, so that callers can add to it.
     pub(crate) fn report(
         &mut self,
         code: &'static str,
@@ -307,9 +289,11 @@ impl<'a> Checker<'a> {
         message: impl Into<String>,
         label: &str,
         help: impl Into<String>,
-    ) {
+    ) -> &mut Problem {
+        let index = self.problems.len();
         self.problems
             .push(Problem::new(code, at, message).label(label).help(help));
+        &mut self.problems[index]
     }
 
     /// Reports an error. Always returns `None`, so that callers can return the result.
@@ -326,7 +310,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Rejects a feature that the chain does not support.
-    fn reject_on_chain<T>(&mut self, at: &Span, message: impl Into<String>, help: &str) -> Option<T> {
+    pub(crate) fn reject_on_chain<T>(&mut self, at: &Span, message: impl Into<String>, help: &str) -> Option<T> {
         self.reject(code::UNSUPPORTED, at, message, "not supported on this chain", help)
     }
 

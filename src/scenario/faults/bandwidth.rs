@@ -42,12 +42,8 @@ pub(crate) struct Rate(pub(crate) u64);
 impl Read for Rate {
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         let DeValue::String(text) = from.value else {
-            from.wrong_type(
-                "a rate",
-                "a rate is a string with a unit, such as \"500kbit\" or \"10mbit\"",
-                out,
-            );
-            return None;
+            let help = "a rate is a string with a unit, such as \"500kbit\" or \"10mbit\"";
+            return from.wrong_type("a rate", help, out);
         };
         let rate = parse_rate(text.trim()).filter(|rate| MIN_RATE <= *rate && *rate <= MAX_RATE);
         if rate.is_none() {
@@ -55,13 +51,13 @@ impl Read for Rate {
                 "`{}` must be a rate between \"100kbit\" and \"100mbit\", found \"{text}\"",
                 from.name
             );
-            let problem = Problem::new(code::OUT_OF_RANGE, &from.at, message)
-                .label("invalid rate")
-                .help(
-                    "use kbit (1000 bits per second) or mbit (1000000), for example \"500kbit\"; to block all \
-                     traffic, use `partition` or `isolate`",
-                );
-            out.push(problem);
+            let help = "use kbit (1000 bits per second) or mbit (1000000), for example \"500kbit\"; to block all \
+                        traffic, use `partition` or `isolate`";
+            out.push(
+                Problem::new(code::OUT_OF_RANGE, &from.at, message)
+                    .label("invalid rate")
+                    .help(help),
+            );
         }
         rate.map(Self)
     }
@@ -79,9 +75,9 @@ const MIN_RATE: u64 = 100_000;
 const MAX_RATE: u64 = 100_000_000;
 
 fn parse_rate(text: &str) -> Option<u64> {
-    let units = [("kbit", 1000), ("mbit", 1_000_000)];
-    let (number, unit) = units
-        .into_iter()
-        .find_map(|(name, unit)| Some((text.strip_suffix(name)?, unit)))?;
+    let (number, unit) = match text.strip_suffix("kbit") {
+        Some(number) => (number, 1000),
+        None => (text.strip_suffix("mbit")?, 1_000_000),
+    };
     number.trim_end().parse::<u64>().ok()?.checked_mul(unit)
 }

@@ -1,7 +1,6 @@
 //! The `cut_link` fault.
 
 use super::prelude::*;
-use crate::diag::Problem;
 use crate::select::Nodes;
 
 tables! {
@@ -22,43 +21,25 @@ inventory::submit!(FaultType {
 impl FaultTable for CutLink {
     fn lower(&self, check: &mut Checker<'_>, _: &FaultStep<'_>) -> Option<Lowered> {
         let between = self.between.as_ref()?;
-        if let [first, second] = between.as_slice() {
-            require_disjoint(check, first, second)?;
-        }
-        // `select_between` rejects any other number of lists, and `Checker::require_links` sets without a link.
         let links = check.select_between(between)?;
+        // Faults that only degrade links accept overlapping lists, so `select_between` does too.
+        if let LinkSet::Between(sets) = &links {
+            let twice: Nodes = check
+                .plan
+                .node_indices(sets[0].iter().filter(|node| sets[1].contains(node)));
+            if !twice.is_empty() {
+                let message = format!("nodes in both lists of `between`: {}", check.list(&twice));
+                let help = "put each node in at most one list; to cut all links of a node, use `isolate`";
+                let problem = check.report(code::PARTITION, &between[1].at, message, "listed again here", help);
+                problem.add_related(&between[0].at, "first listed here");
+                return None;
+            }
+        }
         Some(Lowered::new(
             Disruption::Link(links, Impairment::Cut),
             "cut the links between {links}",
         ))
     }
-}
-
-/// Checks that both lists select nodes, and that no node is in both.
-fn require_disjoint(check: &mut Checker<'_>, first: &At<Selectors>, second: &At<Selectors>) -> Option<()> {
-    let (one, other) = (select_set(check, first), select_set(check, second));
-    let (one, other) = (one?, other?);
-    let twice = &one & &other;
-    if twice.is_empty() {
-        return Some(());
-    }
-    let message = format!("nodes in both lists of `between`: {}", check.list(&twice));
-    let problem = Problem::new(code::PARTITION, &second.at, message)
-        .label("listed again here")
-        .related(&first.at, "first listed here")
-        .help("put each node in at most one list; to cut all links of a node, use `isolate`");
-    check.problems.push(problem);
-    None
-}
-
-/// Resolves one list of `between`. Rejects an empty list itself, as `Checker::select` would advise omitting the key.
-fn select_set(check: &mut Checker<'_>, set: &At<Selectors>) -> Option<Nodes> {
-    if set.is_empty() {
-        let message = "an empty list in `between` selects no nodes";
-        let help = "put at least one node in each list; to cut all links of a node, use `isolate`";
-        return check.reject(code::EMPTY_SELECTION, &set.at, message, "empty selection", help);
-    }
-    check.select(set)
 }
 
 #[cfg(test)]

@@ -37,33 +37,24 @@ impl FaultTable for Delay {
             (Latency::Uniform(time), None) => {
                 let time = check.duration_in_range(&latency.with(*time), Ms(1), MAX_LATENCY);
                 let jitter = time.and_then(|time| self.jitter(check, time));
-                check.impair_links(
-                    step,
-                    time.zip(jitter)
-                        .map(|(time, jitter)| move |links| lower(links, time, jitter)),
-                )
+                let delay = time
+                    .zip(jitter)
+                    .map(|(time, jitter)| move |links| lower(links, time, jitter));
+                check.impair_links(step, delay)
             }
             (Latency::ByRegion(table), Some(regions)) => {
                 if let Some((_, at)) = step.shared.present.among(&["nodes", "pick", "between"]).first() {
                     let message = "`regions` cannot be combined with `nodes`, `pick` or `between`";
-                    return reject(
-                        check,
-                        at,
-                        message,
-                        "remove this key; `regions` already selects the nodes",
-                    );
+                    let help = "remove this key; `regions` already selects the nodes";
+                    return reject(check, at, message, help);
                 }
                 self.between_regions(check, regions, &latency.with(table))
             }
             _ if check.step_has_parse_error => None,
             (_, Some(_)) => {
                 let message = "`latency` must be a table when `regions` is set";
-                reject(
-                    check,
-                    &latency.at,
-                    message,
-                    "for example `latency = { eu-us = \"40ms\" }`",
-                )
+                let help = "for example `latency = { eu-us = \"40ms\" }`";
+                reject(check, &latency.at, message, help)
             }
             (_, None) => {
                 let help = "define the regions: `regions = { eu = [\"validator-0\"], us = [\"validator-1\"] }`";
@@ -110,11 +101,8 @@ impl Delay {
         regions: &At<Named<Selectors>>,
         table: &At<&Named<Ms>>,
     ) -> Option<Lowered> {
-        let (members, latencies) = (
-            resolve_regions(check, regions),
-            resolve_latencies(check, regions, table),
-        );
-        let (members, latencies) = (members?, latencies?);
+        let members = resolve_regions(check, regions);
+        let (latencies, members) = (resolve_latencies(check, regions, table)?, members?);
         let region = |node: &NodeName| members.iter().position(|region| region.contains(node));
         let mut links: BTreeMap<Ms, Vec<(NodeName, NodeName)>> = BTreeMap::new();
         for link in check.plan.links_of(&check.all_nodes()) {

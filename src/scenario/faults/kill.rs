@@ -77,17 +77,11 @@ impl Kill {
             |key: Option<&Span>, message: &str, help: &str| key.and_then(|key| reject::<()>(check, key, message, help));
         if method == Method::Process {
             let message = "`down` and `restart` exclude each other: the kubelet decides when the node restarts";
-            forbid(
-                self.restart.key_span().and(self.down.key_span()),
-                message,
-                "remove one of them",
-            );
+            let both = self.restart.key_span().and(self.down.key_span());
+            forbid(both, message, "remove one of them");
             let message = "`grace` does not apply to a process kill, which is immediate";
-            forbid(
-                self.grace.key_span(),
-                message,
-                "remove `grace`, or use `stop` or `method = \"delete\"`",
-            );
+            let help = "remove `grace`, or use `stop` or `method = \"delete\"`";
+            forbid(self.grace.key_span(), message, help);
         } else {
             let message = "a removed pod cannot be kept down: Kubernetes recreates it immediately";
             let help = "remove `down`; to keep a node down, kill its process (`method = \"process\"`)";
@@ -108,12 +102,8 @@ impl Kill {
     }
 
     fn kill_process(&self, check: &mut Checker<'_>) -> Option<Lowered> {
-        let duration = match &self.down {
-            Some(
-                down @ At {
-                    value: Down::For(time), ..
-                },
-            ) => FaultDuration::For(check.positive_duration(&down.with(*time))?),
+        let duration = match self.down.value() {
+            Some(Down::For(time)) => FaultDuration::For(check.positive_duration(&self.down.as_ref()?.with(time))?),
             None if self.restart.is_some() => FaultDuration::UntilKubeletRestart,
             _ => FaultDuration::UntilHealed,
         };

@@ -26,8 +26,7 @@ impl FaultTable for Misbehave {
         if check.chain.is_some_and(|chain| !chain.info().can_misbehave) {
             let message = "`misbehave` is only supported on devnodes";
             let help = "use `chain = \"devnode\"`, or an external fault such as `isolate`";
-            let label = "not supported on this chain";
-            return check.reject(code::UNSUPPORTED, step.span(), message, label, help);
+            return check.reject_on_chain(step.span(), message, help);
         }
         let behavior = self.behavior.as_ref()?;
         if Misbehaviour::find(name_in(behavior)).is_some_and(Misbehaviour::is_startup_only) {

@@ -1,7 +1,6 @@
 //! The `partition` fault.
 
 use super::prelude::*;
-use crate::diag::Problem;
 use crate::select::Nodes;
 
 tables! {
@@ -30,10 +29,7 @@ impl FaultTable for Partition {
     fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered> {
         let given = self.sides.as_ref()?;
         let sides = resolve_sides(check, given, self.others.value())?;
-        let one_way = self
-            .direction
-            .as_ref()
-            .filter(|direction| direction.value == Direction::OneWay);
+        let one_way = self.direction.as_ref().filter(|given| given.value == Direction::OneWay);
         if one_way.is_some() && sides.len() != 2 {
             let message = format!("a one-way partition requires exactly two sides, found {}", sides.len());
             let help = "list two sides that cover all nodes, for example with `others = \"with-first\"`";
@@ -81,11 +77,9 @@ fn resolve_sides(
         if !twice.is_empty() {
             disjoint = false;
             let message = format!("nodes on more than one side: {}", check.list(&twice));
-            let problem = Problem::new(code::PARTITION, &given[later].at, message)
-                .label("listed again here")
-                .related(&given[earlier].at, "first listed here")
-                .help("put each node on exactly one side");
-            check.problems.push(problem);
+            let help = "put each node on exactly one side";
+            let problem = check.report(code::PARTITION, &given[later].at, message, "listed again here", help);
+            problem.add_related(&given[earlier].at, "first listed here");
         }
     }
     let rest = &check.all_nodes() - &sides.iter().flatten().copied().collect();

@@ -32,12 +32,8 @@ impl Analyzer<'_> {
                 within,
                 min_time: self.plan.network.block_time,
             };
-            self.check_progress_in(
-                step,
-                &required,
-                (Viewpoint::waiting(step), (0, timeline::millis(within))),
-                None,
-            );
+            let span = (Viewpoint::waiting(step), (0, timeline::millis(within)));
+            self.check_progress_in(step, &required, span, None);
         }
         if !step.background {
             self.known_height = self.known_height.max(height);
@@ -60,13 +56,7 @@ impl Analyzer<'_> {
         if self.report_vacuous_bound(step, expect) || self.reject_too_many_blocks(step, expect) {
             return;
         }
-        let required = |what: &'static str, needs: Ms| {
-            within.map(|within| RequiredProgress {
-                key: what,
-                within,
-                min_time: needs,
-            })
-        };
+        let required = |key, min_time| within.map(|within| RequiredProgress { key, within, min_time });
         match &expect.condition {
             Condition::Halt { of } => self.check_halt(step, of, expect.window),
             Condition::Progress { blocks: count } => {
@@ -158,26 +148,14 @@ impl Analyzer<'_> {
     /// rejected.
     fn reject_past_height(&mut self, step: &Step, bounds: Bounds, window: Window) -> bool {
         let known = self.known_height;
-        let (message, help) = match (bounds, window) {
-            (
-                Bounds {
-                    at_most: Some(most), ..
-                },
-                Window::Now | Window::Within(_) | Window::For(_),
-            ) if most < known => (
+        let (message, help) = match (bounds.at_least, bounds.at_most) {
+            (_, Some(max)) if window != Window::Never && max < known => (
                 format!(
-                    "the chain cannot be at height {most} or below: it has reached at least height {known} by this \
-                     step"
+                    "the chain cannot be at height {max} or below: it has reached at least height {known} by this step"
                 ),
                 "move the expectation earlier, or set `nodes` to nodes that may lag",
             ),
-            (
-                Bounds {
-                    at_least: Some(least),
-                    at_most: None,
-                },
-                Window::Never,
-            ) if least <= known => (
+            (Some(min), None) if window == Window::Never && min <= known => (
                 format!("this expectation always fails: the chain has reached at least height {known} by this step"),
                 "raise `at_least` to a height that the chain has not reached yet",
             ),
@@ -202,7 +180,7 @@ impl Analyzer<'_> {
         let over = |(fault, what): &(&Step, &Fault)| {
             let stays_eligible = what.impact().partitions || what.impact().only_degrades();
             let is_active =
-                fault.index < step.index && self.timeline.fault_activity(fault.index, view, 0) != Activity::Inactive;
+                fault.index < step.index && self.timeline.fault_activity(fault.index, view) != Activity::Inactive;
             is_active && !stays_eligible && stays(fault.index)
         };
         let active: Vec<&Fault> = plan.faults().filter(over).map(|(_, what)| what).collect();
@@ -215,16 +193,12 @@ impl Analyzer<'_> {
             Condition::Tx { .. } | Condition::Balances => heal,
             _ => format!("list the nodes explicitly, for example `nodes = [\"all\"]`, or {heal}"),
         };
-        self.report(
-            step.index,
-            code::NO_ELIGIBLE_NODES,
-            format!(
-                "this expectation checks only nodes without an active fault, but every node may still be affected by \
-                 {}",
-                list_names(&ids)
-            ),
-            help,
+        let faults = list_names(&ids);
+        let message = format!(
+            "this expectation checks only nodes without an active fault, but every node may still be affected by \
+             {faults}"
         );
+        self.report(step.index, code::NO_ELIGIBLE_NODES, message, help);
     }
 
     /// Warns if an `expect.recovery` for fault `of` has no node to check, because other faults affect all of its
@@ -240,7 +214,7 @@ impl Analyzer<'_> {
         let view = Viewpoint::during(step);
         let keeps_down = |(at, other): &(&Step, &Fault)| {
             let is_active =
-                at.index < step.index && self.timeline.fault_activity(at.index, view, 0) == Activity::Certainly;
+                at.index < step.index && self.timeline.fault_activity(at.index, view) == Activity::Certainly;
             is_active
                 && other.id != of
                 && !other.impact().only_degrades()
@@ -250,18 +224,11 @@ impl Analyzer<'_> {
         let Some(ids) = covering_faults(nodes.into_iter(), &active) else {
             return;
         };
-        self.report(
-            step.index,
-            code::NO_ELIGIBLE_NODES,
-            format!(
-                "recovery from `{of}` cannot be observed: all of its targets are still affected by {}",
-                list_names(&ids)
-            ),
-            format!(
-                "add {} before this step, or expect recovery from the fault that is still active",
-                format_heal(&ids)
-            ),
-        );
+        let (faults, heal) = (list_names(&ids), format_heal(&ids));
+        let message =
+            format!("recovery from `{of}` cannot be observed: all of its targets are still affected by {faults}");
+        let help = format!("add {heal} before this step, or expect recovery from the fault that is still active");
+        self.report(step.index, code::NO_ELIGIBLE_NODES, message, help);
     }
 
     /// Checks that the chain makes the required progress before the step's timeout. If `after` is the step index of a
@@ -288,15 +255,9 @@ impl Analyzer<'_> {
             from = from.max(earliest);
             sure_from = sure_from.max(latest);
         }
-        let intervals = self.timeline.intervals(view, from, to);
-        let time = |from: i64, predicate: &dyn Fn(ExpectedLiveness) -> bool| -> i64 {
-            let some = intervals
-                .iter()
-                .filter(|(_, end, outlook)| predicate(outlook.liveness) && *end > from);
-            some.map(|(start, end, _)| end - start.max(&from)).sum()
-        };
-        let at_best = time(from, &|liveness| liveness != MustHalt);
-        let at_worst = time(sure_from, &|liveness| liveness == MustProgress);
+        let intervals = self.timeline.intervals(view, from, to, None);
+        let at_best = total_time(&intervals, from, |liveness| liveness != MustHalt);
+        let at_worst = total_time(&intervals, sure_from, |liveness| liveness == MustProgress);
         self.check_progress_time(step, required, &intervals, to - begin, (at_best, at_worst));
     }
 
@@ -307,16 +268,11 @@ impl Analyzer<'_> {
         let (begin, to) = self.timeline.window(step, required.within);
         let (earliest, latest) = self.timeline.fault_end(fault, view);
         let whole = timeline::millis(required.within);
-        let intervals = self
-            .timeline
-            .intervals_without(view, (earliest.max(begin), to + latest.max(0)), fault);
-        let time = |predicate: &dyn Fn(ExpectedLiveness) -> bool| -> i64 {
-            let some = intervals.iter().filter(|(_, _, outlook)| predicate(outlook.liveness));
-            some.map(|(start, end, _)| end - start).sum()
-        };
-        let at_best = time(&|liveness| liveness != MustHalt).min(whole);
+        let from = earliest.max(begin);
+        let intervals = self.timeline.intervals(view, from, to + latest.max(0), Some(fault));
+        let at_best = total_time(&intervals, from, |liveness| liveness != MustHalt).min(whole);
         // In the worst case, every interval without guaranteed progress falls within the timeout.
-        let at_worst = whole - time(&|liveness| liveness != MustProgress);
+        let at_worst = whole - total_time(&intervals, from, |liveness| liveness != MustProgress);
         self.check_progress_time(step, required, &intervals, whole, (at_best, at_worst.max(0)));
     }
 
@@ -343,11 +299,7 @@ impl Analyzer<'_> {
                 0 => "the chain is halted until the timeout".to_owned(),
                 _ => format!("{needs} makes progress for at most {}", ms(at_best)),
             };
-            let message = format!(
-                "`{key}` cannot pass: {reason}: {}{}",
-                halted.explanation(),
-                self.causes_suffix(halted)
-            );
+            let message = format!("`{key}` cannot pass: {reason}: {}", self.state_with_causes(halted));
             let help = self.heal_help(halted, "before this step, or expect the halt instead");
             self.report(step.index, code::CONTRADICTION, message, help);
         } else if !is_enough(at_worst) && !self.undetermined_reported && self.model_known {
@@ -384,12 +336,8 @@ impl Analyzer<'_> {
         let help = format!("heal `{of}` before this step, shorten the fault, or allow more time");
         if latest >= timeline::FOREVER {
             let message = format!("cannot recover from `{of}`: the fault is never healed before this step");
-            return self.report(
-                step.index,
-                code::RECOVERY_IMPOSSIBLE,
-                message,
-                format!("add `heal = [\"{of}\"]` before this step"),
-            );
+            let help = format!("add `heal = [\"{of}\"]` before this step");
+            return self.report(step.index, code::RECOVERY_IMPOSSIBLE, message, help);
         }
         let duration = self.plan.fault(of).map(|fault| fault.duration);
         let duration = match (duration, self.plan.repetitions(fault)) {
@@ -414,6 +362,12 @@ impl Analyzer<'_> {
         };
         self.report(step.index, code, message, help);
     }
+}
+
+/// Returns the milliseconds after `from` that lie in intervals whose prediction `matches`.
+fn total_time(intervals: &[(i64, i64, Outlook)], from: i64, matches: fn(ExpectedLiveness) -> bool) -> i64 {
+    let matching = intervals.iter().filter(|(_, _, outlook)| matches(outlook.liveness));
+    matching.map(|(start, end, _)| (end - start.max(&from)).max(0)).sum()
 }
 
 /// Returns the distinct IDs of faults that together target all `nodes`, or `None` if some node is not targeted.

@@ -3,7 +3,7 @@
 use trialnet_model::codes::scenario as code;
 use trialnet_model::membership::Membership;
 use trialnet_model::quorum::ExpectedLiveness::{MustHalt, MustProgress, Undetermined};
-use trialnet_model::{Action, Condition, Expect, Fault, FaultDuration, Ms, Step, Window};
+use trialnet_model::{Action, Condition, Fault, FaultDuration, Ms, Step, Window};
 
 use super::timeline::{self, Activity, Outlook, Viewpoint};
 use super::{Analyzer, ms};
@@ -20,16 +20,10 @@ impl Analyzer<'_> {
             self.undetermined_reported = false;
         } else if !self.undetermined_reported {
             self.undetermined_reported = true;
-            self.report(
-                index,
-                code::UNDETERMINED,
-                format!(
-                    "cannot determine whether the chain makes progress after this step: {}{}",
-                    after.explanation(),
-                    self.causes_suffix(&after)
-                ),
-                "target fewer nodes so that a quorum always remains, or more so that the chain always halts",
-            );
+            let reason = self.state_with_causes(&after);
+            let message = format!("cannot determine whether the chain makes progress after this step: {reason}");
+            let help = "target fewer nodes so that a quorum always remains, or more so that the chain always halts";
+            self.report(index, code::UNDETERMINED, message, help);
         }
         if after.liveness == MustHalt && before.liveness != MustHalt && !self.is_halt_declared(index) {
             self.report_undeclared_halt(index, &after);
@@ -46,17 +40,12 @@ impl Analyzer<'_> {
             if self.timeline.before(later).liveness == MustProgress {
                 return false;
             }
-            if let Action::Expect(Expect {
-                condition: Condition::Halt { of },
-                ..
-            }) = &self.plan.steps[later].action
+            if let Action::Expect(expect) = &self.plan.steps[later].action
+                && let Condition::Halt { of } = &expect.condition
+                && let Some(fault) = self.timeline.fault_step(of)
+                && self.timeline.fault_activity(fault, Viewpoint::before(later)) != Activity::Inactive
             {
-                let fault = self.timeline.fault_step(of);
-                if fault.is_some_and(|fault| {
-                    self.timeline.fault_activity(fault, Viewpoint::before(later), 0) != Activity::Inactive
-                }) {
-                    return true;
-                }
+                return true;
             }
             if self.timeline.after(later).liveness == MustProgress {
                 return false;
@@ -72,27 +61,20 @@ impl Analyzer<'_> {
         let observation = Ms::secs(5).max(Ms(2 * block.0));
         let (subject, help) = match &step.action {
             Action::Fault(fault) => {
-                let declare = |hold: &str| {
-                    format!(
-                        "add `expect.halt = {{ of = \"{}\", for = \"{hold}\" }}` right after it",
-                        fault.id
-                    )
-                };
+                let id = &fault.id;
+                let declare =
+                    |time: Ms| format!("add `expect.halt = {{ of = \"{id}\", for = \"{time}\" }}` right after it");
                 let declare = match fault.duration {
                     FaultDuration::For(duration) if duration.0 >= 3 * block.0 => {
-                        let most = duration.since(block);
-                        format!(
-                            "{} (the fault lasts {duration}, so `for` can be at most {most})",
-                            declare(&most.min(observation).to_string())
-                        )
+                        let longest = duration.since(block);
+                        let declare = declare(longest.min(observation));
+                        format!("{declare} (the fault lasts {duration}, so `for` can be at most {longest})")
                     }
-                    FaultDuration::For(_) => {
-                        format!("make the fault last longer and {}", declare(&observation.to_string()))
-                    }
-                    _ => declare(&observation.to_string()),
+                    FaultDuration::For(_) => format!("make the fault last longer and {}", declare(observation)),
+                    _ => declare(observation),
                 };
                 (
-                    format!("fault `{}`", fault.id),
+                    format!("fault `{id}`"),
                     format!("{declare}, or target fewer validators"),
                 )
             }
@@ -156,8 +138,8 @@ impl Analyzer<'_> {
         if !self.model_known {
             return;
         }
-        let hold = match window {
-            Window::For(hold) | Window::Within(hold) => hold,
+        let observed = match window {
+            Window::For(observed) | Window::Within(observed) => observed,
             Window::Now => Ms(0),
             Window::Never => return,
         };
@@ -171,14 +153,8 @@ impl Analyzer<'_> {
             // Already reported at the fault's step.
             Undetermined if at_injection.is_inherently_undetermined() => return,
             Undetermined => {
-                return self.report_early_halt_end(
-                    step,
-                    of,
-                    hold,
-                    (Viewpoint::after(fault), 0),
-                    &at_injection,
-                    &at_injection,
-                );
+                let when = (Viewpoint::after(fault), 0);
+                return self.report_early_halt_end(step, of, observed, when, &at_injection, &at_injection);
             }
         }
         // The halt must not be interrupted in between. A step's own effect is not active while the step runs.
@@ -192,46 +168,41 @@ impl Analyzer<'_> {
             }
         }
         spans.pop();
-        spans.push((Viewpoint::during(step), self.observation_end(step, fault, hold)));
+        spans.push((Viewpoint::during(step), self.observation_end(step, fault, observed)));
         for (view, to) in spans {
-            let intervals = self.timeline.intervals(view, 0, to.max(1));
+            let intervals = self.timeline.intervals(view, 0, to.max(1), None);
             let broken = intervals
                 .into_iter()
                 .find(|(_, _, outlook)| outlook.liveness != MustHalt);
             if let Some((from, _, outlook)) = broken {
-                return self.report_early_halt_end(step, of, hold, (view, from), &at_injection, &outlook);
+                return self.report_early_halt_end(step, of, observed, (view, from), &at_injection, &outlook);
             }
         }
     }
 
     /// Returns the latest time at which an `expect.halt` stops observing, in milliseconds from the start of its step.
-    fn observation_end(&self, step: &Step, fault: usize, hold: Ms) -> i64 {
+    fn observation_end(&self, step: &Step, fault: usize, observed: Ms) -> i64 {
         let (earliest, _) = self
             .timeline
             .time_between(Viewpoint::after(fault), Viewpoint::during(step));
         let block = (timeline::millis(self.plan.network.block_time) - earliest).max(0);
-        self.timeline.window(step, hold).1.saturating_add(block)
+        self.timeline.window(step, observed).1.saturating_add(block)
     }
 
     fn report_no_halt(&mut self, step: &Step, of: &str, at_injection: &Outlook) {
-        let later = (0..step.index).rev().find(|index| {
-            matches!(self.plan.steps[*index].action, Action::Fault(_))
-                && self.timeline.after(*index).liveness == MustHalt
-                && self.timeline.before(*index).liveness != MustHalt
-        });
-        let later = later.and_then(|index| match &self.plan.steps[index].action {
-            Action::Fault(fault) if fault.id != of => Some(&fault.id),
-            _ => None,
-        });
-        let help = match later {
-            Some(id) => format!("the halt begins with `{id}`: use `of = \"{id}\"`"),
-            None => "expect progress instead, or target more validators".into(),
+        let begins_halt = |index: usize| {
+            self.timeline.after(index).liveness == MustHalt && self.timeline.before(index).liveness != MustHalt
         };
-        let message = format!(
-            "`expect.halt` cannot pass: the chain still makes progress after `{of}`: {}{}",
-            at_injection.explanation(),
-            self.causes_suffix(at_injection)
-        );
+        let halting = self
+            .plan
+            .faults()
+            .filter(|(at, _)| at.index < step.index && begins_halt(at.index));
+        let help = match halting.last() {
+            Some((_, Fault { id, .. })) if id != of => format!("the halt begins with `{id}`: use `of = \"{id}\"`"),
+            _ => "expect progress instead, or target more validators".into(),
+        };
+        let reason = self.state_with_causes(at_injection);
+        let message = format!("`expect.halt` cannot pass: the chain still makes progress after `{of}`: {reason}");
         self.report(step.index, code::CONTRADICTION, message, help);
     }
 
@@ -240,14 +211,13 @@ impl Analyzer<'_> {
         &mut self,
         step: &Step,
         of: &str,
-        hold: Ms,
+        observed: Ms,
         when: (Viewpoint, i64),
         at_injection: &Outlook,
         outlook: &Outlook,
     ) {
         let (view, offset) = when;
-        let parts = [&at_injection.certain, &at_injection.possible, &outlook.possible];
-        let segments: Vec<usize> = parts.into_iter().flatten().copied().collect();
+        let segments = [at_injection.segments(), outlook.possible.clone()].concat();
         if let Some(expiring) = self.timeline.expiring_fault(&segments, view, offset) {
             if let Action::Fault(fault) = &self.plan.steps[expiring].action
                 && self.plan.auto_restarts(fault)
@@ -261,7 +231,7 @@ impl Analyzer<'_> {
                     "keep the nodes down (`kill` with a `down` duration, or until `heal`), or expect recovery instead";
                 return self.report(step.index, code::UNDETERMINED, message, help);
             }
-            return self.report_halt_outlasts_fault(step, of, hold, expiring, outlook);
+            return self.report_halt_outlasts_fault(step, of, observed, expiring, outlook);
         }
         let (after, help) = match self.timeline.ended_by_step(&segments, view, offset) {
             Some(by) => (
@@ -286,7 +256,7 @@ impl Analyzer<'_> {
 
     /// Reports that the fault of step index `expiring` may expire before `expect.halt` has observed the halt for long
     /// enough.
-    fn report_halt_outlasts_fault(&mut self, step: &Step, of: &str, hold: Ms, expiring: usize, outlook: &Outlook) {
+    fn report_halt_outlasts_fault(&mut self, step: &Step, of: &str, observed: Ms, expiring: usize, outlook: &Outlook) {
         let Action::Fault(Fault {
             id,
             duration: FaultDuration::For(duration),
@@ -299,8 +269,8 @@ impl Analyzer<'_> {
             .timeline
             .time_between(Viewpoint::after(expiring), Viewpoint::during(step));
         let halting = self.timeline.fault_step(of).unwrap_or(expiring);
-        let until = before.saturating_add(self.observation_end(step, halting, hold));
-        let block = until - before - timeline::millis(hold);
+        let until = before.saturating_add(self.observation_end(step, halting, observed));
+        let block = until - before - timeline::millis(observed);
         let mut parts = Vec::new();
         if before > 0 {
             parts.push(format!("up to {} for the steps in between", ms(before)));
@@ -308,7 +278,7 @@ impl Analyzer<'_> {
         if block > 0 {
             parts.push(format!("{} for an in-flight block", ms(block)));
         }
-        parts.push(format!("{hold} of observation"));
+        parts.push(format!("{observed} of observation"));
         let sum = if parts.len() > 1 {
             format!(" ({})", parts.join(", "))
         } else {
@@ -320,19 +290,11 @@ impl Analyzer<'_> {
             ms(until),
             self.explain(outlook)
         );
-        let most = timeline::millis(*duration) - (until - timeline::millis(hold));
-        let help = if most > 0 {
-            format!(
-                "make `{id}` last at least {}, or reduce `for` to at most {}",
-                ms(until),
-                ms(most)
-            )
-        } else {
-            format!(
-                "make `{id}` last at least {}, or move the expectation right after the fault",
-                ms(until)
-            )
+        let alternative = match timeline::millis(*duration) - (until - timeline::millis(observed)) {
+            longest @ 1.. => format!("reduce `for` to at most {}", ms(longest)),
+            _ => "move the expectation right after the fault".to_owned(),
         };
+        let help = format!("make `{id}` last at least {}, or {alternative}", ms(until));
         self.report(step.index, code::HALT_OUTLASTS_FAULT, message, help);
     }
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 
 use trialnet_model::quorum::{Effect, ExpectedLiveness, NetworkModel, QuorumAnalysis, evaluate};
-use trialnet_model::{Ms, Plan, Step};
+use trialnet_model::{Action, Ms, Plan, Step};
 
 use super::durations::delay;
 
@@ -39,8 +39,7 @@ impl Viewpoint {
     pub(super) const fn start() -> Self {
         Self {
             point: 0,
-            horizon: 0,
-            checked_step: None,
+            ..Self::before(0)
         }
     }
 
@@ -65,8 +64,7 @@ impl Viewpoint {
     pub(super) const fn after(step: usize) -> Self {
         Self {
             point: 2 * step + 2,
-            horizon: step + 1,
-            checked_step: None,
+            ..Self::before(step + 1)
         }
     }
 
@@ -104,6 +102,11 @@ pub(super) struct Outlook {
 }
 
 impl Outlook {
+    /// Returns the indices of all [`Segment`]s that certainly or possibly affect the quorum.
+    pub(super) fn segments(&self) -> Vec<usize> {
+        [self.certain.as_slice(), self.possible.as_slice()].concat()
+    }
+
     /// Returns whether the prediction is undetermined regardless of timing, that is, with only the certainly active
     /// faults.
     pub(super) fn is_inherently_undetermined(&self) -> bool {
@@ -197,28 +200,39 @@ impl<'a> Timeline<'a> {
         self.segments.iter().map(activity).collect()
     }
 
-    /// Predicts whether the chain makes progress at `view`, assuming that the fault of step index `fault` is active.
-    pub(super) fn outlook_with(&self, view: Viewpoint, fault: usize) -> Outlook {
-        self.evaluate_at(view, 0, &self.activities(view, 0, Some((fault, Activity::Certainly))))
+    /// Predicts whether the chain makes progress while the restart or upgrade of step index `step` has its nodes down.
+    pub(super) fn during(&self, step: usize) -> Outlook {
+        let view = Viewpoint::before(step);
+        self.evaluate_at(view, 0, &self.activities(view, 0, Some((step, Activity::Certainly))))
+    }
+
+    /// Returns the number of voting power changes in the steps before index `step`, which is an index into `nets`.
+    fn changes_before(&self, step: usize) -> usize {
+        self.changes.iter().filter(|change| **change < step).count()
+    }
+
+    /// Returns the [`Segment`]s of the fault, upgrade or validator change at step index `step`.
+    fn segments_of(&self, step: usize) -> impl Iterator<Item = &Segment> {
+        self.segments.iter().filter(move |segment| segment.step == Some(step))
+    }
+
+    fn segments_at(&self, indices: &[usize]) -> impl Iterator<Item = &Segment> {
+        indices.iter().map(|index| &self.segments[*index])
     }
 
     /// Predicts whether the chain makes progress once the first `done` voting power changes of a step have taken
     /// effect.
     pub(super) fn outlook_after_changes(&self, step: usize, done: usize) -> Outlook {
-        let view = Viewpoint::before(step);
-        let activities = self.activities(view, 0, None);
-        let version = self.changes.iter().filter(|change| **change < step).count() + done;
-        self.evaluate_versions(version..=version, &activities)
+        let version = self.changes_before(step) + done;
+        self.evaluate_versions(version..=version, &self.activities(Viewpoint::before(step), 0, None))
     }
 
     /// Calculates the quorum at `view`, assuming that `effect` and all faults that may be active apply together.
     pub(super) fn evaluate_with(&self, view: Viewpoint, effect: Effect) -> QuorumAnalysis {
-        let outlook = self.outlook(view, 0);
-        let segments = outlook.certain.iter().chain(&outlook.possible);
-        let effects = segments.flat_map(|segment| self.segments[*segment].effects.clone());
+        let active = self.outlook(view, 0).segments();
+        let effects = self.segments_at(&active).flat_map(|segment| segment.effects.clone());
         let effects: Vec<Effect> = effects.chain([effect]).collect();
-        let version = self.changes.iter().filter(|step| **step < view.horizon).count();
-        evaluate(&self.nets[version], &effects)
+        evaluate(&self.nets[self.changes_before(view.horizon)], &effects)
     }
 
     /// Predicts whether the chain makes progress once the governance upgrade at index `step` has restarted its nodes.
@@ -239,48 +253,30 @@ impl<'a> Timeline<'a> {
         if self.chaos_effects.is_empty() || outlook.worst_case.liveness == ExpectedLiveness::MustProgress {
             return None;
         }
-        let all: Vec<usize> = outlook.certain.iter().chain(&outlook.possible).copied().collect();
-        let alone = self.evaluate_cached(0, None, &all);
+        let alone = self.evaluate_cached(0, None, &outlook.segments());
         (alone.liveness == ExpectedLiveness::MustProgress).then(|| outlook.worst_case.explanation.clone())
     }
 
     /// Splits `from..to` (milliseconds after `view`) into intervals with a constant prediction, as (start, end,
-    /// prediction).
-    pub(super) fn intervals(&self, view: Viewpoint, from: i64, to: i64) -> Vec<(i64, i64, Outlook)> {
-        let boundaries = self.boundaries(view, from, to);
-        boundaries
-            .windows(2)
-            .map(|boundary| (boundary[0], boundary[1], self.outlook(view, boundary[0])))
-            .collect()
-    }
-
-    /// Like [`Self::intervals`], but assumes that the fault injected by step index `fault` is inactive.
-    pub(super) fn intervals_without(
+    /// prediction). If `without` is the step index of a fault, assumes that this fault is inactive.
+    pub(super) fn intervals(
         &self,
         view: Viewpoint,
-        (from, to): (i64, i64),
-        fault: usize,
+        from: i64,
+        to: i64,
+        without: Option<usize>,
     ) -> Vec<(i64, i64, Outlook)> {
-        let boundaries = self.boundaries(view, from, to);
-        let outlook = |boundary: &[i64]| {
-            let activities = self.activities(view, boundary[0], Some((fault, Activity::Inactive)));
-            (
-                boundary[0],
-                boundary[1],
-                self.evaluate_at(view, boundary[0], &activities),
-            )
-        };
-        boundaries.windows(2).map(outlook).collect()
+        let forced = without.map(|fault| (fault, Activity::Inactive));
+        let outlook = |offset| self.evaluate_at(view, offset, &self.activities(view, offset, forced));
+        let interval = |pair: &[i64]| (pair[0], pair[1], outlook(pair[0]));
+        self.boundaries(view, from, to).windows(2).map(interval).collect()
     }
 
     /// Returns the times in milliseconds after `view` at which the prediction may change, in order from `from` to `to`.
     fn boundaries(&self, view: Viewpoint, from: i64, to: i64) -> Vec<i64> {
         let mut boundaries = BTreeSet::from([from]);
-        for segment in self
-            .segments
-            .iter()
-            .filter(|segment| segment.step.is_none_or(|step| step < view.horizon))
-        {
+        let is_seen = |segment: &&Segment| segment.step.is_none_or(|step| step < view.horizon);
+        for segment in self.segments.iter().filter(is_seen) {
             let (begin, end) = (self.start_range(segment, view), self.end_range(segment, view));
             boundaries.extend([begin.0, begin.1, end.0, end.1]);
         }
@@ -306,32 +302,23 @@ impl<'a> Timeline<'a> {
 
     /// Returns the step index of the fault or validator change with this ID.
     pub(super) fn fault_step(&self, id: &str) -> Option<usize> {
-        let faults = self.plan.faults().map(|(step, fault)| (step.index, &fault.id));
-        let memberships = self
-            .plan
-            .memberships()
-            .map(|(step, membership)| (step.index, &membership.id));
-        let mut all = faults.chain(memberships);
-        all.find(|(_, known)| *known == id).map(|(step, _)| step)
+        let has_id = |step: &&Step| match &step.action {
+            Action::Fault(fault) => fault.id == id,
+            Action::Membership(membership) => membership.id == id,
+            _ => false,
+        };
+        self.plan.steps.iter().find(has_id).map(|step| step.index)
     }
 
-    /// Returns whether the fault of step index `step` is active on any of its targets, `offset` milliseconds after
-    /// `view`.
-    pub(super) fn fault_activity(&self, step: usize, view: Viewpoint, offset: i64) -> Activity {
-        let segments = self.segments.iter().filter(|segment| segment.step == Some(step));
-        segments
-            .map(|segment| self.segment_activity(segment, view, offset))
-            .max()
-            .unwrap_or(Activity::Inactive)
+    /// Returns whether the fault of step index `step` is active on any of its targets at `view`.
+    pub(super) fn fault_activity(&self, step: usize, view: Viewpoint) -> Activity {
+        let activity = |segment| self.segment_activity(segment, view, 0);
+        self.segments_of(step).map(activity).max().unwrap_or(Activity::Inactive)
     }
 
     /// Returns the earliest and latest time, in ms after `view`, by which the fault of `step` has ended on all targets.
     pub(super) fn fault_end(&self, step: usize, view: Viewpoint) -> (i64, i64) {
-        let ends = self
-            .segments
-            .iter()
-            .filter(|segment| segment.step == Some(step))
-            .map(|segment| self.end_range(segment, view));
+        let ends = self.segments_of(step).map(|segment| self.end_range(segment, view));
         ends.reduce(|one, other| (one.0.max(other.0), one.1.max(other.1)))
             .unwrap_or((-FOREVER, -FOREVER))
     }
@@ -344,45 +331,45 @@ impl<'a> Timeline<'a> {
     /// Returns the step index of a fault in `segments` whose duration may have elapsed `offset` ms after `view`, and
     /// that no step has ended by then.
     pub(super) fn expiring_fault(&self, segments: &[usize], view: Viewpoint, offset: i64) -> Option<usize> {
-        let over = |end: &EndEvent| self.earliest(end, view).is_some_and(|at| at <= offset);
-        let mut expiring = segments
-            .iter()
-            .map(|segment| &self.segments[*segment])
-            .filter(|segment| {
-                let mut ends = segment.ends.iter().filter(|end| is_visible(end, view));
-                let by_time = ends.clone().any(|end| end.cause == EndCause::Time && over(end));
-                by_time && !ends.any(|end| end.cause == EndCause::Step && over(end))
-            });
-        expiring.next().and_then(|segment| segment.step)
+        let has_ended = |segment, cause| self.possible_ends(segment, cause, view, offset).next().is_some();
+        let mut segments = self.segments_at(segments);
+        segments
+            .find(|segment| has_ended(*segment, EndCause::Time) && !has_ended(*segment, EndCause::Step))?
+            .step
     }
 
     /// Returns the index of the last step, such as a `heal`, that may have ended one of `segments` `offset` ms after
     /// `view`.
     pub(super) fn ended_by_step(&self, segments: &[usize], view: Viewpoint, offset: i64) -> Option<usize> {
-        let ends = segments
+        let ends = |segment| self.possible_ends(segment, EndCause::Step, view, offset);
+        self.segments_at(segments).flat_map(ends).map(|end| end.step).max()
+    }
+
+    /// Returns the events with this cause that may have ended `segment` by `offset` milliseconds after `view`.
+    fn possible_ends<'s>(
+        &self,
+        segment: &'s Segment,
+        cause: EndCause,
+        view: Viewpoint,
+        offset: i64,
+    ) -> impl Iterator<Item = &'s EndEvent> {
+        let ends = segment
+            .ends
             .iter()
-            .flat_map(|segment| &self.segments[*segment].ends)
-            .filter(|end| is_visible(end, view));
-        let over = ends.filter(|end| self.earliest(end, view).is_some_and(|at| at <= offset));
-        over.filter(|end| end.cause == EndCause::Step).map(|end| end.step).max()
+            .filter(move |end| end.cause == cause && is_visible(end, view));
+        ends.filter(move |end| self.earliest(end, view).is_some_and(|at| at <= offset))
     }
 
     /// Returns the IDs of the faults that the [`Segment`]s with these indices belong to.
     pub(super) fn fault_ids(&self, segments: &[usize]) -> Vec<&'a str> {
-        let steps: BTreeSet<usize> = segments
-            .iter()
-            .filter_map(|segment| self.segments[*segment].step)
-            .collect();
+        let steps: BTreeSet<usize> = self.segments_at(segments).filter_map(|segment| segment.step).collect();
         let faults = self.plan.faults().filter(|(step, _)| steps.contains(&step.index));
         faults.map(|(_, fault)| fault.id.as_str()).collect()
     }
 
     /// Returns the validators that, according to these [`Segment`] indices, still wait for their `start` step.
     pub(super) fn not_started(&self, segments: &[usize]) -> Vec<&'a str> {
-        let segments = segments
-            .iter()
-            .map(|segment| &self.segments[*segment])
-            .filter(|segment| segment.step.is_none());
+        let segments = self.segments_at(segments).filter(|segment| segment.step.is_none());
         let nodes = segments.filter_map(|segment| match &segment.effects[..] {
             [Effect::Down(nodes)] => Some(nodes),
             _ => None,
@@ -406,19 +393,11 @@ impl<'a> Timeline<'a> {
     /// Predicts whether the chain makes progress with any of the validator sets at the indices `versions` of `nets`.
     /// `activities` says which segments are active.
     fn evaluate_versions(&self, versions: RangeInclusive<usize>, activities: &[Activity]) -> Outlook {
-        let counts = |segment: usize, activity: Activity| {
-            !self.segments[segment].effects.is_empty() && activities[segment] == activity
-        };
-        let sure = |segment: usize| counts(segment, Activity::Certainly) && self.segments[segment].certain;
-        let unsure = |segment: usize| {
-            counts(segment, Activity::Possibly)
-                || counts(segment, Activity::Certainly) && !self.segments[segment].certain
-        };
-        let certain: Vec<usize> = (0..activities.len()).filter(|segment| sure(*segment)).collect();
-        let possible: Vec<usize> = (0..activities.len()).filter(|segment| unsure(*segment)).collect();
-        let all: Vec<usize> = (0..activities.len())
-            .filter(|segment| sure(*segment) || unsure(*segment))
-            .collect();
+        let applies =
+            |index: &usize| activities[*index] != Activity::Inactive && !self.segments[*index].effects.is_empty();
+        let is_certain = |index: &usize| activities[*index] == Activity::Certainly && self.segments[*index].certain;
+        let all: Vec<usize> = (0..activities.len()).filter(applies).collect();
+        let (certain, possible): (Vec<usize>, Vec<usize>) = all.iter().copied().partition(is_certain);
         let best = versions
             .clone()
             .map(|version| self.evaluate_cached(version, None, &certain))
@@ -448,7 +427,7 @@ impl<'a> Timeline<'a> {
     fn evaluate_cached(&self, version: usize, moment: Option<usize>, segments: &[usize]) -> QuorumAnalysis {
         let mut cache = self.cache.borrow_mut();
         let analysis = cache.entry((version, moment, segments.to_vec())).or_insert_with(|| {
-            let of_steps = segments.iter().flat_map(|segment| &self.segments[*segment].effects);
+            let of_steps = self.segments_at(segments).flat_map(|segment| &segment.effects);
             let of_chaos = moment.into_iter().flat_map(|moment| &self.chaos_effects[moment]);
             let effects: Vec<Effect> = of_steps.chain(of_chaos).cloned().collect();
             evaluate(&self.nets[version], &effects)

@@ -56,7 +56,14 @@ pub(crate) fn cases<'i>(
     };
     let mut axes = Vec::new();
     let before = out.len();
-    collect("", &Input::entry(&key, &value), &mut axes, out);
+    let entries = Input::entry(&key, &value).dotted_entries("`matrix`", out);
+    for (key, entry) in entries.into_iter().flatten() {
+        let help = "write a list with one value per run";
+        if let Some(values) = entry.value.as_array().or_else(|| entry.wrong_type("a list", help, out)) {
+            let (at, values) = (entry.key, values.iter().cloned().collect());
+            axes.push(Axis { key, at, values });
+        }
+    }
     check(&root, &key.span(), &axes, out);
     if out.len() > before {
         return vec![base_case(root)];
@@ -99,78 +106,53 @@ impl<'i> Case<'i> {
     }
 }
 
-/// Collects the matrix's lists by dotted key, whether the keys are quoted or nested.
-fn collect<'i>(prefix: &str, from: &Input<'_, 'i>, axes: &mut Vec<Axis<'i>>, out: &mut Vec<Problem>) {
-    for (key, value) in from.table("`matrix`", out).into_iter().flatten() {
-        let entry = Input::entry(key, value);
-        let name = format!("{prefix}{}", key.get_ref());
-        match value.get_ref() {
-            DeValue::Table(_) => collect(&format!("{name}."), &entry, axes, out),
-            DeValue::Array(values) => axes.push(Axis {
-                key: name,
-                at: key.span(),
-                values: values.iter().cloned().collect(),
-            }),
-            _ => entry.wrong_type("a list", "write a list with one value per run", out),
-        }
-    }
-}
-
 /// Validates the structure of the matrix. Invalid keys and values are reported later, when each run is parsed.
 fn check(root: &DeTable<'_>, key: &Range<usize>, axes: &[Axis<'_>], out: &mut Vec<Problem>) {
-    let problem = |at: &Range<usize>, message: String, help: String| {
-        Problem::new(code::MATRIX, at, message)
-            .label("in this matrix")
-            .help(help)
+    let is_empty = axes.is_empty() && out.is_empty();
+    let mut report = |at: &Range<usize>, message: String, help: &str| {
+        out.push(
+            Problem::new(code::MATRIX, at, message)
+                .label("in this matrix")
+                .help(help),
+        );
     };
     let example =
         "for example `version = [\"0.38.17\", \"0.38.26\"]`, `\"groups.validator.count\" = [4, 7]`, `seed = [1, 2, 3]`";
-    if axes.is_empty() && out.is_empty() {
-        out.push(problem(key, "this matrix has no values".into(), example.into()));
+    if is_empty {
+        report(key, "this matrix has no values".into(), example);
     }
-    let groups = subtable(root, "network").and_then(|network| subtable(network, "groups"));
+    let groups = root
+        .get("network")
+        .and_then(|network| network.get_ref().as_table()?.get("groups")?.get_ref().as_table());
     for (index, axis) in axes.iter().enumerate() {
         let Axis { key, at, values } = axis;
         if values.is_empty() {
             let help = "add at least one value, or remove the key";
-            out.push(problem(at, format!("matrix key `{key}` has no values"), help.into()));
+            report(at, format!("matrix key `{key}` has no values"), help);
         }
         if axes[..index].iter().any(|other| other.key == *key) {
             let help = "a quoted \"a.b\" and a nested a.b are the same key";
-            out.push(problem(at, format!("duplicate matrix key `{key}`"), help.into()));
+            report(at, format!("duplicate matrix key `{key}`"), help);
         }
         let json_values: Vec<serde_json::Value> = values.iter().map(|value| to_json(value.get_ref())).collect();
         if let Some(duplicate) = (1..json_values.len()).find(|at| json_values[..*at].contains(&json_values[*at])) {
             let help = "to run the same combination several times, use `trialnet run --repeat N`";
-            out.push(problem(
-                &values[duplicate].span(),
-                format!("duplicate matrix value {}", json_values[duplicate]),
-                help.into(),
-            ));
+            let message = format!("duplicate matrix value {}", json_values[duplicate]);
+            report(&values[duplicate].span(), message, help);
         }
         let group = key.strip_prefix("groups.").and_then(|rest| rest.split('.').next());
         if let (Some(group), Some(groups)) = (group, groups)
             && !groups.contains_key(group)
         {
             let help = did_you_mean(group, groups.keys().map(|key| key.get_ref().as_ref()));
-            out.push(problem(at, format!("unknown group `{group}`"), help));
+            report(at, format!("unknown group `{group}`"), &help);
         }
     }
     let runs = axes.iter().map(|axis| axis.values.len()).fold(1, usize::saturating_mul);
     if runs > MAX_RUNS {
         let help = "remove some values, or split the matrix across several files";
-        out.push(problem(
-            key,
-            format!("the matrix expands to {runs} runs, but the maximum is {MAX_RUNS}"),
-            help.into(),
-        ));
-    }
-}
-
-fn subtable<'a, 'i>(table: &'a DeTable<'i>, key: &str) -> Option<&'a DeTable<'i>> {
-    match table.get(key)?.get_ref() {
-        DeValue::Table(inner) => Some(inner),
-        _ => None,
+        let message = format!("the matrix expands to {runs} runs, but the maximum is {MAX_RUNS}");
+        report(key, message, help);
     }
 }
 
@@ -234,7 +216,6 @@ impl Read for Matrix {
     fn schema(_: &mut Definitions) -> serde_json::Value {
         let list = |kind: &str| json!({ "type": "array", "items": { "type": kind }, "minItems": 1 });
         json!({
-
             "type": "object",
             "properties": { "version": list("string"), "seed": list("integer") },
             "additionalProperties": { "anyOf": [{ "type": "array", "minItems": 1 }, { "type": "object" }] }

@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 use trialnet_chain::Registry;
-use trialnet_model::custom::HeightFormat;
+use trialnet_model::custom::{Dialect, HeightFormat};
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::{Keys, Ms, Persistence, Role, Start, SyncMode};
 
-use super::{At, Config, Definitions, Input, Json, Named, Power, Read, RpcQuery, keywords, tables, unknown_value};
+use super::{At, Config, Definitions, Input, Named, Power, Read, RpcQuery, keywords, tables, unknown_value};
 use crate::diag::Problem;
 
 tables! {
@@ -63,7 +63,7 @@ tables! {
         /// as hex with a `0x` prefix. Omit it if the node sends first.
         handshake: String,
         /// A built-in RPC dialect. Use `rpc` instead to define the queries yourself.
-        dialect: BuiltinDialect,
+        dialect: Dialect,
         /// Custom RPC queries, as an alternative to `dialect`.
         rpc: Rpc,
         /// Consensus model for quorum analysis. Default: "none", which does not predict whether the chain makes
@@ -98,7 +98,7 @@ tables! {
         /// An HTTP path or a JSON-RPC method, followed by `#` and a JSON pointer.
         request: String = required,
         /// Parameters of the JSON-RPC method.
-        params: Vec<At<Json>>,
+        params: Vec<At<Value>>,
     }
 
     /// Query for a block. Use `{height}` in the path or the parameters. A `null` or error response means that the node
@@ -107,7 +107,7 @@ tables! {
         /// An HTTP path or a JSON-RPC method.
         request: String = required,
         /// Parameters of the JSON-RPC method, for example ["{height}", false].
-        params: Vec<At<Json>>,
+        params: Vec<At<Value>>,
         /// JSON pointer to the block hash. Default: the whole response.
         hash: String,
         /// JSON pointer to the parent block's hash.
@@ -196,11 +196,11 @@ tables! {
 }
 
 keywords! {
-    BuiltinDialect {
+    Dialect {
         /// Ethereum's JSON-RPC.
-        "ethereum" => Self::Ethereum,
+        "ethereum" => Self::Eth,
         /// CometBFT's RPC.
-        "cometbft" => Self::Cometbft,
+        "cometbft" => Self::Comet,
     }
 
     ConsensusModel {
@@ -264,13 +264,6 @@ keywords! {
         /// node.
         "in-place" => Self::InPlace,
     }
-}
-
-/// A built-in RPC dialect that a custom chain can use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum BuiltinDialect {
-    Ethereum,
-    Cometbft,
 }
 
 /// The adapter of the chain that a scenario's `chain` key names.

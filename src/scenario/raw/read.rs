@@ -21,6 +21,12 @@ pub(crate) struct At<T> {
 }
 
 impl<T> At<T> {
+    /// Returns `value` with `span` as the location of both its key and its value.
+    pub(crate) fn new(span: &Span, value: T) -> Self {
+        let (key, at) = (span.clone(), span.clone());
+        Self { key, at, value }
+    }
+
     /// Returns `value` with the source spans of `self`.
     pub(crate) fn with<U>(&self, value: U) -> At<U> {
         let (key, at) = (self.key.clone(), self.at.clone());
@@ -102,42 +108,41 @@ impl<'a, 'i> Input<'a, 'i> {
         })
     }
 
-    /// Reports that the value does not have the type `expected`.
-    pub(crate) fn wrong_type(&self, expected: &str, help: &str, out: &mut Vec<Problem>) {
+    /// Reports that the value does not have the type `expected`, with `help` unless it is empty. Always returns `None`.
+    pub(crate) fn wrong_type<T>(&self, expected: &str, help: &str, out: &mut Vec<Problem>) -> Option<T> {
         let actual = describe(self.value);
-        let mut problem = Problem::new(
-            code::WRONG_TYPE,
-            &self.at,
-            format!("invalid type for `{}`: expected {expected}, found {actual}", self.name),
-        )
-        .label(format!("found {actual}"));
-        if !help.is_empty() {
-            problem = problem.help(help);
-        }
+        let message = format!("invalid type for `{}`: expected {expected}, found {actual}", self.name);
+        let mut problem = Problem::new(code::WRONG_TYPE, &self.at, message).label(format!("found {actual}"));
+        problem.help = (!help.is_empty()).then(|| help.to_owned());
         out.push(problem);
+        None
     }
 
     /// Returns the entries of this value in file order. Reports a problem and returns `None` if it is not a table.
-    pub(crate) fn table(&self, title: &str, out: &mut Vec<Problem>) -> Option<Entries<'a, 'i>> {
+    pub(crate) fn table(&self, title: &str, out: &mut Vec<Problem>) -> Option<Vec<Self>> {
         let DeValue::Table(table) = self.value else {
-            self.wrong_type(
-                "a table",
-                &format!("write {title} as `{} = {{ key = value, … }}`", self.name),
-                out,
-            );
-            return None;
+            let help = format!("write {title} as `{} = {{ key = value, … }}`", self.name);
+            return self.wrong_type("a table", &help, out);
         };
-        Some(entries(table))
+        let mut entries: Vec<Self> = table.iter().map(|(key, value)| Self::entry(key, value)).collect();
+        // The parser sorts by key; restore the file order.
+        entries.sort_by_key(|entry| entry.key.start);
+        Some(entries)
     }
-}
 
-type Entries<'a, 'i> = Vec<(&'a Spanned<DeString<'i>>, &'a Spanned<DeValue<'i>>)>;
-
-fn entries<'a, 'i>(table: &'a DeTable<'i>) -> Entries<'a, 'i> {
-    let mut entries: Entries<'a, 'i> = table.iter().collect();
-    // The parser sorts by key; restore the file order.
-    entries.sort_by_key(|(key, _)| key.span().start);
-    entries
+    /// Like [`Self::table`], but replaces each nested table with its entries. Pairs each entry with its dotted key.
+    pub(crate) fn dotted_entries(&self, title: &str, out: &mut Vec<Problem>) -> Option<Vec<(String, Self)>> {
+        let mut entries = Vec::new();
+        for entry in self.table(title, out)? {
+            if let DeValue::Table(_) = entry.value {
+                let nested = entry.dotted_entries(title, out)?.into_iter();
+                entries.extend(nested.map(|(key, inner)| (format!("{}.{key}", entry.name), inner)));
+            } else {
+                entries.push((entry.name.to_owned(), entry));
+            }
+        }
+        Some(entries)
+    }
 }
 
 fn describe(value: &DeValue<'_>) -> &'static str {
@@ -189,14 +194,10 @@ fn report_syntax_errors(source: &str, errors: &[toml::de::Error], out: &mut Vec<
         if lines.len() == 5 || (unclosed && lines.len() == 1) || !lines.insert(line) {
             continue;
         }
-        out.push(
-            Problem::new(code::SYNTAX, &span, format!("invalid TOML: {message}"))
-                .label("syntax error")
-                .help(
-                    "strings need quotes, lists use [ ], and tables use { } on one line or a [header]; see \
-                     https://toml.io",
-                ),
-        );
+        let help = "strings need quotes, lists use [ ], and tables use { } on one line or a [header]; see \
+                    https://toml.io";
+        let problem = Problem::new(code::SYNTAX, &span, format!("invalid TOML: {message}"));
+        out.push(problem.label("syntax error").help(help));
     }
 }
 
@@ -232,50 +233,34 @@ fn renamed(name: &str, known: &[&str]) -> Option<&'static str> {
     found.map(|(_, new)| *new)
 }
 
-pub(crate) fn unknown_key(key: &Spanned<DeString<'_>>, title: &str, known: &[&str]) -> Problem {
-    let name = key.get_ref().as_ref();
+pub(crate) fn unknown_key(entry: &Input<'_, '_>, title: &str, known: &[&str]) -> Problem {
+    let name = entry.name;
     if let Some(new) = renamed(name, known) {
-        return Problem::new(
+        let problem = Problem::new(
             code::UNKNOWN_KEY,
-            &key.span(),
+            &entry.key,
             format!("`{name}` was renamed in format 2"),
-        )
-        .label("old name")
-        .help(format!("write `{new}`"));
+        );
+        return problem.label("old name").help(format!("write `{new}`"));
     }
-    if let Some((_, reason)) = RESERVED_KEYS.iter().find(|(reserved, _)| *reserved == name)
-        && !known.contains(&name)
-    {
-        return Problem::new(
-            code::NOT_IMPLEMENTED,
-            &key.span(),
-            format!("`{name}` is not supported yet: {reason}"),
-        )
-        .label("not supported yet")
-        .help(format!("valid keys in {title}: {}", known.join(", ")));
+    if let Some((_, reason)) = RESERVED_KEYS.iter().find(|(reserved, _)| *reserved == name) {
+        let message = format!("`{name}` is not supported yet: {reason}");
+        return Problem::new(code::NOT_IMPLEMENTED, &entry.key, message)
+            .label("not supported yet")
+            .help(format!("valid keys in {title}: {}", known.join(", ")));
     }
-    let elsewhere = MISPLACED_KEYS
-        .iter()
-        .find(|(reserved, of, _)| *reserved == name && *of == title);
-    let help = elsewhere.map_or_else(
-        || did_you_mean(name, known.iter().copied()),
-        |(.., help)| (*help).to_owned(),
-    );
-    Problem::new(
+    let problem = Problem::new(
         code::UNKNOWN_KEY,
-        &key.span(),
+        &entry.key,
         format!("unknown key `{name}` in {title}"),
-    )
-    .label("unknown key")
-    .help(help)
+    );
+    problem.label("unknown key").help(match (name, title) {
+        ("wipe", "a step") => {
+            "`wipe` is an option of `kill`, `stop` and `restart`: `stop = { nodes = [\"full-0\"], wipe = true }`".into()
+        }
+        _ => did_you_mean(name, known.iter().copied()),
+    })
 }
-
-/// Commonly misplaced keys, as (key, title of the wrong table, help).
-const MISPLACED_KEYS: &[(&str, &str, &str)] = &[(
-    "wipe",
-    "a step",
-    "`wipe` is an option of `kill`, `stop` and `restart`: `stop = { nodes = [\"full-0\"], wipe = true }`",
-)];
 
 /// Keys reserved for a future version, with their planned effect.
 const RESERVED_KEYS: &[(&str, &str)] = &[
@@ -295,29 +280,16 @@ pub(crate) fn unknown_value(from: &Input<'_, '_>, value: &str, known: &[&str], l
         ("down", "platform") => Some("restart = \"kubelet\"".to_owned()),
         _ => renamed(value, known).map(|new| format!("\"{new}\"")),
     };
+    let problem = |code, message: String, label: &str| Problem::new(code, &from.at, message).label(label);
     if let Some(new) = replacement {
-        return Problem::new(
-            code::UNKNOWN_VALUE,
-            &from.at,
-            format!("\"{value}\" was renamed in format 2"),
-        )
-        .label("old name")
-        .help(format!("write `{new}`"));
+        let message = format!("\"{value}\" was renamed in format 2");
+        problem(code::UNKNOWN_VALUE, message, "old name").help(format!("write `{new}`"))
+    } else if later.contains(&value) {
+        let message = format!("`{name} = \"{value}\"` is not supported yet");
+        let help = format!("supported values: {}", known.join(", "));
+        problem(code::NOT_IMPLEMENTED, message, "not supported yet").help(help)
+    } else {
+        let message = format!("invalid value \"{value}\" for `{name}`");
+        problem(code::UNKNOWN_VALUE, message, "unknown value").help(did_you_mean(value, known.iter().copied()))
     }
-    if later.contains(&value) {
-        return Problem::new(
-            code::NOT_IMPLEMENTED,
-            &from.at,
-            format!("`{name} = \"{value}\"` is not supported yet"),
-        )
-        .label("not supported yet")
-        .help(format!("supported values: {}", known.join(", ")));
-    }
-    Problem::new(
-        code::UNKNOWN_VALUE,
-        &from.at,
-        format!("invalid value \"{value}\" for `{name}`"),
-    )
-    .label("unknown value")
-    .help(did_you_mean(value, known.iter().copied()))
 }

@@ -269,18 +269,13 @@ tables! {
 
     /// Sends transactions at a fixed rate.
     Load "`load`" {
-        /// Transactions per second: greater than 0, at most 10000.
-        rate: f64 = required,
         /// How long to send transactions.
         r#for: Ms = required,
-        /// Transaction size in bytes, from 32 to 65536. Default: 64.
-        size: u64,
-        /// Nodes that receive the transactions, round-robin. Default: all started nodes without an active fault.
-        nodes: Selectors,
         /// Makes each transaction call an Ethereum contract: the ID of the `tx` step that deployed it.
         call: String,
         /// Call data for `call`, as hex with a `0x` prefix. Default: empty.
         input: String,
+        ..common: SteadyLoad,
     }
 
     /// Sends transactions at a fixed rate in the background, until the steps and the chaos schedule finish.
@@ -289,7 +284,8 @@ tables! {
         rate: f64 = required,
         /// Transaction size in bytes, from 32 to 65536. Default: 64.
         size: u64,
-        /// Nodes that receive the transactions, round-robin. Default: all nodes that start with the network.
+        /// Nodes that receive the transactions, round-robin. Default: all nodes that are started and have no active
+        /// fault when the load begins.
         nodes: Selectors,
     }
 

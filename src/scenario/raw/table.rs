@@ -73,11 +73,10 @@ pub(crate) fn read_table(
 ) -> Option<PresentKeys> {
     let known: Vec<&str> = fields.iter().map(|field| field.key).collect();
     let mut present = PresentKeys::default();
-    for (key, value) in from.table(title, out)? {
-        let entry = Input::entry(key, value);
-        present.0.push((entry.name.to_owned(), key.span()));
+    for entry in from.table(title, out)? {
+        present.0.push((entry.name.to_owned(), entry.key.clone()));
         if !(known.contains(&entry.name) && read_field(&entry, out)) {
-            out.push(unknown_key(key, title, &known));
+            out.push(unknown_key(&entry, title, &known));
         }
     }
     let missing = fields.iter().filter(|field| field.required && !present.has(field.key));

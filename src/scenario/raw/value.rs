@@ -6,20 +6,17 @@ use trialnet_model::Ms;
 use trialnet_model::codes::scenario as code;
 
 use super::{At, Definitions, Input, Read, RpcRequest};
-use crate::diag::{Problem, Span};
+use crate::diag::Problem;
 
 impl Read for String {
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
-        if let DeValue::String(text) = from.value {
-            return Some(text.as_ref().to_owned());
-        }
         let help = match from.value {
+            DeValue::String(text) => return Some(text.as_ref().to_owned()),
             DeValue::Integer(number) => format!("write `{} = \"{number}\"`", from.name),
             DeValue::Float(number) => format!("write `{} = \"{number}\"`", from.name),
             _ => String::new(),
         };
-        from.wrong_type("a string", &help, out);
-        None
+        from.wrong_type("a string", &help, out)
     }
 
     fn schema(_: &mut Definitions) -> Value {
@@ -29,11 +26,8 @@ impl Read for String {
 
 impl Read for bool {
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
-        if let DeValue::Boolean(value) = from.value {
-            return Some(*value);
-        }
-        from.wrong_type("a boolean", "write `true` or `false`, without quotes", out);
-        None
+        let help = "write `true` or `false`, without quotes";
+        from.value.as_bool().or_else(|| from.wrong_type("a boolean", help, out))
     }
 
     fn schema(_: &mut Definitions) -> Value {
@@ -50,8 +44,7 @@ impl Read for u64 {
                 }
                 _ => String::new(),
             };
-            from.wrong_type("an integer", &help, out);
-            return None;
+            return from.wrong_type("an integer", &help, out);
         };
         let read = parse_u64(number);
         if read.is_none() {
@@ -81,10 +74,7 @@ impl Read for f64 {
             DeValue::Integer(number) if number.radix() == 10 => number.as_str().parse().ok(),
             _ => None,
         };
-        if read.is_none() {
-            from.wrong_type("a number", "", out);
-        }
-        read
+        read.or_else(|| from.wrong_type("a number", "", out))
     }
 
     fn schema(_: &mut Definitions) -> Value {
@@ -102,21 +92,15 @@ impl<T: Read> Read for Vec<At<T>> {
                 }
                 _ => "wrap the value in [ ], even if there is only one element".into(),
             };
-            from.wrong_type("a list", &help, out);
-            return None;
+            return from.wrong_type("a list", &help, out);
         };
-        let read: Vec<Option<At<T>>> = array
-            .iter()
-            .map(|element| {
-                let element = Input {
-                    name: from.name,
-                    key: element.span(),
-                    at: element.span(),
-                    value: element.get_ref(),
-                };
-                element.read(out)
-            })
-            .collect();
+        let elements = array.iter().map(|element| Input {
+            name: from.name,
+            key: element.span(),
+            at: element.span(),
+            value: element.get_ref(),
+        });
+        let read: Vec<Option<At<T>>> = elements.map(|element| element.read(out)).collect();
         // The remaining steps are still worth checking if one is invalid, but a partial list of nodes would mean
         // something else.
         if from.name == "steps" {
@@ -132,50 +116,36 @@ impl<T: Read> Read for Vec<At<T>> {
 
 impl Read for Ms {
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
-        let bad = |message: String, help: String| {
-            Problem::new(code::BAD_DURATION, &from.at, message)
-                .label("expected a string with a unit")
-                .help(help)
-        };
-        let text = match from.value {
-            DeValue::String(text) => text.as_ref(),
-            DeValue::Integer(number) => {
-                let message = format!("missing unit in duration `{}`", from.name);
-                out.push(bad(
-                    message,
-                    format!("write `{} = \"{number}s\"` for seconds, or \"{number}ms\"", from.name),
-                ));
-                return None;
-            }
-            DeValue::Float(number) => {
-                let message = format!("missing unit in duration `{}`", from.name);
-                let millis = (number.as_str().parse::<f64>().unwrap_or(1.0) * 1000.0).round();
-                out.push(bad(
-                    message,
-                    format!("write `{} = \"{millis}ms\"` for {number} seconds", from.name),
-                ));
-                return None;
-            }
-            _ => {
-                from.wrong_type(
-                    "a duration",
-                    "a duration is a string with a unit, such as \"500ms\" or \"1m30s\"",
-                    out,
-                );
-                return None;
-            }
-        };
-        match parse_duration(text) {
-            Ok(time) => Some(time),
-            Err(reason) => {
+        let missing_unit = || format!("missing unit in duration `{}`", from.name);
+        let (message, help) = match from.value {
+            DeValue::String(text) => {
+                let reason = match parse_duration(text) {
+                    Ok(time) => return Some(time),
+                    Err(reason) => reason,
+                };
                 let help = match text.trim().parse::<u64>() {
                     Ok(number) => format!("write \"{number}s\" for seconds, or \"{number}ms\" for milliseconds"),
                     Err(_) => "valid units are ms, s, m and h, for example \"500ms\", \"5s\" or \"1m30s\"".into(),
                 };
-                out.push(bad(format!("invalid duration \"{text}\": {reason}"), help));
-                None
+                (format!("invalid duration \"{text}\": {reason}"), help)
             }
-        }
+            DeValue::Integer(number) => {
+                let help = format!("write `{} = \"{number}s\"` for seconds, or \"{number}ms\"", from.name);
+                (missing_unit(), help)
+            }
+            DeValue::Float(number) => {
+                let millis = (number.as_str().parse::<f64>().unwrap_or(1.0) * 1000.0).round();
+                let help = format!("write `{} = \"{millis}ms\"` for {number} seconds", from.name);
+                (missing_unit(), help)
+            }
+            _ => {
+                let help = "a duration is a string with a unit, such as \"500ms\" or \"1m30s\"";
+                return from.wrong_type("a duration", help, out);
+            }
+        };
+        let problem = Problem::new(code::BAD_DURATION, &from.at, message);
+        out.push(problem.label("expected a string with a unit").help(help));
+        None
     }
 
     fn schema(_: &mut Definitions) -> Value {
@@ -183,19 +153,10 @@ impl Read for Ms {
     }
 }
 
-/// The reason why a text is not a duration.
-#[derive(Debug, PartialEq, thiserror::Error)]
-enum DurationError {
-    #[error(transparent)]
-    Syntax(#[from] humantime::DurationError),
-    #[error("must be a whole number of milliseconds")]
-    Fraction,
-}
-
-fn parse_duration(text: &str) -> Result<Ms, DurationError> {
-    let duration = trialnet_model::duration::parse(text)?;
+fn parse_duration(text: &str) -> Result<Ms, String> {
+    let duration = trialnet_model::duration::parse(text).map_err(|error| error.to_string())?;
     if duration.subsec_nanos() % 1_000_000 != 0 {
-        return Err(DurationError::Fraction);
+        return Err("must be a whole number of milliseconds".into());
     }
     Ok(duration.into())
 }
@@ -214,8 +175,7 @@ impl Read for Power {
             DeValue::Integer(_) => u64::read(from, out).map(Self::Uniform),
             _ => {
                 let help = "write `power = 10`, or a list with one number per node: `power = [40, 30, 20, 10]`";
-                from.wrong_type("an integer or a list of integers", help, out);
-                None
+                from.wrong_type("an integer or a list of integers", help, out)
             }
         }
     }
@@ -249,18 +209,11 @@ pub(crate) fn values<T: Clone>(list: Option<&At<Vec<At<T>>>>) -> Vec<T> {
 
 impl<T: Read> Read for Named<T> {
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
-        let before = out.len();
         let entries = from.table(&format!("`{}`", from.name), out)?;
-        let expected = entries.len();
-        let read: Vec<_> = entries
-            .into_iter()
-            .filter_map(|(key, value)| {
-                let name = spanned_name(key.span(), key.get_ref());
-                Some((name, Input::entry(key, value).read(out)?))
-            })
-            .collect();
+        let read = |entry: &Input<'_, '_>| Some((At::new(&entry.key, entry.name.to_owned()), entry.read(out)?));
+        let entries: Vec<Option<_>> = entries.iter().map(read).collect();
         // Reject a partial table, because every reference to a dropped name would cause a follow-on error.
-        (read.len() == expected || out.len() == before).then_some(Self(read))
+        entries.into_iter().collect::<Option<_>>().map(Self)
     }
 
     fn schema(definitions: &mut Definitions) -> Value {
@@ -268,21 +221,10 @@ impl<T: Read> Read for Named<T> {
     }
 }
 
-fn spanned_name(span: Span, name: &str) -> At<String> {
-    At {
-        key: span.clone(),
-        at: span,
-        value: name.to_owned(),
-    }
-}
-
-/// An arbitrary value, converted to JSON.
-#[derive(Clone, Debug)]
-pub(crate) struct Json(pub(crate) Value);
-
-impl Read for Json {
+/// Accepts any TOML value, and converts it to JSON.
+impl Read for Value {
     fn read(from: &Input<'_, '_>, _out: &mut Vec<Problem>) -> Option<Self> {
-        Some(Self(to_json(from.value)))
+        Some(to_json(from.value))
     }
 
     fn schema(_: &mut Definitions) -> Value {
@@ -315,34 +257,14 @@ pub(crate) struct Config(pub(crate) Vec<(At<String>, At<Value>)>);
 
 impl Read for Config {
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
-        let mut found = Vec::new();
-        collect("", from, &mut found, out)?;
-        Some(Self(found))
+        let entries = from.dotted_entries("`config`", out)?.into_iter();
+        let read = entries.map(|(key, entry)| Some((At::new(&entry.key, key), entry.read(out)?)));
+        read.collect::<Option<_>>().map(Self)
     }
 
     fn schema(_: &mut Definitions) -> Value {
         json!({ "type": "object" })
     }
-}
-
-fn collect(
-    prefix: &str,
-    from: &Input<'_, '_>,
-    found: &mut Vec<(At<String>, At<Value>)>,
-    out: &mut Vec<Problem>,
-) -> Option<()> {
-    for (key, value) in from.table("`config`", out)? {
-        let entry = Input::entry(key, value);
-        let name = format!("{prefix}{}", entry.name);
-        if matches!(entry.value, DeValue::Table(_)) {
-            collect(&format!("{name}."), &entry, found, out)?;
-            continue;
-        }
-        let value = entry.read::<Json>(out)?;
-        let value = value.with(value.0.clone());
-        found.push((spanned_name(key.span(), &name), value));
-    }
-    Some(())
 }
 
 /// Converts a TOML value to JSON.

@@ -5,7 +5,7 @@ use trialnet_model::{Action, Chaos, Fault, FaultDuration, Ms, ScheduledFault, Ta
 
 use super::{Checker, MAX_DURATION, StepContext};
 use crate::chaos::{Budget, Kind, ScheduleParams};
-use crate::diag::{Problem, Span};
+use crate::diag::Span;
 use crate::fault_type::{AnyFault, ParsedFault};
 use crate::raw::{At, OptionalKey as _};
 use crate::select::Timeline;
@@ -33,13 +33,19 @@ impl Checker<'_> {
         let found = self.problems.len();
         let settle = self.plan.timeouts.settle;
         let recovery = self.duration_or(&raw.recovery, Ms::secs(1)..=Ms::secs(3600), settle);
-        let allow_halt = raw.allow_halt.value() == Some(true);
-        let generated = match &raw.schedule {
-            Some(schedule) => self.explicit_schedule(raw, schedule, allow_halt),
-            None => self.generated_schedule(raw, allow_halt),
+        let mut chaos = Chaos {
+            schedule: Vec::new(),
+            recovery: recovery.unwrap_or(settle),
+            allow_halt: raw.allow_halt.value() == Some(true),
+            max_targets: None,
+            margin: Ms(0),
+        };
+        let schedule = match &raw.schedule {
+            Some(schedule) => self.explicit_schedule(raw, schedule, &mut chaos),
+            None => self.generated_schedule(raw, &mut chaos),
         };
         self.timeline = after;
-        let (recovery, (schedule, most, margin)) = recovery.zip(generated).filter(|_| self.problems.len() == found)?;
+        let schedule = schedule.filter(|_| self.problems.len() == found)?;
         if schedule.is_empty() {
             let message = "the chaos schedule is empty: no fault fits the budget with this seed";
             let help = "increase `duration`, reduce `every`, or add nodes; the budget only allows faults that the \
@@ -52,57 +58,32 @@ impl Checker<'_> {
             return self.reject_chaos(&raw.key, &message, "move `[chaos]` to a separate scenario");
         }
         self.check_chaos_ids(raw, &schedule);
-        let end = schedule
-            .iter()
-            .map(|timed| timed.at + chaos::active_time(&timed.fault))
-            .max();
+        let end_of = |timed: &ScheduledFault| timed.at + chaos::active_time(&timed.fault);
+        let end = schedule.iter().map(end_of).max();
         if let Some(end) = end.filter(|end| *end > self.plan.timeouts.run) {
             let subject = format!("the chaos schedule takes {end}");
             let help = "increase `run` under [timeouts], or shorten the schedule";
             self.problems.push(self.run_timeout_problem(&raw.key, &subject, help));
         }
-        if !allow_halt
-            && let Some((at, reason)) = chaos::first_quorum_risk(&self.plan, self.plan.network.consensus, &schedule)
+        if !chaos.allow_halt
+            && let Some((index, reason)) = chaos::first_quorum_risk(&self.plan, self.plan.network.consensus, &schedule)
         {
-            let place = raw.schedule.as_ref().and_then(|given| given.get(at));
-            let message = format!("fault `{}` may halt the chain: {reason}", schedule[at].fault.id);
+            let message = format!("fault `{}` may halt the chain: {reason}", schedule[index].fault.id);
             let help = "target fewer nodes at a time, or set `allow_halt = true` to allow a halt";
             let label = "exceeds the chain's fault tolerance";
-            self.report(
-                code::QUORUM_CHAOS,
-                place.map_or(&raw.key, |place| &place.at),
-                message,
-                label,
-                help,
-            );
+            self.report(code::QUORUM_CHAOS, entry_span(raw, index), message, label, help);
         }
-        Some(Chaos {
-            schedule,
-            recovery,
-            allow_halt,
-            max_targets: most,
-            margin,
-        })
+        Some(Chaos { schedule, ..chaos })
     }
 
-    /// Generates the faults of `[chaos]`. Also returns the maximum number of concurrent targets if `budget` is a count,
-    /// and the catch-up time (`margin`).
-    fn generated_schedule(
-        &mut self,
-        raw: &At<raw::Chaos>,
-        allow_halt: bool,
-    ) -> Option<(Vec<ScheduledFault>, Option<usize>, Ms)> {
+    /// Generates the faults of `[chaos]`, and stores its `budget` and `margin` in `chaos`.
+    fn generated_schedule(&mut self, raw: &At<raw::Chaos>, chaos: &mut Chaos) -> Option<Vec<ScheduledFault>> {
         for (key, example) in [("duration", "duration = \"30s\""), ("every", "every = \"2s\"")] {
             if !raw.present.has(key) {
                 let message = format!("missing key `{key}` in `chaos`");
                 let help = format!("add, for example, `{example}`, or provide an explicit `schedule`");
-                self.report(
-                    code::MISSING_KEY,
-                    &raw.key,
-                    message,
-                    &format!("`{key}` is missing"),
-                    help,
-                );
+                let label = format!("`{key}` is missing");
+                self.report(code::MISSING_KEY, &raw.key, message, &label, help);
             }
         }
         let duration = self.duration_in_range(raw.duration.as_ref(), Ms::secs(1), MAX_DURATION);
@@ -112,12 +93,11 @@ impl Checker<'_> {
         let percent = self.percent_range(raw.percent.as_ref());
         let margin = self.duration_or(&raw.margin, Ms(0)..=Ms::secs(600), DEFAULT_MARGIN);
         let kinds = self.weighted_kinds(raw);
-        let most = self.budget(raw, allow_halt);
+        let budget = self.budget(raw, chaos.allow_halt);
         let nodes = match &raw.nodes {
             Some(selectors) => self.select_started(selectors),
             None => Some(self.timeline.started.clone()),
         };
-        let most = most?;
         let draw = ScheduleParams {
             duration: duration?,
             every: every?,
@@ -127,17 +107,10 @@ impl Checker<'_> {
             latency: latency?,
             percent: percent?,
             margin: margin?,
-            budget: Budget {
-                max_nodes: most,
-                allow_halt,
-            },
+            budget: budget?,
         };
-        let consensus = self.plan.network.consensus;
-        Some((
-            chaos::generate_schedule(&self.plan, consensus, &draw),
-            most,
-            draw.margin,
-        ))
+        (chaos.max_targets, chaos.margin) = (draw.budget.max_nodes, draw.margin);
+        Some(chaos::generate_schedule(&self.plan, self.plan.network.consensus, &draw))
     }
 
     /// Validates a `[min, max]` pair of durations.
@@ -184,10 +157,9 @@ impl Checker<'_> {
 
     /// Returns the enabled fault kinds with their weights.
     fn weighted_kinds(&mut self, raw: &At<raw::Chaos>) -> Option<Vec<(Kind, u64)>> {
-        let weights = raw.kinds.as_ref().map(|kinds| &kinds.value);
-        let all = raw::Kinds::default();
-        let of = weights.unwrap_or(&all);
-        let kinds: Vec<(Kind, Option<&At<u64>>)> = vec![
+        let no_weights = raw::Kinds::default();
+        let of = raw.kinds.as_deref().unwrap_or(&no_weights);
+        let kinds = [
             (Kind::Kill, of.kill.as_ref()),
             (Kind::Pause, of.pause.as_ref()),
             (Kind::Stop, of.stop.as_ref()),
@@ -213,12 +185,11 @@ impl Checker<'_> {
             if let (Some((capability, shown)), Some(weight)) = (needs, weight) {
                 self.require_capability(capability, shown, &weight.key)?;
             }
-            let weight = match (weights, weight) {
-                // These kinds have extra requirements on the cluster, so they are opt-in.
-                (None, _) if needs.is_some() || unsupported || attached && kind == Kind::Kill => 0,
-                (None, _) => 1,
-                (Some(_), None) => 0,
-                (Some(_), Some(weight)) => self.number_in_range(Some(weight), "weight", 0, 1_000_000)?,
+            // Kinds with extra requirements on the cluster are opt-in.
+            let opt_in = needs.is_some() || unsupported || attached && kind == Kind::Kill;
+            let weight = match weight {
+                Some(weight) => self.number_in_range(weight, "weight", 0, 1_000_000)?,
+                None => u64::from(raw.kinds.is_none() && !opt_in),
             };
             if weight > 0 {
                 weighted.push((kind, weight));
@@ -241,54 +212,41 @@ impl Checker<'_> {
         Some(weighted)
     }
 
-    /// Validates `chaos.budget`, and returns the maximum number of concurrent targets: `Some(None)` for "f" (as many as
-    /// consensus tolerates), and `None` if the value is invalid.
-    #[expect(
-        clippy::option_option,
-        reason = "`None` is an invalid budget, and `Some(None)` is a budget without a node count"
-    )]
-    fn budget(&mut self, raw: &At<raw::Chaos>, allow_halt: bool) -> Option<Option<usize>> {
-        let (at, most) = match &raw.budget {
-            None => (&raw.key, None),
-            Some(budget) if budget.value == "f" => (&budget.at, None),
-            Some(budget) => match budget.parse::<usize>() {
-                Ok(most) if most > 0 => (&budget.at, Some(most)),
-                _ => {
-                    let message = format!("invalid value \"{budget}\" for `budget`");
-                    return self.reject_chaos(&budget.at, &message, "write \"f\", or a number of nodes such as \"1\"");
-                }
-            },
-        };
-        if allow_halt && most.is_none() {
+    /// Validates `chaos.budget`. Its default, "f", allows as many concurrent targets as consensus tolerates.
+    fn budget(&mut self, raw: &At<raw::Chaos>, allow_halt: bool) -> Option<Budget> {
+        let at = raw.budget.as_ref().map_or(&raw.key, |budget| &budget.at);
+        let budget = raw.budget.as_ref().map_or("f", |budget| budget.as_str());
+        let max_nodes = budget.parse::<usize>().ok().filter(|count| *count > 0);
+        if max_nodes.is_none() && budget != "f" {
+            let message = format!("invalid value \"{budget}\" for `budget`");
+            return self.reject_chaos(at, &message, "write \"f\", or a number of nodes such as \"1\"");
+        }
+        if allow_halt && max_nodes.is_none() {
             let message = "`allow_halt = true` requires a numeric `budget`, because \"f\" never halts the chain";
             let help = "set the maximum number of concurrent targets: `budget = \"3\"`";
             return self.reject_chaos(at, message, help);
         }
-        Some(most)
+        Some(Budget { max_nodes, allow_halt })
     }
 
-    /// Validates `chaos.schedule`. Returns its faults, the maximum number of concurrent targets if `budget` sets one,
-    /// and the catch-up time (`margin`), which is zero for an explicit schedule.
+    /// Validates `chaos.schedule` and returns its faults. Stores the `budget`, if there is one, in `chaos`.
     fn explicit_schedule(
         &mut self,
         raw: &At<raw::Chaos>,
         given: &At<Vec<At<raw::Scheduled>>>,
-        allow_halt: bool,
-    ) -> Option<(Vec<ScheduledFault>, Option<usize>, Ms)> {
+        chaos: &mut Chaos,
+    ) -> Option<Vec<ScheduledFault>> {
         for (key, at) in raw.present.among(&GENERATOR_KEYS) {
             let message = format!("`{key}` cannot be combined with `schedule`: it only applies to generated schedules");
             self.reject_chaos::<()>(at, &message, "remove one of the two keys");
         }
-        let most = match &raw.budget {
-            Some(_) => self.budget(raw, allow_halt)?,
-            None => None,
-        };
+        if raw.budget.is_some() {
+            chaos.max_targets = self.budget(raw, chaos.allow_halt)?.max_nodes;
+        }
         let mut schedule = Vec::new();
         let initial = self.timeline.clone();
-        for (index, scheduled) in given.iter().enumerate() {
-            if let Some(timed) = self.scheduled_fault(index, scheduled) {
-                schedule.push(timed);
-            }
+        for (index, entry) in given.iter().enumerate() {
+            schedule.extend(self.scheduled_fault(index, entry).map(|timed| (timed, &entry.at)));
             // Resolve each entry's selectors independently of the earlier entries.
             self.timeline = initial.clone();
         }
@@ -296,15 +254,13 @@ impl Checker<'_> {
             let help = "add faults, or remove `schedule` to generate one";
             return self.reject_chaos(&given.at, "`chaos.schedule` lists no faults", help);
         }
-        if let Some(early) = schedule.windows(2).position(|pair| pair[1].at < pair[0].at) {
-            let (late, early) = (&given[early], &given[early + 1]);
-            let problem = Problem::new(code::CHAOS, &early.at, "this fault starts before the previous entry")
-                .label("out of order")
-                .related(&late.at, "starts later")
-                .help("list the faults in order of `at`");
-            self.problems.push(problem);
+        if let Some([(_, late), (_, early)]) = schedule.windows(2).find(|pair| pair[1].0.at < pair[0].0.at) {
+            let message = "this fault starts before the previous entry";
+            let help = "list the faults in order of `at`";
+            let problem = self.report(code::CHAOS, early, message, "out of order", help);
+            problem.add_related(late, "starts later");
         }
-        (schedule.len() == given.len()).then_some((schedule, most, Ms(0)))
+        (schedule.len() == given.len()).then(|| schedule.into_iter().map(|(timed, _)| timed).collect())
     }
 
     fn scheduled_fault(&mut self, index: usize, raw: &At<raw::Scheduled>) -> Option<ScheduledFault> {
@@ -322,13 +278,13 @@ impl Checker<'_> {
             self.check_name("ID", id, 40);
         }
         let id = raw.id.value().unwrap_or_else(|| format!("chaos-{}", index + 1));
-        let here = StepContext {
+        let ctx = StepContext {
             no_repeat_reason: Some("a schedule needs a separate entry for each injection"),
             ..StepContext::new(id, keyword, key)
         };
         let at = self.duration_in_range(raw.value.at.as_ref(), Ms(0), MAX_DURATION);
         let parsed = raw.fault.0.as_ref()?;
-        let Action::Fault(fault) = self.fault(&here, parsed)? else {
+        let Action::Fault(fault) = self.fault(&ctx, parsed)? else {
             let message = "`expect_blocked` cannot be scheduled, because a blocked eviction injects no fault";
             return self.reject_chaos(key, message, "remove `expect_blocked`, or move this entry to a step");
         };
@@ -363,24 +319,20 @@ impl Checker<'_> {
     fn check_chaos_ids(&mut self, raw: &At<raw::Chaos>, schedule: &[ScheduledFault]) {
         for (index, timed) in schedule.iter().enumerate() {
             let id = &timed.fault.id;
-            let given = raw.schedule.as_ref().and_then(|given| given.get(index));
-            let at = given.map_or(&raw.key, |given| &given.at).clone();
-            let step = self.ids.iter().find(|step| step.id == *id).map(|step| step.at.clone());
-            let duplicate = schedule[..index].iter().any(|other| other.fault.id == *id);
-            if step.is_none() && !duplicate {
-                continue;
+            let step = self.id_span(id);
+            if step.is_some() || schedule[..index].iter().any(|other| other.fault.id == *id) {
+                self.report_duplicate_id(entry_span(raw, index), format!("duplicate fault ID `{id}`"), step);
             }
-            let mut problem = Problem::new(code::DUPLICATE_ID, &at, format!("duplicate fault ID `{id}`"))
-                .label("redefined here")
-                .help("give one of them a different `id`");
-            if let Some(step) = step {
-                problem = problem.related(&step, "first defined here");
-            }
-            self.problems.push(problem);
         }
     }
 
     fn reject_chaos<T>(&mut self, at: &Span, message: &str, help: &str) -> Option<T> {
         self.reject(code::CHAOS, at, message, "invalid chaos setting", help)
     }
+}
+
+/// Returns the location of the schedule's fault at `index`, or that of `[chaos]` if the schedule is generated.
+fn entry_span(raw: &At<raw::Chaos>, index: usize) -> &Span {
+    let entry = raw.schedule.as_ref().and_then(|entries| entries.get(index));
+    entry.map_or(&raw.key, |entry| &entry.at)
 }

@@ -12,7 +12,7 @@ use trialnet_model::{BackendKind, Corrupt, RpcData, Version};
 
 use super::Checker;
 use crate::diag::{Span, did_you_mean};
-use crate::raw::{self, At, BuiltinDialect, Config, Json, Named, OptionalKey as _};
+use crate::raw::{self, At, Config, Named, OptionalKey as _};
 
 /// The RPC port of a custom chain whose `ports` does not set one.
 const DEFAULT_RPC_PORT: u16 = 8545;
@@ -26,27 +26,27 @@ impl Checker<'_> {
         custom: Option<&At<raw::Custom>>,
         version: Option<&At<String>>,
     ) {
-        let _: Option<()> = match (chain.info().name == trialnet_chain::CUSTOM, custom) {
-            (true, Some(custom)) => self.custom_definition(custom, version),
+        match (chain.info().name == trialnet_chain::CUSTOM, custom) {
+            (true, Some(custom)) => self.plan.network.custom = self.custom_definition(custom, version),
             (true, None) => {
                 let message = "`chain = \"custom\"` requires a `[network.custom]` table";
                 let help =
                     "add `[network.custom]` with `binary = \"…\"`, `args = [\"…\"]` and `dialect = \"ethereum\"`";
-                self.reject(code::CUSTOM, &chain.at, message, "missing definition", help)
+                self.report(code::CUSTOM, &chain.at, message, "missing definition", help);
             }
             (false, Some(custom)) => {
                 let message = "`custom` only applies to `chain = \"custom\"`";
                 let help = "use `chain = \"custom\"`, or remove `custom`";
-                self.reject(code::CUSTOM, &custom.key, message, "no effect", help)
+                self.report(code::CUSTOM, &custom.key, message, "no effect", help);
             }
-            (false, None) => None,
-        };
+            (false, None) => {}
+        }
     }
 
-    fn custom_definition(&mut self, custom: &At<raw::Custom>, version: Option<&At<String>>) -> Option<()> {
+    fn custom_definition(&mut self, custom: &At<raw::Custom>, version: Option<&At<String>>) -> Option<Custom> {
         let (handshake, files) = (&custom.handshake, &custom.files);
         self.plan.network.consensus = self.consensus_model(custom.consensus.as_ref(), custom.depth.as_ref());
-        let dialect = self.dialect(custom, custom.dialect.value(), custom.rpc.as_ref());
+        let dialect = self.dialect(custom);
         let ports = self.ports(custom.ports.as_ref());
         if self.plan.network.attach.is_some() {
             let launch_keys = ["binary", "image", "program", "args", "env", "files"];
@@ -82,33 +82,34 @@ impl Checker<'_> {
                 self.report(code::CUSTOM, &path.at, message, "invalid path", help);
             }
         }
-        self.plan.network.custom = Some(definition);
-        Some(())
+        Some(definition)
     }
 
     /// Returns the consensus model that a custom chain's `consensus` and `depth` keys describe.
     fn consensus_model(&mut self, consensus: Option<&At<ConsensusModel>>, depth: Option<&At<u64>>) -> ConsensusModel {
-        match (consensus.map(|consensus| (consensus.value, &consensus.at)), depth) {
-            (Some((ConsensusModel::LongestChain { .. }, _)), Some(_)) => ConsensusModel::LongestChain {
-                depth: self.number_in_range(depth, "depth", 1, 10_000).unwrap_or(1),
-            },
-            (Some((consensus @ ConsensusModel::LongestChain { .. }, at)), None) => {
+        let mut model = consensus.map_or(ConsensusModel::Unknown, |consensus| consensus.value);
+        if let (ConsensusModel::LongestChain { depth: confirmations }, Some(consensus)) = (&mut model, consensus) {
+            *confirmations = self.number_in_range(depth, "depth", 1, 10_000).unwrap_or(1);
+            if depth.is_none() {
                 let message =
                     "`consensus = \"longest-chain\"` requires `depth`, the number of confirmations for finality";
-                self.report(code::CUSTOM, at, message, "missing `depth`", "add `depth = 6`");
-                consensus
+                self.report(
+                    code::CUSTOM,
+                    &consensus.at,
+                    message,
+                    "missing `depth`",
+                    "add `depth = 6`",
+                );
             }
-            (consensus, Some(depth)) => {
-                let message = "`depth` only applies to `consensus = \"longest-chain\"`";
-                let help = "remove `depth`, or use `consensus = \"longest-chain\"`";
-                self.report(code::CUSTOM, &depth.key, message, "no effect", help);
-                consensus.map_or(ConsensusModel::Unknown, |(consensus, _)| consensus)
-            }
-            (consensus, None) => consensus.map_or(ConsensusModel::Unknown, |(consensus, _)| consensus),
+        } else if let Some(depth) = depth {
+            let message = "`depth` only applies to `consensus = \"longest-chain\"`";
+            let help = "remove `depth`, or use `consensus = \"longest-chain\"`";
+            self.report(code::CUSTOM, &depth.key, message, "no effect", help);
         }
+        model
     }
 
-    /// Validates the binary or image, and registers it as the network's version.
+    /// Validates the `binary` or `image` of a custom chain, and adds it to the plan as the network's version.
     fn custom_binary(&mut self, custom: &At<raw::Custom>, version: Option<&At<String>>) {
         let (binary, image, program) = (&custom.binary, &custom.image, &custom.program);
         let images = self.options.backend == BackendKind::Kubernetes;
@@ -184,12 +185,8 @@ impl Checker<'_> {
         let raw::Custom { args, env, peer, .. } = &custom.value;
         let args = args.iter().flat_map(|args| &args.value);
         let env = env.iter().flat_map(|env| env.value.0.iter().map(|(_, text)| text));
-        let ports = definition.ports.keys().map(String::as_str);
-        let mut known: Vec<&str> = PLACEHOLDERS
-            .iter()
-            .map(|(placeholder, _)| *placeholder)
-            .chain(ports)
-            .collect();
+        let mut known: Vec<&str> = PLACEHOLDERS.iter().map(|(placeholder, _)| *placeholder).collect();
+        known.extend(definition.ports.keys().map(String::as_str));
         for (key, _) in config.into_iter().flat_map(|config| &config.value.0) {
             let placeholder = key.value.as_str();
             if known.contains(&placeholder) {
@@ -254,13 +251,11 @@ impl Checker<'_> {
         let network = &self.plan.network;
         let unconnected = network.custom.as_ref().is_some_and(|custom| !custom.has_p2p()) && network.attach.is_none();
         let voting = network.nodes.iter().filter(|node| node.power > 0).count();
-        if unconnected
-            && voting > 1
-            && !matches!(
-                network.consensus,
-                ConsensusModel::Unknown | ConsensusModel::LongestChain { .. }
-            )
-        {
+        let needs_quorum = !matches!(
+            network.consensus,
+            ConsensusModel::Unknown | ConsensusModel::LongestChain { .. }
+        );
+        if unconnected && voting > 1 && needs_quorum {
             let message =
                 format!("{voting} validators cannot form a quorum, because they are not connected to each other");
             let help = "add a `p2p` port and use `{peers}` in `args` or `files`, or remove `consensus`";
@@ -268,15 +263,9 @@ impl Checker<'_> {
         }
     }
 
-    fn dialect(
-        &mut self,
-        custom: &At<raw::Custom>,
-        builtin: Option<BuiltinDialect>,
-        rpc: Option<&At<raw::Rpc>>,
-    ) -> Option<Dialect> {
-        match (builtin, rpc) {
-            (Some(BuiltinDialect::Ethereum), None) => Some(Dialect::Eth),
-            (Some(BuiltinDialect::Cometbft), None) => Some(Dialect::Comet),
+    fn dialect(&mut self, custom: &At<raw::Custom>) -> Option<Dialect> {
+        match (custom.dialect.value(), &custom.rpc) {
+            (Some(builtin), None) => Some(builtin),
             (None, Some(rpc)) => self.rpc_queries(rpc).map(Dialect::Own),
             (Some(_), Some(rpc)) => {
                 let message = "`rpc` cannot be combined with `dialect`";
@@ -353,7 +342,7 @@ impl Checker<'_> {
         })
     }
 
-    fn request(&mut self, text: &str, at: &Span, params: Option<&At<Vec<At<Json>>>>) -> Option<RpcRequest> {
+    fn request(&mut self, text: &str, at: &Span, params: Option<&At<Vec<At<Value>>>>) -> Option<RpcRequest> {
         let path = text.starts_with('/');
         let valid = !text.is_empty() && !text.starts_with("//") && text.chars().all(|c| c.is_ascii_graphic());
         if !valid {
@@ -367,8 +356,7 @@ impl Checker<'_> {
             let message = "`params` cannot be used with an HTTP path";
             return self.reject(code::CUSTOM, &params.key, message, "only for JSON-RPC methods", help);
         }
-        let params: Vec<Value> = raw::values(params).into_iter().map(|param| param.0).collect();
-        Some(RpcRequest::of(text, params.into()))
+        Some(RpcRequest::of(text, raw::values(params).into()))
     }
 
     /// Returns `text` if it is a JSON pointer (empty, or starting with `/`), and otherwise reports it.

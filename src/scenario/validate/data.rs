@@ -12,7 +12,7 @@ use crate::select::Nodes;
 const DEFAULT_BYTES: u64 = 16;
 
 impl Checker<'_> {
-    pub(super) fn snapshot(&mut self, here: &StepContext, snapshot: &At<raw::Snapshot>) -> Option<Action> {
+    pub(super) fn snapshot(&mut self, ctx: &StepContext, snapshot: &At<raw::Snapshot>) -> Option<Action> {
         let selectors = snapshot.nodes.as_ref()?;
         let nodes = self.select_started(selectors)?;
         self.require_down(&nodes, &selectors.at, (code::SNAPSHOT, "snapshot the data"))?;
@@ -23,11 +23,11 @@ impl Checker<'_> {
                 kept.as_str()
             );
             let help = "use `persistence = \"volume\"`, or remove `persistence`";
-            return self.reject(code::SNAPSHOT, &here.key, message, "requires a persistent volume", help);
+            return self.reject(code::SNAPSHOT, &ctx.key, message, "requires a persistent volume", help);
         }
-        self.require_single_component(&here.key)?;
+        self.require_single_component(&ctx.key)?;
         Some(Action::Snapshot(Snapshot {
-            id: here.id.clone(),
+            id: ctx.id.clone(),
             nodes: self.names(&nodes),
             restore: false,
         }))
@@ -80,7 +80,7 @@ impl Checker<'_> {
         moved.find(|name| nodes.contains(name)).cloned()
     }
 
-    pub(super) fn corrupt_files(&mut self, here: &StepContext, corrupt: &At<raw::CorruptFiles>) -> Option<Action> {
+    pub(super) fn corrupt_files(&mut self, ctx: &StepContext, corrupt: &At<raw::CorruptFiles>) -> Option<Action> {
         let bytes = self.number_or(&corrupt.bytes, "bytes", 1..=4096, DEFAULT_BYTES);
         let file = corrupt.file.as_ref().filter(|file| {
             let valid = Corrupt::is_path(file);
@@ -95,7 +95,7 @@ impl Checker<'_> {
         let nodes = self.select_started(selectors)?;
         self.require_down(&nodes, &selectors.at, (code::CORRUPT_FILES, "corrupt the files"))?;
         Some(Action::CorruptFiles(Corrupt {
-            id: here.id.clone(),
+            id: ctx.id.clone(),
             nodes: self.names(&nodes),
             file: file?.value.clone(),
             bytes: bytes?,

@@ -9,28 +9,17 @@ use super::{Checker, RefKind, StepContext};
 use crate::diag::{Problem, Span};
 use crate::raw::{self, At, Named, OptionalKey as _, Selectors, WindowKeys};
 
-/// Returns whether an expectation has `never = true`, so that it lasts until the end of the run.
-pub(super) fn is_never(expect: &raw::Expect) -> bool {
-    let numbers = [&expect.lag, &expect.peers, &expect.restarts].into_iter().flatten();
-    let mut never = (numbers.map(|numbers| &numbers.window.never))
-        .chain(expect.height.iter().map(|height| &height.window.never))
-        .chain(expect.version.iter().map(|version| &version.window.never))
-        .chain(expect.validators.iter().map(|set| &set.window.never))
-        .chain(expect.log.iter().map(|log| &log.never));
-    never.any(|never| never.as_ref().is_some_and(|never| never.value))
-}
-
 impl Checker<'_> {
-    pub(super) fn expect(&mut self, here: &StepContext, expect: &At<raw::Expect>) -> Option<Action> {
+    pub(super) fn expect(&mut self, ctx: &StepContext, expect: &At<raw::Expect>) -> Option<Action> {
         let (keyword, at) = self.condition_key(expect)?;
-        let expect = self.condition(here, keyword, expect)?;
-        if expect.window == Window::Never && here.background {
+        let expect = self.condition(ctx, keyword, at, expect)?;
+        if expect.window == Window::Never && ctx.background {
             let message = "a `never` expectation already runs in the background";
             let help = "remove `background`";
-            self.report(code::NO_EFFECT, &here.key, message, "`background` has no effect", help);
+            self.report(code::NO_EFFECT, &ctx.key, message, "`background` has no effect", help);
         }
 
-        if let Some((message, help)) = self.detect_impossible(here, &expect) {
+        if let Some((message, help)) = self.detect_impossible(ctx, &expect) {
             return self.reject(code::BOUNDS, at, message, "same result in every run", help);
         }
         if let Some((message, help)) = self.detect_vacuous(&expect) {
@@ -49,30 +38,26 @@ impl Checker<'_> {
     }
 
     /// Validates the condition that `keyword` names in an `expect`. Returns `None` if it is invalid or failed to parse.
-    fn condition(&mut self, here: &StepContext, keyword: &str, expect: &raw::Expect) -> Option<Expect> {
-        let queried = [
-            ("peers", RpcData::Peers),
-            ("version", RpcData::Version),
-            ("validators", RpcData::Validators),
-        ];
-        for (key, data) in queried {
-            if let [(_, at)] = expect.present.among(&[key])[..] {
-                self.require_query(data, at)?;
-            }
+    fn condition(&mut self, ctx: &StepContext, keyword: &str, at: &Span, expect: &raw::Expect) -> Option<Expect> {
+        match keyword {
+            "peers" => self.require_query(RpcData::Peers, at)?,
+            "version" => self.require_query(RpcData::Version, at)?,
+            "validators" => self.require_query(RpcData::Validators, at)?,
+            _ => {}
         }
         match keyword {
             "height" => {
                 let raw = expect.height.as_ref()?;
                 let bounds = self.bounds(&raw.key, &raw.present, &raw.at_least, &raw.at_most);
-                self.on_nodes(here, bounds.map(Condition::Height), &raw.nodes, &raw.window)
+                self.on_nodes(ctx, bounds.map(Condition::Height), &raw.nodes, &raw.window)
             }
-            "lag" => self.expect_number(here, expect.lag.as_ref()?, Condition::Lag),
-            "peers" => self.expect_number(here, expect.peers.as_ref()?, Condition::Peers),
-            "restarts" => self.expect_number(here, expect.restarts.as_ref()?, Condition::Restarts),
+            "lag" => self.expect_number(ctx, expect.lag.as_ref()?, Condition::Lag),
+            "peers" => self.expect_number(ctx, expect.peers.as_ref()?, Condition::Peers),
+            "restarts" => self.expect_number(ctx, expect.restarts.as_ref()?, Condition::Restarts),
             "version" => {
                 let raw = expect.version.as_ref()?;
                 let is = raw.is.as_ref().and_then(|is| self.non_empty_text(is));
-                self.on_nodes(here, is.map(|is| Condition::Version { is }), &raw.nodes, &raw.window)
+                self.on_nodes(ctx, is.map(|is| Condition::Version { is }), &raw.nodes, &raw.window)
             }
             "progress" => {
                 let raw = expect.progress.as_ref()?;
@@ -89,10 +74,10 @@ impl Checker<'_> {
                 let supported = self.require_balances(&raw.key);
                 self.within(supported.map(|()| Condition::Balances), &raw.within)
             }
-            "halt" => self.halt(here, expect.halt.as_ref()?),
-            "recovery" => self.recovery(here, expect.recovery.as_ref()?),
-            "validators" => self.validators(here, expect.validators.as_ref()?),
-            "log" => self.log(here, expect.log.as_ref()?),
+            "halt" => self.halt(ctx, expect.halt.as_ref()?),
+            "recovery" => self.recovery(ctx, expect.recovery.as_ref()?),
+            "validators" => self.validators(ctx, expect.validators.as_ref()?),
+            "log" => self.log(ctx, expect.log.as_ref()?),
             other => unreachable!("the condition `{other}` has no validator"),
         }
     }
@@ -100,22 +85,22 @@ impl Checker<'_> {
     /// Returns the key and span of the condition, and checks that there is exactly one.
     fn condition_key<'e>(&mut self, expect: &'e At<raw::Expect>) -> Option<(&'static str, &'e Span)> {
         let conditions = raw::keys_of::<raw::Expect>();
-        let problem = match expect.present.among(&conditions)[..] {
+        match expect.present.among(&conditions)[..] {
             [one] => return Some(one),
-            [] if !expect.present.0.is_empty() => return None,
-            [] => Problem::new(code::ONE_ACTION, &expect.key, "this `expect` has no condition")
-                .label("missing condition")
-                .help(format!("add one of: {}", conditions.join(", "))),
-            [(first, first_at), (second, at), ..] => Problem::new(
-                code::ONE_ACTION,
-                at,
-                format!("an `expect` takes exactly one condition, found `{first}` and `{second}`"),
-            )
-            .label("second condition")
-            .related(first_at, "first condition")
-            .help("use a separate [[steps]] entry for each"),
-        };
-        self.problems.push(problem);
+            // The unknown key is probably a misspelled condition, and has already been reported.
+            [] if !expect.present.0.is_empty() => {}
+            [] => {
+                let message = "this `expect` has no condition";
+                let help = format!("add one of: {}", conditions.join(", "));
+                self.report(code::ONE_ACTION, &expect.key, message, "missing condition", help);
+            }
+            [(first, first_at), (second, at), ..] => {
+                let message = format!("an `expect` takes exactly one condition, found `{first}` and `{second}`");
+                let help = "use a separate [[steps]] entry for each";
+                let problem = self.report(code::ONE_ACTION, at, message, "second condition", help);
+                problem.add_related(first_at, "first condition");
+            }
+        }
         None
     }
 
@@ -123,15 +108,15 @@ impl Checker<'_> {
     /// (`None`).
     fn on_nodes(
         &mut self,
-        here: &StepContext,
+        ctx: &StepContext,
         condition: Option<Condition>,
         nodes: &Option<At<Selectors>>,
         window: &WindowKeys,
     ) -> Option<Expect> {
-        let window = self.window(here, window);
+        let window = self.window(ctx, window);
         let queries_nodes = !matches!(condition, None | Some(Condition::Log { .. } | Condition::Restarts(_)));
         // A later step may bring a node back while this expectation is pending.
-        let is_pending = here.background || window == Some(Window::Never);
+        let is_pending = ctx.background || window == Some(Window::Never);
         let nodes = match nodes {
             Some(selectors) if queries_nodes && !is_pending => Some(self.select_running(selectors)?),
             Some(selectors) => Some(self.select_started(selectors)?),
@@ -162,18 +147,18 @@ impl Checker<'_> {
 
     fn expect_number(
         &mut self,
-        here: &StepContext,
+        ctx: &StepContext,
         raw: &At<raw::ExpectNumber>,
         condition: fn(Bounds) -> Condition,
     ) -> Option<Expect> {
         let bounds = self.bounds(&raw.key, &raw.present, &raw.at_least, &raw.at_most);
-        self.on_nodes(here, bounds.map(condition), &raw.nodes, &raw.window)
+        self.on_nodes(ctx, bounds.map(condition), &raw.nodes, &raw.window)
     }
 
-    fn halt(&mut self, here: &StepContext, halt: &At<raw::Halt>) -> Option<Expect> {
+    fn halt(&mut self, ctx: &StepContext, halt: &At<raw::Halt>) -> Option<Expect> {
         let duration = self.positive_duration(&halt.r#for);
         if let Some(time) = duration {
-            self.advance_time(here, time);
+            self.advance_time(ctx, time);
             // A healthy chain may also produce no block in such a short time.
             let block = self.plan.network.block_time;
             if self.nodes_known && self.plan.network.attach.is_none() && time.0 < 2 * block.0 {
@@ -191,9 +176,9 @@ impl Checker<'_> {
         })
     }
 
-    fn recovery(&mut self, here: &StepContext, recovery: &raw::Recovery) -> Option<Expect> {
+    fn recovery(&mut self, ctx: &StepContext, recovery: &raw::Recovery) -> Option<Expect> {
         let of = self.reference(&recovery.of, RefKind::Fault);
-        if !here.background && !here.continue_on_failure {
+        if !ctx.background && !ctx.continue_on_failure {
             // The run only gets past this step once the fault's revert was verified.
             for tracked in &mut self.timeline.faults {
                 tracked.ended |= of.as_ref() == Some(&tracked.fault.id);
@@ -202,7 +187,7 @@ impl Checker<'_> {
         self.within(of.map(|of| Condition::Recovery { of }), &recovery.within)
     }
 
-    fn validators(&mut self, here: &StepContext, validators: &At<raw::Validators>) -> Option<Expect> {
+    fn validators(&mut self, ctx: &StepContext, validators: &At<raw::Validators>) -> Option<Expect> {
         let (count, powers) = (&validators.count, &validators.powers);
         if !validators.present.has_any(&["count", "powers"]) {
             let message = "`validators` requires `count` or `powers`";
@@ -210,9 +195,9 @@ impl Checker<'_> {
             let label = "missing `count` or `powers`";
             self.report(code::BOUNDS, &validators.key, message, label, help);
         }
-        let most = self.plan.network.nodes.len().max(1) as u64;
+        let max = self.plan.network.nodes.len().max(1) as u64;
         let counted = match count {
-            Some(_) if self.nodes_known => self.number_in_range(count.as_ref(), "count", 1, most).map(Some),
+            Some(_) if self.nodes_known => self.number_in_range(count.as_ref(), "count", 1, max).map(Some),
             _ => Some(None),
         };
         if let Some(powers) = powers {
@@ -220,20 +205,17 @@ impl Checker<'_> {
             let message = "cannot check `powers`: the keys of attached pods are unknown";
             self.forbid_attached(&powers.key, message, help)?;
             self.require_known_keys(&powers.key)?;
-        }
-        if let Some(powers) = powers
-            && powers.value.0.is_empty()
-            && count.is_none()
-        {
-            let message = "this can never fail: `powers` is empty";
-            let help = "list validators, as in `powers = { validator-0 = 10 }`, or set `count`";
-            self.report(code::BOUNDS, &powers.key, message, "no validators listed", help);
+            if powers.value.0.is_empty() && count.is_none() {
+                let message = "this can never fail: `powers` is empty";
+                let help = "list validators, as in `powers = { validator-0 = 10 }`, or set `count`";
+                self.report(code::BOUNDS, &powers.key, message, "no validators listed", help);
+            }
         }
         let powers = self.named_powers(powers.as_ref());
         let condition = counted
             .zip(powers)
             .map(|(count, powers)| Condition::Validators { count, powers });
-        self.on_nodes(here, condition, &validators.nodes, &validators.window)
+        self.on_nodes(ctx, condition, &validators.nodes, &validators.window)
     }
 
     fn named_powers(&mut self, powers: Option<&At<Named<u64>>>) -> Option<BTreeMap<NodeName, u64>> {
@@ -246,7 +228,7 @@ impl Checker<'_> {
         valid.then_some(named)
     }
 
-    fn log(&mut self, here: &StepContext, log: &At<raw::Log>) -> Option<Expect> {
+    fn log(&mut self, ctx: &StepContext, log: &At<raw::Log>) -> Option<Expect> {
         if !log.present.has_any(&["within", "never"]) {
             let message = "`log` requires `within` or `never`";
             let help = "add `within = \"10s\"`, or `never = true` if the line must not appear";
@@ -259,7 +241,7 @@ impl Checker<'_> {
         };
         let contains = log.contains.as_ref().and_then(|text| self.non_empty_text(text));
         self.on_nodes(
-            here,
+            ctx,
             contains.map(|contains| Condition::Log { contains }),
             &log.nodes,
             &window,
@@ -271,24 +253,21 @@ impl Checker<'_> {
         let help = "remove this expectation; use `expect.tx` to check individual transactions";
         let message = "cannot check balances: the accounts of an attached network are unknown";
         self.forbid_attached(at, message, help)?;
-        let queries = self.chain?.capabilities().balances;
+        let Some(queries) = self.chain?.capabilities().balances else {
+            return self.reject_on_chain(at, "this chain has no account balances", help);
+        };
         // A version without `reported_version` is assumed to be recent enough.
         let reported_version = |version: &String| self.plan.versions.get(version)?.reported_version.clone();
-        let reported = self
+        let mut reported = self
             .node_versions
             .iter()
-            .map(reported_version)
-            .map(Option::unwrap_or_default);
-        let support = reported.map(|version| (queries.map(|queries| queries.reports_balances(&version)), version));
-        match support.into_iter().find(|(supported, _)| *supported != Some(true)) {
-            None => Some(()),
-            Some((None, _)) => self.reject_on_chain(at, "this chain has no account balances", help),
-            Some((Some(_), version)) => {
-                let message = format!("version {version} does not report account balances");
-                let help = "use a later version, or upgrade the nodes before this step";
-                self.reject(code::UNSUPPORTED, at, message, "not available over RPC", help)
-            }
-        }
+            .map(|version| reported_version(version).unwrap_or_default());
+        let Some(version) = reported.find(|version| !queries.reports_balances(version)) else {
+            return Some(());
+        };
+        let message = format!("version {version} does not report account balances");
+        let help = "use a later version, or upgrade the nodes before this step";
+        self.reject(code::UNSUPPORTED, at, message, "not available over RPC", help)
     }
 
     fn non_empty_text(&mut self, text: &At<String>) -> Option<String> {
@@ -306,42 +285,40 @@ impl Checker<'_> {
         at_least: &Option<At<u64>>,
         at_most: &Option<At<u64>>,
     ) -> Option<Bounds> {
-        let (at_least, at_most) = (at_least.as_ref(), at_most.as_ref());
-        let example = "write `at_least = 5`, `at_most = 10`, or both";
-        let problem = match (at_least, at_most) {
+        match (at_least, at_most) {
             // The parse error in the bound has already been reported.
-            (None, None) if keys.has_any(&["at_least", "at_most"]) => return None,
-            (None, None) => Problem::new(code::BOUNDS, table, "this expectation requires `at_least` or `at_most`")
-                .label("missing `at_least` or `at_most`")
-                .help(example),
-            (Some(least), Some(most)) if least.value > most.value => Problem::new(
-                code::BOUNDS,
-                &most.at,
-                format!("`at_least` ({least}) is greater than `at_most` ({most})"),
-            )
-            .label("less than `at_least`")
-            .related(&least.at, "lower bound set here")
-            .help("swap the two values, or remove one"),
-            (Some(least), None) if least.value == 0 => Problem::new(
-                code::BOUNDS,
-                &least.at,
-                "this can never fail: every value is at least 0",
-            )
-            .label("always true")
-            .help("set `at_least` to 1 or more"),
-            _ => {
-                return Some(Bounds {
-                    at_least: at_least.map(|least| least.value),
-                    at_most: at_most.map(|most| most.value),
-                });
+            (None, None) if keys.has_any(&["at_least", "at_most"]) => None,
+            (None, None) => {
+                let message = "this expectation requires `at_least` or `at_most`";
+                let help = "write `at_least = 5`, `at_most = 10`, or both";
+                self.reject(code::BOUNDS, table, message, "missing `at_least` or `at_most`", help)
             }
-        };
-        self.problems.push(problem);
-        None
+            (Some(min), Some(max)) if min.value > max.value => {
+                let message = format!("`at_least` ({min}) is greater than `at_most` ({max})");
+                let help = "swap the two values, or remove one";
+                let problem = self.report(code::BOUNDS, &max.at, message, "less than `at_least`", help);
+                problem.add_related(&min.at, "lower bound set here");
+                None
+            }
+            (Some(min), None) if min.value == 0 => {
+                let message = "this can never fail: every value is at least 0";
+                self.reject(
+                    code::BOUNDS,
+                    &min.at,
+                    message,
+                    "always true",
+                    "set `at_least` to 1 or more",
+                )
+            }
+            _ => Some(Bounds {
+                at_least: at_least.value(),
+                at_most: at_most.value(),
+            }),
+        }
     }
 
     /// Validates an expectation's time window.
-    fn window(&mut self, here: &StepContext, keys: &WindowKeys) -> Option<Window> {
+    fn window(&mut self, ctx: &StepContext, keys: &WindowKeys) -> Option<Window> {
         let (within, duration, never) = (&keys.within, &keys.r#for, &keys.never);
         if let Some(never) = never
             && !never.value
@@ -352,15 +329,15 @@ impl Checker<'_> {
         let given = [within.key_span(), duration.key_span(), never.key_span()];
         let given: Vec<&Span> = given.into_iter().flatten().collect();
         if let [first, second, ..] = given.as_slice() {
-            let problem = Problem::new(
+            let message = "`within`, `for` and `never` are mutually exclusive";
+            let problem = self.report(
                 code::WINDOW,
                 second,
-                "`within`, `for` and `never` are mutually exclusive",
-            )
-            .label("second window")
-            .related(first, "first window")
-            .help("use two steps to check both");
-            self.problems.push(problem);
+                message,
+                "second window",
+                "use two steps to check both",
+            );
+            problem.add_related(first, "first window");
             return None;
         }
         if let Some(within) = within {
@@ -368,7 +345,7 @@ impl Checker<'_> {
         }
         if let Some(duration) = duration {
             let time: Ms = self.positive_duration(Some(duration))?;
-            self.advance_time(here, time);
+            self.advance_time(ctx, time);
             return Some(Window::For(time));
         }
         Some(if never.is_some() { Window::Never } else { Window::Now })

@@ -18,11 +18,11 @@ use crate::select::Nodes;
 
 impl Checker<'_> {
     /// Validates a fault step and returns its action. Later steps are validated with the fault active.
-    pub(super) fn fault(&mut self, here: &StepContext, parsed: &ParsedFault) -> Option<Action> {
+    pub(super) fn fault(&mut self, ctx: &StepContext, parsed: &ParsedFault) -> Option<Action> {
         let known_problems = self.problems.len();
         let step = &FaultStep {
             kind: parsed.kind,
-            here,
+            ctx,
             shared: &parsed.shared,
         };
         let duration = match &step.shared.r#for {
@@ -42,7 +42,7 @@ impl Checker<'_> {
             component: lowered.component,
             settings: parsed.settings.clone(),
             on_restart: step.shared.on_restart.value().unwrap_or_default(),
-            ..Fault::new(&here.id, step.kind.keyword, lowered.disruptions, targets, duration?)
+            ..Fault::new(&ctx.id, step.kind.keyword, lowered.disruptions, targets, duration?)
         };
         self.require_links(step, &fault)?;
         self.check_on_restart(step, &fault);
@@ -56,7 +56,7 @@ impl Checker<'_> {
                 .filter(|_| self.problems.len() == known_problems);
         }
         if impact.removes_pods && !impact.on_kube_nodes {
-            self.require_schedulable(here, fault.targets.nodes());
+            self.require_schedulable(ctx, fault.targets.nodes());
         }
         if impact.one_shot || impact.removes_pods {
             fault.wipe = self.check_data_loss(step, &fault)?;
@@ -79,7 +79,7 @@ impl Checker<'_> {
                 format!("{} = {}", self.text(&setting.key), self.text(&setting.at)),
                 &setting.at,
             ),
-            None => (step.here.action.to_owned(), step.span()),
+            None => (step.ctx.action.to_owned(), step.span()),
         };
         for disruption in &lowered.disruptions {
             let impact = disruption.impact();
@@ -88,7 +88,7 @@ impl Checker<'_> {
                 let help = "evict the pods (`kill` with `method = \"evict\"`), or let trialnet create the nodes";
                 self.forbid_attached(step.span(), message, help)?;
             } else if needs_supervisor(disruption) {
-                self.require_supervisor(&format!("`{}`", step.here.action), step.span())?;
+                self.require_supervisor(&format!("`{}`", step.ctx.action), step.span())?;
             } else if impact.keeps_dead && duration != Some(FaultDuration::UntilKubeletRestart) {
                 self.require_supervisor("keeping a killed process down", step.span())?;
             }
@@ -130,7 +130,7 @@ impl Checker<'_> {
         let (Targets::Leader { .. }, Some(pick)) = (targets, &step.shared.pick) else {
             return Some(());
         };
-        let message = format!("`{}` cannot target the leader: {reason}", step.here.action);
+        let message = format!("`{}` cannot target the leader: {reason}", step.ctx.action);
         let help = "pick a number of nodes, or list them in `nodes`";
         self.reject(code, &pick.at, message, "not known until run time", help)
     }
@@ -144,12 +144,8 @@ impl Checker<'_> {
     ) -> Option<Lowered> {
         let Some(between) = &step.shared.between else {
             let targets = self.resolve_targets(step, false)?;
-            self.forbid_leader(
-                step,
-                &targets,
-                code::PICK,
-                "the affected links must be known before the run",
-            )?;
+            let reason = "the affected links must be known before the run";
+            self.forbid_leader(step, &targets, code::PICK, reason)?;
             let links = self.plan.links_of(&self.plan.node_indices(targets.nodes()));
             return Some(Lowered {
                 targets: Some(targets),
@@ -162,7 +158,7 @@ impl Checker<'_> {
             return self.reject(code::WINDOW, &between.key, message, "conflicting key", help);
         }
         let sets = self.select_between(between)?;
-        let mut links = self.plan.links_of(&(0..self.plan.network.nodes.len()).collect());
+        let mut links = self.plan.links_of(&self.all_nodes());
         links.retain(|(a, b)| sets.contains(&[], a, b));
         Some(lower?(LinkSet::Pairs(links)))
     }
@@ -175,7 +171,15 @@ impl Checker<'_> {
             let help = format!("write `{key} = [[\"validator-0\"], [\"validator-1\", \"validator-2\"]]`");
             return self.reject(code::WRONG_TYPE, &between.at, message, "expected two lists", help);
         };
-        let (first, second) = (self.select(first), self.select(second));
+        let [first, second] = [first, second].map(|set| {
+            // For an empty list, `select` would advise omitting the key.
+            if set.is_empty() {
+                let message = format!("an empty list in `{}` selects no nodes", self.text(&between.key));
+                let help = "put at least one node in each list";
+                return self.reject(code::EMPTY_SELECTION, &set.at, message, "empty selection", help);
+            }
+            self.select(set)
+        });
         Some(LinkSet::Between(vec![self.names(&first?), self.names(&second?)]))
     }
 
@@ -206,28 +210,21 @@ impl Checker<'_> {
 
     fn check_on_restart(&mut self, step: &FaultStep<'_>, fault: &Fault) {
         let Some(setting) = &step.shared.on_restart else { return };
-        let keyword = step.here.action;
-        let (message, help) = if setting.value == OnRestart::Drop {
+        let keyword = step.ctx.action;
+        let label = format!("not supported for `{keyword}`");
+        let read_only = Disruption::Volume(VolumeCondition::ReadOnly);
+        if setting.value == OnRestart::Drop {
             self.require_capability("on-restart", "on_restart = \"drop\"", &setting.at);
-            return;
         } else if fault.impact().pauses {
+            let message = format!("`{keyword}` cannot be reapplied to a replacement container");
             let help = "remove `on_restart`, or set it to \"drop\"; to keep a node down, use `kill`";
-            (
-                format!("`{keyword}` cannot be reapplied to a replacement container"),
-                help,
-            )
-        } else if fault
-            .disruptions
-            .contains(&Disruption::Volume(VolumeCondition::ReadOnly))
-        {
+            self.report(code::ON_RESTART, &setting.at, message, &label, help);
+        } else if fault.disruptions.contains(&read_only) {
             let message =
                 format!("`{keyword}` cannot be reapplied: a new container mounts the volume as writable again");
-            (message, "remove `on_restart`, or set it to \"drop\"")
-        } else {
-            return;
-        };
-        let label = format!("not supported for `{keyword}`");
-        self.report(code::ON_RESTART, &setting.at, message, &label, help);
+            let help = "remove `on_restart`, or set it to \"drop\"";
+            self.report(code::ON_RESTART, &setting.at, message, &label, help);
+        }
     }
 
     /// Checks that a fault on cluster nodes is compatible with `keys`, `persistence` and the other active faults.
@@ -255,17 +252,13 @@ impl Checker<'_> {
 
     /// Checks that replacement pods for these nodes can be scheduled. A volume may bind a pod to a cordoned cluster
     /// node.
-    pub(super) fn require_schedulable(&mut self, here: &StepContext, nodes: &[NodeName]) -> Option<()> {
-        let cordons = |fault: &Fault| {
-            fault
-                .disruptions
-                .contains(&Disruption::KubeNode(KubeNodeAction::Cordon))
-        };
-        let Some(id) = self.active_fault_on(nodes, cordons) else {
+    pub(super) fn require_schedulable(&mut self, ctx: &StepContext, nodes: &[NodeName]) -> Option<()> {
+        let cordon = Disruption::KubeNode(KubeNodeAction::Cordon);
+        let Some(id) = self.active_fault_on(nodes, |fault| fault.disruptions.contains(&cordon)) else {
             return Some(());
         };
         let message = format!("the replacement pod may be unschedulable: `{id}` has cordoned its cluster node");
-        self.report_kube_nodes(&here.key, &message, "heal that fault first");
+        self.report_kube_nodes(&ctx.key, &message, "heal that fault first");
         None
     }
 
@@ -284,12 +277,8 @@ impl Checker<'_> {
     fn blocked_eviction(&mut self, step: &FaultStep<'_>, fault: &Fault) -> Option<Action> {
         let drain = fault.impact().on_kube_nodes;
         let code = if drain { code::KUBE_NODES } else { code::KILL };
-        self.forbid_leader(
-            step,
-            &fault.targets,
-            code,
-            "`expect_blocked` needs nodes that are known before the run",
-        )?;
+        let reason = "`expect_blocked` needs nodes that are known before the run";
+        self.forbid_leader(step, &fault.targets, code, reason)?;
         for (key, at) in step.shared.present.among(&["for", "wipe", "every", "times"]) {
             let message = format!(
                 "`{key}` has no effect on a blocked {}",
@@ -326,7 +315,7 @@ impl Checker<'_> {
             None if ephemeral => (
                 format!(
                     "`{}` deletes the nodes' data with `persistence = \"{}\"`, but `wipe` is not set",
-                    step.here.action,
+                    step.ctx.action,
                     network.persistence.as_str()
                 ),
                 "add `wipe = true`, or use `persistence = \"volume\"`",

@@ -6,13 +6,14 @@ use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
 
 use super::{Checker, StepContext};
 use crate::diag::Span;
+use crate::fault_type::FaultType;
 use crate::raw::{self, At, Selectors};
 
 impl Checker<'_> {
     /// Validates the `jailed` or the `unjail` key of a `validators` step.
     pub(super) fn jail(
         &mut self,
-        here: &StepContext,
+        ctx: &StepContext,
         membership: &raw::Membership,
         selectors: &At<Selectors>,
         unjail: bool,
@@ -58,9 +59,9 @@ impl Checker<'_> {
                 power,
             });
         }
-        let through = self.recipients(None, &here.key)?;
+        let through = self.recipients(None, &ctx.key)?;
         Some(Action::Membership(Membership {
-            id: here.id.clone(),
+            id: ctx.id.clone(),
             by: if unjail {
                 ChangeMethod::Unjail
             } else {
@@ -87,13 +88,15 @@ impl Checker<'_> {
             (
                 format!("`{name}` may keep or resume signing before it is jailed"),
                 "no fault keeps it offline",
-                "add a `kill`, `stop`, `pause` or `isolate` without a duration before this step",
+                "add a fault that takes it offline, such as a `stop` without a duration, before this step",
             )
         } else {
             self.jailed.insert(node, power);
             return Some(0);
         };
-        if self.may_have_rejected(&["validators", "tx", "kill", "stop", "pause", "isolate", "partition"]) {
+        // A rejected step may have been meant to give the node voting power, or to take it offline.
+        let faults = FaultType::all().map(|kind| kind.keyword);
+        if self.may_have_rejected(&faults.chain(["validators", "tx"]).collect::<Vec<_>>()) {
             return None;
         }
         self.reject(code::VALIDATORS, &selectors.at, message, label, help)
@@ -102,24 +105,21 @@ impl Checker<'_> {
     /// Records a validator as unjailed and returns its previous power. It must be online, or it would be jailed again.
     fn unjail_node(&mut self, node: usize, selectors: &At<Selectors>) -> Option<u64> {
         self.require_up(&[node].into(), &selectors.at, true)?;
-        if let Some(power) = self.jailed.get(&node).copied() {
-            if self.timeline.is_impaired_until_healed(node) {
-                let message = format!(
-                    "`{}` still cannot sign, so it would be jailed again",
-                    self.plan.network.nodes[node].name
-                );
-                let help = "heal the fault that keeps it offline before this step";
-                return self.reject(code::VALIDATORS, &selectors.at, message, "still offline", help);
+        let name = self.name(node);
+        if !self.jailed.contains_key(&node) {
+            if self.may_have_rejected(&["validators"]) {
+                return None;
             }
-            self.jailed.remove(&node);
-            return Some(power);
+            let message = format!("`{name}` is not jailed at this step");
+            let help = "wait for it to be jailed first: `validators = { jailed = [\"…\"] }`";
+            return self.reject(code::VALIDATORS, &selectors.at, message, "not jailed", help);
         }
-        if self.may_have_rejected(&["validators"]) {
-            return None;
+        if self.timeline.is_impaired_until_healed(node) {
+            let message = format!("`{name}` still cannot sign, so it would be jailed again");
+            let help = "heal the fault that keeps it offline before this step";
+            return self.reject(code::VALIDATORS, &selectors.at, message, "still offline", help);
         }
-        let message = format!("`{}` is not jailed at this step", self.plan.network.nodes[node].name);
-        let help = "wait for it to be jailed first: `validators = { jailed = [\"…\"] }`";
-        self.reject(code::VALIDATORS, &selectors.at, message, "not jailed", help)
+        self.jailed.remove(&node)
     }
 
     /// Reports a problem if the validator is jailed, because a power change would have no effect.

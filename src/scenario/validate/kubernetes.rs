@@ -83,39 +83,29 @@ impl Checker<'_> {
         }
     }
 
-    pub(super) fn api_outage(&mut self, here: &StepContext, time: &At<Ms>) -> Option<Action> {
-        self.require_capability("kube-nodes", "api_outage", &here.key)?;
+    pub(super) fn api_outage(&mut self, ctx: &StepContext, time: &At<Ms>) -> Option<Action> {
+        self.require_capability("kube-nodes", "api_outage", &ctx.key)?;
         let message = "`api_outage` requires an in-cluster observer, which is not available with `attach`";
         let help = "remove `attach`, so that trialnet creates the nodes";
-        self.forbid_attached(&here.key, message, help)?;
+        self.forbid_attached(&ctx.key, message, help)?;
         let duration = self.duration_in_range(Some(time), Ms::secs(2), MAX_API_OUTAGE)?;
-        let conflict = if self.plan.kubernetes.observe != ObserveFrom::Cluster {
-            let help = "add `from = \"cluster\"` under [observe]";
-            Some((
-                "`api_outage` requires an in-cluster observer: the host reaches the nodes through the API server"
-                    .to_owned(),
-                help,
-            ))
-        } else if let Some(tracked) = self.timeline.active_faults().next() {
-            let message = format!(
-                "fault `{}` may be active, and trialnet needs the API server to keep it injected",
-                tracked.fault.id
-            );
-            Some((message, "heal the fault before this step"))
+        let unjoined = self.unjoined_steps().next().map(|step| step.index + 1);
+        let active = self.timeline.active_faults().next();
+        let (message, help) = if self.plan.kubernetes.observe != ObserveFrom::Cluster {
+            let message =
+                "`api_outage` requires an in-cluster observer: the host reaches the nodes through the API server";
+            (message.to_owned(), "add `from = \"cluster\"` under [observe]")
+        } else if let Some(id) = active.map(|tracked| &tracked.fault.id) {
+            let message = format!("fault `{id}` may be active, and trialnet needs the API server to keep it injected");
+            (message, "heal the fault before this step")
+        } else if let Some(number) = unjoined {
+            let message = format!("background step {number} may still be running during the API outage");
+            (message, "add a `join` step for it before this step")
         } else {
-            self.unjoined_steps().next().map(|step| {
-                let message = format!(
-                    "background step {} may still be running during the API outage",
-                    step.index + 1
-                );
-                (message, "add a `join` step for it before this step")
-            })
+            self.advance_time(ctx, duration);
+            return Some(Action::ApiOutage(duration));
         };
-        if let Some((message, help)) = conflict {
-            return self.reject(code::API_OUTAGE, &here.key, message, "needs the API server", help);
-        }
-        self.advance_time(here, duration);
-        Some(Action::ApiOutage(duration))
+        self.reject(code::API_OUTAGE, &ctx.key, message, "needs the API server", help)
     }
 
     /// Validates pull secrets. They are copied into one namespace, so their names must be unique.
@@ -164,14 +154,12 @@ impl Checker<'_> {
             (&resources.cpu, &resources.cpu_limit, "cpu", 0.001, "1m"),
             (&resources.memory, &resources.memory_limit, "memory", 4.0 * MEBI, "4Mi"),
         ] {
-            let requested = request
-                .as_ref()
-                .and_then(|text| self.check_quantity(text, &format!("`{name}`"), least, shown));
-            let most = limit
-                .as_ref()
-                .and_then(|text| self.check_quantity(text, &format!("`{name}_limit`"), least, shown));
-            if let (Some(requested), Some(most), Some(at)) = (requested, most, request)
-                && requested > most
+            let mut parse =
+                |text: &Option<At<String>>, name: String| self.check_quantity(text.as_ref()?, &name, least, shown);
+            let requested = parse(request, format!("`{name}`"));
+            if let (Some(requested), Some(max), Some(at)) =
+                (requested, parse(limit, format!("`{name}_limit`")), request)
+                && requested > max
             {
                 let message = format!("`{name}` is greater than `{name}_limit`");
                 let help = "lower the request, or raise the limit";

@@ -8,6 +8,7 @@ use super::network::{DEFAULT_POWER, MAX_POWER};
 use super::{Checker, StepContext};
 use crate::diag::Span;
 use crate::raw::{self, At};
+use crate::select::Nodes;
 
 /// A requested change to one node's voting power.
 struct RequestedChange {
@@ -20,21 +21,21 @@ struct RequestedChange {
 }
 
 impl Checker<'_> {
-    pub(super) fn membership(&mut self, here: &StepContext, membership: &At<raw::Membership>) -> Option<Action> {
+    pub(super) fn membership(&mut self, ctx: &StepContext, membership: &At<raw::Membership>) -> Option<Action> {
         let (add, power, unjail) = (&membership.add, &membership.power, &membership.unjail);
         let help = "remove this step";
         let message = "cannot change the validator set: the keys of attached pods are unknown";
-        self.forbid_attached(&here.key, message, help)?;
+        self.forbid_attached(&ctx.key, message, help)?;
         if let Some(key) = &membership.r#move {
-            return self.move_key(here, &membership.value, key);
+            return self.move_key(ctx, &membership.value, key);
         }
         if let Some(nodes) = membership.jailed.as_ref().or(unjail.as_ref()) {
-            return self.jail(here, &membership.value, nodes, unjail.is_some());
+            return self.jail(ctx, &membership.value, nodes, unjail.is_some());
         }
         let chain = self.chain?;
         if chain.capabilities().membership.is_none() {
             let message = format!("validator set changes are not supported on {}", chain.info().name);
-            return self.reject_on_chain(&here.key, message, help);
+            return self.reject_on_chain(&ctx.key, message, help);
         }
         if !membership
             .present
@@ -45,7 +46,7 @@ impl Checker<'_> {
             }
             let help = "set `add`, `remove`, or `powers = { validator-0 = 20 }`";
             let message = "this step does not change any validator";
-            return self.reject(code::VALIDATORS, &here.key, message, "no validators listed", help);
+            return self.reject(code::VALIDATORS, &ctx.key, message, "no validators listed", help);
         }
         let within = self.timeout_or_start(&membership.within);
         let equal_weights = chain.info().consensus.has_equal_votes();
@@ -60,7 +61,7 @@ impl Checker<'_> {
             None => DEFAULT_POWER,
         };
         let requested = self.requested_changes(&membership.value, added_power, equal_weights)?;
-        let through = self.recipients(None, &here.key)?;
+        let through = self.recipients(None, &ctx.key)?;
         let mut changes: Vec<PowerChange> = Vec::new();
         for request in &requested {
             let validator = self.name(request.node);
@@ -77,7 +78,7 @@ impl Checker<'_> {
             });
         }
         Some(Action::Membership(Membership {
-            id: here.id.clone(),
+            id: ctx.id.clone(),
             by: ChangeMethod::Request,
             changes,
             through: self.names(&through),
@@ -93,43 +94,34 @@ impl Checker<'_> {
         equal_weights: bool,
     ) -> Option<Vec<RequestedChange>> {
         let mut requested = Vec::new();
+        let mut request = |key, nodes: Nodes, power, at: &Span| {
+            requested.extend(nodes.into_iter().map(|node| RequestedChange {
+                node,
+                power,
+                at: at.clone(),
+                key,
+            }));
+        };
         if let Some(add) = &membership.add {
             let at = membership.power.as_ref().map_or(&add.at, |power| &power.at);
             self.require_unit_power(added_power, equal_weights, at)?;
-            requested.extend(self.select(add)?.into_iter().map(|node| RequestedChange {
-                node,
-                power: added_power,
-                at: add.at.clone(),
-                key: "add",
-            }));
+            request("add", self.select(add)?, added_power, &add.at);
         }
-        for (name, power) in membership.powers.iter().flat_map(|powers| &powers.value.0) {
+        for (name, given) in membership.powers.iter().flat_map(|powers| &powers.value.0) {
             let node = self.resolve_node(name)?;
-            let power_of = self.number_in_range(Some(power), &name.value, 0, MAX_POWER)?;
-            if power_of > 0 {
-                self.require_unit_power(power_of, equal_weights, &power.at)?;
-            }
-            requested.push(RequestedChange {
-                node,
-                power: power_of,
-                at: power.at.clone(),
-                key: "powers",
-            });
+            let power = self.number_in_range(given, &name.value, 0, MAX_POWER)?;
+            self.require_unit_power(power, equal_weights, &given.at)?;
+            request("powers", [node].into(), power, &given.at);
         }
         if let Some(remove) = &membership.remove {
-            requested.extend(self.select(remove)?.into_iter().map(|node| RequestedChange {
-                node,
-                power: 0,
-                at: remove.at.clone(),
-                key: "remove",
-            }));
+            request("remove", self.select(remove)?, 0, &remove.at);
         }
         Some(requested)
     }
 
-    /// Rejects any power other than 1 on chains where all validators have equal weight.
+    /// Rejects a power above 1 on chains where all validators have equal weight.
     fn require_unit_power(&mut self, power: u64, equal_weights: bool, at: &Span) -> Option<()> {
-        if !equal_weights || power == 1 {
+        if !equal_weights || power <= 1 {
             return Some(());
         }
         let name = self.chain.map_or("", |chain| chain.info().name);

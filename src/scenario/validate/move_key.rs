@@ -14,7 +14,7 @@ use crate::select::Nodes;
 impl Checker<'_> {
     pub(super) fn move_key(
         &mut self,
-        here: &StepContext,
+        ctx: &StepContext,
         membership: &raw::Membership,
         key: &At<raw::MoveKey>,
     ) -> Option<Action> {
@@ -32,7 +32,7 @@ impl Checker<'_> {
         let nodes = Nodes::from([from, to]);
         self.require_running(&[from].into(), &from_at.at)?;
         self.require_running(&[to].into(), &to_at.at)?;
-        self.require_persistent_data(here)?;
+        self.require_persistent_data(ctx)?;
         let moves = |step: &&Step| match &step.action {
             Action::Upgrade(upgrade) => upgrade
                 .nodes()
@@ -47,7 +47,7 @@ impl Checker<'_> {
             let label = "conflicts with a background upgrade";
             return self.reject(code::VALIDATORS, &key.key, message, label, help);
         }
-        let version = self.common_version(here, &nodes)?;
+        let version = self.common_version(ctx, &nodes)?;
         let expect_version = self.expected_version(&version, None)?;
         let power = std::mem::take(&mut self.powers[from]);
         self.powers[to] = power;
@@ -55,7 +55,7 @@ impl Checker<'_> {
         // The engine starts the nodes in this order, so the key's previous owner comes first.
         let names = [name(from), name(to)];
         Some(Action::Upgrade(Upgrade {
-            id: here.id.clone(),
+            id: ctx.id.clone(),
             to: version.value,
             settings: Settings::default(),
             undoes: None,
@@ -67,7 +67,7 @@ impl Checker<'_> {
             halt: None,
             proposal: None,
             strategy: Strategy::AllAtOnce,
-            batches: vec![batch(&here.id, 0, &names)],
+            batches: vec![batch(&ctx.id, 0, &names)],
             pause: Ms(0),
             gate: Gate {
                 blocks: DEFAULT_GATE_BLOCKS,

@@ -100,9 +100,7 @@ impl Checker<'_> {
         let nodes = &self.plan.network.nodes;
         self.powers = nodes.iter().map(|node| node.power).collect();
         self.node_versions = nodes.iter().map(|node| node.version.clone()).collect();
-        self.timeline.started = (0..nodes.len())
-            .filter(|node| nodes[*node].start == Start::Auto)
-            .collect();
+        self.timeline.started = self.nodes_where(|node| node.start == Start::Auto);
     }
 
     /// Checks that the block time is a multiple of the smallest step that the chain can configure.
@@ -125,15 +123,9 @@ impl Checker<'_> {
     /// Validates `[network.app]`, the ABCI application that runs next to each node.
     fn app(&mut self, app: &At<raw::App>) -> Option<App> {
         let (binary, image, program, args) = (&app.binary, &app.image, &app.program, &app.args);
-        let read = [
-            ("binary", binary.is_some()),
-            ("image", image.is_some()),
-            ("program", program.is_some()),
-            ("args", args.is_some()),
-        ];
         // A key with a parse error must not also be reported as missing.
-        let unread = |(key, read): &(&str, bool)| !read && app.present.has(key);
-        if read.iter().any(unread) {
+        let parsed = [binary, image, program].into_iter().flatten().count() + usize::from(args.is_some());
+        if app.present.among(&["binary", "image", "program", "args"]).len() > parsed {
             return None;
         }
         let help = "remove `app`; attached pods already run their application";
@@ -333,39 +325,29 @@ impl Checker<'_> {
         let Some(power) = power else {
             return vec![if equal_weights { 1 } else { DEFAULT_POWER }; nodes];
         };
-        if equal_weights {
-            let one = match &power.value {
-                Power::Uniform(value) => *value == 1,
-                Power::PerNode(list) => list.iter().all(|value| value.value == 1),
-            };
-            if !one {
-                let name = self.chain.map_or("", |chain| chain.info().name);
-                let message = format!("every validator has voting power 1 on {name}");
-                let help = "remove `power`";
-                let label = "weighted voting is not supported";
-                self.report(code::POWER, &power.at, message, label, help);
-                return vec![1; nodes];
-            }
+        let given = match &power.value {
+            Power::Uniform(value) => vec![power.with(*value); nodes],
+            Power::PerNode(list) => list.clone(),
+        };
+        if equal_weights && given.iter().any(|value| value.value != 1) {
+            let name = self.chain.map_or("", |chain| chain.info().name);
+            let message = format!("every validator has voting power 1 on {name}");
+            let label = "weighted voting is not supported";
+            self.report(code::POWER, &power.at, message, label, "remove `power`");
+            return vec![1; nodes];
         }
-        match &power.value {
-            Power::Uniform(value) => {
-                self.check_power(*value, &power.at);
-                vec![*value; nodes]
-            }
-            Power::PerNode(list) => {
-                for value in list {
-                    self.check_power(value.value, &value.at);
-                }
-                if list.len() != nodes {
-                    let message = format!("expected {nodes} values in `power`, found {}", list.len());
-                    let help = format!("list {nodes} values, or use a single number for all nodes");
-                    self.report(code::POWER, &power.at, message, "expected one value per node", help);
-                }
-                let mut powers: Vec<u64> = list.iter().map(|value| value.value).collect();
-                powers.resize(nodes, DEFAULT_POWER);
-                powers
-            }
+        // A single number is checked only once.
+        for value in given.chunk_by(|a, b| a.at == b.at).map(|same| &same[0]) {
+            self.check_power(value.value, &value.at);
         }
+        if given.len() != nodes {
+            let message = format!("expected {nodes} values in `power`, found {}", given.len());
+            let help = format!("list {nodes} values, or use a single number for all nodes");
+            self.report(code::POWER, &power.at, message, "expected one value per node", help);
+        }
+        let mut powers: Vec<u64> = given.iter().map(|value| value.value).collect();
+        powers.resize(nodes, DEFAULT_POWER);
+        powers
     }
 
     fn check_power(&mut self, value: u64, at: &Span) {

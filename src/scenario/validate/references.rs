@@ -1,12 +1,10 @@
 //! Step IDs, and the references from one step to another.
 
-use std::collections::BTreeMap;
-
 use trialnet_model::codes::scenario as code;
 
 use super::Checker;
 use super::steps::ACTIONS;
-use crate::diag::{Problem, Span, did_you_mean};
+use crate::diag::{Span, did_you_mean};
 use crate::fault_type::FaultType;
 use crate::raw::{self, At, OptionalKey as _};
 
@@ -20,8 +18,6 @@ pub(super) struct NamedStep {
     /// The TOML key of the step's action, such as `kill` or `expect`.
     pub(super) action: String,
     pub(super) background: bool,
-    /// Whether the step is a `never` expectation, which lasts until the end of the run.
-    pub(super) never: bool,
 }
 
 /// The kind of step that a reference must name.
@@ -48,10 +44,6 @@ impl Checker<'_> {
             let Some(&(keyword, key)) = step.present.among(&ACTIONS).first() else {
                 continue;
             };
-            let never = step
-                .expect
-                .as_ref()
-                .is_some_and(|expect| super::expect::is_never(expect));
             let referable = FaultType::find(keyword).is_some()
                 || ["load", "tx", "upgrade", "rollback", "validators", "snapshot", "scale"].contains(&keyword);
             let (id, at) = match &step.id {
@@ -63,12 +55,8 @@ impl Checker<'_> {
                 None => continue,
             };
             let background = step.background.value() == Some(true);
-            if let Some(first) = self.ids.iter().find(|other| other.id == id) {
-                let problem = Problem::new(code::DUPLICATE_ID, &at, format!("duplicate step ID `{id}`"))
-                    .label("redefined here")
-                    .related(&first.at, "first defined here")
-                    .help("give one of them a different `id`");
-                self.problems.push(problem);
+            if let Some(first) = self.id_span(&id) {
+                self.report_duplicate_id(&at, format!("duplicate step ID `{id}`"), Some(first));
             }
             self.ids.push(NamedStep {
                 id,
@@ -76,9 +64,22 @@ impl Checker<'_> {
                 index,
                 action: keyword.to_owned(),
                 background,
-                never,
             });
         }
+    }
+
+    /// Returns where the first step with this ID is defined.
+    pub(super) fn id_span(&self, id: &str) -> Option<Span> {
+        self.ids.iter().find(|step| step.id == id).map(|step| step.at.clone())
+    }
+
+    /// Reports that the ID at `at` is already in use. `first` is its first definition, if known.
+    pub(super) fn report_duplicate_id(&mut self, at: &Span, message: String, first: Option<Span>) {
+        let help = "give one of them a different `id`";
+        let problem = self.report(code::DUPLICATE_ID, at, message, "redefined here", help);
+        problem
+            .related
+            .extend(first.map(|first| (first, "first defined here".into())));
     }
 
     /// Resolves an ID to the index of an earlier step of the required kind.
@@ -110,61 +111,40 @@ impl Checker<'_> {
             RefKind::AnyUpgrade => known.action == "upgrade",
             RefKind::Snapshot => known.action == "snapshot",
         };
-        let earlier: BTreeMap<usize, &str> = self
-            .ids
-            .iter()
-            .filter(|known| fits(known) && known.index < current)
-            .map(|known| (known.index, known.id.as_str()))
-            .collect();
+        let earlier = self.ids.iter().filter(|known| fits(known) && known.index < current);
+        let earlier: Vec<&str> = earlier.map(|known| known.id.as_str()).collect();
         let help = if earlier.is_empty() {
             format!("no earlier step is {what}")
         } else {
-            did_you_mean(&id.value, earlier.values().copied())
+            did_you_mean(&id.value, earlier)
         };
-        let problem = match self.ids.iter().find(|known| known.id == id.value) {
-            None => Problem::new(
-                code::UNKNOWN_ID,
-                &id.at,
-                format!("unknown step ID `{id}`: expected {what}"),
-            )
-            .label("not found")
-            .help(help),
-            Some(known) if known.index >= current => Problem::new(
-                code::LATE_REFERENCE,
-                &id.at,
-                format!("step `{id}` does not run before this step"),
-            )
-            .label("refers to a later step")
-            .related(&known.at, "defined here")
-            .help("reorder the steps; they run in file order"),
-            Some(known) if !fits(known) => Problem::new(
-                code::WRONG_KIND,
-                &id.at,
-                format!(
-                    "step `{id}` is {} `{}`, but {what} is required",
-                    article(&known.action),
-                    known.action
-                ),
-            )
-            .label(if expected == RefKind::Healable && kind(known).is_some() {
-                format!("a {} ends on its own", known.action)
-            } else {
-                "wrong kind of step".into()
-            })
-            .related(&known.at, format!("`{}`", known.id))
-            .help(help),
-            Some(known) => return Some(known.index),
+        let Some(known) = self.ids.iter().find(|known| known.id == id.value).cloned() else {
+            let message = format!("unknown step ID `{id}`: expected {what}");
+            return self.reject(code::UNKNOWN_ID, &id.at, message, "not found", help);
         };
-        self.problems.push(problem);
+        if known.index >= current {
+            let message = format!("step `{id}` does not run before this step");
+            let help = "reorder the steps; they run in file order";
+            let problem = self.report(code::LATE_REFERENCE, &id.at, message, "refers to a later step", help);
+            problem.add_related(&known.at, "defined here");
+            return None;
+        }
+        if fits(&known) {
+            return Some(known.index);
+        }
+        let action = &known.action;
+        let article = if action.starts_with(['a', 'e', 'i', 'o', 'u']) {
+            "an"
+        } else {
+            "a"
+        };
+        let message = format!("step `{id}` is {article} `{action}`, but {what} is required");
+        let label = match (expected, kind(&known)) {
+            (RefKind::Healable, Some(_)) => format!("a {action} ends on its own"),
+            _ => "wrong kind of step".into(),
+        };
+        let problem = self.report(code::WRONG_KIND, &id.at, message, &label, help);
+        problem.add_related(&known.at, format!("`{id}`"));
         None
-    }
-}
-
-/// Returns "a" or "an", whichever goes before `keyword`.
-fn article(keyword: &str) -> &'static str {
-    if keyword.starts_with(['a', 'e', 'i', 'o', 'u']) {
-        "an"
-    } else {
-        "a"
     }
 }

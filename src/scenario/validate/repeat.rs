@@ -31,7 +31,7 @@ impl Checker<'_> {
                 return self.reject_repeat(key, "`every` and `times` must be used together", help);
             }
         };
-        if let Some(reason) = step.here.no_repeat_reason {
+        if let Some(reason) = step.ctx.no_repeat_reason {
             let message = format!("cannot repeat a fault here: {reason}");
             return self.reject_repeat(&every.key, &message, "remove `every` and `times`");
         }

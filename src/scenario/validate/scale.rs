@@ -9,7 +9,7 @@ use crate::faults::stop::Stop;
 use crate::raw::{self, At};
 
 impl Checker<'_> {
-    pub(super) fn scale(&mut self, here: &StepContext, scale: &At<raw::Scale>) -> Option<Action> {
+    pub(super) fn scale(&mut self, ctx: &StepContext, scale: &At<raw::Scale>) -> Option<Action> {
         let (group, to) = (scale.group.as_ref()?, scale.to.as_ref()?);
         let selectors = |names: Vec<String>| group.with(names.into_iter().map(|name| group.with(name)).collect());
         let members = self.select(&selectors(vec![format!("group:{group}")]))?;
@@ -38,6 +38,6 @@ impl Checker<'_> {
             },
             settings: [].into(),
         };
-        self.fault(here, &stop)
+        self.fault(ctx, &stop)
     }
 }

@@ -1,33 +1,13 @@
 //! Validates a single step for a running network (a session).
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, BackendKind, Ms, NodeName, OnRestart, Plan, SyncMode};
+use trialnet_model::{Action, BackendKind, Ms, NodeName, OnRestart, Plan, Step, SyncMode};
 
 use super::{Checker, NamedStep, StepContext};
 use crate::diag::Problem;
 use crate::fault_type::{FaultType, Sessions};
 use crate::raw::{At, OptionalKey as _};
 use crate::{ActiveFaultRef, NetworkContext, Options, raw};
-
-/// Validates a step against a running network.
-///
-/// # Errors
-/// The parse errors in `problems`, followed by the validation errors.
-pub(crate) fn step(
-    raw: &At<raw::Step>,
-    source: &str,
-    problems: Vec<Problem>,
-    id: Option<&str>,
-    given: &NetworkContext<'_>,
-    options: &Options<'_>,
-) -> Result<trialnet_model::Step, Vec<Problem>> {
-    let mut check = Checker::for_session(source, problems, options, given);
-    check.session_step(raw, id);
-    match check.plan.steps.pop() {
-        Some(step) if check.problems.is_empty() => Ok(step),
-        _ => Err(check.problems),
-    }
-}
 
 impl<'a> Checker<'a> {
     /// Returns a [`Checker`] that validates a step against the running network `given` instead of a scenario file.
@@ -53,7 +33,6 @@ impl<'a> Checker<'a> {
                 index: check.current,
                 action: fault.keyword.clone(),
                 background: false,
-                never: false,
             });
             check.current += 1;
             check.track_fault(fault, targets, Ms(0));
@@ -83,7 +62,7 @@ impl<'a> Checker<'a> {
                 Some("write a scenario and `trialnet run` it, or start the network without `link_faults`"),
             )),
             Action::Fault(fault) if fault.on_restart == OnRestart::Drop => Some((
-                "`on_restart = \"drop\"` requires `trialnet run`: nothing watches for restarts after this command exits",
+                "`on_restart = \"drop\"` requires `trialnet run`: restarts are not monitored in a session",
                 Some("remove `on_restart`, or write a scenario and `trialnet run` it"),
             )),
             Action::Start { nodes } if in_pods && nodes.iter().any(begins_with_state) => Some((
@@ -94,10 +73,9 @@ impl<'a> Checker<'a> {
         }
     }
 
-    fn session_step(&mut self, step: &At<raw::Step>, id: Option<&str>) {
-        let Some((keyword, key)) = self.action_key(step) else {
-            return;
-        };
+    /// Validates a step against the running network. `id` is the step's ID if the step sets none.
+    pub(crate) fn session_step(&mut self, step: &At<raw::Step>, id: Option<&str>) -> Option<Step> {
+        let (keyword, key) = self.action_key(step)?;
         let is_local = self.plan.backend == BackendKind::Local;
         let actions = |is_local: bool| -> Vec<&str> {
             let accepted =
@@ -124,41 +102,31 @@ impl<'a> Checker<'a> {
             }
         }
         if !self.problems.is_empty() {
-            return;
+            return None;
         }
         let at = step.id.as_ref().map_or_else(|| key.clone(), |id| id.at.clone());
         let named = step.id.value().or(id.map(str::to_owned));
         let id = named.unwrap_or_else(|| self.unused_id(keyword));
-        let name = At {
-            key: at.clone(),
-            at: at.clone(),
-            value: id.clone(),
-        };
-        if !self.check_name("ID", &name, 40) {
-            return;
+        if !self.check_name("ID", &At::new(&at, id.clone()), 40) {
+            return None;
         }
         if self.ids.iter().any(|other| other.id == id) {
             let message = format!("an active fault already has the ID `{id}`");
             let help = "choose another ID, or `trialnet heal` the active fault first";
-            self.report(code::DUPLICATE_ID, &at, message, "duplicate ID", help);
-            return;
+            return self.reject(code::DUPLICATE_ID, &at, message, "duplicate ID", help);
         }
-        let here = StepContext {
+        let ctx = StepContext {
             no_repeat_reason: Some("this command exits after the first injection"),
             ..StepContext::new(id.clone(), keyword, key)
         };
         let ran = self.timeline.started.clone();
-        let Some(action) = self.action(&here, step) else {
-            return;
-        };
+        let action = self.action(&ctx, step)?;
         if let Some((message, help)) = self.reason_to_require_run(&action, &ran) {
-            let help = help.map_or_else(|| help_for(here.action), str::to_owned);
-            let label = "not supported in a session";
-            self.report(code::UNSUPPORTED, &here.key, message, label, help);
-            return;
+            let help = help.map_or_else(|| help_for(ctx.action), str::to_owned);
+            return self.reject(code::UNSUPPORTED, key, message, "not supported in a session", help);
         }
         let id = matches!(action, Action::Fault(_) | Action::Tx(_)).then_some(id);
-        self.plan.steps.push(trialnet_model::Step {
+        Some(Step {
             index: self.current,
             id,
             name: step.name.value(),
@@ -167,7 +135,7 @@ impl<'a> Checker<'a> {
             background: false,
             line: 1,
             action,
-        });
+        })
     }
 
     /// Returns the first unused ID of the form `kill-1`, `kill-2`, …

@@ -3,13 +3,12 @@
 use std::sync::LazyLock;
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Ms, Start, StartCondition, Step};
+use trialnet_model::{Action, Ms, Start, StartCondition, Step, Window};
 
 use super::{Checker, RefKind, StepContext};
-use crate::diag::{Problem, Span, list};
+use crate::diag::{Span, list};
 use crate::fault_type::FaultType;
 use crate::raw::{self, At, Named, OptionalKey as _};
-use crate::select::Nodes;
 
 /// The TOML keys of all actions that a step can have, sorted.
 pub(super) static ACTIONS: LazyLock<Vec<&str>> = LazyLock::new(|| {
@@ -65,21 +64,16 @@ impl Checker<'_> {
     pub(super) fn check_never_started(&mut self, groups: &At<Named<raw::Group>>, steps: &[At<raw::Step>]) {
         let planned = |index: usize| self.plan.steps.iter().any(|step| step.index == index);
         // A rejected step may be the missing `start`, and it has already been reported.
-        let unclear = steps.iter().enumerate().any(|(index, step)| {
-            let actions = step.present.among(&ACTIONS);
-            actions
-                .first()
-                .is_none_or(|(keyword, _)| ["start", "scale"].contains(keyword))
-                && !planned(index)
-        });
+        let may_start =
+            |step: &raw::Step| matches!(step.present.among(&ACTIONS)[..], [] | [("start" | "scale", _), ..]);
+        let unclear = (0..steps.len()).any(|index| may_start(&steps[index]) && !planned(index));
         let nodes = &self.plan.network.nodes;
         if unclear || !self.nodes_known || nodes.iter().all(|node| node.start == Start::Manual) {
             return;
         }
         for (name, group) in &groups.0 {
             let Some(start) = &group.start else { continue };
-            let of_group = |index: &usize| self.plan.network.nodes[*index].group == name.value;
-            let all: Nodes = (0..self.plan.network.nodes.len()).filter(of_group).collect();
+            let all = self.nodes_where(|node| node.group == name.value);
             let never = &(&all - &self.timeline.started) - &self.used_before_start;
             let names = self.names(&never);
             let Some(first) = names.first() else { continue };
@@ -100,31 +94,31 @@ impl Checker<'_> {
             return;
         };
         let id = step.id.value().unwrap_or_else(|| format!("step-{}", index + 1));
-        let here = StepContext {
+        let ctx = StepContext {
             background: step.background.value() == Some(true),
             continue_on_failure: step.r#continue.value() == Some(true),
             ..StepContext::new(id, keyword, key)
         };
-        self.check_modifiers(&here, step);
-        let when = step.when.as_ref().and_then(|when| self.when(when));
-        let Some(action) = self.action(&here, step) else {
+        self.check_modifiers(&ctx, step);
+        let when = step.when.as_ref().and_then(|when| self.when(&ctx, when));
+        let Some(action) = self.action(&ctx, step) else {
             self.rejected_actions.insert(keyword);
             return;
         };
         let id = match &action {
             Action::Fault(_) | Action::Load(_) | Action::Tx(_) | Action::Upgrade(_) | Action::Membership(_) => {
-                Some(here.id)
+                Some(ctx.id)
             }
             _ => step.id.value(),
         };
-        self.spans.push(here.key);
+        self.spans.push(ctx.key);
         self.plan.steps.push(Step {
             index,
             id,
             name: step.name.value(),
             when,
-            continue_on_failure: here.continue_on_failure,
-            background: here.background,
+            continue_on_failure: ctx.continue_on_failure,
+            background: ctx.background,
             line: self.line(&step.at),
             action,
         });
@@ -144,27 +138,24 @@ impl Checker<'_> {
             }
             [(first, _), (second, at), rest @ ..] => {
                 let message = format!("a step takes exactly one action, found `{first}` and `{second}`");
-                let mut problem = Problem::new(code::ONE_ACTION, at, message)
-                    .label("second action")
-                    .related(found[0].1, "first action")
-                    .help("use a separate [[steps]] entry for each; steps run in file order");
+                let help = "use a separate [[steps]] entry for each; steps run in file order";
+                let problem = self.report(code::ONE_ACTION, at, message, "second action", help);
+                problem.add_related(found[0].1, "first action");
                 for (_, at) in rest {
-                    problem = problem.related(at, "another action");
+                    problem.add_related(at, "another action");
                 }
-                self.problems.push(problem);
             }
         }
         None
     }
 
     /// Checks that `background` and `continue` apply to the step's action.
-    fn check_modifiers(&mut self, here: &StepContext, step: &At<raw::Step>) {
-        let fault = FaultType::find(here.action);
-        let can_background = BACKGROUND_ACTIONS.contains(&here.action) || fault.is_some_and(|fault| fault.transient);
-        if let Some(at) = step
-            .background
-            .key_span()
-            .filter(|_| here.background && !can_background)
+    fn check_modifiers(&mut self, ctx: &StepContext, step: &At<raw::Step>) {
+        let fault = FaultType::find(ctx.action);
+        let can_background = BACKGROUND_ACTIONS.contains(&ctx.action) || fault.is_some_and(|fault| fault.transient);
+        if let Some(at) = step.background.key_span()
+            && ctx.background
+            && !can_background
         {
             let help = if fault.is_some() {
                 "remove `background`; a fault already stays active during later steps, until its `for` expires or it \
@@ -172,22 +163,22 @@ impl Checker<'_> {
             } else {
                 "remove `background`; it only applies to `load`, `wait`, `restart`, `upgrade` and `expect`"
             };
-            let message = format!("`{}` cannot run in the background", here.action);
+            let message = format!("`{}` cannot run in the background", ctx.action);
             self.report(code::BACKGROUND, at, message, "not supported for this action", help);
         }
         if let Some(at) = step.r#continue.key_span()
-            && here.continue_on_failure
-            && !["expect", "upgrade", "rollback"].contains(&here.action)
+            && ctx.continue_on_failure
+            && !["expect", "upgrade", "rollback"].contains(&ctx.action)
         {
             let message = format!(
                 "`continue` only applies to `expect`, `upgrade` and `rollback`, not to `{}`",
-                here.action
+                ctx.action
             );
             self.report(code::NO_EFFECT, at, message, "no effect", "remove `continue`");
         }
     }
 
-    fn when(&mut self, when: &At<raw::When>) -> Option<StartCondition> {
+    fn when(&mut self, ctx: &StepContext, when: &At<raw::When>) -> Option<StartCondition> {
         let has = |key: &str| when.present.has(key);
         let on_upgrade = when.present.has_any(&["progress_of", "nodes_done"]);
         let message = match (has("height"), has("within"), has("after")) {
@@ -203,7 +194,7 @@ impl Checker<'_> {
             }
             (false, false, true) => {
                 let after = self.positive_duration(&when.after)?;
-                self.timeline.elapsed = self.timeline.elapsed + after;
+                self.advance_time(ctx, after);
                 return Some(StartCondition::After(after));
             }
             (true, false, false) => "`when.height` requires a timeout in `within`",
@@ -232,51 +223,51 @@ impl Checker<'_> {
     }
 
     /// Validates a step's action. Returns `None` if it is invalid or failed to parse.
-    pub(super) fn action(&mut self, here: &StepContext, step: &raw::Step) -> Option<Action> {
-        if FaultType::find(here.action).is_some() {
-            return self.fault(here, step.fault.0.as_ref()?);
+    pub(super) fn action(&mut self, ctx: &StepContext, step: &raw::Step) -> Option<Action> {
+        if FaultType::find(ctx.action).is_some() {
+            return self.fault(ctx, step.fault.0.as_ref()?);
         }
-        if !ATTACH_ACTIONS.contains(&here.action) {
-            self.require_supervisor(&format!("`{}`", here.action), &here.key)?;
+        if !ATTACH_ACTIONS.contains(&ctx.action) {
+            self.require_supervisor(&format!("`{}`", ctx.action), &ctx.key)?;
         }
-        match here.action {
+        match ctx.action {
             "start" => self.start(step.start.as_ref()?.nodes.as_ref()?),
-            "scale" => self.scale(here, step.scale.as_ref()?),
-            "upgrade" | "rollback" | "validators" => self.reconfigure_nodes(here, step),
-            "api_outage" => self.api_outage(here, step.api_outage.as_ref()?),
-            "corrupt_files" => self.corrupt_files(here, step.corrupt_files.as_ref()?),
-            "snapshot" => self.snapshot(here, step.snapshot.as_ref()?),
+            "scale" => self.scale(ctx, step.scale.as_ref()?),
+            "upgrade" | "rollback" | "validators" => self.reconfigure_nodes(ctx, step),
+            "api_outage" => self.api_outage(ctx, step.api_outage.as_ref()?),
+            "corrupt_files" => self.corrupt_files(ctx, step.corrupt_files.as_ref()?),
+            "snapshot" => self.snapshot(ctx, step.snapshot.as_ref()?),
             "restore" => self.restore(step.restore.as_ref()?),
             "heal" => self.heal(step.heal.as_ref()?),
-            "wait" => self.wait(here, step.wait.as_ref()?),
-            "load" => self.load(here, step.load.as_ref()?),
-            "tx" => self.tx(here, step.tx.as_ref()?),
+            "wait" => self.wait(ctx, step.wait.as_ref()?),
+            "load" => self.load(ctx, step.load.as_ref()?),
+            "tx" => self.tx(ctx, step.tx.as_ref()?),
             "join" => self.join(step.join.as_ref()?),
-            "expect" => self.expect(here, step.expect.as_ref()?),
+            "expect" => self.expect(ctx, step.expect.as_ref()?),
             other => unreachable!("the action `{other}` has no validator"),
         }
     }
 
     /// Validates an `upgrade`, `rollback` or `validators` step. Rejects it if it would replace a pod on a cordoned
     /// cluster node.
-    fn reconfigure_nodes(&mut self, here: &StepContext, step: &raw::Step) -> Option<Action> {
+    fn reconfigure_nodes(&mut self, ctx: &StepContext, step: &raw::Step) -> Option<Action> {
         let action = if let Some(upgrade) = &step.upgrade {
-            self.upgrade(here, upgrade)
+            self.upgrade(ctx, upgrade)
         } else if let Some(rollback) = &step.rollback {
-            self.rollback(here, rollback)
+            self.rollback(ctx, rollback)
         } else {
-            self.membership(here, step.validators.as_ref()?)
+            self.membership(ctx, step.validators.as_ref()?)
         }?;
         let Action::Upgrade(upgrade) = &action else {
             return Some(action);
         };
         let moved: Vec<_> = upgrade.nodes().cloned().collect();
-        self.require_schedulable(here, &moved).map(|()| action)
+        self.require_schedulable(ctx, &moved).map(|()| action)
     }
 
-    fn wait(&mut self, here: &StepContext, wait: &At<Ms>) -> Option<Action> {
+    fn wait(&mut self, ctx: &StepContext, wait: &At<Ms>) -> Option<Action> {
         let time = self.positive_duration(Some(wait))?;
-        self.advance_time(here, time);
+        self.advance_time(ctx, time);
         Some(Action::Wait(time))
     }
 
@@ -291,8 +282,8 @@ impl Checker<'_> {
     }
 
     /// Adds `time` to the minimum time that the steps have taken so far, unless the step runs in the background.
-    pub(super) fn advance_time(&mut self, here: &StepContext, time: Ms) {
-        if !here.background {
+    pub(super) fn advance_time(&mut self, ctx: &StepContext, time: Ms) {
+        if !ctx.background {
             self.timeline.elapsed = self.timeline.elapsed + time;
         }
     }
@@ -343,7 +334,8 @@ impl Checker<'_> {
         let within = self.check_timeout(&join.within);
         let id = join.id.as_ref()?;
         let index = self.resolve_ref(id, RefKind::Background)?;
-        if self.ids.iter().any(|known| known.index == index && known.never) {
+        let is_never = |step: &Step| matches!(&step.action, Action::Expect(expect) if expect.window == Window::Never);
+        if self.plan.steps.iter().any(|step| step.index == index && is_never(step)) {
             let message = format!("cannot join `{id}`: it runs until the end of the run");
             let help = "remove the `join`; the expectation is judged when the run ends";
             let label = "refers to a `never` expectation";

@@ -1,7 +1,7 @@
 //! Validates transactions: `tx` steps, load, and Ethereum contract deployments and calls.
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Call, Condition, Expect, Load, Step, Tx, TxBody};
+use trialnet_model::{Action, Call, Condition, Load, Step, Tx, TxBody};
 
 use super::{Checker, RefKind, StepContext};
 use crate::diag::{Problem, Span};
@@ -12,25 +12,24 @@ use crate::select::Nodes;
 const MAX_CODE_BYTES: usize = 49_152;
 
 impl Checker<'_> {
-    pub(super) fn load(&mut self, here: &StepContext, raw: &At<raw::Load>) -> Option<Action> {
-        self.require_transactions(&here.key)?;
+    pub(super) fn load(&mut self, ctx: &StepContext, raw: &At<raw::Load>) -> Option<Action> {
+        self.require_transactions(&ctx.key)?;
         let duration = self.positive_duration(&raw.r#for);
-        self.advance_time(here, duration.unwrap_or_default());
+        self.advance_time(ctx, duration.unwrap_or_default());
         self.check_call_input(raw.input.as_ref(), &raw.present)?;
-        let call = match (&raw.call, &raw.size) {
+        let call = match (&raw.call, &raw.common.size) {
             (Some(call), Some(size)) => {
                 let message = "`size` cannot be combined with `call`: the size of a call is that of its `input`";
-                let problem = Problem::new(code::TX, &size.key, message).label("no effect");
-                self.problems
-                    .push(problem.help("remove `size`").related(&call.key, "call set here"));
+                let problem = self.report(code::TX, &size.key, message, "no effect", "remove `size`");
+                problem.add_related(&call.key, "call set here");
                 return None;
             }
             (Some(call), None) => Some(self.contract_call(call, raw.input.as_ref())?),
             (None, _) => None,
         };
-        let load = self.common_load(&raw.rate, &raw.size, &raw.nodes, &here.key)?;
+        let load = self.common_load(&raw.common, &ctx.key)?;
         Some(Action::Load(Load {
-            id: here.id.clone(),
+            id: ctx.id.clone(),
             duration: Some(duration?),
             size: call.as_ref().map_or(load.size, |call| call.input.len() / 2),
             call,
@@ -41,18 +40,12 @@ impl Checker<'_> {
     /// Validates the top-level `[load]`, against the network's initial state.
     pub(super) fn steady_load(&mut self, raw: &At<raw::SteadyLoad>) -> Option<Load> {
         self.require_transactions(&raw.key)?;
-        self.common_load(&raw.rate, &raw.size, &raw.nodes, &raw.key)
+        self.common_load(raw, &raw.key)
     }
 
     /// Validates the keys that `[load]` and `load` steps share. The returned load has no duration; a step sets its own.
-    fn common_load(
-        &mut self,
-        rate: &Option<At<f64>>,
-        size: &Option<At<u64>>,
-        nodes: &Option<At<Selectors>>,
-        key: &Span,
-    ) -> Option<Load> {
-        let rate = rate.as_ref().and_then(|At { value: rate, at, .. }| {
+    fn common_load(&mut self, raw: &raw::SteadyLoad, key: &Span) -> Option<Load> {
+        let rate = raw.rate.as_ref().and_then(|At { value: rate, at, .. }| {
             if *rate > 0.0 && *rate <= 10_000.0 {
                 return Some(*rate);
             }
@@ -62,8 +55,8 @@ impl Checker<'_> {
                 .push(Problem::new(code::OUT_OF_RANGE, at, message).label("out of range"));
             None
         });
-        let size = self.number_or(size, "size", 32..=65_536, 64);
-        let nodes = self.recipients(nodes.as_ref(), key)?;
+        let size = self.number_or(&raw.size, "size", 32..=65_536, 64);
+        let nodes = self.recipients(raw.nodes.as_ref(), key)?;
         Some(Load {
             id: Load::WHOLE_RUN_ID.to_owned(),
             rate: rate?,
@@ -74,8 +67,8 @@ impl Checker<'_> {
         })
     }
 
-    pub(super) fn tx(&mut self, here: &StepContext, tx: &At<raw::Tx>) -> Option<Action> {
-        self.require_transactions(&here.key)?;
+    pub(super) fn tx(&mut self, ctx: &StepContext, tx: &At<raw::Tx>) -> Option<Action> {
+        self.require_transactions(&ctx.key)?;
         let input = tx.input.as_ref();
         self.check_call_input(input, &tx.present)?;
         let body = match tx.present.among(&["value", "power", "code", "call"]).as_slice() {
@@ -90,7 +83,7 @@ impl Checker<'_> {
                 };
                 let help = "write `tx = { value = \"key=value\" }` or `tx = { power = { validator = \"validator-0\", \
                             to = 20 } }`";
-                self.reject(code::TX, &here.key, message, "in this `tx`", help)
+                self.reject(code::TX, &ctx.key, message, "in this `tx`", help)
             }
         };
         let node = match &tx.node {
@@ -99,10 +92,10 @@ impl Checker<'_> {
                 self.require_running(&[node].into(), &name.at)?;
                 node
             }
-            None => *self.recipients(None, &here.key)?.first()?,
+            None => *self.recipients(None, &ctx.key)?.first()?,
         };
         Some(Action::Tx(Tx {
-            id: here.id.clone(),
+            id: ctx.id.clone(),
             body: body?,
             node: self.name(node),
         }))
@@ -224,19 +217,13 @@ impl Checker<'_> {
             let help = "refer to a step with `tx = { code = \"0x…\" }`";
             return self.reject(code::TX, &call.at, message, "not a contract", help);
         }
-        let awaited = |step: &Step| match &step.action {
-            Action::Expect(Expect {
-                condition: Condition::Tx { of },
-                ..
-            }) => *of == call.value,
-            _ => false,
-        };
+        let condition = Condition::Tx { of: call.value.clone() };
+        let awaited = |step: &Step| matches!(&step.action, Action::Expect(expect) if expect.condition == condition);
         if named.is_some() && !self.plan.steps.iter().any(awaited) {
             let message = format!("no step waits for contract `{call}` to be deployed");
             let help = format!(
-                "a call to an address without code always succeeds; add `expect.tx = {{ of = \"{}\" }}` before this \
-                 step",
-                call.value
+                "a call to an address without code always succeeds; add `expect.tx = {{ of = \"{call}\" }}` before \
+                 this step"
             );
             return self.reject(code::TX, &call.at, message, "may not be deployed yet", help);
         }

@@ -18,36 +18,36 @@ pub(super) const DEFAULT_GATE_BLOCKS: u64 = 2;
 const MAX_COUNT: u64 = 1_000_000;
 
 impl Checker<'_> {
-    pub(super) fn upgrade(&mut self, here: &StepContext, upgrade: &At<raw::Upgrade>) -> Option<Action> {
+    pub(super) fn upgrade(&mut self, ctx: &StepContext, upgrade: &At<raw::Upgrade>) -> Option<Action> {
         let (nodes, expect_version) = (&upgrade.nodes, &upgrade.expect_version);
         let (plan, max_unavailable) = (&upgrade.plan, &upgrade.max_unavailable);
         let has_settings = upgrade.present.has_any(&["config", "env", "args"]);
         if !has_settings && !upgrade.present.has("to") {
             if let Some(plan) = plan {
-                return self.plan_without_upgrade(here, &upgrade.value, plan);
+                return self.plan_without_upgrade(ctx, &upgrade.value, plan);
             }
             let help = "add a version (`to = \"…\"`) or new settings (`config`, `env`, `args`)";
             let message = "this upgrade changes nothing";
-            return self.reject(code::UPGRADE, &here.key, message, "missing version or settings", help);
+            return self.reject(code::UPGRADE, &ctx.key, message, "missing version or settings", help);
         }
-        let valid = self.require_persistent_data(here);
+        let valid = self.require_persistent_data(ctx);
         let pause = self.duration_or(&upgrade.pause, Ms(1)..=MAX_DURATION, Ms(0));
         let gate = self.gate(upgrade.gate.as_deref());
         let strategy = upgrade.strategy.value().unwrap_or(Strategy::Rolling);
-        let size = self.batch_size(here, strategy, upgrade.batch.as_ref());
+        let size = self.batch_size(ctx, strategy, upgrade.batch.as_ref());
         let bound = self.number_in_range(max_unavailable, "max_unavailable", 1, MAX_COUNT);
         let (to, expected, upgraded) = match &upgrade.to {
             Some(to) => {
                 self.check_version(to);
                 let expected = self.expected_version(to, expect_version.as_ref())?;
-                let upgraded = self.nodes_to_upgrade(here, Some(to).filter(|_| !has_settings), nodes.as_ref())?;
-                self.require_known_base(here, &upgraded, false)?;
+                let upgraded = self.nodes_to_upgrade(ctx, Some(to).filter(|_| !has_settings), nodes.as_ref())?;
+                self.require_known_base(ctx, &upgraded, false)?;
                 (to.clone(), expected, upgraded)
             }
             None if upgrade.present.has("to") => return None,
             None => {
-                let upgraded = self.nodes_to_upgrade(here, None, nodes.as_ref())?;
-                let to = self.common_version(here, &upgraded)?;
+                let upgraded = self.nodes_to_upgrade(ctx, None, nodes.as_ref())?;
+                let to = self.common_version(ctx, &upgraded)?;
                 let expected = self.expected_version(&to, expect_version.as_ref())?;
                 (to, expected, upgraded)
             }
@@ -56,14 +56,14 @@ impl Checker<'_> {
         let settings = self.upgrade_settings(&upgrade.value, &to, &upgraded);
         let stops = (strategy, upgrade.height.as_ref(), plan.as_ref());
         let (halt, proposal, on_failure) =
-            self.halt_and_failure_policy(here, stops, upgrade.on_failure.as_ref(), &upgraded)?;
+            self.halt_and_failure_policy(ctx, stops, upgrade.on_failure.as_ref(), &upgraded)?;
         let names = self.names(&upgraded);
         for node in upgraded {
             self.node_versions[node].clone_from(&to.value);
         }
-        let batches = batches(&here.id, strategy, &names, size?);
+        let batches = batches(&ctx.id, strategy, &names, size?);
         let upgrade = Upgrade {
-            id: here.id.clone(),
+            id: ctx.id.clone(),
             to: to.value.clone(),
             settings,
             undoes: None,
@@ -78,8 +78,16 @@ impl Checker<'_> {
             max_unavailable: bound.and_then(|bound| usize::try_from(bound).ok()),
             batches,
         };
-        self.advance_by_pauses(here, &upgrade);
-        self.check_max_unavailable(&upgrade, max_unavailable.as_ref());
+        self.advance_by_pauses(ctx, &upgrade);
+        // The quorum analysis checks whether the chain tolerates `max_unavailable`.
+        let size = upgrade.max_batch_size();
+        if let Some(max) = max_unavailable
+            && upgrade.max_unavailable.is_some_and(|max| size > max)
+        {
+            let message = format!("a batch takes down {size} nodes, but `max_unavailable` is {max}");
+            let help = "use `strategy = \"batch\"` with a smaller `batch`, or \"rolling\"";
+            self.report(code::UPGRADE, &max.at, message, "smaller than the batch size", help);
+        }
         valid.map(|()| Action::Upgrade(upgrade))
     }
 
@@ -99,10 +107,10 @@ impl Checker<'_> {
         settings
     }
 
-    /// Validates the `binary` or `image` of a custom chain, and adds it to the plan as the network's version.
-    fn advance_by_pauses(&mut self, here: &StepContext, upgrade: &Upgrade) {
+    /// Adds the pauses between an upgrade's batches to the minimum time that the steps have taken so far.
+    fn advance_by_pauses(&mut self, ctx: &StepContext, upgrade: &Upgrade) {
         let pauses = upgrade.batches.len().saturating_sub(1) as u64;
-        self.advance_time(here, upgrade.pause * pauses);
+        self.advance_time(ctx, upgrade.pause * pauses);
     }
 
     /// Returns the IDs of a node's upgrades that have not been rolled back, in order.
@@ -133,7 +141,7 @@ impl Checker<'_> {
     }
 
     /// Validates a `rollback` step, and returns an upgrade back to the previous version.
-    pub(super) fn rollback(&mut self, here: &StepContext, rollback: &At<raw::Rollback>) -> Option<Action> {
+    pub(super) fn rollback(&mut self, ctx: &StepContext, rollback: &At<raw::Rollback>) -> Option<Action> {
         let of = rollback.of.as_ref()?;
         self.resolve_ref(of, RefKind::AnyUpgrade)?;
         let (step, undone) = self.plan.upgrades().find(|(_, upgrade)| upgrade.id == of.value)?;
@@ -154,11 +162,11 @@ impl Checker<'_> {
             }
             if let Some(last) = applied.into_iter().next_back().filter(|last| *last != undone.id) {
                 let message = format!("the later step `{last}` has also changed `{name}`");
-                let help = if self
+                let moves_key = self
                     .plan
                     .upgrades()
-                    .any(|(_, other)| other.id == last && other.keys.is_some())
-                {
+                    .any(|(_, other)| other.id == last && other.keys.is_some());
+                let help = if moves_key {
                     "a later step moved a validator key; use an `upgrade` to the previous version instead".to_owned()
                 } else {
                     format!("roll back the later step first: `rollback = {{ of = \"{last}\" }}`")
@@ -185,11 +193,10 @@ impl Checker<'_> {
         }
         let backwards = undone.batches.iter().rev().enumerate();
         let upgrade = Upgrade {
-            id: here.id.clone(),
+            id: ctx.id.clone(),
             to: to.value,
             settings: Settings::default(),
-            undoes: Some(undone.id),
-            keys: None,
+            undoes: Some(undone.id.clone()),
             halt: None,
             proposal: None,
             strategy: if undone.strategy == Strategy::AtHeight {
@@ -197,20 +204,20 @@ impl Checker<'_> {
             } else {
                 undone.strategy
             },
-            batches: backwards.map(|(at, one)| batch(&here.id, at, one.nodes())).collect(),
-            pause: undone.pause,
-            gate: undone.gate,
+            batches: backwards
+                .map(|(index, undone)| batch(&ctx.id, index, undone.nodes()))
+                .collect(),
             on_failure: OnFailure::Stop,
             expect_version,
-            max_unavailable: undone.max_unavailable,
+            ..undone
         };
-        self.advance_by_pauses(here, &upgrade);
+        self.advance_by_pauses(ctx, &upgrade);
         Some(Action::Upgrade(upgrade))
     }
 
     /// Rejects an upgrade that would inherit settings (or, with `keeps_version`, the version) from an earlier upgrade
     /// that may fail with `continue = true`. Nodes are configured before the run, as if every upgrade succeeds.
-    fn require_known_base(&mut self, here: &StepContext, upgraded: &Nodes, keeps_version: bool) -> Option<()> {
+    fn require_known_base(&mut self, ctx: &StepContext, upgraded: &Nodes, keeps_version: bool) -> Option<()> {
         let conflict = self.names(upgraded).into_iter().find_map(|name| {
             let applied = self.applied_upgrades(&name);
             let (_, upgrade) = self.plan.upgrades().find(|(step, upgrade)| {
@@ -235,13 +242,13 @@ impl Checker<'_> {
         let help = "remove `continue` from that upgrade, or move this step before it; if that upgrade changes no \
                     settings, you can set `to` in this step instead";
         let label = "depends on an upgrade that may fail";
-        self.reject(code::UPGRADE, &here.key, message, label, help)
+        self.reject(code::UPGRADE, &ctx.key, message, label, help)
     }
 
     /// Returns the version that the `upgraded` nodes run, for a step without `to`. Rejects nodes with different
     /// versions.
-    pub(super) fn common_version(&mut self, here: &StepContext, upgraded: &Nodes) -> Option<At<String>> {
-        self.require_known_base(here, upgraded, true)?;
+    pub(super) fn common_version(&mut self, ctx: &StepContext, upgraded: &Nodes) -> Option<At<String>> {
+        self.require_known_base(ctx, upgraded, true)?;
         let mut versions: Vec<String> = upgraded.iter().map(|node| self.node_versions[*node].clone()).collect();
         versions.sort();
         versions.dedup();
@@ -251,27 +258,23 @@ impl Checker<'_> {
                 versions.join(", ")
             );
             let help = "use a separate step for each version, or set `to`";
-            return self.reject(code::UPGRADE, &here.key, message, "ambiguous version", help);
+            return self.reject(code::UPGRADE, &ctx.key, message, "ambiguous version", help);
         };
-        Some(At {
-            key: here.key.clone(),
-            at: here.key.clone(),
-            value: version.clone(),
-        })
+        Some(At::new(&ctx.key, version.clone()))
     }
 
     /// Validates an upgrade's `height`, `plan` and `on_failure`. Returns the height at which the nodes exit, the
     /// governance proposal (at most one of these two is set), and the action to take on failure.
     fn halt_and_failure_policy(
         &mut self,
-        here: &StepContext,
+        ctx: &StepContext,
         (strategy, height, plan): (Strategy, Option<&At<u64>>, Option<&At<String>>),
         on_failure: Option<&At<OnFailure>>,
         upgraded: &Nodes,
     ) -> Option<(Option<u64>, Option<Proposal>, OnFailure)> {
         let (halt, proposal) = match (strategy, height, plan) {
-            (_, _, Some(plan)) => (None, Some(self.proposal(here, strategy, height, plan)?)),
-            (Strategy::AtHeight, _, None) => (Some(self.halt_height(here, height, upgraded)?), None),
+            (_, _, Some(plan)) => (None, Some(self.proposal(ctx, strategy, height, plan)?)),
+            (Strategy::AtHeight, _, None) => (Some(self.halt_height(ctx, height, upgraded)?), None),
             (_, Some(height), None) => {
                 let help = "use `strategy = \"at-height\"`; to start the upgrade at a height, use `when = { height = \
                             40, within = \"1m\" }`";
@@ -306,7 +309,7 @@ impl Checker<'_> {
     /// Validates `upgrade.plan`, and returns the governance proposal that halts the nodes at `height`.
     fn proposal(
         &mut self,
-        here: &StepContext,
+        ctx: &StepContext,
         strategy: Strategy,
         height: Option<&At<u64>>,
         plan: &At<String>,
@@ -333,7 +336,7 @@ impl Checker<'_> {
         let Some(_) = height else {
             let help = "add a height after the end of the vote, for example `height = 40`";
             let message = "`plan` requires `height`";
-            return self.reject(code::UPGRADE, &here.key, message, "missing `height`", help);
+            return self.reject(code::UPGRADE, &ctx.key, message, "missing `height`", help);
         };
         Some(Proposal {
             plan: plan.value.clone(),
@@ -343,20 +346,15 @@ impl Checker<'_> {
     }
 
     /// Validates a `plan` without a new version or settings. It halts the chain for the rest of the run.
-    fn plan_without_upgrade(
-        &mut self,
-        here: &StepContext,
-        upgrade: &raw::Upgrade,
-        plan: &At<String>,
-    ) -> Option<Action> {
+    fn plan_without_upgrade(&mut self, ctx: &StepContext, upgrade: &raw::Upgrade, plan: &At<String>) -> Option<Action> {
         if let Some((key, at)) = upgrade.present.other_than(&["strategy", "height", "plan"]) {
             let message = format!("`{key}` has no effect: without `to` or new settings, no node is upgraded");
             let help = "add `to = \"…\"` with a version that knows the plan, or remove this key";
             return self.reject(code::UPGRADE, at, message, "no effect", help);
         }
         let strategy = upgrade.strategy.value().unwrap_or(Strategy::Rolling);
-        let proposal = self.proposal(here, strategy, upgrade.height.as_ref(), plan)?;
-        let nodes = self.nodes_to_upgrade(here, None, None)?;
+        let proposal = self.proposal(ctx, strategy, upgrade.height.as_ref(), plan)?;
+        let nodes = self.nodes_to_upgrade(ctx, None, None)?;
         let targets = Targets::Nodes(self.names(&nodes));
         let description = format!(
             "halt {{targets}} at height {} for upgrade plan {}",
@@ -365,33 +363,34 @@ impl Checker<'_> {
         let halt = vec![Disruption::Halt(proposal)];
         let fault = Fault {
             description,
-            ..Fault::new(&here.id, "halt", halt, targets, FaultDuration::UntilHealed)
+            ..Fault::new(&ctx.id, "halt", halt, targets, FaultDuration::UntilHealed)
         };
         Some(self.plan_fault(fault, Repetition::default()))
     }
 
     /// Validates the height at which the nodes of an "at-height" upgrade exit, and adds it to their initial
     /// configuration. A node that halts in an earlier upgrade receives the new height with that upgrade instead.
-    fn halt_height(&mut self, here: &StepContext, height: Option<&At<u64>>, upgraded: &Nodes) -> Option<u64> {
+    fn halt_height(&mut self, ctx: &StepContext, height: Option<&At<u64>>, upgraded: &Nodes) -> Option<u64> {
         let chain = self.chain?;
         let Some(key) = chain.info().halt_key else {
             let message = format!("{} does not support halting at a height", chain.info().name);
             let help =
                 "use another strategy, for example \"all-at-once\" with `when = { height = 40, within = \"1m\" }`";
-            return self.reject_on_chain(&here.key, message, help);
+            return self.reject_on_chain(&ctx.key, message, help);
         };
         let Some(place) = height else {
             let help = "add the last height before the upgrade, for example `height = 40`";
             let message = "`strategy = \"at-height\"` requires `height`";
-            return self.reject(code::UPGRADE, &here.key, message, "missing `height`", help);
+            return self.reject(code::UPGRADE, &ctx.key, message, "missing `height`", help);
         };
         let height = self.number_in_range(height, "height", 2, u64::MAX / 2)?;
         for &node in upgraded {
             let name = self.name(node);
-            let earlier = (self.plan.upgrades())
-                .filter(|(_, upgrade)| upgrade.halt.is_some() && upgrade.nodes().any(|other| *other == name))
-                .last()
-                .and_then(|(_, upgrade)| upgrade.halt);
+            let of_node = self
+                .plan
+                .upgrades()
+                .filter(|(_, upgrade)| upgrade.nodes().any(|other| *other == name));
+            let earlier = of_node.filter_map(|(_, upgrade)| upgrade.halt).last();
             let already_set = self.plan.network.config.contains_key(key) || {
                 let own = &mut self.plan.network.nodes[node].config;
                 earlier.is_none() && own.insert(key.to_owned(), height.into()).is_some()
@@ -412,7 +411,7 @@ impl Checker<'_> {
     }
 
     /// Checks that the nodes keep their data when their pods are replaced.
-    pub(super) fn require_persistent_data(&mut self, here: &StepContext) -> Option<()> {
+    pub(super) fn require_persistent_data(&mut self, ctx: &StepContext) -> Option<()> {
         let kept = self.plan.network.persistence;
         if !kept.is_lost(true) {
             return Some(());
@@ -422,7 +421,7 @@ impl Checker<'_> {
             kept.as_str()
         );
         let help = "use `persistence = \"volume\"`, or remove `persistence`";
-        self.reject(code::UPGRADE, &here.key, message, "requires a persistent volume", help)
+        self.reject(code::UPGRADE, &ctx.key, message, "requires a persistent volume", help)
     }
 
     fn gate(&mut self, gate: Option<&raw::Gate>) -> Option<Gate> {
@@ -437,7 +436,7 @@ impl Checker<'_> {
     }
 
     /// Returns the number of nodes in each upgrade batch. The first batch of a canary upgrade always has one node.
-    fn batch_size(&mut self, here: &StepContext, strategy: Strategy, batch: Option<&At<u64>>) -> Option<usize> {
+    fn batch_size(&mut self, ctx: &StepContext, strategy: Strategy, batch: Option<&At<u64>>) -> Option<usize> {
         match (strategy, batch) {
             (Strategy::Batch | Strategy::Canary, Some(_)) => {
                 let size = self.number_in_range(batch, "batch", 1, MAX_COUNT)?;
@@ -451,7 +450,7 @@ impl Checker<'_> {
             (Strategy::Batch, None) => {
                 let message = "`strategy = \"batch\"` requires a batch size";
                 let help = "add `batch = 2`, or use \"rolling\" to upgrade one node at a time";
-                self.reject(code::UPGRADE, &here.key, message, "missing `batch`", help)
+                self.reject(code::UPGRADE, &ctx.key, message, "missing `batch`", help)
             }
             (Strategy::Rolling | Strategy::AllAtOnce | Strategy::AtHeight, Some(size)) => {
                 let message = format!("`batch` does not apply to `strategy = \"{}\"`", strategy.as_str());
@@ -484,7 +483,7 @@ impl Checker<'_> {
     /// Resolves the nodes to upgrade. If `to` is given, none of the nodes may already run version `to`.
     fn nodes_to_upgrade(
         &mut self,
-        here: &StepContext,
+        ctx: &StepContext,
         to: Option<&At<String>>,
         nodes: Option<&At<Selectors>>,
     ) -> Option<Nodes> {
@@ -497,12 +496,12 @@ impl Checker<'_> {
             let free = self.timeline.healthy_nodes();
             let upgraded: Nodes = free.into_iter().filter(|node| old(self, node)).collect();
             if upgraded.is_empty() {
-                let message = format!(
-                    "no nodes to upgrade: every started node already runs version \"{version}\" or has an active \
-                         fault"
-                );
+                let reason = to
+                    .map(|to| format!("already runs version \"{to}\" or "))
+                    .unwrap_or_default();
+                let message = format!("no nodes to upgrade: every started node {reason}has an active fault");
                 let help = "list the nodes explicitly, heal a fault first, or choose another version";
-                return self.reject(code::EMPTY_SELECTION, &here.key, message, "no eligible nodes", help);
+                return self.reject(code::EMPTY_SELECTION, &ctx.key, message, "no eligible nodes", help);
             }
             return Some(upgraded);
         };
@@ -535,49 +534,28 @@ impl Checker<'_> {
         for config in &configs {
             self.check_config(Some(config), &to.value);
         }
-        let found: Vec<Problem> = self.problems.drain(before..).collect();
-        let here = |problem: Problem| problem.related(&to.at, "nodes are upgraded to this version here");
-        for problem in found.into_iter().map(here) {
+        let found: Vec<Problem> = self.problems.split_off(before);
+        for mut problem in found {
+            problem.add_related(&to.at, "nodes are upgraded to this version here");
             let same = |other: &Problem| (other.code, &other.span) == (problem.code, &problem.span);
             if !self.problems.iter().any(same) {
                 self.problems.push(problem);
             }
         }
     }
-
-    /// Reports batches that are larger than `max_unavailable`. Quorum analysis checks whether the chain tolerates that
-    /// value.
-    fn check_max_unavailable(&mut self, upgrade: &Upgrade, bound: Option<&At<u64>>) {
-        let (Some(most), Some(at)) = (upgrade.max_unavailable, bound) else {
-            return;
-        };
-        if upgrade.max_batch_size() > most {
-            let message = format!(
-                "a batch takes down {} nodes, but `max_unavailable` is {most}",
-                upgrade.max_batch_size()
-            );
-            let help = "use `strategy = \"batch\"` with a smaller `batch`, or \"rolling\"";
-            self.report(code::UPGRADE, &at.at, message, "smaller than the batch size", help);
-        }
-    }
 }
 
 /// Splits the nodes of an upgrade into batches of at most `size`. The canary strategy starts with a batch of one.
 fn batches(id: &str, strategy: Strategy, names: &[NodeName], size: usize) -> Vec<Batch> {
-    let (first, rest) = match strategy {
-        Strategy::Canary => names.split_at(1),
-        Strategy::Rolling | Strategy::Batch | Strategy::AllAtOnce | Strategy::AtHeight => names.split_at(0),
-    };
+    let (first, rest) = names.split_at(usize::from(strategy == Strategy::Canary));
     let parts = first.chunks(1).chain(rest.chunks(size.min(names.len()).max(1)));
     parts.enumerate().map(|(at, nodes)| batch(id, at, nodes)).collect()
 }
 
 pub(super) fn batch(id: &str, at: usize, nodes: &[NodeName]) -> Batch {
     let fault = |id: String| {
-        let (upgrade, targets) = (
-            Disruption::Process(ProcessAction::Upgrade),
-            Targets::Nodes(nodes.to_vec()),
-        );
+        let upgrade = Disruption::Process(ProcessAction::Upgrade);
+        let targets = Targets::Nodes(nodes.to_vec());
         Fault::new(&id, "upgrade", vec![upgrade], targets, FaultDuration::Immediate)
     };
     Batch {

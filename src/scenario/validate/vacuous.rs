@@ -4,19 +4,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Bounds, Condition, Expect, NodeName, Window};
+use trialnet_model::{Action, Bounds, Condition, Expect, NodeName, Step, Window};
 
 use super::{Checker, StepContext};
 use crate::diag::{Problem, list};
 
 impl Checker<'_> {
     /// Returns a message and help if the expectation can never pass.
-    pub(super) fn detect_impossible(&self, here: &StepContext, expect: &Expect) -> Option<(String, String)> {
+    pub(super) fn detect_impossible(&self, ctx: &StepContext, expect: &Expect) -> Option<(String, String)> {
         if !self.nodes_known || self.plan.network.attach.is_some() {
             return None;
         }
         // Later steps can also affect the result.
-        let later = here.background || expect.window == Window::Never;
+        let later = ctx.background || expect.window == Window::Never;
         match &expect.condition {
             Condition::Peers(Bounds {
                 at_least: Some(least), ..
@@ -82,31 +82,23 @@ impl Checker<'_> {
         let Some(reported) = reported else { return };
         let reported: BTreeSet<String> = reported.into_iter().flatten().collect();
         let known = |is: &String| reported.contains(is) || self.plan.versions.contains_key(is);
-        let mut problems = Vec::new();
-        for step in &self.plan.steps {
-            let Action::Expect(Expect {
-                condition: Condition::Version { is },
-                window: Window::Never,
-                ..
-            }) = &step.action
-            else {
-                continue;
-            };
-            if !known(is) {
-                let at = self.spans.get(step.index).cloned().unwrap_or(0..0);
-                let names: Vec<String> = reported.iter().cloned().collect();
-                let problem = Problem::new(
-                    code::VACUOUS_EXPECTATION,
-                    &at,
-                    format!("this can never fail: no node can report version \"{is}\""),
-                )
-                .label("same result in every run")
-                .help(format!("possible versions: {}", list(&names, 6)));
-                problems.push(problem);
-            }
-        }
-        for problem in problems {
-            self.warn(problem);
+        let unknown = |step: &Step| match &step.action {
+            Action::Expect(expect) if expect.window == Window::Never => match &expect.condition {
+                Condition::Version { is } if !known(is) => Some((step.index, is.clone())),
+                _ => None,
+            },
+            _ => None,
+        };
+        let unknown: Vec<_> = self.plan.steps.iter().filter_map(unknown).collect();
+        let help = format!("possible versions: {}", list(&Vec::from_iter(reported), 6));
+        for (step, is) in unknown {
+            let message = format!("this can never fail: no node can report version \"{is}\"");
+            let problem = Problem::new(
+                code::VACUOUS_EXPECTATION,
+                &self.spans.get(step).cloned().unwrap_or(0..0),
+                message,
+            );
+            self.warn(problem.label("same result in every run").help(&help));
         }
     }
 
@@ -121,39 +113,29 @@ impl Checker<'_> {
     }
 
     fn impossible_version(&self, is: &str, queried: Option<&[NodeName]>) -> Option<(String, String)> {
-        let network = &self.plan.network;
         if self.may_misbehave() {
             return None;
         }
-        let reported_version = self
-            .plan
-            .versions
-            .get(is)
-            .and_then(|version| version.reported_version.as_ref());
-        let fits =
-            |names: &BTreeSet<String>| names.contains(is) || reported_version.is_some_and(|name| names.contains(name));
-        let never = |node: usize| self.possible_versions(node).filter(|names| !fits(names));
-        let all: Vec<Option<BTreeSet<String>>> = (0..network.nodes.len()).map(never).collect();
-        let (phrases, names) = match all.iter().cloned().collect::<Option<Vec<_>>>() {
-            Some(all) => (
-                ["no node can", "possible versions"].map(str::to_owned),
-                all.into_iter().flatten().collect(),
-            ),
-            // Every queried node must be able to report the version.
-            None => queried?.iter().find_map(|name| {
-                let names = all[self.plan.node_index(name)?].clone()?;
-                Some((
-                    [format!("`{name}` cannot"), "possible versions for this node".to_owned()],
-                    names,
-                ))
-            })?,
-        };
-        let names: Vec<String> = names.into_iter().collect();
-        let [subject, heading] = phrases;
-        Some((
-            format!("{subject} report version \"{is}\" at this step"),
-            format!("{heading}: {}", list(&names, 6)),
-        ))
+        let version = self.plan.versions.get(is);
+        let reported = version.and_then(|version| version.reported_version.as_ref());
+        let fits = |names: &BTreeSet<String>| names.contains(is) || reported.is_some_and(|name| names.contains(name));
+        let other_versions = |node: usize| self.possible_versions(node).filter(|names| !fits(names));
+        let show = |names: BTreeSet<String>| list(&Vec::from_iter(names), 6);
+        if let Some(all) = self
+            .all_nodes()
+            .into_iter()
+            .map(other_versions)
+            .collect::<Option<Vec<_>>>()
+        {
+            let help = format!("possible versions: {}", show(all.into_iter().flatten().collect()));
+            return Some((format!("no node can report version \"{is}\" at this step"), help));
+        }
+        // Every queried node must be able to report the version.
+        queried?.iter().find_map(|name| {
+            let names = other_versions(self.plan.node_index(name)?)?;
+            let help = format!("possible versions for this node: {}", show(names));
+            Some((format!("`{name}` cannot report version \"{is}\" at this step"), help))
+        })
     }
 
     /// Returns the versions that a node may report at this step, or `None` if they are unknown.
@@ -178,27 +160,19 @@ impl Checker<'_> {
         count: Option<u64>,
         powers: &BTreeMap<NodeName, u64>,
     ) -> Option<(String, String)> {
-        let list_of = |powers: &BTreeSet<u64>| {
-            let powers: Vec<String> = powers.iter().map(u64::to_string).collect();
-            powers.join(" or ")
-        };
         for (name, power) in powers {
             let known = self.possible_powers(self.plan.node_index(name)?);
             if !known.contains(power) {
-                return Some((
-                    format!("`{name}` cannot have voting power {power} at this step"),
-                    format!("its voting power is {}", list_of(&known)),
-                ));
+                let known: Vec<String> = known.iter().map(u64::to_string).collect();
+                let message = format!("`{name}` cannot have voting power {power} at this step");
+                return Some((message, format!("its voting power is {}", known.join(" or "))));
             }
         }
         let known: Vec<BTreeSet<u64>> = (0..self.plan.network.nodes.len())
             .map(|node| self.possible_powers(node))
             .collect();
         let least = known.iter().filter(|powers| !powers.contains(&0)).count() as u64;
-        let most = known
-            .iter()
-            .filter(|powers| powers.iter().any(|power| *power > 0))
-            .count() as u64;
+        let most = known.iter().filter(|powers| powers.last() > Some(&0)).count() as u64;
         let count = count.filter(|count| !(least..=most).contains(count))?;
         let help = if least == most {
             format!("the validator count is {least}")

@@ -143,13 +143,11 @@ impl Checker<'_> {
     /// 5m".
     pub(super) fn run_timeout_problem(&self, at: &Span, subject: &str, help: &str) -> Problem {
         let message = format!("{subject}, but `timeouts.run` is {}", self.plan.timeouts.run);
-        let problem = Problem::new(code::RUN_TIMEOUT, at, message)
-            .label("exceeds the run timeout")
-            .help(help);
-        match &self.run_limit {
-            Some(limit) => problem.related(limit, "run timeout set here"),
-            None => problem,
+        let mut problem = Problem::new(code::RUN_TIMEOUT, at, message).label("exceeds the run timeout");
+        if let Some(limit) = &self.run_limit {
+            problem.add_related(limit, "run timeout set here");
         }
+        problem.help(help)
     }
 }
 

@@ -7,7 +7,7 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::{BackendKind, Version};
 
 use super::Checker;
-use crate::diag::{Problem, list, nearest};
+use crate::diag::{list, nearest};
 use crate::raw::{self, At, Config, Named, OptionalKey as _};
 
 type Settings = BTreeMap<String, serde_json::Value>;
@@ -30,19 +30,14 @@ impl Checker<'_> {
                     self.report(code::OUT_OF_RANGE, &text.at, message, "empty", help);
                 }
             }
-            let mut known = self.chain.and_then(|chain| chain.version(name)).unwrap_or_default();
-            // On Kubernetes a version is either a binary or an image. Drop the chain's default for the other, so that
-            // it cannot replace the one in the file.
-            if self.options.backend == BackendKind::Kubernetes {
-                known.binary = known.binary.filter(|_| image.is_none());
-                known.image = known.image.filter(|_| binary.is_none());
-            }
+            let known = self.chain.and_then(|chain| chain.version(name)).unwrap_or_default();
             // A key with a parse error must not also be reported as missing.
             let unread = |key: &str| version.present.has(key).then(String::new);
             let text = |key: &str, own: &Option<At<String>>, known: Option<String>| {
                 own.value().or(known).or_else(|| unread(key))
             };
-            // The file overrides the chain's defaults. On Kubernetes, an image takes precedence over a binary.
+            // The file overrides the chain's defaults. On Kubernetes, a version is either an image or a binary: the
+            // file's image takes precedence over any binary, and the file's binary over the chain's default image.
             let images = self.options.backend == BackendKind::Kubernetes;
             let user = self.number_in_range(&version.user, "user", 1, 2_147_483_647);
             let version = Version {
@@ -85,45 +80,37 @@ impl Checker<'_> {
             };
             self.plan.versions.insert(name.value.clone(), version);
         }
-        if self.options.backend == BackendKind::Kubernetes && chain.info().needs_binary {
-            let Version { binary, image, .. } = &self.plan.versions[&name.value];
-            if binary.is_none() && image.is_none() && self.plan.network.attach.is_none() {
-                let message = format!("version \"{name}\" has no image or binary");
-                let help = format!(
-                    "add `image = \"…\"` to [versions.\"{name}\"], or `binary = \"…\"` to build an image from it"
-                );
-                let label = "the Kubernetes backend requires an image";
-                self.report(code::UNKNOWN_VERSION, &name.at, message, label, help);
-            }
+        let Version { binary, image, .. } = &self.plan.versions[&name.value];
+        if !chain.info().needs_binary || binary.is_some() {
+            return;
         }
-        let needs_binary = chain.info().needs_binary && self.options.backend == BackendKind::Local;
-        if needs_binary && self.plan.versions[&name.value].binary.is_none() {
+        if self.options.backend == BackendKind::Local {
             let message = format!("version \"{name}\" has no binary");
             let help = format!("add `binary = \"…\"` to [versions.\"{name}\"], with a name on PATH or a path");
             let label = "the local backend requires a binary";
+            self.report(code::UNKNOWN_VERSION, &name.at, message, label, help);
+        } else if self.options.backend == BackendKind::Kubernetes
+            && image.is_none()
+            && self.plan.network.attach.is_none()
+        {
+            let message = format!("version \"{name}\" has no image or binary");
+            let help =
+                format!("add `image = \"…\"` to [versions.\"{name}\"], or `binary = \"…\"` to build an image from it");
+            let label = "the Kubernetes backend requires an image";
             self.report(code::UNKNOWN_VERSION, &name.at, message, label, help);
         }
     }
 
     /// Validates the `config` of a group or an upgrade. Rejects genesis keys, which must be the same on all nodes.
     pub(super) fn config_overrides(&mut self, config: Option<&At<Config>>, version: &str) -> Settings {
-        let keys = config.into_iter().flat_map(|config| &config.value.0);
-        let shared = |key: &&At<String>| {
-            self.chain
-                .is_some_and(|chain| chain.configuration().is_shared(&key.value))
-        };
-        let problems: Vec<Problem> = (keys.map(|(key, _)| key).filter(shared))
-            .map(|key| {
+        for (key, _) in config.into_iter().flat_map(|config| &config.value.0) {
+            if self.chain.is_some_and(|chain| chain.configuration().is_shared(key)) {
                 let message = format!("`{key}` is part of the genesis, so it cannot be set per node");
-                Problem::new(code::CONFIG, &key.at, message)
-                    .label("no effect here")
-                    .help(
-                        "set it in `[network.config]`; nodes read it only before their first block, so an upgrade \
-                         cannot change it",
-                    )
-            })
-            .collect();
-        self.problems.extend(problems);
+                let help = "set it in `[network.config]`; nodes read it only before their first block, so an upgrade \
+                            cannot change it";
+                self.report(code::CONFIG, &key.at, message, "no effect here", help);
+            }
+        }
         self.require_config_defaults(config);
         self.check_config(config, version)
     }
@@ -133,29 +120,20 @@ impl Checker<'_> {
         let (Some(chain), Some(config)) = (self.chain, config) else {
             return;
         };
-        let error = |own| {
-            chain
-                .configuration()
-                .check_combined_config(&self.plan.network, own)
-                .err()
-        };
+        let configuration = chain.configuration();
+        let error = |own| configuration.check_combined_config(&self.plan.network, own).err();
         if let Some(error) = nodes.iter().find_map(error) {
-            let mut problem = Problem::new(code::CONFIG, &config.key, error.message).label("conflicting settings");
-            problem.help = error.help;
-            self.problems.push(problem);
+            self.report(code::CONFIG, &config.key, error.message, "conflicting settings", "")
+                .help = error.help;
         }
         let distinct = nodes.chunk_by(PartialEq::eq).map(|equal| &equal[0]);
         let errors: Vec<PathError> = distinct
-            .flat_map(|own| chain.configuration().check_paths(&self.plan, own))
+            .flat_map(|own| configuration.check_paths(&self.plan, own))
             .collect();
         for (key, _) in &config.value.0 {
             if let Some(error) = errors.iter().find(|error| error.key == key.value) {
-                let problem = Problem::new(
-                    code::CONFIG,
-                    &key.at,
-                    format!("config key `{}` cannot be set", error.key),
-                );
-                self.problems.push(problem.label("this key").help(error.reason.clone()));
+                let message = format!("config key `{key}` cannot be set");
+                self.report(code::CONFIG, &key.at, message, "this key", error.reason.clone());
             }
         }
     }
@@ -171,14 +149,12 @@ impl Checker<'_> {
             }
             let Some(chain) = self.chain else { continue };
             if let Err(error) = chain.configuration().check_config(version, key, value) {
-                let at = if error.key { &key.at } else { &value.at };
-                let mut problem = Problem::new(code::CONFIG, at, error.message).label(if error.key {
-                    "this key"
+                let (at, label) = if error.key {
+                    (&key.at, "this key")
                 } else {
-                    "this value"
-                });
-                problem.help = error.help;
-                self.problems.push(problem);
+                    (&value.at, "this value")
+                };
+                self.report(code::CONFIG, at, error.message, label, "").help = error.help;
             }
         }
         keys

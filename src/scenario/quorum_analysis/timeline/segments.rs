@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::effects::{effects_of, nets_of};
-use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel, evaluate};
+use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, evaluate};
 use trialnet_model::upgrade::Upgrade;
 use trialnet_model::{Action, Condition, Expect, Fault, FaultDuration, Ms, OnRestart, Plan, Start, Step, Targets};
 
@@ -40,14 +40,19 @@ impl<'a> Timeline<'a> {
     /// fault.
     fn add_memberships(&mut self) {
         for (step, _) in self.plan.memberships() {
-            self.segments.push(Segment {
-                step: Some(step.index),
-                effects: Vec::new(),
-                certain: true,
-                begins: Some((Viewpoint::before(step.index).point, Viewpoint::after(step.index).point)),
-                ends: Vec::new(),
-            });
+            self.push_segment(step, (Vec::new(), true), Vec::new());
         }
+    }
+
+    /// Adds a [`Segment`] that begins during `step`, with its effects on the quorum and whether they certainly apply.
+    fn push_segment(&mut self, step: &Step, (effects, certain): (Vec<Effect>, bool), ends: Vec<EndEvent>) {
+        self.segments.push(Segment {
+            step: Some(step.index),
+            effects,
+            certain,
+            begins: Some((Viewpoint::before(step.index).point, Viewpoint::after(step.index).point)),
+            ends,
+        });
     }
 
     fn add_not_started(&mut self) {
@@ -63,11 +68,6 @@ impl<'a> Timeline<'a> {
                 });
             }
         }
-    }
-
-    /// Returns the voting powers and links of the network at the start of step index `step`.
-    fn net_at(&self, step: usize) -> &NetworkModel {
-        &self.nets[self.changes.iter().filter(|change| **change < step).count()]
     }
 
     fn add_fault(&mut self, step: &Step, fault: &Fault) {
@@ -96,7 +96,7 @@ impl<'a> Timeline<'a> {
         if matches!(fault.targets, Targets::Nodes(_)) || targets.len() == 1 || effects.is_empty() {
             return (effects, !impact.may_stay_online);
         }
-        let net = self.net_at(step.index);
+        let net = &self.nets[self.changes_before(step.index)];
         let halts_alone = |node: &usize| {
             let others = (0..net.powers.len()).filter(|other| other != node).collect();
             evaluate(net, &[Effect::Down(others)]).liveness == ExpectedLiveness::MustHalt
@@ -124,40 +124,21 @@ impl<'a> Timeline<'a> {
         } else {
             (after, 0)
         };
-        let ends = std::iter::once(EndEvent {
-            step: step.index,
-            cause: EndCause::Time,
-            earliest: Some((before, 0)),
-            latest,
-        });
+        let mut ends = vec![expiry(step, (before, 0), latest)];
         // A step that joins the upgrade completes only after the upgrade has ended.
         let joins = |other: &&Step| matches!(&other.action, Action::Join { id, .. } if *id == upgrade.id);
-        let joined = self.plan.steps.iter().find(joins).map(|join| EndEvent {
-            step: join.index,
-            cause: EndCause::Step,
+        ends.extend(self.plan.steps.iter().find(joins).map(|join| EndEvent {
             earliest: None,
-            latest: (Viewpoint::after(join.index).point, 0),
-        });
-        self.segments.push(Segment {
-            step: Some(step.index),
-            effects: vec![effect],
-            certain: true,
-            begins: Some((before, after)),
-            ends: ends.chain(joined).collect(),
-        });
+            ..ended_by(join.index)
+        }));
+        self.push_segment(step, (vec![effect], true), ends);
         let behind = self.stranded_nodes(upgrade);
         if !behind.is_empty() {
             let moves = |other: &Upgrade| behind.is_subset(&self.plan.node_indices(other.nodes()));
             let later = self.plan.upgrades().filter(|(other, _)| other.index > step.index);
             let later = later.filter(|(_, other)| moves(other));
             let ends = later.map(|(other, _)| ended_by(other.index)).collect();
-            self.segments.push(Segment {
-                step: Some(step.index),
-                effects: vec![Effect::Down(behind)],
-                certain: true,
-                begins: Some((before, after)),
-                ends,
-            });
+            self.push_segment(step, (vec![Effect::Down(behind)], true), ends);
         }
     }
 
@@ -191,12 +172,7 @@ impl<'a> Timeline<'a> {
         };
         let after = Viewpoint::after(step.index).point;
         let latest = last + self.plan.max_repeat_delay(fault) + max_injection_time(self.plan, fault) + most;
-        let mut ends = vec![EndEvent {
-            step: step.index,
-            cause: EndCause::Time,
-            earliest: Some((after, millis(last + least))),
-            latest: (after, millis(latest)),
-        }];
+        let mut ends = vec![expiry(step, (after, millis(last + least)), (after, millis(latest)))];
         ends.extend(self.later_ends(step, fault));
         self.segments.push(Segment {
             step: Some(step.index),
@@ -230,93 +206,63 @@ impl<'a> Timeline<'a> {
             return Vec::new();
         }
         let never = (Viewpoint::after(step.index).point, FOREVER);
-        let replaces_target = |other: &Fault| {
-            let same = |name: &String| fault.targets.nodes().contains(name);
-            self.plan.replaces_containers(other) && other.targets.nodes().iter().any(same)
+        let is_target = |name: &String| fault.targets.nodes().contains(name);
+        // An earlier step matters only if its replacement may still be pending.
+        let is_pending = |other: &Step| {
+            other.index > step.index
+                || self.fault_activity(other.index, Viewpoint::before(step.index)) != Activity::Inactive
         };
-        let ends = self
-            .plan
-            .faults()
-            .filter(|(at, other)| at.index != step.index && replaces_target(other));
-        let ends = ends.filter_map(|(at, other)| {
-            // An earlier fault matters only if its replacement may still be pending.
-            let before = at.index < step.index;
-            if before && self.fault_activity(at.index, Viewpoint::before(step.index), 0) == Activity::Inactive {
-                return None;
+        let end = |other: &Step, latest| EndEvent {
+            latest,
+            ..ended_by(other.index.max(step.index))
+        };
+        let mut ends = Vec::new();
+        for (at, other) in self.plan.faults() {
+            let (replaced, impact) = (other.targets.nodes(), other.impact());
+            if self.plan.replaces_containers(other) && replaced.iter().any(is_target) && is_pending(at) {
+                let known = matches!(other.targets, Targets::Nodes(_));
+                let all = known && fault.targets.nodes().iter().all(|name| replaced.contains(name));
+                let observed = at.index > step.index && all && !(impact.on_kube_nodes && impact.stops_running);
+                let over = (Viewpoint::after(at.index).point, millis(SHORT_STEP));
+                ends.push(end(at, if observed { over } else { never }));
             }
-            let begin = if before { step.index } else { at.index };
-            let known = |targets: &Targets| matches!(targets, Targets::Nodes(_));
-            let is_replaced = |name: &String| other.targets.nodes().contains(name);
-            let all = known(&other.targets) && fault.targets.nodes().iter().all(is_replaced);
-            let observed = !before && all && !(other.impact().on_kube_nodes && other.impact().stops_running);
-            let over = (Viewpoint::after(at.index).point, millis(SHORT_STEP));
-            Some(EndEvent {
-                step: at.index.max(step.index),
-                cause: EndCause::Step,
-                earliest: Some((Viewpoint::before(begin).point, 0)),
-                latest: if observed { over } else { never },
-            })
-        });
+        }
         // An upgrade also replaces pods, at unpredictable times.
-        let upgraded = self.plan.upgrades().filter(|(_, upgrade)| {
-            let mut nodes = upgrade.nodes();
-            nodes.any(|name| fault.targets.nodes().contains(name))
-        });
-        let upgraded = upgraded.filter(|(at, _)| {
-            at.index > step.index
-                || self.fault_activity(at.index, Viewpoint::before(step.index), 0) != Activity::Inactive
-        });
-        let upgraded = upgraded.map(|(at, _)| EndEvent {
-            step: at.index.max(step.index),
-            cause: EndCause::Step,
-            earliest: Some((Viewpoint::before(at.index.max(step.index)).point, 0)),
-            latest: never,
-        });
-        ends.chain(upgraded).collect()
+        for (at, upgrade) in self.plan.upgrades() {
+            if upgrade.nodes().any(is_target) && is_pending(at) {
+                ends.push(end(at, never));
+            }
+        }
+        ends
     }
 
     fn add_segment(&mut self, step: &Step, fault: &Fault, planned: (Vec<Effect>, bool), started: Option<usize>) {
         let (before, after) = (Viewpoint::before(step.index).point, Viewpoint::after(step.index).point);
-        let own_time = |earliest: (usize, i64), latest: (usize, i64)| EndEvent {
-            step: step.index,
-            cause: EndCause::Time,
-            earliest: Some(earliest),
-            latest,
-        };
         let mut ends: Vec<EndEvent> = match fault.duration {
-            FaultDuration::For(duration) => vec![own_time((after, millis(duration)), (after, millis(duration)))],
+            FaultDuration::For(duration) => vec![expiry(step, (after, millis(duration)), (after, millis(duration)))],
             FaultDuration::Immediate if step.background => {
                 let latest = delay(step).1 + millis(max_injection_time(self.plan, fault));
-                vec![own_time((before, 0), (before, latest))]
+                vec![expiry(step, (before, 0), (before, latest))]
             }
-            FaultDuration::Immediate => vec![own_time((before, 0), (after, 0))],
+            FaultDuration::Immediate => vec![expiry(step, (before, 0), (after, 0))],
             // The restart may happen immediately or as late as `timeouts.start`, after which the run fails.
             FaultDuration::UntilKubeletRestart if self.plan.auto_restarts(fault) => {
-                vec![own_time((before, 0), (after, millis(self.plan.timeouts.start)))]
+                vec![expiry(step, (before, 0), (after, millis(self.plan.timeouts.start)))]
             }
             FaultDuration::UntilHealed | FaultDuration::UntilKubeletRestart => Vec::new(),
         };
         ends.extend(started.map(ended_by));
         ends.extend(self.later_ends(step, fault));
         ends.extend(self.replacement_ends(step, fault));
-        let (effects, certain) = planned;
-        self.segments.push(Segment {
-            step: Some(step.index),
-            effects,
-            certain,
-            begins: Some((before, after)),
-            ends,
-        });
+        self.push_segment(step, planned, ends);
     }
 
     /// Returns the [`EndEvent`] that an `expect.recovery` step implies: once that step has passed, its fault has ended.
     /// `None` for a background step that no step joins.
     fn recovery_end(&self, recovery: &Step) -> Option<EndEvent> {
         let joins = |step: &&Step| {
-            let Action::Join { id, .. } = &step.action else {
-                return false;
-            };
-            recovery.id.as_ref() == Some(id) && !step.continue_on_failure
+            matches!(&step.action, Action::Join { id, .. } if recovery.id.as_ref() == Some(id))
+                && !step.continue_on_failure
         };
         let awaiting_step = if recovery.background {
             self.plan.steps.iter().find(joins)?
@@ -324,10 +270,9 @@ impl<'a> Timeline<'a> {
             recovery
         };
         Some(EndEvent {
-            step: awaiting_step.index,
             cause: EndCause::Recovery(recovery.index),
             earliest: None,
-            latest: (Viewpoint::after(awaiting_step.index).point, 0),
+            ..ended_by(awaiting_step.index)
         })
     }
 
@@ -355,5 +300,15 @@ fn ended_by(step: usize) -> EndEvent {
         cause: EndCause::Step,
         earliest: Some((Viewpoint::before(step).point, 0)),
         latest: (Viewpoint::after(step).point, 0),
+    }
+}
+
+/// Returns the [`EndEvent`] for the fault or upgrade of `step` ending on its own, between two times.
+fn expiry(step: &Step, earliest: (usize, i64), latest: (usize, i64)) -> EndEvent {
+    EndEvent {
+        step: step.index,
+        cause: EndCause::Time,
+        earliest: Some(earliest),
+        latest,
     }
 }
