@@ -1,4 +1,4 @@
-//! Corrupts a node's files: matches them by pattern, hashes them, and flips bytes. Runs where the volume is mounted.
+//! Corrupts a node's files by inverting bytes, and hashes the files to verify the corruption.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::Path;
@@ -26,8 +26,8 @@ pub fn digests(root: &Path, pattern: &str) -> Result<Vec<Digest>, InfraError> {
     read().context(InfraCode::Home, format!("cannot read {pattern}"))
 }
 
-/// Inverts the bytes that `damages` lists in files under `root`. Skips a file whose hash has changed, so that a retry
-/// is harmless.
+/// Inverts the bytes that `damages` lists in files under `root`. Skips a file that no longer has the hash in its
+/// damage, so that a repeated request does not restore the bytes.
 pub(crate) fn corrupt_files(root: &Path, damages: &[Damage]) -> Result<(), InfraError> {
     let corrupt = |damage| flip_bytes(root, damage).context(InfraCode::Home, format!("cannot corrupt {}", damage.file));
     damages.iter().try_for_each(corrupt)

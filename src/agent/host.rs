@@ -1,4 +1,5 @@
-//! Measures the resources of the local host. Where the system has no `/proc`, only file systems are measured.
+//! Detects when this host runs out of disk space, inodes, file descriptors or memory. Without `/proc`, only file
+//! systems are checked.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -12,15 +13,14 @@ use trialnet_model::error::{InfraCode, InfraError};
 
 use crate::process_table;
 
-/// A file system with fewer free bytes is full: most of them reject writes before the last block is used.
+/// A file system counts as full below this many free bytes, because most reject writes before the last block is used.
 const MIN_FREE_BYTES: u128 = 1 << 20;
 /// A process exit is attributed to the OOM killer if an OOM kill was observed at most this long before the exit.
 const OOM_WINDOW: Duration = Duration::from_secs(3);
-/// The desired open file limit. The usual 1024 is too low for 100 nodes.
+/// The limit of open files that trialnet requests. The usual limit of 1024 is too low for 100 nodes.
 const MAX_OPEN_FILES: rlim_t = 65_536;
 
-/// Raises this process's open file limit, up to the hard limit. Each proxied connection needs two descriptors in the
-/// supervisor, and each observed node several in trialnet.
+/// Raises this process's limit of open files, up to the hard limit, because large networks need many connections.
 pub fn raise_file_limit() {
     if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE)
         && soft < MAX_OPEN_FILES
@@ -56,7 +56,7 @@ impl Capacity {
         })
     }
 
-    /// Describes what the file system has run out of, as (problem, numbers); `None` if it has free space and inodes.
+    /// Returns two texts for an error message: what has run out, and the current usage; `None` if nothing has.
     fn shortage(self) -> Option<(&'static str, String)> {
         if self.free_bytes < MIN_FREE_BYTES.min(self.bytes / 100) {
             let (free, total) = (self.free_bytes >> 10, self.bytes >> 10);
@@ -91,13 +91,13 @@ pub fn check_write_error(directory: &Path, error: &io::Error) -> Option<InfraErr
 fn disk_full(directory: &Path, state: &str, details: &str) -> InfraError {
     let (mount, directory) = (mount_point(directory), directory.display());
     let message = format!(
-        "the file system {} {state}; {details}; it holds {directory}",
+        "the file system {} {state}; {details}; trialnet writes to it in {directory}",
         mount.display()
     );
     InfraError::new(InfraCode::DiskFull, message).with_help("free up disk space, or choose another --run-dir")
 }
 
-/// The topmost ancestor of `path` on the same device.
+/// Returns the mount point of the file system that contains `path`.
 fn mount_point(path: &Path) -> PathBuf {
     let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
@@ -106,8 +106,8 @@ fn mount_point(path: &Path) -> PathBuf {
     same.last().unwrap_or(&path).to_owned()
 }
 
-/// Returns an error if the file system of one of `directories` is full, or if this process, the local supervisor or one
-/// of its descendants has reached its limit of open files. `supervisor` is the supervisor's PID and the run ID.
+/// Returns an error if the file system of one of `directories` is full, or if a process has reached its limit of open
+/// files. It checks this process and, given the local supervisor's PID and run ID, the supervisor and its descendants.
 pub async fn check(directories: Vec<PathBuf>, supervisor: Option<(u32, String)>) -> Option<InfraError> {
     let measure = move || {
         let disk = directories.iter().find_map(|directory| check_disk(directory));
@@ -141,7 +141,7 @@ fn check_descriptors(pid: u32, node: impl FnOnce() -> Option<String>) -> Option<
     Some(error.with_help("raise the limit with `ulimit -n`"))
 }
 
-/// Builds an error about a process of `node`, or of trialnet if `None`. `message` receives the name of that owner.
+/// Builds the error for a resource that `node`, or trialnet if `None`, has run out of. `message` receives its name.
 fn exhausted(code: InfraCode, node: Option<&str>, message: impl FnOnce(&str) -> String) -> InfraError {
     match node {
         Some(node) => InfraError::new(code, message(node)).on_node(node),
@@ -149,7 +149,7 @@ fn exhausted(code: InfraCode, node: Option<&str>, message: impl FnOnce(&str) -> 
     }
 }
 
-/// The soft limit of open files of a process, if the process has reached it.
+/// Returns the soft limit of open files of process `pid` if it has that many open, and otherwise `None`.
 fn reached_descriptor_limit(pid: u32) -> io::Result<Option<usize>> {
     let limits = std::fs::read_to_string(format!("/proc/{pid}/limits"))?;
     let Some(limit) = number_after("Max open files", &limits) else {
@@ -164,7 +164,7 @@ fn reached_descriptor_limit(pid: u32) -> io::Result<Option<usize>> {
     Ok((std::fs::read_dir(format!("/proc/{pid}/fd"))?.count() >= limit).then_some(limit))
 }
 
-/// The first number on the line that starts with `label`.
+/// Returns the first number on the line of `text` that starts with `label`.
 fn number_after(label: &str, text: &str) -> Option<usize> {
     let rest = text.lines().find_map(|line| line.strip_prefix(label))?;
     rest.split_whitespace().next()?.parse().ok()

@@ -14,7 +14,7 @@ use std::process::{Command, ExitCode};
 
 use nix::unistd::{AccessFlags, access, getuid};
 
-/// The exit code of a container whose image has no usable binary, as in a shell.
+/// The exit code of a container whose image lacks the binary to run. A shell uses the same code for an unknown command.
 pub const NOT_FOUND_CODE: u8 = 127;
 /// The prefix of the last log line of a container whose image has no usable binary. The reason follows it.
 pub const NOT_FOUND_PREFIX: &str = "trialnet: no binary to run: ";
@@ -30,7 +30,7 @@ pub struct LaunchJobArgs {
     /// The job's working directory
     #[arg(long)]
     pub home: PathBuf,
-    /// The TOML table of the scenario that names the image, for error messages
+    /// The name of the scenario's TOML table in which the user sets `program`, for error messages
     #[arg(long)]
     pub table: String,
     /// A prefix of environment variables that the job does not inherit from the image
@@ -62,14 +62,15 @@ pub fn run_job(args: &LaunchJobArgs) -> ExitCode {
     report_not_found(format!("{} cannot be executed: {error}", binary.display())).into()
 }
 
-/// Writes the line by which the backend recognises a missing binary, and returns the container's exit code.
+/// Logs `reason` after [`NOT_FOUND_PREFIX`], for the Kubernetes backend to find, and returns [`NOT_FOUND_CODE`].
 pub(super) fn report_not_found(reason: impl std::fmt::Display) -> u8 {
     // If the log cannot be written, the exit code is all that is left.
     drop(writeln!(io::stderr(), "{NOT_FOUND_PREFIX}{reason}"));
     NOT_FOUND_CODE
 }
 
-/// Keeps `command` from inheriting variables whose names start with one of `prefixes`. Call it before setting any.
+/// Keeps `command` from inheriting the environment variables whose names start with one of `prefixes`. Call it before
+/// setting the command's own variables, or it removes those too.
 pub(super) fn unset_inherited(command: &mut Command, prefixes: &[String]) {
     for (name, _) in std::env::vars_os() {
         if (prefixes.iter()).any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes())) {
@@ -109,8 +110,8 @@ pub(super) fn find_binary(binary: &Path, env: &BTreeMap<String, String>, table: 
     })
 }
 
-/// Searches `path` for a bare name, then the working directory and `/`, where scratch images keep their binary. The
-/// error is the first file or directory that this user may not execute or enter, with its owner.
+/// Finds the executable `binary`. A name without a slash is searched in `path`, then in `working_dir` and `/`. On
+/// failure, returns the first path to which this user was denied access, if any, with its owner's UID.
 fn search(binary: &Path, path: &std::ffi::OsStr, working_dir: &Path) -> Result<PathBuf, Option<(PathBuf, u32)>> {
     let mut directories = vec![working_dir.to_owned()];
     if binary.components().count() == 1 {

@@ -5,9 +5,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use trialnet_model::Ms;
 
-/// The extra time for a lease that expired while the system was stalled. Longer than the time between renewals.
+/// The time added to a lease that expired while the host was stalled, so that trialnet's next renewal can still arrive.
 const STALL_EXTENSION: Duration = Duration::from_secs(3);
-/// If the expiry timer fires this late, the system was stalled, so trialnet could not renew the lease either.
+/// If the expiry timer fires later than this, the host is assumed to have stalled, and trialnet's renewals with it.
 const STALL_THRESHOLD: Duration = Duration::from_millis(100);
 
 /// The deadline at which active faults are reverted. Each renewal postpones it.
@@ -15,7 +15,7 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(100);
 pub struct Lease {
     /// The expiry time; `None` if the lease has expired or was never acquired.
     deadline: Option<Instant>,
-    /// Whether the lease was already extended once because of a stall.
+    /// Whether the lease was extended because the host stalled. That happens at most once between renewals.
     extended: bool,
 }
 
@@ -26,12 +26,12 @@ impl Lease {
         self.extended = false;
     }
 
-    /// Returns when to call [`Self::try_expire`]; `None` if the lease is not held.
+    /// Returns when the lease expires; `None` if it has expired or was never acquired.
     pub const fn deadline(&self) -> Option<Instant> {
         self.deadline
     }
 
-    /// Resolves when the lease expires, and never if it is not held. Cancel safe.
+    /// Resolves when the lease expires. Never resolves if the lease has no deadline. Cancel safe.
     pub async fn expired(&mut self) {
         while let Some(deadline) = self.deadline {
             tokio::time::sleep_until(deadline).await;
@@ -42,8 +42,8 @@ impl Lease {
         std::future::pending().await
     }
 
-    /// Expires the lease and returns `true`. If the call is late because the system stalled, instead extends the lease
-    /// once and returns `false`. Call it at the deadline.
+    /// Handles the deadline, and returns whether the lease has expired. If the call is late because the host stalled,
+    /// the lease is extended once instead.
     pub fn try_expire(&mut self) -> bool {
         let late = self.deadline.take().is_some_and(|due| due.elapsed() > STALL_THRESHOLD);
         if late && !self.extended {

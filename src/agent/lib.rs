@@ -1,7 +1,7 @@
-//! The processes that run next to the nodes: the supervisor with its link proxies and prober, the node agent, and the
-//! shim that starts every node. Trialnet controls them through one [`wire`] protocol.
+//! The processes that run next to the nodes and inject faults: the supervisor, which starts a node and proxies its
+//! links, and the privileged node agent on Kubernetes. Trialnet controls both through the [`wire`] protocol.
 //!
-//! They are separate processes so that they outlive trialnet. Each reverts its faults when their [`lease`] expires.
+//! They are separate processes so that they outlive trialnet, and can revert their faults when the [`lease`] expires.
 
 pub mod binary;
 pub mod corrupt;
@@ -45,14 +45,13 @@ pub const COMPONENT_VARIABLE: &str = "TRIALNET_COMPONENT";
 /// The arguments that start a supervisor, followed by the path of its [`supervise::protocol::Spec`].
 pub const SUPERVISE: [&str; 2] = ["supervise", "--spec"];
 
-/// The subcommand that copies the trialnet binary for the pod's other containers, followed by the destination
-/// directory.
+/// The subcommand that copies trialnet's binary for the pod's other containers. Its argument is the destination.
 pub const INSTALL: &str = "supervise-install";
 
 /// The arguments that start an in-cluster observer, followed by the path of its [`trialnet_model::spec::ObserverFile`].
 pub const OBSERVE: [&str; 2] = ["observe-pod", "--config"];
 
-/// Removes the environment variables that would mark the command's process as part of a node.
+/// Keeps `command` from inheriting the run, node and component variables, so that its process is not taken for a node.
 fn remove_markers(command: &mut Command) -> &mut Command {
     command
         .env_remove(RUN_VARIABLE)

@@ -18,14 +18,14 @@ use super::proxy::connect;
 /// The maximum number of links probed concurrently, which limits file descriptor use.
 const MAX_CONCURRENT_PROBES: usize = 200;
 
-/// Maps a destination to the source address for probes, which distinguishes them from the nodes' connections. `None`
-/// lets the OS choose.
+/// A function that returns the source IP for a probe of the given address, so that probes can be told apart from the
+/// nodes' connections. If it returns `None`, the OS chooses the source.
 pub(crate) type Source = fn(SocketAddr) -> Option<IpAddr>;
 
-/// The addresses and handshake needed to probe one link, which is the path from one node to a port of another.
+/// The addresses and handshake bytes needed to test whether data crosses the link from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkProbe {
-    /// The link to probe.
+    /// The dialing node, dialed node and port name of the link to probe.
     pub link: LinkId,
     /// The address that the dialing node connects to.
     pub address: SocketAddr,
@@ -33,7 +33,8 @@ pub struct LinkProbe {
     pub direct: Option<String>,
     /// The handshake bytes that make the dialed node respond.
     pub handshake: Vec<u8>,
-    /// The dialed node's listen address and the source IP that it sees; `None` if its sockets cannot be inspected.
+    /// The dialed node's listen address and the source IP of the link's connections as that node sees them, used to
+    /// read the byte counters at its end; `None` if its sockets cannot be inspected.
     pub accepts: Option<(SocketAddr, IpAddr)>,
 }
 
@@ -51,8 +52,8 @@ impl LinkProbe {
     }
 }
 
-/// Reads the byte counters of each link's open connections, then times the first byte on a new connection. In this
-/// order, two consecutive counter samples of a cut link are at least `timeout` apart.
+/// Probes each link: reads the byte counters of its open connections, then measures the time to the first byte on a new
+/// connection. That takes `timeout` on a cut link, so two readings of its counters are at least that far apart.
 ///
 /// # Errors
 /// Only on an internal failure; an unresponsive link is a valid result.
@@ -95,18 +96,18 @@ pub async fn probe_links(probes: Vec<LinkProbe>, source: Source, timeout: Ms) ->
     Ok(stream::iter(attempts).buffered(MAX_CONCURRENT_PROBES).collect().await)
 }
 
-/// Returns the bytes received by each connection dialed to `address`, by local port.
+/// Returns how many bytes each connection to `address` has received, by the connection's local port.
 fn received_by_dialer(all: &[Socket], address: SocketAddr) -> BTreeMap<u16, u64> {
-    let here = all.iter().filter(|one| one.remote == address);
-    here.map(|one| (one.local.port(), one.received)).collect()
+    let matching = all.iter().filter(|socket| socket.remote == address);
+    matching.map(|socket| (socket.local.port(), socket.received)).collect()
 }
 
-/// Returns the bytes received by each connection that `listener` accepted from `from`, by remote port.
+/// Returns how many bytes each connection that `listener` accepted from the IP `from` has received, by its remote port.
 fn received_by_listener(all: &[Socket], (listener, from): (SocketAddr, IpAddr)) -> BTreeMap<u16, u64> {
-    let here = all
+    let matching = all
         .iter()
-        .filter(|one| one.local == listener && one.remote.ip() == from);
-    here.map(|one| (one.remote.port(), one.received)).collect()
+        .filter(|socket| socket.local == listener && socket.remote.ip() == from);
+    matching.map(|socket| (socket.remote.port(), socket.received)).collect()
 }
 
 /// Connects, sends the handshake, and returns the time to the first response byte; `None` if none arrives in time.
@@ -127,7 +128,7 @@ fn connections(source: Source) -> Option<Vec<Socket>> {
     #[cfg(target_os = "linux")]
     {
         let mut all = super::sockets::established().ok()?;
-        all.retain(|one| source(one.remote).is_none_or(|probe| one.local.ip() != probe));
+        all.retain(|socket| source(socket.remote).is_none_or(|probe| socket.local.ip() != probe));
         Some(all)
     }
     #[cfg(not(target_os = "linux"))]

@@ -21,7 +21,7 @@ pub(super) const NLM_F_APPEND: u16 = 0x800;
 const NLMSG_ERROR: u16 = 2;
 pub(super) const NLMSG_DONE: u16 = 3;
 const NESTED: u16 = 0x8000;
-/// The size of `struct nlmsghdr`.
+/// The size of `struct nlmsghdr` in bytes.
 const HEADER: usize = 16;
 
 /// Sends `messages` in this thread's network namespace, and waits for the acknowledgment of sequence number `number`.
@@ -109,7 +109,7 @@ pub(super) fn parse(mut bytes: &[u8]) -> io::Result<Vec<Message<'_>>> {
     Ok(messages)
 }
 
-/// Parses `struct nlattr`s into their types and values.
+/// Parses a sequence of netlink attributes (`struct nlattr`) into (type, value) pairs.
 pub(super) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let length = usize::from(u16::from_ne_bytes(field(bytes, 0)?));

@@ -18,7 +18,7 @@ pub fn socket_table() -> Option<Vec<Socket>> {
     }
 }
 
-/// For each of the processes `roots`, the `sockets` that it, its process group or its descendants hold. Blocks.
+/// Returns, for each PID in `roots`, the `sockets` that it, its process group or its descendants have open. Blocks.
 pub fn held_by(roots: &BTreeSet<u32>, sockets: &[Socket]) -> BTreeMap<u32, Vec<Socket>> {
     let processes: BTreeMap<_, _> = process_table::list_processes().collect();
     let by_inode: BTreeMap<u32, &Socket> = sockets.iter().map(|socket| (socket.inode, socket)).collect();
@@ -35,7 +35,7 @@ pub fn held_by(roots: &BTreeSet<u32>, sockets: &[Socket]) -> BTreeMap<u32, Vec<S
     held
 }
 
-/// The inodes of a process's sockets; none if it has exited.
+/// Returns the inode numbers of the sockets that a process has open; empty if the process has exited.
 fn socket_inodes(pid: u32) -> impl Iterator<Item = u32> {
     let entries = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten();
     entries.flatten().filter_map(|entry| {

@@ -1,4 +1,4 @@
-//! Starts the local supervisor or the reaper in its own process group, out of reach of the terminal's Ctrl-C.
+//! Starts the process that cleans up after a run in its own process group, where the terminal's Ctrl-C cannot reach it.
 //!
 //! A child joins its new group shortly after the fork. A signal sent to the old group in between would terminate it, so
 //! such signals stay blocked until the child can discard them.
@@ -17,7 +17,7 @@ fn termination_signals() -> SigSet {
         .collect()
 }
 
-/// Spawns `command` in a new process group. The child must call `reset_signals` first.
+/// Spawns `command` in a new process group, with termination signals blocked until the child calls [`run`].
 ///
 /// # Errors
 /// If the signal mask cannot be set or the process cannot be spawned.
@@ -40,7 +40,7 @@ pub fn run(task: impl Future<Output = io::Result<()>>) -> ExitCode {
     outcome.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
-/// Discards signals that arrived before this process had its own group, then unblocks them.
+/// Discards the termination signals that arrived before this process had its own process group, and unblocks new ones.
 pub(crate) fn reset_signals() -> io::Result<()> {
     let signals = termination_signals();
     #[cfg(target_os = "linux")]
@@ -52,12 +52,12 @@ pub(crate) fn reset_signals() -> io::Result<()> {
     Ok(signals.thread_unblock()?)
 }
 
-/// The signal handlers of a process started by [`spawn`]. It ignores the signals that a terminal sends.
+/// The signal handlers of a process started by [`spawn`], which ignores terminal signals and can wait for SIGTERM.
 #[derive(Debug)]
 pub struct Signals(unix::Signal);
 
 impl Signals {
-    /// Installs the handlers.
+    /// Installs a handler for SIGTERM, and handlers that ignore SIGINT, SIGHUP and SIGQUIT.
     ///
     /// # Errors
     /// If a handler cannot be installed.

@@ -9,7 +9,7 @@ use trialnet_model::process::RunState;
 
 use super::{NODE_VARIABLE, RUN_VARIABLE};
 
-/// The status of a process.
+/// The run state and start time of a process, as the operating system reports them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProcessStatus {
     /// Whether the process is running, paused or gone.
@@ -21,7 +21,7 @@ pub struct ProcessStatus {
 /// A PID and a start time, which together identify a process even if the PID is reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ProcessId {
-    /// The PID.
+    /// The number by which the kernel identifies the process.
     pub pid: u32,
     /// The process's start time in an OS-specific unit; see [`ProcessStatus::start`].
     pub start: u64,
@@ -37,7 +37,7 @@ impl ProcessId {
         })
     }
 
-    /// Identifies a child that was just started. If it has already exited, the result is never alive.
+    /// Identifies a child process that was just started. If it has already exited, [`Self::is_alive`] is `false`.
     #[must_use]
     pub fn of_child(pid: u32) -> Self {
         Self::from_pid(pid).unwrap_or(Self { pid, start: 0 })
@@ -69,9 +69,9 @@ pub fn process_status(pid: u32) -> Option<ProcessStatus> {
 /// The fields of `/proc/<pid>/stat` that trialnet uses.
 pub(super) struct Stat {
     pub status: ProcessStatus,
-    /// The parent's PID.
+    /// The PID of the parent process.
     pub parent: u32,
-    /// The process group ID.
+    /// The ID of the process group that the process is in.
     pub group: u32,
 }
 
@@ -106,10 +106,9 @@ fn list_pids() -> impl Iterator<Item = u32> {
     entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
 }
 
-/// Returns all live descendants of `root`. Empty on a system without `/proc`.
+/// Returns the PIDs of all live descendants of process `root`. Empty on a system without `/proc`.
 ///
-/// An orphan is reparented to the nearest subreaper or to PID 1 of its namespace, so no process escapes the tree of
-/// either.
+/// If `root` is a subreaper (see prctl(2)) or PID 1, this includes descendants whose parents have exited.
 #[must_use]
 pub fn descendants(root: u32) -> Vec<u32> {
     let live = list_processes().filter(|(_, stat)| stat.status.run != RunState::Gone);
@@ -169,7 +168,7 @@ pub fn pids_of_run(run: &str) -> Vec<u32> {
     .collect()
 }
 
-/// Returns the NUL-separated environment of a process; `None` unless it contains the run ID `run`.
+/// Returns the NUL-separated environment of a process; `None` unless its [`RUN_VARIABLE`] is `run`.
 fn environment_in_run(pid: u32, run: &str) -> Option<String> {
     // The environment of an exited process, a zombie or another user's process is unreadable or empty.
     let environment = String::from_utf8_lossy(&std::fs::read(format!("/proc/{pid}/environ")).ok()?).into_owned();
@@ -187,12 +186,12 @@ pub fn node_of(pid: u32, run: &str) -> Option<String> {
     variable(&environment_in_run(pid, run)?, NODE_VARIABLE).map(str::to_owned)
 }
 
-/// A live process of a run.
+/// A live process that belongs to one of a run's nodes, as found in the process table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// The process ID.
+    /// The PID by which the process can be signalled.
     pub pid: u32,
-    /// The ID of the process's group.
+    /// The ID of the process group that the process is in.
     pub group: u32,
     /// The node name in the process's environment; `None` if the process has cleared its environment.
     pub node: Option<String>,
@@ -249,7 +248,7 @@ pub fn signal_group(leader: u32, signal: Signal) {
     }
 }
 
-/// Converts a PID for signalling. `None` for 0 and 1, with which a signal could reach this group or every process.
+/// Converts a PID for kill(2). Returns `None` for 0 and 1, which could address the caller's own group or every process.
 fn checked_pid(pid: u32) -> Option<Pid> {
     i32::try_from(pid).ok().filter(|&pid| pid > 1).map(Pid::from_raw)
 }

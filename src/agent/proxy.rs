@@ -42,7 +42,7 @@ const DELAYED_LIMIT: usize = 4 << 20;
 const DIRECT_LIMIT: usize = 256 << 10;
 /// The maximum number of bytes that a proxy buffers from a client before it has connected to the dialed node.
 const EARLY_LIMIT: usize = 64 << 10;
-/// The overhead in bytes charged per queued chunk, so that many small chunks also reach the limit.
+/// The bytes that each queued chunk counts in addition to its data, so that many small chunks also fill the buffer.
 const CHUNK_OVERHEAD: usize = 64;
 /// The timeout for a proxy's connection to the dialed node.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,7 +56,7 @@ thread_local! {
     static BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; 256 << 10].into_boxed_slice());
 }
 
-/// The definition of a link proxy.
+/// The addresses of a link's TCP proxy, which forwards one node's connections to a port of another node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LinkDef {
     /// The link whose connections the proxy forwards.
@@ -67,26 +67,26 @@ pub struct LinkDef {
     pub target: SocketAddr,
     /// The source IP from which the proxy connects to the dialed node; `None` lets the OS choose.
     pub source: Option<IpAddr>,
-    /// The addresses for throughput probes; `None` if the link cannot be measured.
+    /// The addresses with which trialnet measures this link's throughput; `None` if the host has only 127.0.0.1.
     pub throughput_probe: Option<ThroughputProbe>,
 }
 
-/// The addresses of a throughput probe. The proxy delays and limits the probe's connections like the nodes', but
-/// forwards them back to the probe: to the IP `to`, at the connection's source port.
+/// The addresses with which trialnet measures a link's throughput. The proxy delays and limits a connection from `from`
+/// like a node's, but forwards it to `to`, at the port number that the connection comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ThroughputProbe {
-    /// The probe's source address.
+    /// The IP address from which trialnet connects to the proxy for the measurement.
     pub from: IpAddr,
-    /// The probe's listen address.
+    /// The IP address at which trialnet accepts the connection that the proxy forwards.
     pub to: IpAddr,
 }
 
-/// A rate limit from one node to another.
+/// A limit on the bandwidth from one node to another, shared by all connections between them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkRateLimit {
     /// The sending node.
     pub from: NodeName,
-    /// The receiving node.
+    /// The node that receives the limited traffic.
     pub to: NodeName,
     /// The maximum rate in bits per second, including headers.
     pub rate: u64,
@@ -95,13 +95,13 @@ pub struct LinkRateLimit {
 /// The cut, delay and rate limits that currently apply to a link. The default has no effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Shape {
-    /// Whether all traffic is blocked.
+    /// Whether the link is cut, so that the proxy forwards nothing in either direction.
     cut: bool,
-    /// The one-way latency.
+    /// The delay that the proxy adds in each direction.
     latency: Ms,
-    /// The maximum deviation from the latency, uniformly distributed.
+    /// The maximum random deviation from `latency`, in either direction.
     jitter: Ms,
-    /// The rate limit from the dialing node to the target, in bits per second including headers; `None` for unlimited.
+    /// The rate limit from the dialing node to the dialed node, in bits per second with headers; `None` for unlimited.
     forward_rate: Option<u64>,
     /// The rate limit from the dialed node back to the dialing node, in bits per second; `None` for unlimited.
     reverse_rate: Option<u64>,
@@ -112,7 +112,7 @@ impl Shape {
         self.latency != Ms(0) || self.jitter != Ms(0)
     }
 
-    /// Returns the delivery time of a byte that arrives at the given instant.
+    /// Returns when to deliver data that arrives at `arrival`: after the latency and a random jitter.
     fn due(self, arrival: Instant) -> Instant {
         if !self.is_delayed() {
             return arrival;
@@ -123,7 +123,7 @@ impl Shape {
         arrival + Duration::from_micros(delay)
     }
 
-    /// Returns the latest possible delivery time of a byte that arrives at the given instant.
+    /// Returns `arrival` plus the longest possible delay, which is the latency and the full jitter.
     fn latest_due(self, arrival: Instant) -> Instant {
         arrival + (self.latency + self.jitter).duration()
     }
@@ -142,23 +142,23 @@ impl Pacer {
         sent_at
     }
 
-    /// Returns the earliest time at which new data can be sent.
+    /// Returns when the rate limit allows new data to be sent, which is now at the earliest.
     fn next_free(&self) -> Instant {
         let now = Instant::now();
         lock(&self.0).map_or(now, |free| free.max(now))
     }
 
-    /// Discards the reserved transmission time, so that new data can be sent immediately.
+    /// Forgets the data that was charged to the rate limit, so that new data can be sent immediately.
     fn clear(&self) {
         *lock(&self.0) = None;
     }
 }
 
-/// One direction of the connections of a link.
+/// One direction of a link's traffic: from the dialing node to the dialed node, or back.
 #[derive(Clone, Debug)]
 struct Direction {
     pacer: Arc<Pacer>,
-    /// Whether this direction leads to the dialing node.
+    /// `true` for the direction from the dialed node back to the dialing node.
     reverse: bool,
 }
 
@@ -171,19 +171,19 @@ impl Direction {
         }
     }
 
-    /// Reserves transmission time for `bytes` that arrive now, and returns their delivery time.
+    /// Returns when to deliver `bytes` that arrive now, and charges them to the rate limit.
     fn due(&self, state: Shape, bytes: usize) -> Instant {
         let left = self.rate(state).map(|rate| self.pacer.reserve(bytes, rate));
         state.due(left.unwrap_or_else(Instant::now))
     }
 
-    /// Returns the latest delivery time for data that is already queued.
+    /// Returns the time by which all data that is already queued must be delivered under the link faults `state`.
     fn latest_due(&self, state: Shape) -> Instant {
         let left = self.rate(state).map(|_| self.pacer.next_free());
         state.latest_due(left.unwrap_or_else(Instant::now))
     }
 
-    /// Returns how many bytes may be read from the sender at once, given the number already queued.
+    /// Returns how many bytes the proxy may read from the sending node at once, while `queued` bytes await delivery.
     fn read_budget(&self, state: Shape, queued: usize) -> usize {
         let Some(rate) = self.rate(state) else {
             let limit = if state.is_delayed() {
@@ -202,7 +202,7 @@ impl Direction {
     }
 }
 
-/// All links of a run. Dropping it closes every connection.
+/// The link proxies of one supervisor. Dropping this value closes all their connections.
 #[derive(Debug)]
 pub struct Links {
     runtime: Handle,
@@ -243,9 +243,8 @@ impl Links {
         self.add(def.link, def.listen, route)
     }
 
-    /// Opens the proxy of a link to a host name, which is resolved on each dial. Until the target is first reached, the
-    /// proxy keeps clients waiting and retries: the target may not exist yet, and a refused client often backs off for
-    /// seconds.
+    /// Opens the proxy of a link to a host name, which is resolved for each connection. Until the dialed node is first
+    /// reached, the proxy retries and keeps clients waiting, because a refused client may back off for seconds.
     ///
     /// # Errors
     /// If the listen address is in use.
@@ -311,7 +310,7 @@ impl Links {
         if let Some((from, to)) = rates.keys().find(|pair| !self.pacers.contains_key(pair)) {
             return Err(InfraError::new(
                 InfraCode::Io,
-                format!("no link between {from} and {to}"),
+                format!("there is no link between {from} and {to}"),
             ));
         }
         let shapes: BTreeMap<_, _> = shapes.iter().map(|shape| (&shape.link, shape)).collect();
@@ -334,7 +333,7 @@ impl Links {
         self.set(|_, _| Shape::default());
     }
 
-    /// Sets the state of every link to the result of `shape`, which receives the current state.
+    /// Sets the cut, delay and rate limits of every link to the value that `shape` returns for it.
     fn set(&self, mut shape: impl FnMut(&LinkId, Shape) -> Shape) {
         for (id, link) in &self.links {
             link.shape.send_if_modified(|now| {
@@ -383,12 +382,12 @@ struct Route {
     target: Target,
     source: Option<IpAddr>,
     throughput_probe: Option<ThroughputProbe>,
-    /// Whether a connection to the target has ever succeeded.
+    /// Whether the dialed node is known to exist. Until then, the proxy retries a failed connection to it.
     reached: AtomicBool,
 }
 
 impl Route {
-    /// Returns the throughput probe's own listen address if `client` is that probe, which is routed back to itself.
+    /// Returns the address to forward `client` to if it is trialnet's throughput measurement; `None` if it is a node.
     fn probe_target(&self, client: SocketAddr) -> Option<SocketAddr> {
         let probe = self.throughput_probe.filter(|probe| probe.from == client.ip())?;
         Some(SocketAddr::new(probe.to, client.port()))
@@ -463,10 +462,8 @@ async fn proxy_connection(
     }
 }
 
-/// Waits until the link admits a new connection, not before `next`, and buffers the client's data meanwhile. Returns
-/// `None` if the client disconnects.
-///
-/// Reading detects clients that give up, so retries do not accumulate connections.
+/// Waits until the proxy may dial for a new client: the link is not cut, and its delay or the retry time `next` has
+/// passed. Meanwhile, reads the client's data into `early`, and returns `None` if the client disconnects.
 async fn wait_for_link(
     client: &TcpStream,
     shape: &mut watch::Receiver<Shape>,
@@ -547,7 +544,7 @@ pub(super) async fn connect(target: SocketAddr, source: Option<IpAddr>) -> io::R
     Ok(stream)
 }
 
-/// The sending side of a connection.
+/// The socket from which the proxy reads one direction of a connection, with any data that it has read early.
 struct Sender<'a> {
     /// Data that the proxy read from the client before it had connected to the dialed node.
     early: Vec<u8>,
@@ -574,7 +571,7 @@ impl Sender<'_> {
     }
 }
 
-/// Forwards one direction of a connection until EOF.
+/// Forwards one direction of a proxied connection until EOF, applying the link's current cut, delay and rate limit.
 async fn forward(
     mut from: Sender<'_>,
     mut to: WriteHalf<'_>,
@@ -614,8 +611,8 @@ async fn forward(
     }
 }
 
-/// Reads once, up to `budget` bytes, and queues the data until the time returned by `due`, or writes it immediately if
-/// there is no delay. Returns whether EOF was reached.
+/// Reads up to `budget` bytes from `from`, and returns whether it reached EOF. `due` maps the byte count to the time
+/// until which the data is queued; if it returns `None`, the data is written to `to` as soon as possible.
 fn read_and_forward(
     from: &mut Sender<'_>,
     to: &WriteHalf<'_>,

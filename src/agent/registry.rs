@@ -1,5 +1,5 @@
 //! The registry of runs on this host: one small file per run, used to list active runs and to clean up after crashed
-//! ones. Also allocates loopback address slots.
+//! ones. This module also reserves a range of loopback addresses for each local run.
 //!
 //! The local supervisor writes the entry before it creates any resource, and removes it after the last one is gone.
 
@@ -16,7 +16,8 @@ use trialnet_model::error::{InfraCode, InfraError};
 use super::files::{self, ignore_not_found};
 use super::process_table::{self, ProcessId};
 
-/// The file that holds the run ID in the node homes directory. A directory without it is never removed.
+/// The name of the file that marks the parent of the nodes' home directories with the run ID. Trialnet never removes a
+/// directory without this file.
 const MARKER: &str = ".trialnet-run";
 
 /// How long to wait for leftover processes to exit after SIGKILL.
@@ -25,15 +26,15 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The registry entry of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunEntry {
-    /// The run ID.
+    /// The ID that identifies the run, which `trialnet ps` shows.
     pub run: String,
-    /// The scenario's name.
+    /// The name of the run's scenario, which `trialnet ps` shows.
     pub scenario: String,
     /// The trialnet process that started the run.
     pub owner: ProcessId,
-    /// The process that cleans up after the run: the local supervisor, or the reaper of a Kubernetes run.
+    /// The process that cleans up after the run: the local supervisor, or on Kubernetes the namespace's reaper.
     pub supervisor: ProcessId,
-    /// The run directory.
+    /// The directory with the run's plan, records, logs and reports.
     pub run_dir: PathBuf,
     /// The directory that contains the nodes' home directories.
     pub homes: PathBuf,
@@ -51,7 +52,7 @@ pub struct RunEntry {
     pub session: bool,
 }
 
-/// The location of a run in a cluster.
+/// The Kubernetes cluster and namespace that a run uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterLocation {
     /// The kubeconfig file that the user named; `None` for `$KUBECONFIG` or `~/.kube/config`.
@@ -60,11 +61,11 @@ pub struct ClusterLocation {
     /// shell. If empty, the files follow from `kubeconfig`.
     #[serde(default)]
     pub kubeconfig_files: Vec<PathBuf>,
-    /// The kubeconfig context.
+    /// The name of the kubeconfig context through which the run reaches its cluster.
     pub context: String,
     /// The run's Kubernetes namespace.
     pub namespace: String,
-    /// The name of the cluster, if it was created for this run and is deleted with it.
+    /// The name of the cluster, if it was created for this run and is deleted with it; `None` for an existing cluster.
     pub created: Option<String>,
 }
 
@@ -82,19 +83,25 @@ pub fn pid_namespace() -> String {
 pub enum RunLiveness {
     /// The trialnet process that started the run is alive, or the run is a session whose supervisor is alive.
     Up,
-    /// Trialnet has exited, and its local supervisor or reaper is cleaning up.
+    /// Trialnet has exited, and the process that cleans up after it ([`RunEntry::supervisor`]) is still running.
     CleaningUp,
-    /// Trialnet and its local supervisor or reaper have both exited; [`gc`] removes what they left behind.
+    /// Trialnet and the process that cleans up after it have both exited; [`gc`] removes what they left behind.
     LeftOver,
 }
 
 impl RunEntry {
-    /// Creates the entry of a local run that `owner` has started and that this process cleans up.
+    /// Creates the registry entry of a local run. `owner` is the PID of the trialnet process that started the run, and
+    /// the calling process is recorded as its supervisor.
     ///
     /// # Errors
-    /// If the process table does not list both processes.
+    /// If `owner` or the calling process is missing from the process table.
     pub fn new(run: &str, scenario: &str, owner: u32, run_dir: &Path) -> Result<Self, InfraError> {
-        let missing = |pid| InfraError::new(InfraCode::SupervisorSetup, format!("process {pid} does not exist"));
+        let missing = |pid| {
+            InfraError::new(
+                InfraCode::SupervisorSetup,
+                format!("cannot find trialnet process {pid}"),
+            )
+        };
         let identify = |pid| ProcessId::from_pid(pid).ok_or_else(|| missing(pid));
         Ok(Self {
             run: run.to_owned(),
@@ -111,7 +118,7 @@ impl RunEntry {
         })
     }
 
-    /// Returns whether the run is active, being cleaned up or left over, from which of its processes are alive.
+    /// Returns whether the run is active, being cleaned up or abandoned, by checking `owner` and `supervisor`.
     #[must_use]
     pub fn liveness(&self) -> RunLiveness {
         if self.owner.is_alive() || (self.session && self.supervisor.is_alive()) {
@@ -157,7 +164,7 @@ pub fn list_runs_in(state_dir: &Path) -> Vec<RunEntry> {
     runs
 }
 
-/// The result of a garbage collection.
+/// What `trialnet gc` has cleaned up, and what it failed to clean up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GcReport {
     /// Descriptions of the cleanup actions that were taken, or would be taken in a dry run.
@@ -187,7 +194,7 @@ pub fn gc(dry_run: bool) -> GcReport {
     }
 }
 
-/// Runs [`gc`] on the registry in `state_dir`.
+/// Cleans up the abandoned local runs that are registered in `state_dir`, like [`gc`].
 #[must_use]
 pub fn gc_in(state_dir: &Path, dry_run: bool) -> GcReport {
     let (mut done, mut failures) = (Vec::new(), Vec::new());
@@ -282,14 +289,14 @@ pub fn write_entry(state_dir: &Path, entry: &RunEntry) -> io::Result<()> {
     files::write_atomically(&entry_path(state_dir, &entry.run), &serde_json::to_vec(entry)?, 0o644)
 }
 
-/// Removes a run's registry entry and its session's control socket, if they exist.
+/// Removes a run's registry entry and, if the run is a session, its Unix socket. Ignores missing files.
 pub fn remove_entry(state_dir: &Path, run: &str) {
     // An entry that cannot be removed is listed as left over, and the next `gc` retries.
     drop(std::fs::remove_file(socket_path(state_dir, run)));
     drop(std::fs::remove_file(entry_path(state_dir, run)));
 }
 
-/// Returns the path of a session's control socket.
+/// Returns the path of the Unix socket on which a session's local supervisor accepts requests.
 #[must_use]
 pub fn socket_path(state_dir: &Path, run: &str) -> PathBuf {
     state_dir.join("runs").join(format!("{run}.sock"))
@@ -338,8 +345,8 @@ pub fn remove_homes(homes: &Path, run: &str) -> io::Result<()> {
     std::fs::remove_dir_all(homes).or_else(ignore_not_found)
 }
 
-/// Kills a run's processes and removes `homes`, if given. Removes the registry entry if nothing is left, and otherwise
-/// returns a description of each leftover. Blocks.
+/// Kills a run's processes and removes the directory `homes`, if given. Returns a description of each process or
+/// directory that remains; if there is none, also removes the run's registry entry. Blocks.
 #[must_use]
 pub fn clean_up(state_dir: Option<&Path>, run: &str, homes: Option<&Path>) -> Vec<String> {
     let survivors = process_table::kill_run(run, KILL_TIMEOUT).into_iter();
@@ -355,10 +362,10 @@ pub fn clean_up(state_dir: Option<&Path>, run: &str, homes: Option<&Path>) -> Ve
     left
 }
 
-/// A range of loopback addresses, reserved for the lifetime of this value.
+/// The reservation of a range of loopback addresses, 127.N.0.0/16, for one local run. Dropping it releases the range.
 ///
-/// The reservation is an abstract socket name. Like the addresses, it is per network namespace and shared by all users;
-/// it leaves no file and is released when the process exits.
+/// It is implemented by binding an abstract Unix socket name. That name is visible to all users in the network
+/// namespace, leaves no file, and is released when the process exits.
 #[derive(Debug)]
 pub struct Slot {
     /// The second octet N of the reserved range 127.N.0.0/16, from 1 to 126.
@@ -368,7 +375,7 @@ pub struct Slot {
 }
 
 impl Slot {
-    /// Reserves the first free address range not in `except`. Returns `None` if all are taken or the OS is not Linux.
+    /// Reserves the first free range 127.N.0.0/16 whose N is not in `except`; `None` if none is free, or outside Linux.
     #[must_use]
     pub fn take(except: &[u8]) -> Option<Self> {
         (1..=126).filter(|number| !except.contains(number)).find_map(Self::hold)

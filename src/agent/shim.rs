@@ -24,8 +24,8 @@ const ORPHANED: u8 = 125;
 /// The exit code if the binary cannot be executed, as in a shell.
 const CANNOT_RUN: u8 = 126;
 
-/// Builds a command that runs `binary` in its own process group and is killed when the spawning thread exits.
-/// `agent_command` runs trialnet itself.
+/// Builds a command that runs `binary` in its own process group, through the `shim` subcommand, so that it is killed
+/// when the spawning thread exits. `agent_command` is the command line that runs trialnet's binary.
 pub(crate) fn command(agent_command: &[impl AsRef<OsStr>], binary: impl AsRef<OsStr>, args: &[String]) -> Command {
     let mut words = agent_command.iter().map(AsRef::as_ref);
     let mut command = Command::new(words.next().unwrap_or_default());
@@ -49,17 +49,17 @@ pub fn run(ShimArgs { supervisor, command }: ShimArgs) -> ExitCode {
     }
     // If the supervisor exited before the call above, the signal will never come.
     if nix::unistd::getppid().as_raw() != supervisor && outer_parent() != Some(supervisor) {
-        return fail(ORPHANED, "the supervisor has exited");
+        return fail(ORPHANED, "the supervisor exited before this process could start");
     }
     let Some((binary, args)) = command.split_first() else {
-        return fail(CANNOT_RUN, "no binary given");
+        return fail(CANNOT_RUN, "the command line names no binary to run");
     };
     let error = Command::new(binary).args(args).exec();
     fail(CANNOT_RUN, &format!("cannot run {}: {error}", binary.display()))
 }
 
-/// Returns the parent PID according to /proc. A parent in an outer PID namespace has no PID in this one, but has one in
-/// that namespace's /proc.
+/// Returns the parent's PID according to `/proc`. Unlike `getppid`, this works for a parent in an outer PID namespace,
+/// if `/proc` is that namespace's.
 fn outer_parent() -> Option<i32> {
     process_table::read_stat("self")?.parent.try_into().ok()
 }

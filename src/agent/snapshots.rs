@@ -76,7 +76,7 @@ fn restore_snapshot(volume: &Path, name: &str, signed: &[String]) -> io::Result<
         .try_for_each(|entry| copy_all(entry, volume))
 }
 
-/// Writes a file atomically.
+/// Replaces the content of `file`, a path relative to `volume`, atomically.
 fn write(volume: &Path, file: &str, text: &str) -> io::Result<()> {
     let to = resolve_path(volume, file)?;
     let next = to.with_extension("trialnet-next");
@@ -84,7 +84,7 @@ fn write(volume: &Path, file: &str, text: &str) -> io::Result<()> {
     fs_err::rename(next, to)
 }
 
-/// Resolves `file` in `volume`, rejecting paths that could escape it.
+/// Joins the relative path `file` to `volume`. Fails if the path could lead outside the volume.
 fn resolve_path(volume: &Path, file: &str) -> io::Result<PathBuf> {
     if Corrupt::is_path(file) {
         Ok(volume.join(file))
@@ -98,7 +98,7 @@ fn snapshot_dir(volume: &Path, name: &str) -> PathBuf {
     volume.join(SNAPSHOTS).join(hex::encode(Sha256::digest(name)))
 }
 
-/// Lists the top-level data entries of a volume or a snapshot.
+/// Lists the top-level entries of a volume or a snapshot, except those in [`NOT_DATA`].
 fn data_entries(volume: &Path) -> io::Result<Vec<fs_err::DirEntry>> {
     let is_data = |entry: &io::Result<fs_err::DirEntry>| {
         let name = entry.as_ref().map(fs_err::DirEntry::file_name);

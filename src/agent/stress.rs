@@ -36,7 +36,8 @@ pub struct StressArgs {
     pub within: Option<String>,
 }
 
-/// Builds the command of a stressor that is killed when the spawning thread exits. `agent_command` runs trialnet.
+/// Builds the command that keeps `cpu` threads busy and allocates `memory` bytes, until the spawning thread exits.
+/// `agent_command` is the command line that runs trialnet's binary.
 pub(crate) fn command(agent_command: &[String], cpu: u32, memory: u64) -> Command {
     let (exe, args) = agent_command
         .split_first()
@@ -82,8 +83,8 @@ pub fn run(args: &StressArgs) -> ExitCode {
     }
 }
 
-/// Keeps the working directory's file system at the target usage. It uses an unlinked file, so the space is freed
-/// however this process exits.
+/// Fills the working directory's file system to `percent`, and keeps it there. The data goes to an unlinked file, so
+/// the space is freed however this process exits.
 fn keep_full(Fill { percent, size }: Fill) -> io::Result<()> {
     let mut file = tempfile::tempfile_in(".")?;
     loop {
@@ -102,7 +103,7 @@ fn keep_full(Fill { percent, size }: Fill) -> io::Result<()> {
     }
 }
 
-/// Converts a block count, which has 32 bits on macOS.
+/// Converts a block count to `u64`. Its type is `u32` on macOS and `u64` on Linux.
 fn widen(blocks: impl Into<u64>) -> u64 {
     blocks.into()
 }

@@ -18,7 +18,7 @@ use std::io;
 
 use tokio::runtime::{Builder, Handle};
 
-/// Runs a supervisor's main loop on this thread. `main` receives the runtime for the link proxies.
+/// Runs a supervisor's `main` future on this thread. `main` gets a second runtime, on which the link proxies run.
 fn run_main_loop<T>(main: impl AsyncFnOnce(Handle) -> io::Result<T>) -> io::Result<T> {
     crate::host::raise_file_limit();
     let runtime = Builder::new_current_thread().enable_all().build()?;

@@ -1,5 +1,5 @@
-//! UDP probes between pods, counted at the receiver. They measure packet loss per direction, which TCP cannot: it
-//! retransmits and needs both directions.
+//! Measures packet loss between pods by sending UDP datagrams and counting them at the receiver. TCP cannot measure one
+//! direction alone, because it retransmits and needs replies.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,24 +17,24 @@ use trialnet_model::Ms;
 use trialnet_model::link::ProbeBurst;
 use trialnet_model::sync::lock;
 
-/// The prefix of every probe datagram. The sender ID follows it.
+/// The prefix of every probe datagram. The next two bytes are the number of its sender.
 const MAGIC: &[u8; 8] = b"trialnet";
 /// The number of bytes read from each probe datagram. The rest is padding and is discarded.
 const READ_SIZE: usize = 64;
 /// The time after which a probe's UDP or TCP listener closes by itself.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(20);
-/// The number of datagrams sent to each address per `PAUSE`. A sender that falls behind sends up to `MAX_BURST`, which
-/// is small enough for every queue on the path.
+/// The number of datagrams that a loss probe sends to each address per `PAUSE`. To catch up after a delay, it sends up
+/// to `MAX_BURST`, which still fits into every queue on the path.
 const BURST: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(4);
 const MAX_BURST: u32 = 4 * BURST;
 /// The receive buffer size of a listener, in bytes.
 const BUFFER: usize = 8 << 20;
-/// The number of sockets used round-robin for fast sending. A single socket would block on a long queue, and no packets
-/// would be dropped.
+/// The number of sockets that take turns sending in a bandwidth probe. A single socket would block when the rate
+/// limit's queue fills, so the probe would never exceed the limit.
 const SOCKETS: usize = 64;
 
-/// A step of a UDP probe, which the prober or the node agent performs in a pod.
+/// One operation of a packet loss measurement between pods: listen, send datagrams, or read the counts.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum UdpProbe {
     /// Opens a UDP listener that counts datagrams and a TCP listener, both short-lived. Returns their [`ProbePorts`].
@@ -70,7 +70,7 @@ type Pod = Option<String>;
 /// Datagram counts by sender ID.
 type Counts = Arc<Mutex<BTreeMap<u16, u32>>>;
 
-/// A listening socket, its counts, and the task that updates them.
+/// A UDP socket that receives probe datagrams, with the counts per sender and the task that updates them.
 struct ProbeListener {
     socket: Arc<UdpSocket>,
     counts: Counts,
@@ -89,7 +89,7 @@ fn socket() -> io::Result<std::net::UdpSocket> {
     Ok(socket)
 }
 
-/// Binds the sockets needed to send a probe burst.
+/// Binds the UDP sockets from which the datagrams of `burst` are sent.
 fn sockets(burst: ProbeBurst) -> io::Result<Vec<std::net::UdpSocket>> {
     let count = if burst.spread.is_some() { SOCKETS } else { 1 };
     (0..count).map(|_| socket()).collect()
@@ -109,7 +109,7 @@ pub(crate) async fn in_netns<T: Send + 'static>(
 }
 
 impl ProbeListeners {
-    /// Listens, sends or reads the counts in the network namespace of `pod`, as `probe` asks. Returns the JSON reply.
+    /// Performs one operation of a UDP probe in the network namespace of `pod`, and returns its result as JSON.
     pub(super) async fn run(&self, probe: UdpProbe, pod: Pod) -> io::Result<Value> {
         Ok(match probe {
             UdpProbe::Listen => {
@@ -155,12 +155,11 @@ impl ProbeListeners {
         Ok(port)
     }
 
-    /// Closes the listener on `port`. Returns its counts by sender and the number of datagrams dropped by buffer
-    /// overflow, which is read from this thread's network namespace.
+    /// Closes the listener on `port` and returns its counts. Call it in the network namespace of `pod`.
     fn take_counts(&self, pod: Pod, port: u16) -> io::Result<DatagramCounts> {
         let listener = lock(&self.0)
             .remove(&(pod, port))
-            .ok_or_else(|| io::Error::other(format!("no probe listener on port {port}")))?;
+            .ok_or_else(|| io::Error::other(format!("no UDP probe is listening on port {port}")))?;
         // Drain the socket: the counting task may not have run yet.
         let mut buffer = [0; READ_SIZE];
         while let Ok(length) = recv(listener.socket.as_raw_fd(), &mut buffer, MsgFlags::MSG_DONTWAIT) {
@@ -228,22 +227,22 @@ async fn send(sockets: Vec<std::net::UdpSocket>, to: &[SocketAddr], sender: u16,
     Ok(())
 }
 
-/// Returns how many datagrams should have been sent after `elapsed`, at a rate of `count` per `spread`.
+/// Returns how many datagrams should have been sent after `elapsed`, if `count` are sent evenly over the time `spread`.
 fn due(count: u32, spread: Ms, elapsed: Duration) -> u32 {
     let due = u128::from(count) * elapsed.as_millis() / u128::from(spread.0.max(1));
     u32::try_from(due).unwrap_or(u32::MAX)
 }
 
-/// Returns how many datagrams to `port` the kernel dropped because the receive buffer was full. In this thread's
-/// `/proc/net/udp`, the second column ends in the hexadecimal local port and the last column is the drop count.
+/// Returns how many datagrams to `port` the kernel dropped because the socket's receive buffer was full.
 fn buffer_drops(port: u16) -> u64 {
     let table = std::fs::read_to_string("/proc/thread-self/net/udp").unwrap_or_default();
-    let of = |line: &str| {
+    // The second column ends in the hexadecimal local port, and the last column is the drop count.
+    let drops = |line: &str| {
         let mut columns = line.split_whitespace();
         let local = columns.nth(1)?.rsplit(':').next()?;
         (u16::from_str_radix(local, 16) == Ok(port)).then(|| columns.last()?.parse::<u64>().ok())?
     };
-    table.lines().filter_map(of).sum()
+    table.lines().filter_map(drops).sum()
 }
 
 #[cfg(test)]

@@ -11,10 +11,11 @@ use crate::process_table::ProcessId;
 
 /// The time over which a process's CPU usage is measured.
 const SAMPLE_WINDOW: Duration = Duration::from_millis(300);
-/// The length of a clock tick in milliseconds. `USER_HZ` is 100 for all processes.
+/// The length in milliseconds of the clock tick in which `/proc` reports CPU time (`USER_HZ` is 100).
 const TICK: u64 = 10;
 
-/// Samples a process's usage over a short window; `None` if it is not running at the end.
+/// Measures a process's CPU and memory usage, and how full its working directory's file system is; `None` unless the
+/// process is still running after [`SAMPLE_WINDOW`].
 pub(crate) async fn measure(id: ProcessId) -> Option<StressUsage> {
     let process = Process::new(id.pid.try_into().ok()?).ok()?;
     let start = Instant::now();
@@ -50,13 +51,12 @@ fn runnable_threads(process: &Process) -> u32 {
     u32::try_from(runnable.count()).unwrap_or(u32::MAX)
 }
 
-/// Returns the CPU time of all threads in ticks.
+/// Returns the CPU time that all threads of a process have used, in clock ticks of [`TICK`] milliseconds.
 fn ticks(process: &Process) -> Option<u64> {
     process.stat().ok().map(|stat| stat.utime + stat.stime)
 }
 
-/// Returns the anonymous memory in bytes, resident or swapped. File mappings are excluded because they are shared and
-/// vary.
+/// Returns a process's anonymous memory in bytes, resident or swapped. Mapped files, which may be shared, do not count.
 fn anonymous_memory(process: &Process) -> Option<u64> {
     let status = process.status().ok()?;
     Some((status.rssanon? + status.vmswap.unwrap_or(0)) * 1024)

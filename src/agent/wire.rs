@@ -38,7 +38,7 @@ const MAX_LINE: usize = 64 << 20;
 /// How long [`Outbox::flush`] waits for a peer that does not read.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A request with its ID.
+/// The message that a client sends: a request, with its ID and the protocol version.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Call<Q> {
     /// The client's [`VERSION`]. The server rejects any other than its own.
@@ -79,7 +79,10 @@ pub fn encode(reply: impl Serialize) -> Response {
 /// # Errors
 /// If the JSON value is not a valid `T`.
 pub fn decode<T: DeserializeOwned>(reply: Value) -> Result<T, InfraError> {
-    serde_json::from_value(reply).context(InfraCode::SupervisorProtocol, "the reply does not match its request")
+    serde_json::from_value(reply).context(
+        InfraCode::SupervisorProtocol,
+        "a helper process sent a reply of an unexpected type",
+    )
 }
 
 /// A failure of a connection, as opposed to an error that the server returns.
@@ -96,7 +99,7 @@ pub enum Error {
     Invalid {
         /// The received line that could not be parsed.
         line: String,
-        /// The parser's error.
+        /// The reason why the line is not valid JSON of the expected type.
         source: serde_json::Error,
     },
     /// The client uses this protocol version, which differs from the server's.
@@ -125,7 +128,7 @@ impl Connection {
     /// Creates a connection over this process's standard input and output.
     ///
     /// # Errors
-    /// If either is not a pipe.
+    /// If standard input or standard output is not a pipe.
     pub fn stdio() -> io::Result<Self> {
         let input = io::stdin().as_fd().try_clone_to_owned()?;
         Self::from_pipes(input, io::stdout().as_fd().try_clone_to_owned()?)
@@ -176,7 +179,7 @@ pub struct Outbox(mpsc::UnboundedSender<Outgoing>);
 #[derive(Debug)]
 enum Outgoing {
     Line(String),
-    /// A marker whose sender is dropped once all earlier lines are written, which wakes [`Outbox::flush`].
+    /// Wakes [`Outbox::flush`] when the writer task reaches it, which is after all earlier lines are written.
     Flush(#[expect(dead_code, reason = "dropping it is the signal")] oneshot::Sender<()>),
     Shutdown,
 }

@@ -19,7 +19,7 @@ use super::{Local, REQUEST_TIMEOUT, blocking};
 
 /// The maximum number of nodes in a slot, the loopback range 127.N.0.0/16 that a run reserves.
 const MAX_NODES: usize = 254;
-/// How many loopback ranges are tried with the chain's default ports; from the last one on, other ports are allowed.
+/// The number of the attempt from which a port that is in use is replaced. Earlier attempts try another loopback range.
 const SLOTS_TRIED: usize = 3;
 /// The increment between candidate ports when one is in use.
 const PORT_STEP: u16 = 1000;
@@ -27,7 +27,7 @@ const PORT_STEP: u16 = 1000;
 /// Returns the socket address of a node's port.
 pub(super) fn port_address(addresses: &Addresses, node: &str, port: &str) -> Result<SocketAddr, InfraError> {
     let address = (addresses.nodes.get(node)).and_then(|own| Some(SocketAddr::new(own.ip, *own.ports.get(port)?)));
-    address.ok_or_else(|| InfraError::new(InfraCode::Io, format!("{node} has no {port} address")).on_node(node))
+    address.ok_or_else(|| InfraError::new(InfraCode::Io, format!("{node} has no port named {port}")).on_node(node))
 }
 
 /// Returns 127.N.`third`.`fourth`, where N is the second octet of `ip`; `None` if N is 0 or `ip` is IPv6.
@@ -37,19 +37,21 @@ fn in_same_slot(ip: IpAddr, third: u8, fourth: u8) -> Option<IpAddr> {
     (slot != 0).then_some([127, slot, third, fourth].into())
 }
 
-/// Returns the source address that peers see when a node dials them over a link. Nothing listens on it, so an outgoing
-/// connection never takes a port that the node needs.
+/// Returns the source IP from which link proxies forward the connections of the node at `node`. It differs from the
+/// node's IP, so that these connections never occupy a port on which the node listens.
 pub(super) fn link_source(node: IpAddr) -> Option<IpAddr> {
     let IpAddr::V4(ip) = node else { return None };
     in_same_slot(node, 255, ip.octets()[3])
 }
 
-/// Returns the source IP for probes of the proxy at `link`, which distinguishes them from the nodes' connections.
+/// Returns the source IP for trialnet's probes of the proxy at `link`, by which they are told apart from the nodes'
+/// connections; `None` if the run has only 127.0.0.1.
 pub(super) fn probe_source(link: SocketAddr) -> Option<IpAddr> {
     in_same_slot(link.ip(), 0, 255)
 }
 
-/// Returns the IPs for measuring the throughput of the proxy at `link`. No node, link or other probe uses them.
+/// Returns the source and listen IPs with which trialnet measures the throughput of the proxy at `link`; `None` if the
+/// run has only 127.0.0.1.
 pub(super) fn throughput_probe(link: SocketAddr) -> Option<ThroughputProbe> {
     Some(ThroughputProbe {
         from: in_same_slot(link.ip(), 255, 255)?,
@@ -66,8 +68,10 @@ pub(super) async fn choose(local: &Local, requests: &[NodeRequest], links: &[Lin
         let slot: Option<u8> = local.request(claim, REQUEST_TIMEOUT).await?;
         if slot.is_none() && cfg!(target_os = "linux") {
             let busy = except.len();
-            let message =
-                format!("no loopback address range is free: {busy} of 126 have ports in use, other runs hold the rest");
+            let message = format!(
+                "none of the 126 loopback address ranges is free: {busy} have ports that are in use, and other runs \
+                 have reserved the rest"
+            );
             return Err(InfraError::new(InfraCode::NoAddresses, message));
         }
         let may_shift = except.len() + 1 >= SLOTS_TRIED;
@@ -78,7 +82,7 @@ pub(super) async fn choose(local: &Local, requests: &[NodeRequest], links: &[Lin
         });
         match (chosen.await?, slot) {
             (Err(_), Some(slot)) if except.len() < 125 => except.push(slot),
-            (chosen, _) => return chosen.context(InfraCode::Address, "no free ports on the loopback addresses"),
+            (chosen, _) => return chosen.context(InfraCode::Address, "cannot find free loopback ports for the nodes"),
         }
     }
 }
@@ -99,10 +103,8 @@ fn validate(requests: &[NodeRequest], links: &[LinkId]) -> Result<(), InfraError
     (links.iter().find(|link| !is_known(link))).map_or(Ok(()), |link| Err(unknown_link(link)))
 }
 
-/// Assigns the addresses of nodes and link proxies in the loopback range 127.`slot`.0.0/16.
-///
-/// # Errors
-/// If a port is in use and, with `may_shift`, no shifted port is free either.
+/// Assigns the addresses of nodes and link proxies in the loopback range 127.`slot`.0.0/16. If one of the chain's
+/// default ports is in use, chooses another port if `may_shift` is set, and fails otherwise.
 fn in_slot(
     slot: u8,
     homes: &Path,
@@ -157,7 +159,8 @@ fn in_slot(
     })
 }
 
-/// Maps each of the chain's default ports to itself or, if it is in use and `may_shift` is set, to a free port.
+/// Maps each of the chain's default ports to the port to use: the same one if it is free on all IPs in `listeners`, and
+/// otherwise a free one if `may_shift` is set.
 fn choose_numbers(listeners: &BTreeMap<u16, Vec<IpAddr>>, may_shift: bool) -> io::Result<BTreeMap<u16, u16>> {
     let mut used: BTreeSet<u16> = BTreeSet::new();
     let mut numbers = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! The features that the local backend cannot support.
+//! Lists the scenario features that the local backend does not support, each with the reason and an alternative.
 
 use std::sync::LazyLock;
 

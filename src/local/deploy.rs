@@ -17,7 +17,7 @@ use trialnet_model::sync::lock;
 
 use super::{Local, REQUEST_TIMEOUT, SLOW_REQUEST_TIMEOUT, address, blocking, home, traffic};
 
-/// How long teardown may exceed the grace period before the local supervisor is killed.
+/// How much longer than the nodes' grace period the local supervisor may take to tear down before trialnet kills it.
 const TEARDOWN_SLACK: Duration = Duration::from_millis(1500);
 
 impl Local {

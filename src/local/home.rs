@@ -10,15 +10,18 @@ use trialnet_model::crash::{self, ExitLog};
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::spec::{NodeSpec, Program};
 
-/// The placeholder in messages for a version without a binary.
-const NO_BINARY: &str = "(only an image is known)";
+/// The text that error messages show as the binary's name if a chain version has only a container image.
+const NO_BINARY: &str = "the binary of an image-only version";
 
 /// Checks that trialnet's own executable and the binaries of all components exist.
 ///
 /// # Errors
 /// Lists every missing binary, with a hint on how to get it.
 pub(super) fn check_binaries(specs: &[NodeSpec], exe: &Path) -> Result<(), InfraError> {
-    let programs = specs.iter().flat_map(|spec| &spec.components).map(|one| &one.program);
+    let programs = specs
+        .iter()
+        .flat_map(|spec| &spec.components)
+        .map(|component| &component.program);
     let missing = programs
         .chain([&Program::Trialnet])
         .filter_map(|program| resolve_binary(program, exe).err());
@@ -32,7 +35,7 @@ pub(super) fn check_binaries(specs: &[NodeSpec], exe: &Path) -> Result<(), Infra
     }
 }
 
-/// Returns the path of a program's binary.
+/// Returns the path of a program's binary on this host. `exe` is trialnet's own executable.
 pub(super) fn resolve_binary(program: &Program, exe: &Path) -> Result<PathBuf, InfraError> {
     let exe_name = exe.to_string_lossy();
     let (name, hint) = match program {
@@ -48,8 +51,8 @@ pub(super) fn resolve_binary(program: &Program, exe: &Path) -> Result<PathBuf, I
     find_binary(name).ok_or_else(|| InfraError::new(InfraCode::BinaryNotFound, format!("{name} is {problem}: {hint}")))
 }
 
-/// Builds the complete environment of a process: its own variables, the markers that identify its run and node, and
-/// trialnet's PATH. `TMPDIR` is its home, so temporary files are removed with it.
+/// Builds the complete environment of a node or job: trialnet's `PATH`, `HOME` and `TMPDIR` set to `home`, the
+/// variables in `own`, and the variables that identify the run and the node.
 pub(super) fn environment(
     run: &str,
     node: Option<&str>,
@@ -91,18 +94,19 @@ pub(super) fn create_volumes(home: &Path, volumes: &[String]) -> Result<(), Infr
     Ok(())
 }
 
-/// Joins `path` to `home`, unless it leads outside.
+/// Joins `path` to `home`. Fails if the result would be outside `home`.
 fn join_inside(home: &Path, path: &Path) -> io::Result<PathBuf> {
     match path
         .components()
         .all(|part| matches!(part, Part::Normal(_) | Part::CurDir))
     {
         true => Ok(home.join(path)),
-        false => Err(io::Error::other("the path is outside the node's home")),
+        false => Err(io::Error::other("the path is outside the node's home directory")),
     }
 }
 
-/// Explains the failure of a job from its output files, as a suffix for a message. The first file takes precedence.
+/// Returns the end of the error message for a failed job: the cause and the last lines from its two output files. If
+/// both files have them, the first is used.
 pub(super) fn explain_job_failure(outputs: [&Path; 2]) -> String {
     let logs = outputs.map(|path| ExitLog::from_file(path, 0).unwrap_or_default());
     let tail = logs.iter().map(ExitLog::tail).find(|tail| !tail.is_empty());

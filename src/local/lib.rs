@@ -96,10 +96,10 @@ impl LocalOptions {
     }
 }
 
-/// The local backend. Clones share state.
+/// The backend that runs nodes as processes on this host. Clones share state.
 ///
-/// Nothing is created before addresses are reserved. The local supervisor tears the network down when the last clone is
-/// dropped or trialnet dies.
+/// The first request starts the local supervisor, the process that owns the nodes. It removes the network when the last
+/// clone is dropped or trialnet dies.
 #[derive(Clone)]
 pub struct Local {
     shared: Arc<Shared>,
@@ -112,7 +112,8 @@ struct Shared {
     /// The reserved addresses, and the connections that existed before the run.
     network: OnceLock<(Addresses, traffic::Baseline)>,
     nodes: Mutex<BTreeMap<NodeName, TrackedNode>>,
-    /// Whether node homes may be written. Locked during writes, so that nothing is written after their removal.
+    /// Whether the nodes' home directories may be written; `false` from teardown on. Writers hold the lock, so that
+    /// teardown cannot remove a directory during a write.
     homes_open: Mutex<bool>,
     oom_kills: Mutex<OomKills>,
 }
@@ -161,7 +162,7 @@ impl Local {
         supervisor.await?.request(request, timeout).await
     }
 
-    /// Sends a request that the local supervisor handles immediately and that has no reply.
+    /// Sends the local supervisor a quick request that returns no data.
     async fn command(&self, request: LocalRequest) -> Result<(), InfraError> {
         self.request(request, REQUEST_TIMEOUT).await
     }
@@ -216,7 +217,7 @@ impl Local {
         }
     }
 
-    /// Returns the reserved addresses, which are empty before the reservation.
+    /// Returns the addresses of the run's nodes and link proxies; empty until they have been reserved.
     fn addresses(&self) -> &Addresses {
         static NONE: OnceLock<Addresses> = OnceLock::new();
         let reserved = self.shared.network.get().map(|(addresses, _)| addresses);
@@ -228,7 +229,7 @@ impl Local {
         lock(&self.shared.nodes).get(node).map(read).ok_or_else(unknown)
     }
 
-    /// Stores or replaces the specs of nodes, and keeps what is known about their processes.
+    /// Stores the specs of new nodes and replaces those of known nodes, without forgetting the known nodes' processes.
     fn track(&self, specs: &[NodeSpec]) {
         let mut nodes = lock(&self.shared.nodes);
         for spec in specs.iter().cloned() {
@@ -275,8 +276,7 @@ impl Shared {
         drop(self.records.send(record));
     }
 
-    /// Handles an unexpected exit of the local supervisor. The kernel has killed the nodes with it; this removes the
-    /// leftovers.
+    /// Records that the local supervisor has exited unexpectedly, and removes the run's processes and directories.
     fn on_supervisor_exit(&self, error: InfraError) {
         *lock(&self.homes_open) = false;
         // Report before any slow work, so that the unreachable nodes are not blamed on the chain.
@@ -290,7 +290,8 @@ impl Shared {
         }
     }
 
-    /// Removes the run's leftovers. Returns a message for each one that could not be removed. Blocks.
+    /// Kills the run's remaining processes, and removes its directories and registry entry. Returns a description of
+    /// each one that remains. Blocks.
     fn sweep(&self, keep_homes: bool) -> Vec<String> {
         let options = &self.options;
         // Kill the known processes first, since the process table may not show which run a process belongs to.

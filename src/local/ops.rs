@@ -61,7 +61,8 @@ impl Nodes for Local {
                 let spec = self.with_node(node, |tracked| {
                     let mut spec = tracked.spec.clone();
                     // Skip running components: rewriting their files would remove their sockets.
-                    (spec.components).retain(|one| tracked.live_processes().all(|(name, _)| *name != one.name));
+                    (spec.components)
+                        .retain(|component| tracked.live_processes().all(|(name, _)| *name != component.name));
                     spec
                 })?;
                 self.write_home(node, move |dir| home::write(dir, &spec)).await?;

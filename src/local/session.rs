@@ -16,8 +16,7 @@ use super::traffic::Baseline;
 use super::{Local, LocalOptions, REQUEST_TIMEOUT, SUPERVISOR, blocking};
 
 impl Local {
-    /// Lets the local supervisor and its nodes outlive this process for at most `time`. Active faults persist for as
-    /// long.
+    /// Turns the run into a session: its nodes and active faults outlive this process, for at most `time`.
     ///
     /// # Errors
     /// If the local supervisor does not respond, or cannot listen on its Unix socket in the registry directory.
@@ -54,8 +53,8 @@ impl Local {
         let supervisor = local.shared.supervisor.get_or_try_init(connect).await;
         let supervisor = supervisor.context(InfraCode::SupervisorExited, failure)?;
         let processes: Vec<ComponentProcess> = supervisor.request(LocalRequest::Attach, REQUEST_TIMEOUT).await?;
-        for one in processes {
-            (local.shared).track_process(&one.node, one.component, one.generation, one.process);
+        for started in processes {
+            (local.shared).track_process(&started.node, started.component, started.generation, started.process);
         }
         Ok(local)
     }

@@ -1,5 +1,5 @@
-//! Measures the throughput between local nodes. Trialnet sends its own bytes through the nodes' link proxies, which
-//! route them back to trialnet.
+//! Measures the throughput between local nodes: trialnet sends test data through the nodes' link proxy, and the proxy
+//! forwards it to a socket of trialnet instead of to the node.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use trialnet_model::spec::Addresses;
 
 use super::address;
 
-/// How long a throughput probe waits for its connection, and then for its first byte. No working link is slower.
+/// How long a throughput measurement waits to connect, and then for the first byte, before the link counts as broken.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Sends the probe burst from the first node of each pair to the second, and counts the bytes that arrive within its
@@ -29,11 +29,11 @@ pub(super) async fn measure_throughput(
     pairs: &[(NodeName, NodeName)],
     burst: ProbeBurst,
 ) -> Result<Vec<PacketEvidence>, InfraError> {
-    let one = async |(from, to): &(NodeName, NodeName)| {
+    let measure_pair = async |(from, to): &(NodeName, NodeName)| {
         let (link, dials) = link_address(addresses, from, to)
             .map(|link| (link, true))
             .or_else(|| link_address(addresses, to, from).map(|link| (link, false)))
-            .ok_or_else(|| InfraError::new(InfraCode::Io, format!("{from} and {to} have no link")))?;
+            .ok_or_else(|| InfraError::new(InfraCode::Io, format!("there is no link between {from} and {to}")))?;
         let measured = async {
             let no_connection = |_| timed_out("could not connect over the link");
             let (client, accepted) = timeout(FIRST_BYTE_TIMEOUT, connect_pair(link))
@@ -55,7 +55,7 @@ pub(super) async fn measure_throughput(
             counted: since.into(),
         })
     };
-    try_join_all(pairs.iter().map(one)).await
+    try_join_all(pairs.iter().map(measure_pair)).await
 }
 
 fn timed_out(failure: &str) -> io::Error {
@@ -86,7 +86,7 @@ async fn connect_pair(link: SocketAddr) -> io::Result<(TcpStream, TcpStream)> {
 
 struct Measurement {
     bytes: u64,
-    /// The time over which the received bytes arrived, excluding the latency before the first one.
+    /// The time that the transfer took, not counting the wait for the first byte.
     took: Duration,
     /// The time from the start of sending to the end of the measurement.
     since: Duration,
@@ -116,14 +116,14 @@ async fn measure(mut sender: TcpStream, mut receiver: TcpStream, burst: ProbeBur
         while bytes < all {
             let until = first.map_or(began + FIRST_BYTE_TIMEOUT, |(_, first)| first + time);
             match timeout_at(until, receiver.read(&mut buffer)).await {
-                Ok(Ok(0)) => return Err(io::Error::other("the connection was closed")),
+                Ok(Ok(0)) => return Err(io::Error::other("the link proxy closed the connection")),
                 Ok(Ok(count)) => bytes += count as u64,
                 Ok(Err(error)) => return Err(error),
                 Err(_) => break,
             }
             first.get_or_insert_with(|| (bytes, Instant::now()));
         }
-        let (piece, first) = first.ok_or_else(|| timed_out("no bytes arrived"))?;
+        let (piece, first) = first.ok_or_else(|| timed_out("no data arrived over the link"))?;
         let since = began.elapsed();
         // Assume that the first chunk arrived at the same rate as the rest.
         let took = match bytes - piece {

@@ -15,8 +15,8 @@ use super::address::{link_source, port_address, probe_source, throughput_probe};
 /// come from a launcher script that waits for the port.
 const CLOSED_CONNECTIONS: usize = 3;
 
-/// The connections that existed before the run, by local and remote address. Those of an earlier run at the same
-/// addresses stay in the table for a minute.
+/// The (local, remote) addresses of connections that are not this run's, and are ignored. The kernel still lists the
+/// closed connections of an earlier run at the same addresses for a minute.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Baseline(BTreeSet<(SocketAddr, SocketAddr)>);
 
@@ -26,7 +26,7 @@ impl Baseline {
         Self::read_where(|_| true)
     }
 
-    /// Records only this host's closed connections, which may be an earlier run's. For a running network. Blocks.
+    /// Records only this host's closed connections, for use when the nodes already run and have open ones. Blocks.
     pub(super) fn read_closed() -> Self {
         Self::read_where(|socket| socket.inode == 0)
     }
@@ -39,7 +39,7 @@ impl Baseline {
 }
 
 /// Returns which link proxies are in use and which connections bypass them; `None` if sockets cannot be listed. `roots`
-/// maps the PIDs of the nodes' main processes to node names. Blocks.
+/// maps the PIDs of the nodes' main processes to node names. Connections in `baseline` are ignored. Blocks.
 pub(super) fn read(addresses: &Addresses, roots: &BTreeMap<u32, NodeName>, baseline: &Baseline) -> Option<Traffic> {
     let mut sockets = ownership::socket_table()?;
     sockets.retain(|socket| !baseline.0.contains(&(socket.local, socket.remote)));

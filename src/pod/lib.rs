@@ -13,9 +13,9 @@ use trialnet_chain::observe;
 pub enum Command {
     /// Run a node's component as PID 1 of its container.
     Supervise(supervise::container::SuperviseArgs),
-    /// Copy this binary to a volume, for the containers that use other images.
+    /// Copy this binary to a volume, so that the pod's containers can run it in any image.
     SuperviseInstall(supervise::container::InstallArgs),
-    /// Probe links and volumes on request.
+    /// Run the supervisor's child process that verifies faults on processes, links and volumes.
     SuperviseProbe,
     /// Execute a binary that is killed when its supervisor exits.
     Shim(shim::ShimArgs),

@@ -1,9 +1,8 @@
 //! Delays packets into a pod with NFQUEUE (`linux/netfilter/nfnetlink_queue.h`), over netlink (Linux).
 //!
-//! While the lease lasts, `nft` sends the selected senders' packets to the queue, and bypasses it if it has no
-//! listener. So a delay ends when the agent dies or the lease expires; packets queued when the agent dies are lost. One
-//! thread in each pod's network namespace delays the packets, preserving each sender's order. The `nfq` crate does not
-//! expose its socket, so it cannot be polled.
+//! An nf_tables rule (see `nft`) sends the packets to a kernel queue, and one thread per pod releases each after its
+//! delay. The delay ends when the rule expires or the node agent dies; in the second case, queued packets are lost. The
+//! `nfq` crate is not used because it does not expose its socket for polling.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -27,27 +26,28 @@ use crate::netlink::{self, Attributes, NLM_F_ACK, field};
 pub(super) const QUEUE: u16 = 20_900;
 /// The maximum number of queued packets; further ones are dropped.
 const MAX_QUEUED: u32 = 10_000;
-/// The receive buffer size of the netlink socket, in bytes.
+/// The receive buffer size, in bytes, of the netlink socket on which the kernel announces queued packets.
 const BUFFER: usize = 8 << 20;
 /// The length of an IPv4 header in bytes. `SENDER` is the offset of the source address in it.
 const HEADER: u32 = 20;
 const SENDER: usize = 12;
-/// How often a queue thread checks whether its pod's packet delay was removed or has expired.
+/// How often the thread that delays a pod's packets checks whether the delay was removed or has expired.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The netfilter subsystem ID of NFQUEUE (`NFNL_SUBSYS_QUEUE`). Its message types follow.
+/// The netfilter subsystem ID of NFQUEUE (`NFNL_SUBSYS_QUEUE`). The next three constants are its message types.
 const SUBSYSTEM: u16 = 3;
 const PACKET: u16 = 0;
 const VERDICT: u16 = 1;
 const CONFIG: u16 = 2;
-/// The command that binds a queue (`NFQNL_CFG_CMD_BIND`). `COPY` is `NFQNL_COPY_PACKET`, and `GSO` is `NFQA_CFG_F_GSO`,
-/// which queues large packets without segmenting them.
+/// The command that binds a socket to a queue (`NFQNL_CFG_CMD_BIND`).
 const BIND: u8 = 1;
+/// `NFQNL_COPY_PACKET`: the kernel sends the first bytes of each queued packet.
 const COPY: u8 = 2;
+/// `NFQA_CFG_F_GSO`: the kernel queues large packets without segmenting them.
 const GSO: u32 = 4;
 const ACCEPT: u32 = 1;
 
-/// The settings of the queue threads, each of which delays one pod's packets, by pod UID and network namespace.
+/// The delays of each pod that has a thread for delaying its packets. The key is the pod's UID and network namespace.
 #[derive(Clone, Default)]
 pub(super) struct Delays(Arc<Mutex<BTreeMap<String, DelayConfig>>>);
 
@@ -56,16 +56,13 @@ pub(super) struct Delays(Arc<Mutex<BTreeMap<String, DelayConfig>>>);
 struct DelayConfig {
     by_sender: BTreeMap<Ipv4Addr, (Ms, Ms)>,
     until: Instant,
-    /// Whether the pod has no packet rules, so that the queue thread must remove the nf_tables table when it exits.
+    /// Whether the pod has no packet rules left, so that its nf_tables table is removed after the last delayed packet.
     no_rules: bool,
 }
 
 impl Delays {
-    /// Applies a pod's rules and starts a queue thread if they include a delay. The calling thread must be in the pod's
-    /// network namespace.
-    ///
-    /// # Errors
-    /// See [`nft::set`]. Also fails if the kernel lacks NFQUEUE.
+    /// Applies a pod's packet rules. If they include a delay, starts the thread that releases its queued packets. The
+    /// calling thread must be in the pod's network namespace.
     pub(super) fn set(&self, pod: &str, rules: &Rules, lease: Ms) -> io::Result<()> {
         let senders = |rule: &DelayRule| {
             rule.from
@@ -93,7 +90,7 @@ impl Delays {
         nft::set(rules, lease, all.contains_key(pod))
     }
 
-    /// Delays a pod's packets until the queue is empty and the delay is removed or expired.
+    /// Releases each of a pod's queued packets after its delay, until none is left and the delay has ended.
     fn serve(&self, pod: &str, queue: Queue) {
         let mut delayed = DelayedPackets::default();
         loop {
@@ -160,7 +157,7 @@ impl DelayedPackets {
         self.waiting.peek().map(|Reverse((due, ..))| *due)
     }
 
-    /// Removes and returns the next packet that is due.
+    /// Removes the packet with the earliest release time and returns its ID; `None` if that time is after `now`.
     fn pop_due(&mut self, now: Instant) -> Option<u32> {
         self.due().filter(|due| *due <= now)?;
         self.waiting.pop().map(|Reverse((.., packet))| packet)
@@ -171,11 +168,11 @@ impl DelayedPackets {
     }
 }
 
-/// The netlink socket that receives queued packets.
+/// The netlink socket on which the kernel announces queued packets, and the node agent releases them.
 struct Queue(OwnedFd);
 
 impl Queue {
-    /// Binds the queue in this thread's network namespace.
+    /// Opens a netlink socket and binds it to trialnet's NFQUEUE in this thread's network namespace.
     fn open() -> io::Result<Self> {
         let fd = netlink::open(SockProtocol::NetlinkNetFilter, SockFlag::SOCK_NONBLOCK)?;
         // Best effort: the default size also works.
@@ -248,7 +245,7 @@ impl Queue {
     }
 }
 
-/// Parses a packet's ID and source address; `None` for any other message.
+/// Parses an NFQUEUE message into the queued packet's ID and source address; `None` if the message has no packet.
 fn parse_packet(message: &[u8]) -> Option<(u32, Ipv4Addr)> {
     let is_packet = field(message, 4).map(u16::from_ne_bytes) == Some(SUBSYSTEM << 8 | PACKET);
     // Skip `struct nlmsghdr` and `struct nfgenmsg`.
@@ -263,9 +260,6 @@ fn parse_packet(message: &[u8]) -> Option<(u32, Ipv4Addr)> {
 }
 
 /// Checks that NFQUEUE works in this thread's network namespace, leaving nothing behind.
-///
-/// # Errors
-/// If the kernel lacks NFQUEUE.
 pub(super) fn probe() -> io::Result<()> {
     Queue::open().map(drop)
 }

@@ -51,7 +51,7 @@ pub(super) fn set_read_only(pod: &str, path: &Path, read_only: bool) -> io::Resu
     Ok(!done.is_empty())
 }
 
-/// Returns the flags of `path` in the mountinfo text `mounts`, which a remount must keep; `None` if it is not mounted.
+/// Returns the mount flags of `path`, such as `nosuid`, from the mountinfo text `mounts`; `None` if it is not mounted.
 fn flags(mounts: &str, path: &Path) -> Option<MsFlags> {
     let fields = |line: &str| {
         let mut fields = line.split(' ');

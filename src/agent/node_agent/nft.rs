@@ -18,9 +18,9 @@ use crate::netlink::{self, Attributes, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE};
 const TABLE: &str = "trialnet";
 const IN: &str = "in";
 const OUT: &str = "out";
-/// The priority of the rule chains: before connection tracking, so that established connections are affected too.
+/// The netfilter priority of trialnet's rule chains, which makes them run before connection tracking.
 const PRIORITY: i32 = -300;
-/// The denominator of loss probabilities.
+/// The denominator of packet loss probabilities in rules: they are in parts per million.
 const PARTS: u32 = 1_000_000;
 const BATCH_BEGIN: u16 = 0x10;
 const BATCH_END: u16 = 0x11;
@@ -36,14 +36,15 @@ const DELETE_SET: u16 = 11;
 const NEW_SET_ELEMENTS: u16 = 12;
 /// The netfilter protocol family of IPv4 (`NFPROTO_IPV4`).
 const IPV4: u8 = 2;
-/// The netfilter hook for incoming packets (`NF_INET_LOCAL_IN`), and the offset of the peer's address in the IP header.
-/// `LOCAL_OUT` is the equivalent for outgoing packets.
+/// The netfilter hook for incoming packets (`NF_INET_LOCAL_IN`) and the offset of the source address in the IP header.
+/// `LOCAL_OUT` is the hook for outgoing packets and the offset of the destination address.
 const LOCAL_IN: (u32, u32) = (1, 12);
 const LOCAL_OUT: (u32, u32) = (3, 16);
 /// The metadata key of a packet's priority, which selects its traffic class (`NFT_META_PRIORITY`).
 const META_PRIORITY: u32 = 2;
-/// The nf_tables register for intermediate values (`NFT_REG_1`). `VERDICT` is the register for a rule's result.
+/// The nf_tables register in which rules keep intermediate values (`NFT_REG_1`).
 const REGISTER: u32 = 1;
+/// The nf_tables register for a rule's verdict, such as drop (`NFT_REG_VERDICT`).
 const VERDICT: u32 = 0;
 const NF_DROP: u32 = 0;
 /// `NFT_QUEUE_FLAG_BYPASS` and `NFQ_FLAG_BYPASS`: accept packets if the queue has no listener.
@@ -53,13 +54,8 @@ const SET_TIMEOUT: u32 = 0x10;
 /// The `nft` tool's ID for the type `ipv4_addr`; opaque to the kernel.
 const TYPE_IPV4: u32 = 7;
 
-/// Replaces trialnet's rules in this thread's network namespace for the duration of `lease`. Empty rules remove the
-/// table.
-///
-/// Set `has_queue` if packets may be queued: deleting a chain drops them, so the chains are then kept even without rules.
-///
-/// # Errors
-/// If the kernel lacks an nf_tables feature or the agent lacks the privilege. The old rules then remain.
+/// Replaces trialnet's rules in this thread's network namespace with `rules`, which expire after `lease`. Empty rules
+/// remove the table, unless `has_queue` says that delayed packets may be queued: removing it would drop them.
 pub(super) fn set(rules: &Rules, lease: Ms, has_queue: bool) -> io::Result<()> {
     let commit = |queueing| {
         let batch = batch(rules, lease, has_queue, queueing);
@@ -80,7 +76,7 @@ enum Queueing {
     Iptables,
 }
 
-/// Builds the nf_tables transaction that installs `rules`. The kernel acknowledges only its last message.
+/// Builds the nf_tables transaction that replaces trialnet's rules with `rules`. See [`set`] for `has_queue`.
 fn batch(rules: &Rules, lease: Ms, has_queue: bool, queueing: Queueing) -> Batch {
     let mut batch = Batch {
         lease,
@@ -206,7 +202,7 @@ struct Batch {
     next: u32,
     sets: u32,
     lease: Ms,
-    /// The sequence number whose acknowledgment completes the transaction.
+    /// The sequence number of the message that the kernel acknowledges when the whole transaction has succeeded.
     acknowledged: u32,
 }
 
@@ -242,7 +238,7 @@ impl Batch {
         self.message(NEW_TABLE, NLM_F_CREATE | NLM_F_ACK, |table| table.text(1, TABLE));
     }
 
-    /// Appends a batch begin or end marker.
+    /// Appends the message that begins or ends an nf_tables transaction.
     fn delimiter(&mut self, kind: u16) {
         self.put(kind, 0, 0, SUBSYSTEM.to_be_bytes(), &[]);
     }
@@ -269,7 +265,7 @@ impl Batch {
         });
     }
 
-    /// Adds a set of addresses that expire with the lease. Returns its name and ID.
+    /// Adds an nf_tables set of `addresses` whose elements expire with the fault lease. Returns the set's name and ID.
     fn set(&mut self, addresses: &[Ipv4Addr]) -> (String, u32) {
         let name = format!("set{}", self.sets);
         self.sets += 1;
@@ -327,10 +323,7 @@ impl Batch {
     }
 }
 
-/// Checks that drop rules work in this thread's network namespace, leaving nothing behind.
-///
-/// # Errors
-/// See [`set`].
+/// Checks that the kernel accepts nf_tables rules that drop packets, in this thread's network namespace.
 pub(super) fn probe() -> io::Result<()> {
     let rule = |loss| LossRule {
         from: vec![UNUSED_ADDRESS],
@@ -343,9 +336,6 @@ pub(super) fn probe() -> io::Result<()> {
 }
 
 /// Checks that the kernel accepts nf_tables rules that send packets to NFQUEUE, which delays need.
-///
-/// # Errors
-/// See [`set`].
 pub(super) fn probe_queue() -> io::Result<()> {
     let delay = DelayRule {
         from: vec![UNUSED_ADDRESS],
@@ -359,9 +349,6 @@ pub(super) fn probe_queue() -> io::Result<()> {
 }
 
 /// Checks that the kernel accepts nf_tables rules that assign packets to traffic classes, which rate limits need.
-///
-/// # Errors
-/// See [`set`].
 pub(super) fn probe_classes() -> io::Result<()> {
     let limit = EgressLimit {
         to: vec![UNUSED_ADDRESS],
@@ -378,7 +365,7 @@ fn try_rules(rules: &Rules) -> io::Result<()> {
     set(&Rules::default(), Ms::secs(1), false)
 }
 
-/// An address reserved for documentation (RFC 5737).
+/// The address that the test rules match. It is reserved for documentation (RFC 5737), so no real packet has it.
 const UNUSED_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 
 #[cfg(test)]

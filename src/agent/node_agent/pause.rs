@@ -1,7 +1,7 @@
-//! Pauses the processes of containers while a lease is renewed (Linux).
+//! Pauses the processes of containers until the fault lease expires (Linux).
 //!
-//! A tracer thread of the node agent stops each of their threads with ptrace(2). The kernel resumes all tracees when
-//! their tracer exits, so nothing stays paused if the agent dies. SIGSTOP would outlive it.
+//! A thread of the node agent stops their threads with ptrace(2). The kernel resumes them when that thread exits, so
+//! nothing stays paused if the agent dies. A process that was stopped with SIGSTOP would stay paused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -24,26 +24,23 @@ use crate::process_table;
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between checks whether the interrupted threads have stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// The interval for reaping tracees. A parent is not notified of a tracee's exit until the tracer has reaped it.
+/// How often a thread that pauses processes reaps those that have exited, so that their parents are notified.
 const REAP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The threads that keep containers paused with ptrace, by pod UID.
 #[derive(Default)]
 pub(super) struct Pauses(Mutex<BTreeMap<String, Tracer>>);
 
-/// A thread that keeps processes paused until it exits.
+/// A thread that keeps a pod's containers paused with ptrace. The kernel resumes them when the thread exits.
 struct Tracer {
     containers: Vec<String>,
-    /// Sends lease renewals. Dropping it stops the tracer.
+    /// Sends the thread a new lease duration. Dropping this sender makes the thread exit.
     renew: Sender<Duration>,
     thread: JoinHandle<()>,
 }
 
 impl Pauses {
-    /// Pauses exactly these containers of a pod for the duration of the lease.
-    ///
-    /// # Errors
-    /// If a thread cannot be stopped. Nothing is paused in that case.
+    /// Keeps exactly these `containers` of a pod paused for `lease`. On failure, none of its containers is paused.
     pub(super) fn set(&self, pod: &str, containers: &[String], lease: Duration) -> io::Result<()> {
         let mut all = lock(&self.0);
         if let Some(tracer) = all.get(pod) {
@@ -80,7 +77,8 @@ impl Pauses {
     }
 }
 
-/// Pauses the containers and sends the result to `result_tx`. Returns when the lease expires or `renewals` closes.
+/// Pauses the containers, sends the result to `result_tx`, and keeps them paused until the lease expires or `renewals`
+/// is closed. Each message on `renewals` is a new lease duration.
 fn trace(containers: &[String], lease: Duration, result_tx: &Sender<io::Result<()>>, renewals: &Receiver<Duration>) {
     let mut paused = BTreeSet::new();
     let done = pause_threads(containers, &mut paused);
@@ -157,7 +155,7 @@ fn threads(containers: &[String]) -> io::Result<Vec<i32>> {
     Ok(threads)
 }
 
-/// Reaps tracees, so that their parents are notified of their exits.
+/// Reaps the paused processes that have exited. Their parents are notified only after the tracer has done so.
 fn reap() {
     let all = WaitPidFlag::WNOHANG | WaitPidFlag::__WALL | WaitPidFlag::__WNOTHREAD;
     loop {
@@ -170,10 +168,7 @@ fn reap() {
     }
 }
 
-/// Checks that ptrace is permitted, by attaching to the parent process without stopping it.
-///
-/// # Errors
-/// If the kernel refuses.
+/// Checks that the node agent may use ptrace, by attaching to its parent process without stopping it.
 pub(super) fn probe() -> io::Result<()> {
     pods::on_own_thread(|| Ok(ptrace::seize(getppid(), Options::empty())?))
 }

@@ -9,8 +9,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 
 use crate::process_table;
 
-/// Returns the PIDs of each pod, by UID. A process's cgroup path contains its pod's UID, with `_` for `-` under the
-/// systemd driver. Skips processes that exit during the scan.
+/// Returns the PIDs of the processes of each pod in `uids`, found by their cgroup paths. Omits pods without processes.
 pub(super) fn processes<'a>(uids: &[&'a str]) -> io::Result<BTreeMap<&'a str, Vec<u32>>> {
     let names: Vec<(&str, [String; 2])> = uids.iter().map(|uid| (*uid, cgroup_names(uid))).collect();
     let mut found: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
@@ -35,13 +34,13 @@ fn other_processes() -> io::Result<Vec<(u32, String)>> {
     Ok(fs::read_dir("/proc")?.flatten().filter_map(process).collect())
 }
 
-/// Returns the two possible cgroup names of a pod.
+/// Returns the name of a pod's cgroup under the cgroupfs driver and under the systemd driver.
 fn cgroup_names(uid: &str) -> [String; 2] {
     [format!("pod{uid}"), format!("pod{}", uid.replace('-', "_"))]
 }
 
-/// Returns whether any of these cgroup paths contains `name`. Excludes CRI-O's conmon, whose cgroup matches too but
-/// which runs in the host's namespaces.
+/// Returns whether a line of `groups`, the content of `/proc/PID/cgroup`, contains `name`. Ignores the cgroup of
+/// conmon, CRI-O's container monitor, which is named after the container but runs outside it.
 fn cgroups_contain(groups: &str, name: &str) -> bool {
     let matches = |group: &str| group.contains(name) && !group.contains("conmon-");
     groups.lines().any(matches)
@@ -53,10 +52,8 @@ pub(super) fn is_in_pod(uid: &str, process: &Path) -> bool {
     cgroup_names(uid).iter().any(|name| cgroups_contain(&groups, name))
 }
 
-/// Runs `act` on a temporary thread in a pod's network namespace. Returns `None` if none of `pids` still exists.
-///
-/// # Errors
-/// If the namespace cannot be entered or `act` fails.
+/// Runs `act` on a temporary thread in the network namespace of pod `uid`, which it enters through one of the pod's
+/// `pids`. Returns `None` if none of these processes still exists.
 pub(super) fn in_netns_of_pids<T: Send + 'static>(
     uid: &str,
     pids: &[u32],
@@ -88,10 +85,7 @@ pub(super) fn in_netns_of_pids<T: Send + 'static>(
     Ok(None)
 }
 
-/// Finds the pod's processes and runs `act` in their network namespace.
-///
-/// # Errors
-/// See [`in_netns_of_pids`]. Also fails if the pod is not found.
+/// Runs `act` in the network namespace of the pod with this UID. Fails if the pod has no process on this cluster node.
 pub(crate) fn in_pod_netns<T: Send + 'static>(
     uid: &str,
     act: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -106,7 +100,7 @@ pub(crate) fn in_pod_netns<T: Send + 'static>(
     in_netns_of_pids(uid, &found, act)?.ok_or_else(gone)
 }
 
-/// Returns the PIDs in a container, oldest first, excluding processes that the node agent started.
+/// Returns the PIDs of a container's processes, oldest first, except those that the node agent started.
 pub(super) fn container_pids(container: &str) -> io::Result<Vec<u32>> {
     // An empty ID would match every process.
     if container.len() < MIN_ID_LEN {
@@ -124,14 +118,14 @@ pub(super) fn container_pids(container: &str) -> io::Result<Vec<u32>> {
     Ok(found.into_iter().map(|(_, pid)| pid).collect())
 }
 
-/// Returns the first of `containers` that is not a valid ID or has a process outside the pods `uids`; `None` if none.
+/// Returns the first of `containers` whose ID is malformed or that runs outside the pods with these `uids`, if any.
 pub(super) fn find_foreign_container(uids: &BTreeSet<String>, containers: &[String]) -> io::Result<Option<String>> {
     let cgroups: Vec<String> = other_processes()?.into_iter().map(|(_, cgroups)| cgroups).collect();
     Ok(containers.iter().find(|id| is_foreign(id, uids, &cgroups)).cloned())
 }
 
-/// Returns whether `container` is an invalid ID or has a process outside the pods `uids`. `processes` has the content
-/// of `/proc/PID/cgroup` for each process.
+/// Returns whether the ID `container` is malformed, or the container runs outside the pods with these `uids`.
+/// `processes` has the content of `/proc/PID/cgroup` for each process.
 fn is_foreign(container: &str, uids: &BTreeSet<String>, processes: &[String]) -> bool {
     // IDs are matched as substrings of cgroup paths, so any other text could select the processes of many pods.
     let is_id = container.len() >= MIN_ID_LEN && container.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -147,9 +141,6 @@ fn is_foreign(container: &str, uids: &BTreeSet<String>, processes: &[String]) ->
 const MIN_ID_LEN: usize = 32;
 
 /// Runs `act` in a temporary network namespace.
-///
-/// # Errors
-/// If the namespace cannot be created or `act` fails.
 pub(super) fn in_new_netns<T: Send + 'static>(act: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     on_own_thread(move || {
         unshare(CloneFlags::CLONE_NEWNET)?;

@@ -32,11 +32,11 @@ pub(super) async fn probe_connections(pod: String, to: Vec<SocketAddr>, timeout:
     let mut connect_times = join_all(tried).await;
     let loopback = connect_times.pop().flatten();
     let open = open.map(|all| {
-        let others = all.into_iter().filter(|one| !one.remote.ip().is_loopback());
-        let open = others.map(|one| OpenConnection {
-            port: one.local.port(),
-            peer: one.remote,
-            received: one.received,
+        let others = all.into_iter().filter(|socket| !socket.remote.ip().is_loopback());
+        let open = others.map(|socket| OpenConnection {
+            port: socket.local.port(),
+            peer: socket.remote,
+            received: socket.received,
         });
         open.collect()
     });
@@ -55,8 +55,8 @@ async fn connect_time(socket: TcpSocket, to: SocketAddr, timeout: Ms) -> Option<
     matches!(result, Ok(Ok(_))).then(|| begun.elapsed().into())
 }
 
-/// Returns the oldest process of each container and the container's state, which is paused only if all its processes
-/// are. `None` for a container without processes.
+/// Returns, for each container, the PID of its oldest process and whether it is running or paused; `None` if it has no
+/// process. A container counts as paused only if all its processes are.
 pub(super) fn processes(containers: &[String]) -> io::Result<Vec<Option<(u32, RunState)>>> {
     let inspect = |container: &String| {
         let live =

@@ -19,15 +19,15 @@ pub const PORT: u16 = 20_900;
 pub enum AgentRequest {
     /// Authenticates the client. Must be sent first, and again when the run's pods change. Returns [`AgentInfo`].
     Hello {
-        /// The run ID.
+        /// The ID of the run that the client acts for.
         run: String,
         /// The UIDs of the run's pods on this cluster node. Requests about any other pod or container are refused.
         pods: BTreeSet<String>,
-        /// The [`token`] that authorizes `run` to act on `pods`.
+        /// The [`token`] that authorizes this run to act on these pods.
         token: String,
     },
-    /// Applies packet and process rules to pods for the duration of the lease. Returns the UIDs of the pods without
-    /// processes, which have not started or have exited.
+    /// Applies packet and process rules to pods until `lease` has passed. Returns the UIDs of the pods that were
+    /// skipped because they have no running process.
     Apply {
         /// The time after which the rules expire and paused processes resume.
         lease: Ms,
@@ -36,28 +36,29 @@ pub enum AgentRequest {
     },
     /// Sends SIGKILL to all processes in the containers.
     Kill {
-        /// The pod UID.
+        /// The UID of the pod that the containers belong to.
         pod: String,
-        /// The container IDs, without the runtime prefix.
+        /// The IDs of the containers, without a runtime prefix such as `containerd://`.
         containers: Vec<String>,
     },
-    /// Returns the oldest PID and the `RunState` of each container, in request order; `None` if it has no process.
+    /// Inspects containers. Returns, for each in order, the PID of its oldest process and its `RunState`, or `None` if
+    /// it has no process.
     Processes {
-        /// The pod UID.
+        /// The UID of the pod that the containers belong to.
         pod: String,
         /// The IDs of the containers to inspect.
         containers: Vec<String>,
     },
-    /// Returns the `StressUsage` of a fault's stressor in each container, in request order; `None` if it has exited.
+    /// Measures a fault's CPU stressor in each container. Returns a `StressUsage` for each, or `None` if it has exited.
     MeasureStress {
         /// The IDs of the containers whose CPU stressors are measured.
         containers: Vec<String>,
         /// The ID of the fault that started the stressors.
         fault: String,
     },
-    /// Performs a step of a UDP probe in a pod.
+    /// Listens for, sends or counts the UDP datagrams that measure packet loss to or from a pod.
     Udp {
-        /// The pod UID.
+        /// The UID of the pod in whose network namespace the probe runs.
         pod: String,
         /// The operation to perform: listen, send datagrams, or read the counts.
         probe: UdpProbe,
@@ -65,18 +66,17 @@ pub enum AgentRequest {
     /// Reads the byte counters of a pod's connections, then connects from the pod to each address. Returns a
     /// [`ConnectionReport`].
     ProbeConnections {
-        /// The pod UID.
+        /// The UID of the pod to probe from.
         pod: String,
         /// The addresses to connect to from the pod.
         to: Vec<SocketAddr>,
         /// How long to wait for each connection to be established.
         timeout: Ms,
     },
-    /// Remounts a volume read-only or read-write in a pod's containers. Fails if a file on it is open for writing. Has
-    /// no lease of its own: the mount disappears with the container. Returns the pod's UID in a list if
-    /// it has no such mount, and otherwise an empty list.
+    /// Remounts a volume read-only or read-write in a pod's containers, until they exit. Fails if a file on the volume
+    /// is open for writing. Returns an empty list, or a list of the pod's UID if no container has this mount.
     Mount {
-        /// The pod UID.
+        /// The UID of the pod whose volume is remounted.
         pod: String,
         /// The mount point inside the containers.
         path: PathBuf,
@@ -108,10 +108,10 @@ impl AgentRequest {
     }
 }
 
-/// The rules for one pod.
+/// A pod and all rules that the node agent must apply to it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PodRules {
-    /// The pod UID.
+    /// The UID of the pod that the rules apply to.
     pub pod: String,
     /// All packet and process rules of the pod. They replace its earlier rules.
     pub rules: Rules,
@@ -126,20 +126,20 @@ pub struct Rules {
     pub delays: Vec<DelayRule>,
     /// Rate limits for outgoing packets.
     pub rate_limits: Vec<EgressLimit>,
-    /// The IDs of the paused containers. A replacement container is not paused.
+    /// The IDs of the containers to keep paused. A restarted container has a new ID, and is not paused.
     pub paused: Vec<String>,
     /// The CPU stressors to run in the pod's containers.
     pub stressors: Vec<CpuStressor>,
 }
 
 impl Rules {
-    /// Returns whether any rule ends when the node agent exits. Only loss and rate limits live entirely in the kernel.
+    /// Returns whether there is a delay, pause or stressor. Unlike the other rules, these end if the node agent exits.
     #[must_use]
     pub const fn ends_with_agent(&self) -> bool {
         !self.delays.is_empty() || !self.paused.is_empty() || !self.stressors.is_empty()
     }
 
-    /// Returns whether there are no packet rules.
+    /// Returns whether there are no loss, delay or rate limit rules.
     #[must_use]
     pub const fn has_no_packet_rules(&self) -> bool {
         self.losses.is_empty() && self.delays.is_empty() && self.rate_limits.is_empty()
@@ -174,45 +174,45 @@ pub struct CpuStressor {
     pub cpu: u32,
 }
 
-/// Drops packets from a sender.
+/// A rule that drops packets that a pod receives from one node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LossRule {
-    /// All source addresses of the sender.
+    /// The IP addresses of the node whose packets are dropped.
     pub from: Vec<Ipv4Addr>,
     /// The probability of dropping each packet, from 0 to 1.
     pub loss: f64,
 }
 
-/// Delays packets from a sender, preserving their order.
+/// A rule that delays the packets that a pod receives from one node, without reordering them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DelayRule {
-    /// All source addresses of the sender.
+    /// The IP addresses of the node whose packets are delayed.
     pub from: Vec<Ipv4Addr>,
-    /// The mean delay.
+    /// The mean delay that is added to each packet.
     pub latency: Ms,
-    /// The maximum deviation from the latency, uniformly distributed.
+    /// The maximum random deviation from `latency`, in either direction.
     pub jitter: Ms,
 }
 
-/// Limits the combined rate of packets to a receiver. Excess packets are queued, and dropped when the queue is full.
+/// A rule that limits the rate at which a pod sends to one node. Excess packets are queued until the queue is full.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct EgressLimit {
-    /// All addresses of the receiver.
+    /// The IP addresses of the node that receives the limited traffic.
     pub to: Vec<Ipv4Addr>,
     /// The rate in bits per second, including IP headers.
     pub rate: u64,
 }
 
-/// The node agent's identity and capabilities.
+/// The reply to [`AgentRequest::Hello`]: which node agent process answered, and which faults it cannot inject.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentInfo {
     /// A random value that the node agent chooses at startup, so that clients can detect its restart.
     pub incarnation: u64,
-    /// The features whose startup probe has failed on this cluster node, each with the reason.
+    /// The features that failed the node agent's test at startup on this cluster node, each with the reason.
     pub unsupported: BTreeMap<Feature, String>,
 }
 
-/// An ability of the node agent that depends on the cluster node's kernel.
+/// A kind of fault that the node agent can inject only if the cluster node's kernel supports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Feature {
     /// Dropping packets.
@@ -238,7 +238,7 @@ pub struct ConnectionReport {
     pub open: Option<Vec<OpenConnection>>,
 }
 
-/// The token that authorizes `run` to act on the pods with these UIDs, derived from the key of the cluster's agents.
+/// Returns the token that authorizes `run` to act on the pods with these UIDs. `key` is the node agents' shared secret.
 #[must_use]
 pub fn token(key: &[u8], run: &str, pods: &BTreeSet<String>) -> String {
     // JSON keeps the fields apart, and the second hash prevents length extension.

@@ -28,10 +28,10 @@ use crate::wire::{Connection, Response, encode};
 
 /// How long to wait for processes to exit after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(3);
-/// The interval between checks for expired stressor leases.
+/// How often the node agent looks for CPU stressors whose lease has expired, to kill them.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The UIDs of the pods that a client's token allows.
+/// The UIDs of the pods that a client's token authorizes it to act on.
 type AllowedPods = BTreeSet<String>;
 
 pub(super) fn run(args: &AgentArgs) -> ExitCode {
@@ -60,7 +60,7 @@ async fn serve(args: &AgentArgs) -> io::Result<()> {
     let external = TcpListener::bind((args.address, PORT)).await?;
     let unsupported = &agent.info.unsupported;
     log(format_args!(
-        "listening on 127.0.0.1:{PORT}; unsupported: {unsupported:?}"
+        "listening on 127.0.0.1:{PORT}; features that this kernel does not support: {unsupported:?}"
     ));
     let mut expire = tokio::time::interval(EXPIRY_INTERVAL);
     loop {
@@ -80,7 +80,7 @@ async fn serve(args: &AgentArgs) -> io::Result<()> {
     }
 }
 
-/// Tries each feature on this cluster node, and returns the reason for each that does not work.
+/// Tests which features this cluster node's kernel supports. Returns the unsupported ones, each with the reason.
 fn find_unsupported() -> BTreeMap<Feature, String> {
     let in_netns = |what: &str, probe: fn() -> io::Result<()>| {
         let error = pods::in_new_netns(probe).err()?;
@@ -113,10 +113,9 @@ fn refusal(reason: impl Into<String>) -> InfraError {
     InfraError::new(InfraCode::AgentRefused, reason)
 }
 
-/// The node agent's state, shared by all client connections.
 #[derive(Default)]
 struct Agent {
-    /// The key from which tokens are derived.
+    /// The secret shared by the cluster's node agents, from which each client's token is derived.
     key: Vec<u8>,
     info: AgentInfo,
     delays: Delays,
@@ -149,7 +148,7 @@ impl Agent {
             token: shown,
         } = hello
         else {
-            return Err(refusal("the first request is not a hello with a run and a token"));
+            return Err(refusal("the client did not send a token in its first request"));
         };
         // Compare digests, so that timing does not leak the token.
         match Sha256::digest(shown) == Sha256::digest(token(&self.key, &run, &pods)) {
@@ -188,7 +187,7 @@ impl Agent {
                 reply(blocking(remount).await, failure)
             }
             AgentRequest::Kill { pod, containers } => {
-                let failure = format!("cannot kill the processes of pod {pod} in {}", containers.join(", "));
+                let failure = format!("cannot kill the containers {} of pod {pod}", containers.join(", "));
                 reply(blocking(move || kill_containers(&containers)).await, failure)
             }
             AgentRequest::Processes { containers, .. } => {

@@ -1,8 +1,7 @@
-//! Runs CPU stressors in containers without a supervisor, while a lease is renewed (Linux).
+//! Runs CPU stress in attached pods, which have no supervisor, until the fault lease expires (Linux).
 //!
-//! Each stressor joins the container's cgroups, so that its usage counts against the container. It spawns a worker in
-//! the container's PID namespace, which the kernel kills with the container. Both are also killed when the node agent
-//! exits.
+//! Each stressor process joins the container's cgroups, so that its usage counts against the container. It spawns a
+//! worker in the container's PID namespace, so that the worker dies with the container. Both die with the node agent.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -52,16 +51,14 @@ impl Drop for Stressor {
 }
 
 impl Stressors {
-    /// Runs exactly these stressors in a pod for the duration of the lease. Call it on the main thread, because a
-    /// stressor is killed when its spawning thread exits.
-    ///
-    /// # Errors
-    /// If a process cannot be started.
+    /// Makes a pod's stressors match `desired`, and keeps them for `lease`. Call it on the main thread, because a
+    /// stressor is killed when the thread that spawned it exits.
     pub(super) fn set(&self, pod: &str, desired: &[CpuStressor], lease: Duration) -> io::Result<()> {
         let mut all = lock(&self.0);
         all.retain(|(container, fault), stressor| {
-            let same =
-                |one: &CpuStressor| one.container == *container && one.fault == *fault && one.cpu == stressor.cpu;
+            let same = |wanted: &CpuStressor| {
+                wanted.container == *container && wanted.fault == *fault && wanted.cpu == stressor.cpu
+            };
             stressor.pod != pod || desired.iter().any(same) && stressor.is_running()
         });
         let until = Instant::now() + lease;
@@ -97,15 +94,17 @@ impl Stressors {
         let mut usages = Vec::new();
         for container in containers {
             let key = (container.clone(), fault.to_owned());
-            let first = lock(&self.0)
+            let parent = lock(&self.0)
                 .get_mut(&key)
                 .and_then(|stressor| stressor.is_running().then(|| stressor.child.id()));
-            // The first process only waits for the worker, so measure the worker.
-            let worker = first.and_then(|first| ProcessId::from_pid(*process_table::descendants(first).last()?));
+            // The parent process only waits for the worker, so measure the worker.
+            let worker = parent.and_then(|parent| ProcessId::from_pid(*process_table::descendants(parent).last()?));
             usages.push(match worker {
                 Some(worker) => usage::measure(worker).await,
-                None if first.is_some() => {
-                    return Err(io::Error::other("the stressor has not entered the container yet"));
+                None if parent.is_some() => {
+                    return Err(io::Error::other(
+                        "the CPU stressor has not started in the container yet",
+                    ));
                 }
                 None => None,
             });
@@ -114,7 +113,7 @@ impl Stressors {
     }
 }
 
-/// Returns this process's command line up to the subcommand.
+/// Returns the command line that runs trialnet's binary: this process's arguments before its subcommand.
 fn own_command() -> io::Result<Vec<String>> {
     let line = fs::read_to_string("/proc/self/cmdline")?;
     let args = line.split('\0').take_while(|arg| !["agent", "stress"].contains(arg));
@@ -122,9 +121,6 @@ fn own_command() -> io::Result<Vec<String>> {
 }
 
 /// Runs `cpu` busy threads in the container with this ID, and returns when they exit.
-///
-/// # Errors
-/// If the container does not exist or cannot be entered.
 pub(crate) fn run_in_container(container: &str, cpu: u32) -> io::Result<ExitCode> {
     let gone = || {
         io::Error::new(
@@ -166,12 +162,12 @@ fn join_cgroups(pid: u32) -> io::Result<()> {
     if cpu_cgroup(&theirs) == cpu_cgroup(&now) {
         return Ok(());
     }
-    let (there, here) = (
+    let (target, current) = (
         cpu_cgroup(&theirs).unwrap_or_default(),
         cpu_cgroup(&now).unwrap_or_default(),
     );
     Err(io::Error::other(format!(
-        "cannot join cgroup {there}; the process is in {here}"
+        "cannot move the CPU stressor from cgroup {current} to cgroup {target}"
     )))
 }
 
@@ -197,14 +193,11 @@ fn cgroup_dirs(text: &str, root: &Path) -> Vec<PathBuf> {
 /// Returns the path of the cgroup that has the CPU controller.
 fn cpu_cgroup(text: &str) -> Option<&str> {
     let of = |is: fn(&str) -> bool| parse_cgroups(text).find(|(controllers, _)| is(controllers));
-    let shares = of(|controllers| controllers.split(',').any(|one| one == "cpu")).or_else(|| of(str::is_empty));
+    let shares = of(|controllers| controllers.split(',').any(|name| name == "cpu")).or_else(|| of(str::is_empty));
     shares.map(|(_, path)| path)
 }
 
 /// Checks that this process may join cgroups, by rejoining its own.
-///
-/// # Errors
-/// If the kernel refuses.
 pub(super) fn probe() -> io::Result<()> {
     join_cgroups(std::process::id())
 }

@@ -37,11 +37,8 @@ pub(super) const fn class(index: u32) -> u32 {
     HANDLE | (index + 1)
 }
 
-/// Creates one class per rate, starting at [`class`]`(0)`, on every non-loopback interface of this thread's network
-/// namespace. No rates removes the qdisc. Packets queued in a remaining class are preserved.
-///
-/// # Errors
-/// If the kernel lacks HTB, the agent lacks the privilege, or the interface has another qdisc.
+/// Creates one HTB traffic class per rate in bits per second, numbered as by [`class`], on every non-loopback interface
+/// of this thread's network namespace. If `rates` is empty, removes the qdisc. Fails if an interface has another qdisc.
 pub(super) fn set(rates: &[u64]) -> io::Result<()> {
     for interface in &if_nameindex()? {
         if interface.name().to_bytes() == b"lo" {
@@ -92,7 +89,7 @@ fn set_on(interface: i32, rates: &[u64]) -> io::Result<()> {
     Ok(())
 }
 
-/// Encodes the options (`struct tc_htb_opt`) of an HTB class that is limited to `rate` bits per second.
+/// Encodes the options (`struct tc_htb_opt`) of an HTB traffic class that is limited to `rate` bits per second.
 fn parameters(rate: u64) -> Vec<u8> {
     let bytes = rate / 8;
     // A tick is 64 ns (`PSCHED_SHIFT`).
@@ -125,10 +122,7 @@ fn send_request(
     netlink::send_and_wait(SockProtocol::NetlinkRoute, &message, 1)
 }
 
-/// Checks that [`set`] works, on the loopback interface of this thread's network namespace, leaving nothing behind.
-///
-/// # Errors
-/// See [`set`].
+/// Checks that the kernel accepts HTB rate limits, on the loopback interface of this thread's network namespace.
 pub(super) fn probe() -> io::Result<()> {
     set_on(1, &[1_000_000, 2_000_000])?;
     set_on(1, &[])

@@ -1,4 +1,5 @@
-//! The supervisor as PID 1 of a component's container. It also runs stressors, and forwards probes to the prober.
+//! The supervisor that runs as PID 1 of a component's container. It also starts the processes that cause stress and
+//! that verify faults.
 //!
 //! State that must outlive the container is stored in a file: a restarted container continues the counters, keeps a
 //! killed process down and restores link faults. It starts a new lease, because renewal was impossible while the
@@ -43,10 +44,10 @@ pub struct SuperviseArgs {
     pub spec: PathBuf,
 }
 
-/// Arguments of the subcommand `supervise-install`.
+/// Arguments of the subcommand `supervise-install`, which copies trialnet's binary to a volume of the pod.
 #[derive(Clone, Debug, clap::Args)]
 pub struct InstallArgs {
-    /// The destination for the contents of this binary's directory
+    /// The directory into which this binary and the files next to it are copied
     pub to: PathBuf,
 }
 
@@ -150,8 +151,8 @@ async fn listen(spec: &Spec) -> io::Result<Server<SupervisorRequest>> {
         let reason = match &request {
             // Comparing digests does not leak the token through timing.
             SupervisorRequest::Hello { token, .. } if token_digest(token) == digest => return Ok(request),
-            SupervisorRequest::Hello { .. } => "the token is wrong",
-            _ => "the first request has no token",
+            SupervisorRequest::Hello { .. } => "the client's token is not the token of this run",
+            _ => "the client did not send a token in its first request",
         };
         Err(InfraError::new(InfraCode::SupervisorRefused, reason))
     });
@@ -161,13 +162,13 @@ async fn listen(spec: &Spec) -> io::Result<Server<SupervisorRequest>> {
 /// The exit code that the supervisor uses once the node's process has exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ExitPlan {
-    /// Exit with this code.
+    /// The supervisor exits with this code.
     With(u8),
-    /// Exit with the exit code of the node's process.
+    /// The supervisor exits with the exit code of the node's process.
     AsProcess,
 }
 
-/// A supervisor of one node with one component.
+/// The supervisor that runs as PID 1 of a container. It controls one component of one node.
 struct ContainerSupervisor {
     core: Supervisor<Container>,
     /// Whether a fault keeps another component of the node down.
@@ -248,7 +249,7 @@ impl ContainerSupervisor {
         responder.respond(result.map_err(|error| error.on_node(node)));
     }
 
-    /// Passes a probe request to the prober process, and any other request to the shared [`Supervisor`].
+    /// Passes a request that verifies a fault to the prober process, and any other request to the [`Supervisor`].
     fn delegate(&mut self, request: SupervisorRequest, responder: Responder) {
         let process = self.node().processes[0];
         let volume = data_volume(&self.node().def).map(Path::to_owned);
@@ -318,7 +319,7 @@ impl ContainerSupervisor {
         process.held_down |= is_excused && !process.running;
         let also = [
             describe_count("killed", stressor_count, "stressor"),
-            read_only.then(|| "the container exits, so that the next one has a writable volume".to_owned()),
+            read_only.then(|| "restarted the container to make its volume writable".to_owned()),
         ];
         self.core.revert_faults(also.into_iter().flatten().collect());
         self.core.platform.stressors.kill_all();
@@ -332,7 +333,7 @@ impl ContainerSupervisor {
     }
 }
 
-/// Builds the definition of the container's node.
+/// Converts the supervisor's configuration into the definition of a node with a single component.
 fn define_node(spec: &Spec) -> io::Result<NodeDef> {
     let (exe, exe_args) = spec.agent_command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let (binary, args) = match &spec.program {
@@ -361,7 +362,7 @@ fn define_node(spec: &Spec) -> io::Result<NodeDef> {
     })
 }
 
-/// Builds the request that probes these links of the component.
+/// Builds the prober's request to test these `links`, with their addresses from `spec`.
 fn link_probes(spec: &Spec, links: &[LinkId], options: &LinkProbeOptions) -> Result<ProberRequest, InfraError> {
     let probe = |id: &LinkId| {
         let link = spec.links.iter().find(|link| link.link == *id);

@@ -73,7 +73,7 @@ struct LocalSupervisor {
 }
 
 impl LocalSupervisor {
-    /// Registers the run and creates the directory for the node homes.
+    /// Registers the run and creates the parent directory of the nodes' home directories.
     fn new(setup: Setup, proxies: Handle, parent: Outbox) -> Result<Self, InfraError> {
         let entry = RunEntry::new(&setup.run, &setup.scenario, setup.owner, &setup.run_dir)?;
         let host = Host {
@@ -93,10 +93,8 @@ impl LocalSupervisor {
             session_end: None,
         };
         supervisor.register()?;
-        registry::create_homes(&supervisor.entry.homes, &supervisor.entry.run).context(
-            InfraCode::SupervisorSetup,
-            "cannot create the directory for the node homes",
-        )?;
+        registry::create_homes(&supervisor.entry.homes, &supervisor.entry.run)
+            .context(InfraCode::SupervisorSetup, "cannot create the nodes' home directories")?;
         Ok(supervisor)
     }
 
@@ -105,7 +103,7 @@ impl LocalSupervisor {
             .context(InfraCode::SupervisorSetup, "cannot write to the run registry")
     }
 
-    /// Runs the main loop, and then tears down.
+    /// Handles requests and process exits until the run ends, then removes the network.
     async fn serve(mut self, parent: &mut Connection, signals: &mut Signals) {
         let (mut grace, mut keep_homes, mut requester) = (ORPHAN_GRACE, false, None);
         let mut has_parent = true;
@@ -163,7 +161,7 @@ impl LocalSupervisor {
         let result = match request {
             LocalRequest::Setup(_) | LocalRequest::Teardown { .. } => Err(InfraError::new(
                 InfraCode::SupervisorProtocol,
-                "the run is already set up",
+                "the local supervisor received a second setup request",
             )),
             LocalRequest::Node {
                 node,
@@ -191,7 +189,7 @@ impl LocalSupervisor {
     }
 
     /// Turns the run into a session: listens on the run's Unix socket, and removes the network after `time`. The fault
-    /// lease is set to `time` too.
+    /// lease also lasts `time`, because no process stays to renew it.
     fn detach(&mut self, time: Ms) -> Result<(), InfraError> {
         let path = registry::socket_path(&self.state_dir, &self.entry.run);
         let listener = files::remove_if_exists(&path)
@@ -234,8 +232,8 @@ impl LocalSupervisor {
         Ok(self.entry.slot)
     }
 
-    /// Reverts faults, terminates all processes, and removes the node homes and the registry entry. Returns the
-    /// leftovers.
+    /// Reverts faults, terminates all processes, and removes the nodes' home directories and the registry entry.
+    /// Returns a description of each process or directory that could not be removed.
     async fn tear_down(&mut self, grace: Ms, keep_homes: bool) -> Vec<String> {
         let core = &mut self.core;
         core.links.clear_faults();
@@ -284,7 +282,7 @@ fn run_job(exe: &Path, job: JobDef, responder: Responder) {
     });
 }
 
-/// Runs nodes as processes on the host. They are identified by the run ID and node name in their environment.
+/// The [`Platform`] of the local supervisor. It runs nodes on the host, and finds their processes by their environment.
 struct Host {
     run: String,
     exe: PathBuf,

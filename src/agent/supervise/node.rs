@@ -35,12 +35,12 @@ impl Exit {
     };
 }
 
-/// The state of a component's process, across restarts. A container's supervisor saves it.
+/// The state of a component's process, kept across its restarts. In a container, it is also saved to a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Process {
     /// How many times the process was started. Each start begins a new generation.
     pub(super) generation: u32,
-    /// The most recently started main process, which leads its process group. Kept after it exits.
+    /// The last main process that was started, which leads the process group; `None` before the first start.
     pub(super) leader: Option<ProcessId>,
     /// Whether the process counts as running: it was started, and its exit has not been reported yet.
     pub(super) running: bool,
@@ -50,7 +50,7 @@ pub(super) struct Process {
     /// When the process gets SIGKILL if it has not exited after SIGTERM; `None` if it is not being stopped.
     #[serde(skip)]
     pub(super) grace_end: Option<Instant>,
-    /// How and when the main process exited. The exit is reported once the component's other processes have exited too.
+    /// How and when the main process exited, while the component's other processes are still exiting; otherwise `None`.
     #[serde(skip)]
     pub(super) leader_exit: Option<(Exit, Instant)>,
 }
@@ -65,12 +65,12 @@ impl Process {
         self.running && self.leader_exit.is_none()
     }
 
-    /// Returns whether a fault keeps the process stopped; `false` if the process was never started.
+    /// Returns whether a fault keeps the process down. Always `false` for a process that was never started.
     pub(super) fn is_held_by_fault(&self) -> bool {
         self.held_down && self.generation > 0
     }
 
-    /// Sends SIGKILL to the process group, which ends a grace period.
+    /// Sends SIGKILL to the component's process group, and cancels any grace period.
     pub(super) fn kill(&mut self) {
         if let Some(group) = self.group() {
             process_table::signal_group(group, Signal::SIGKILL);
@@ -82,19 +82,20 @@ impl Process {
     }
 }
 
-/// A node and its processes.
+/// A supervised node: its definition, and the process state of each of its components.
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) def: NodeDef,
-    /// One entry per component, in definition order.
+    /// The process state of each component, in the order of `def.components`.
     pub(super) processes: Vec<Process>,
     pub(super) paused: bool,
-    /// The requests to answer after an exit, each with the index of the component that it waits for, or `None` for all.
+    /// The requests that wait for a component to exit, each with that component's index; `None` waits for all.
     exit_waiters: Vec<(Responder, Option<usize>)>,
 }
 
 impl Node {
-    /// Creates a node that is not running. Components that also exist in `previous` keep their process state.
+    /// Creates a node without starting it. `previous` is the stopped node that it replaces, if any: components with the
+    /// same name keep their process state, such as the start count.
     pub(super) fn new(def: NodeDef, previous: Option<&Self>) -> Self {
         let inherited = |component: &ComponentDef| Some(previous?.processes[previous?.index_of(&component.name)?]);
         let processes = def.components.iter().map(inherited).map(Option::unwrap_or_default);
@@ -126,12 +127,14 @@ impl Node {
 
     /// Returns the PIDs among `members` that belong to this node but have left its components' process groups.
     fn detached<'a>(&'a self, members: &'a [Member]) -> impl Iterator<Item = u32> {
-        let own = members.iter().filter(|one| one.node.as_ref() == Some(&self.def.name));
-        own.filter(|one| self.groups().all(|group| group != one.group))
-            .map(|one| one.pid)
+        let own = members
+            .iter()
+            .filter(|member| member.node.as_ref() == Some(&self.def.name));
+        own.filter(|member| self.groups().all(|group| group != member.group))
+            .map(|member| member.pid)
     }
 
-    /// Sends `signal` to each of the node's processes exactly once. Many nodes exit immediately on a second SIGTERM.
+    /// Sends `signal` to each of the node's processes, and only once, because many nodes abort on a second SIGTERM.
     fn signal(&self, signal: Signal, members: &[Member]) {
         self.groups()
             .for_each(|group| process_table::signal_group(group, signal));
@@ -184,13 +187,13 @@ impl Node {
         }
     }
 
-    /// Resumes all processes, however they were paused.
+    /// Sends SIGCONT to all of the node's processes, even if they were not paused by the supervisor.
     pub(super) fn resume(&mut self, members: &[Member]) {
         self.paused = false;
         self.signal(Signal::SIGCONT, members);
     }
 
-    /// Returns the process state of the component with index `which`, or of all components if `None`.
+    /// Returns the process state of the component with index `which`, or of all components if `which` is `None`.
     pub(super) fn selected(&mut self, which: Option<usize>) -> &mut [Process] {
         match which {
             Some(index) => &mut self.processes[index..=index],
@@ -198,8 +201,8 @@ impl Node {
         }
     }
 
-    /// Marks the exit of one or all components as requested. Call it before signalling them, in case the container
-    /// exits with its process.
+    /// Marks the coming exit of the component with index `which`, or of all components, as requested rather than a
+    /// crash. Call it before signalling, so that the mark is saved even if the container exits with the process.
     fn expect_exit(&mut self, which: Option<usize>, platform: &mut impl Platform) {
         for process in self.selected(which) {
             process.exit_requested |= process.has_live_leader();
@@ -207,8 +210,8 @@ impl Node {
         }
     }
 
-    /// Sends SIGKILL to the process group of component `which`, or of all if `None`. [`Self::report_exits`] kills the
-    /// processes that have left those groups.
+    /// Sends SIGKILL to the process group of the component with index `which`, or of every component if `None`.
+    /// Processes outside these groups are killed later, by [`Self::report_exits`].
     pub(super) fn kill(&mut self, which: Option<usize>, platform: &mut impl Platform) {
         self.expect_exit(which, platform);
         self.selected(which).iter_mut().for_each(Process::kill);
@@ -228,7 +231,7 @@ impl Node {
         self.resume(members);
     }
 
-    /// Answers `responder` once the component with index `which` has exited, or all components if `None`.
+    /// Responds through `responder` once the component with index `which` has exited, or all components if `None`.
     pub(super) fn respond_after_exit(&mut self, which: Option<usize>, responder: Responder) {
         self.exit_waiters.push((responder, which));
         self.answer_exit_waiters(&Ok(()));
@@ -256,16 +259,17 @@ impl Node {
         }
     }
 
-    /// Reports the exit of each component whose processes are all gone. Outside a grace period, kills processes that
-    /// outlive their main process; those outside its group only once no component of the node is alive.
+    /// Reports the exit of each component whose processes have all exited. If a main process has exited and no grace
+    /// period is running, kills the rest of its process group. Once no main process is left, also kills the node's
+    /// other processes.
     pub(super) async fn report_exits(&mut self, members: &[Member], platform: &mut impl Platform) {
         for index in 0..self.processes.len() {
             let process = self.processes[index];
             let Some((exit, since)) = process.leader_exit else {
                 continue;
             };
-            let in_group = members.iter().filter(|one| Some(one.group) == process.group());
-            let mut left: Vec<u32> = in_group.map(|one| one.pid).collect();
+            let in_group = members.iter().filter(|member| Some(member.group) == process.group());
+            let mut left: Vec<u32> = in_group.map(|member| member.pid).collect();
             if !self.processes.iter().any(Process::has_live_leader) {
                 left.extend(self.detached(members));
             }
@@ -293,7 +297,7 @@ impl Node {
         }
     }
 
-    /// Marks a running component as down and publishes its exit.
+    /// Marks the component at `index` as exited and sends an exit event to the clients, if it was running.
     pub(super) fn report_exit(&mut self, index: usize, exit: Exit, log: &ExitLog, platform: &mut impl Platform) {
         let process = &mut self.processes[index];
         let Some(pid) = process.group() else { return };

@@ -22,23 +22,24 @@ use crate::udp_probe::{ProbeListeners, UdpProbe};
 use crate::wire::{Client, Connection, Response, encode};
 use crate::{corrupt, link_probe, ownership, remove_markers};
 
-/// The source address of the prober's connections. No node or link uses it.
+/// The source IP of the prober's connections, by which they are told apart from the node's.
 const SOURCE: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 77, 255, 255));
-/// The idle time after which the prober exits.
+/// How long the supervisor keeps the prober process without a request.
 const IDLE: Duration = Duration::from_secs(10);
 
 /// A request to the prober, the child process that verifies faults. The supervisor forwards the reply to trialnet.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum ProberRequest {
-    /// Reads the state of a process (`None` if never started). The number is its start count, echoed in the reply.
+    /// Reads whether a process is running, paused or gone. The fields are the process (`None` if it was never started)
+    /// and its number of starts, which is copied to the reply.
     State(Option<ProcessId>, u32),
     /// Probes links, with this timeout for the first byte on a new connection.
     Links(Vec<LinkProbe>, Ms),
-    /// Lists the component's sockets.
+    /// Lists the component's sockets, to find out whether its connections go through the link proxies.
     Sockets {
         /// The PID of the component's main process; `None` if it is not running.
         main_pid: Option<u32>,
-        /// The links on which the component may connect to other nodes.
+        /// The component's links to other nodes, whose proxies are checked for connections.
         links: Vec<SpecLink>,
     },
     /// Hashes the files under `root` that match a glob pattern.
@@ -47,11 +48,11 @@ pub(super) enum ProberRequest {
     Volume(PathBuf),
     /// Measures the resource usage of a stressor process; `None` if the fault has not started one.
     MeasureStress(Option<ProcessId>),
-    /// Performs a step of a UDP probe.
+    /// Listens for, sends or counts the datagrams that measure packet loss.
     Udp(UdpProbe),
 }
 
-/// Runs the prober until standard input closes, at the latest when the supervisor exits.
+/// Runs the prober, the supervisor's child process that verifies faults, until its standard input closes.
 #[must_use]
 pub fn run() -> ExitCode {
     let runtime = Builder::new_current_thread().enable_all().build();
@@ -94,9 +95,6 @@ async fn handle_request(request: ProberRequest, listeners: &ProbeListeners) -> R
 }
 
 /// Checks whether a directory is writable, from its mount flags and by creating a file in it.
-///
-/// # Errors
-/// If statvfs fails or the test file cannot be removed.
 fn check_writable(dir: &Path) -> io::Result<Writable> {
     let mount = nix::sys::statvfs::statvfs(dir)?;
     let name = dir.join(format!(".trialnet-probe-{}", std::process::id()));
@@ -133,17 +131,17 @@ fn source(link: SocketAddr) -> Option<IpAddr> {
     (link.is_ipv4() && link.ip().is_loopback()).then_some(SOURCE)
 }
 
-/// The supervisor's handle to the prober, which is started on demand and exits when it is idle.
+/// The supervisor's handle to its child process that verifies faults. The process starts on demand and exits when idle.
 #[derive(Debug)]
 pub(super) struct Prober {
     agent_command: Vec<String>,
     client: Option<Client<ProberRequest>>,
-    /// The PIDs of the probers that are not reaped yet.
+    /// The PIDs of the prober processes that the supervisor has started and not yet reaped.
     pids: BTreeSet<u32>,
 }
 
 impl Prober {
-    /// Creates the handle without starting a prober. `agent_command` is the command line that runs trialnet.
+    /// Creates a handle with no prober process yet. `agent_command` is the command line that runs trialnet's binary.
     pub(super) const fn new(agent_command: Vec<String>) -> Self {
         Self {
             agent_command,
@@ -152,7 +150,7 @@ impl Prober {
         }
     }
 
-    /// Sends a request to the prober, starting it if needed. The future resolves soon after the request's own timeout.
+    /// Sends a request to the prober process, starting one if none is running. Returns a future of the response.
     pub(super) fn request(
         &mut self,
         request: ProberRequest,
@@ -171,17 +169,17 @@ impl Prober {
         Ok(async move { response.await.unwrap_or_else(exited) })
     }
 
-    /// Returns whether `pid` is a prober.
+    /// Returns whether `pid` is a prober process that the supervisor has started and not yet reaped.
     pub(super) fn has(&self, pid: u32) -> bool {
         self.pids.contains(&pid)
     }
 
-    /// Forgets a reaped child, whose PID may be reused.
+    /// Removes a reaped child from the set of prober processes, because its PID may be reused.
     pub(super) fn forget(&mut self, pid: u32) {
         self.pids.remove(&pid);
     }
 
-    /// Spawns a prober with `std::process`, because the supervisor reaps it, not tokio.
+    /// Starts a prober process and connects to it. Uses `std::process`, because the supervisor reaps its children.
     fn spawn(&mut self) -> io::Result<Client<ProberRequest>> {
         let (exe, args) = self.agent_command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         let mut child = remove_markers(Command::new(exe).args(args).arg("supervise-probe"))

@@ -1,8 +1,8 @@
 //! The supervisor's spec, requests and events.
 //!
-//! In a container, the supervisor listens on a loopback port, which only the pod's own containers and a port-forward can reach. Any
-//! number of connections may be open, and each receives all events. The node under test shares that loopback, so a
-//! connection must begin with the run's token; the pod contains only its digest.
+//! In a container, the supervisor listens on a loopback port, which only the pod's own containers and a port-forward
+//! can reach. Any number of connections may be open, and each receives all events. The node under test shares that
+//! loopback, so a connection must begin with the run's token; the pod contains only its digest.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -28,16 +28,16 @@ pub fn token_digest(token: &str) -> String {
     hex::encode(<Sha256 as sha2::Digest>::digest(token))
 }
 
-/// The supervisor appends these bytes to an unfinished line when the process's output pauses, because the container
-/// runtime logs only complete lines. The log reader removes them.
+/// The bytes that a supervisor appends to a partial line of output when the node stops writing, because the container
+/// runtime logs only complete lines. Trialnet removes them when it reads the log.
 pub const CONTINUED: &[u8] = b"\x1f\n";
 
 /// A supervisor's configuration: the file passed to `trialnet supervise --spec FILE`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Spec {
-    /// The protocol version of the trialnet that wrote this file; must equal [`crate::wire::VERSION`].
+    /// The [`crate::wire::VERSION`] of the trialnet process that wrote this file. It must equal the supervisor's.
     pub protocol: u32,
-    /// The run ID.
+    /// The ID of the run that the node belongs to.
     pub run: String,
     /// The node that the supervised component belongs to.
     pub node: NodeName,
@@ -45,35 +45,35 @@ pub struct Spec {
     pub component: String,
     /// The name of the component's version, reported when its process starts.
     pub version: String,
-    /// The command that runs trialnet in this container, without a subcommand.
+    /// The command line that runs trialnet's binary in this container. The supervisor appends a subcommand to it.
     pub agent_command: Vec<String>,
-    /// The binary's path or name in the container; `None` for trialnet itself.
+    /// The path or name of the node's binary in the container; `None` to run trialnet's own binary (the devnode).
     pub program: Option<PathBuf>,
     /// The binary's command-line arguments.
     pub args: Vec<String>,
-    /// Environment variables that are added to the container's.
+    /// The environment variables of the component's process, in addition to those that it inherits from the container.
     pub env: BTreeMap<String, String>,
     /// Prefixes of the container's environment variables that the component's process does not inherit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unset_env: Vec<String>,
-    /// The TOML table of the scenario that names the binary, for error messages.
+    /// The name of the scenario's TOML table in which the user sets `program`, for error messages.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub table: String,
     /// The working directory of the component's process, created if missing.
     pub home: PathBuf,
-    /// The mount paths of the node's volumes, which [`SupervisorRequest::Wipe`] empties.
+    /// The mount paths of the node's volumes. The first volume holds the node's data.
     pub volumes: Vec<PathBuf>,
     /// The files that the supervisor copies into place before each start of the component.
     pub files: Vec<SpecFile>,
-    /// The links that this component dials. The supervisor runs a proxy for each.
+    /// The links from this component to other nodes. The supervisor runs a TCP proxy for each.
     pub links: Vec<SpecLink>,
-    /// The supervisor's control port on 127.0.0.1.
+    /// The port on 127.0.0.1 at which the supervisor accepts trialnet's requests.
     pub control: u16,
-    /// The [`token_digest`] of the token that a connection must present. If empty, every connection is refused.
+    /// The [`token_digest`] of the token that clients must send in [`SupervisorRequest::Hello`].
     pub token_digest: String,
     /// The directory for the supervisor's state, such as start counts and events. Outlives the container, not the pod.
     pub state: PathBuf,
-    /// Whether the process starts automatically in a new pod.
+    /// Whether the supervisor starts the process in a new pod at once; if `false`, it waits for a start request.
     pub started: bool,
     /// How long faults stay active without a lease renewal.
     pub lease: Ms,
@@ -95,7 +95,7 @@ pub struct SpecFile {
     pub write: WritePolicy,
 }
 
-/// A link that the component dials.
+/// A link from the component to a port of another node, with the addresses that the link's TCP proxy needs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpecLink {
     /// The link's dialing node, dialed node and port name.
@@ -108,19 +108,19 @@ pub struct SpecLink {
     pub port: u16,
 }
 
-/// How a component is connected to other pods.
+/// The connections of a component, from which trialnet finds out whether its traffic goes through the link proxies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SocketReport {
-    /// The links whose proxy has a connection, open or recently closed, that is not a probe.
+    /// The links whose proxy the node has used: it has an open or recently closed connection that is not the prober's.
     pub proxied: Vec<LinkId>,
     /// The sockets of the component's processes, except those on loopback addresses.
     pub external: Vec<Socket>,
 }
 
-/// The definition of a node.
+/// The processes and directories of a node, as a supervisor needs them to start it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeDef {
-    /// The node name.
+    /// The name of the node, such as `validator-0`.
     pub name: NodeName,
     /// The working directory of the node's processes.
     pub home: PathBuf,
@@ -130,10 +130,10 @@ pub struct NodeDef {
     pub components: Vec<ComponentDef>,
 }
 
-/// The definition of one process of a node.
+/// The command line of a component, which is one process of a node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ComponentDef {
-    /// The component name.
+    /// The name of the component, unique in its node.
     pub name: String,
     /// The name of the component's version, reported when its process starts.
     pub version: String,
@@ -145,7 +145,7 @@ pub struct ComponentDef {
     pub env: BTreeMap<String, String>,
 }
 
-/// A request to a supervisor. The local supervisor serves only the variants up to [`Self::Read`].
+/// A request to the supervisor of a node. The local supervisor serves only the variants from `Start` to [`Self::Read`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SupervisorRequest {
     /// Starts the node's components that are not running. Fails if all are running.
@@ -162,57 +162,58 @@ pub enum SupervisorRequest {
     Resume,
     /// Deletes the data in the node's volumes, except snapshots; the node must be down.
     Wipe,
-    /// Corrupts files in the first volume; the node must be down.
+    /// Inverts bytes of files in the node's data volume. The node must be down.
     Corrupt(Vec<Damage>),
-    /// Creates or restores a snapshot, or writes a file, in the first volume; the node must be down.
+    /// Creates or restores a snapshot of the node's data volume, or writes a file there. The node must be down.
     Copy(SnapshotOp),
-    /// Returns the text of a small file in the first volume.
+    /// Returns the text of the small file at this path, relative to the node's data volume.
     Read(String),
 
-    /// Authenticates the client; must be the first request on a connection. Returns [`Hello`], followed by the
-    /// unacknowledged errors and the events since `after`.
+    /// Authenticates the client; must be the first request on a connection. Returns a [`Hello`]. The supervisor then
+    /// sends the errors that no client has acknowledged, and the events whose sequence number is above `after`.
     Hello {
-        /// The sequence number of the last event that the client has received from this pod; 0 to get all events. A
-        /// number above the latest one is from an earlier pod and counts as 0.
+        /// The sequence number of the last event that the client has received; 0 to get all events. A number above the
+        /// latest event's also gets all events, because it comes from a pod that was since replaced.
         after: u64,
         /// The run's token. A wrong one returns `infra/supervisor-refused` and closes the connection.
         token: String,
     },
-    /// Acknowledges the error with this ID, so that it is not repeated.
+    /// Confirms receipt of the [`Event::Error`] with this ID, so that the supervisor does not send it again.
     Acknowledge(u64),
     /// Renews the fault lease, so that active faults are not reverted.
     Renew,
     /// Kills the node's process and exits the supervisor with code 137, so that the kubelet restarts the container.
     Crash,
-    /// Tells the supervisor that a fault has stopped another component of the node. If this component exits meanwhile,
-    /// it is restarted too when the fault lease expires.
+    /// Tells the supervisor that a fault has stopped another component of the node, which may make this component exit.
+    /// If this component is down when the fault lease expires, the supervisor restarts it.
     SiblingDown,
     /// Sets the faults of this component's links until the fault lease expires. Unlisted links return to normal.
     Shape(Vec<LinkShape>),
     /// Runs these stressors, by fault ID, until the fault lease expires. Stressors not listed are stopped.
     Stress(BTreeMap<String, Stress>),
-    /// Declares whether a fault makes the first volume read-only. If the lease expires meanwhile, the container exits,
-    /// because only a new container gets the original mount.
+    /// Tells the supervisor whether a fault has made the node's data volume read-only. If it has, the container exits
+    /// when the fault lease expires, because only a new container gets a writable mount again.
     MarkReadOnly(bool),
 
-    /// Returns the [`ProcessState`], as read by the prober: the supervisor's child process that verifies faults.
+    // The prober, a child process of the supervisor, serves the following requests.
+    /// Reads whether the component's process is running, paused or gone. Returns a [`ProcessState`].
     State,
-    /// Has the prober probe links of this component. Returns a `LinkEvidence` for each, in request order.
+    /// Tests whether data crosses links of this component. Returns a `LinkEvidence` for each, in request order.
     Probe {
-        /// The links to probe.
+        /// The links to probe, each of which must start at this component.
         links: Vec<LinkId>,
-        /// The timeout and handshakes of the probes, and whether to measure a baseline.
+        /// The options that apply to the probe of every link, such as its timeout.
         options: LinkProbeOptions,
     },
-    /// Has the prober list the component's sockets. Returns a [`SocketReport`], or `None` if the kernel has no list.
+    /// Lists the component's sockets. Returns a [`SocketReport`], or `None` if the kernel cannot list sockets.
     Sockets,
-    /// Has the prober hash the matching files in the first volume. Returns a `Digest` for each.
+    /// Hashes the files in the node's data volume that match this glob pattern. Returns a `Digest` for each.
     Digests(String),
-    /// Has the prober process check whether the node's first volume is writable. Returns a `Writable`.
+    /// Tests whether the node's data volume is writable. Returns a `Writable`.
     Volume,
-    /// Has the prober measure this fault's stressor. Returns a `StressUsage`, or `None` if it is not running.
+    /// Measures the stressor process of the fault with this ID. Returns a `StressUsage`, or `None` if none is running.
     MeasureStress(String),
-    /// Has the prober process listen for, send or count the datagrams of a UDP probe.
+    /// Listens for, sends or counts the UDP datagrams that measure packet loss to or from the pod.
     Udp(UdpProbe),
 }
 
@@ -236,8 +237,8 @@ pub struct ProcessState {
     pub run: RunState,
 }
 
-/// An event from a supervisor. A container's supervisor numbers its events and repeats them on new connections; the
-/// local supervisor sends each once, with the number 0.
+/// A notification from a supervisor to its clients. A supervisor in a container repeats its events for a client that
+/// reconnects; the local supervisor sends each event once.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
     /// A process has started or exited.
@@ -246,7 +247,7 @@ pub enum Event {
         number: u64,
         /// The node whose process has started or exited.
         node: NodeName,
-        /// The start or exit. Its `generation` counts the process's starts in this pod only.
+        /// The event, which describes the start or exit. Its `generation` counts the process's starts in this pod only.
         event: NodeEvent,
     },
     /// An infrastructure error, such as an expired lease. It is repeated until it is acknowledged.

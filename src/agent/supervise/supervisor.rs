@@ -1,4 +1,5 @@
-//! The core of the supervisor: its nodes, its links and the lease that covers their faults.
+//! The logic that the local supervisor and a container's supervisor share: controlling nodes and link proxies, and
+//! reverting their faults when the fault lease expires.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,42 +24,41 @@ use crate::{corrupt, snapshots};
 /// How often the supervisor checks for remaining processes of a component whose main process has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The parts of a supervisor that differ between a container and the host.
+/// The operations that differ between the supervisor in a container and the local supervisor on the host.
 pub(super) trait Platform {
-    /// Starts a component as the leader of a new process group, and returns its PID. `marker` is the log line that
-    /// precedes its output.
+    /// Starts a component in a new process group and returns its PID. The line `marker` precedes its output in the log.
     fn spawn(&mut self, node: &NodeDef, component: &ComponentDef, marker: String) -> Result<u32, InfraError>;
 
     /// Waits until a child exits, and returns its PID. Cancel safe.
     async fn next_exit(&mut self) -> (u32, Exit);
 
-    /// Lists the live processes of all nodes, including at least all members of these process `groups`.
+    /// Lists the live processes of all nodes, including every process in one of the process `groups`.
     fn members(&self, groups: &[u32]) -> Vec<Member>;
 
-    /// Returns the last output of a component that has exited without a request.
+    /// Returns the last output of a component that has exited unexpectedly.
     async fn exit_log(&mut self, node: &str, component: &str, exit: Exit) -> ExitLog;
 
-    /// Persists the state of a process, if the supervisor can be restarted.
+    /// Saves the state of a process for the next container. Does nothing in the local supervisor, which never restarts.
     fn save(&mut self, _process: &Process) {}
 
     /// Sends a start or exit event of `node` to the connected clients. `process` is the state after the event.
     fn publish(&mut self, node: &str, event: NodeEvent, process: &Process);
 
-    /// Sends an error to the clients.
+    /// Sends an infrastructure error to the connected clients as an event.
     fn report(&mut self, error: InfraError);
 }
 
 /// The reason why [`Supervisor::wait`] has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wakeup {
-    /// A child has exited or a timer has elapsed, so the caller must call [`Supervisor::poll_processes`].
+    /// A child has exited or a grace period has ended, so the caller must call [`Supervisor::poll_processes`].
     Poll,
     /// The fault lease has expired. The caller must call [`Supervisor::revert_faults`] and
     /// [`Supervisor::restart_held`].
     LeaseExpired,
 }
 
-/// Supervises nodes on a [`Platform`].
+/// The nodes, link proxies and fault lease of a supervisor, whether it runs in a container or on the host.
 pub(super) struct Supervisor<P> {
     pub(super) platform: P,
     pub(super) nodes: BTreeMap<NodeName, Node>,
@@ -135,7 +135,7 @@ impl<P: Platform> Supervisor<P> {
         self.acquire_lease();
     }
 
-    /// Sets the cuts, delays and rate limits of all links, and starts the fault lease if any link has one.
+    /// Sets the cuts, delays and rate limits of all links. If any link has a fault afterwards, starts the fault lease.
     pub(super) fn set_links(&mut self, shapes: &[LinkShape], rates: &[LinkRateLimit]) -> Result<(), InfraError> {
         self.links.apply(shapes, rates)?;
         if self.links.shaped_count() > 0 {
@@ -144,7 +144,8 @@ impl<P: Platform> Supervisor<P> {
         Ok(())
     }
 
-    /// Terminates all nodes for shutdown, not as a fault: with SIGTERM and `grace`, or with SIGKILL if it is `None`.
+    /// Terminates all nodes because the supervisor is about to exit. Sends SIGTERM and, after `grace`, SIGKILL; or
+    /// SIGKILL at once if `grace` is `None`.
     pub(super) fn terminate_all(&mut self, grace: Option<Duration>) {
         let members = self.platform.members(&[]);
         for node in self.nodes.values_mut() {
@@ -164,7 +165,7 @@ impl<P: Platform> Supervisor<P> {
         self.nodes.values().flat_map(|node| &node.processes)
     }
 
-    /// Waits until a child exits, a process check is due or the fault lease expires. Cancel safe.
+    /// Waits until [`Self::poll_processes`] is due or the fault lease expires. Cancel safe.
     pub(super) async fn wait(&mut self) -> Wakeup {
         loop {
             let grace_ends = self.processes().filter_map(|process| process.grace_end);
@@ -207,8 +208,8 @@ impl<P: Platform> Supervisor<P> {
         }
     }
 
-    /// Reports that the fault lease has expired, removes all link faults and resumes paused nodes. `also` describes
-    /// further faults that the caller reverts. Reports nothing if there is no fault.
+    /// Handles an expired fault lease: removes all link faults, resumes paused nodes, and reports an error that lists
+    /// the reverted faults, if any. `also` describes further faults that the caller reverts, for that list.
     pub(super) fn revert_faults(&mut self, also: Vec<String>) {
         let list = |label: &str, selects: fn(&Node) -> bool| {
             let nodes = self.nodes.values().filter(|node| selects(node));
@@ -218,7 +219,7 @@ impl<P: Platform> Supervisor<P> {
         let reverted = [
             describe_count("cleared", self.links.shaped_count(), "link"),
             list("resumed", |node| node.paused),
-            list("restarted", is_held),
+            list("restarted", is_held_by_fault),
         ];
         let reverted: Vec<String> = reverted.into_iter().flatten().chain(also).collect();
         if reverted.is_empty() {
@@ -234,17 +235,17 @@ impl<P: Platform> Supervisor<P> {
         }
     }
 
-    /// Restarts the nodes that a fault has stopped, including their components that have exited meanwhile. A node that
-    /// is still exiting or cannot start is tried again when the fault lease next expires.
+    /// Restarts all stopped components of each node that a fault keeps down. If a node is still exiting or cannot
+    /// start, a new fault lease begins, and the restart is tried again when it expires.
     pub(super) fn restart_held(&mut self) {
-        for node in self.nodes.values_mut().filter(|node| is_held(node)) {
+        for node in self.nodes.values_mut().filter(|node| is_held_by_fault(node)) {
             if let Err(error) = node.start(&mut self.platform)
                 && error.code() != InfraCode::NodeRunning
             {
                 self.platform.report(error);
             }
         }
-        if self.nodes.values().any(is_held) {
+        if self.nodes.values().any(is_held_by_fault) {
             self.acquire_lease();
         }
     }
@@ -255,7 +256,7 @@ pub(super) fn describe_count(verb: &str, count: usize, noun: &str) -> Option<Str
     (count > 0).then(|| format!("{verb} {count} {noun}{}", if count == 1 { "" } else { "s" }))
 }
 
-fn is_held(node: &Node) -> bool {
+fn is_held_by_fault(node: &Node) -> bool {
     node.processes.iter().any(Process::is_held_by_fault)
 }
 
@@ -269,7 +270,7 @@ fn require_down(node: &Node, action: &str) -> Result<(), InfraError> {
     }
 }
 
-/// Returns the path of a node's first volume.
+/// Returns the path of the volume that holds a node's data, which is its first.
 pub(super) fn data_volume(node: &NodeDef) -> Result<&Path, InfraError> {
     let missing = || InfraError::new(InfraCode::Home, "the node has no volume").on_node(&node.name);
     node.volumes.first().map(AsRef::as_ref).ok_or_else(missing)

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 /// `heal-nothing` (link faults are not reverted), `pause-nothing` or `resume-nothing`.
 pub const VARIABLE: &str = "TRIALNET_TAMPER";
 
-/// Returns the request to send instead of `request`.
+/// Returns `request` as JSON, or a request without effect if [`VARIABLE`] selects a malfunction that applies to it.
 pub(crate) fn rewrite(request: &impl Serialize) -> Value {
     let request = serde_json::to_value(request).unwrap_or_default();
     let has = |variant: &str| request.get(variant).is_some();

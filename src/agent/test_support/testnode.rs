@@ -28,7 +28,7 @@ pub struct TestnodeArgs {
     /// Ignore SIGTERM
     #[arg(long)]
     pub stubborn: bool,
-    /// Leave behind a child process in its own session
+    /// Start a child process in a new Unix session, so that it escapes signals to this process group
     #[arg(long)]
     pub escape: bool,
     /// Exit with this code after startup
@@ -39,7 +39,7 @@ pub struct TestnodeArgs {
     pub session: bool,
 }
 
-/// The interval between dial attempts.
+/// How long the test node waits before it dials a peer again.
 const RETRY: Duration = Duration::from_millis(10);
 
 /// Runs the test node until it is terminated.

@@ -11,7 +11,7 @@ use trialnet_model::sync::lock;
 
 use super::{Call, Connection, Error, Message, Outbox, Response, VERSION, parse};
 
-/// The ID of a request that is sent with [`Connection::call`], and of the response to an unreadable request.
+/// The request ID that [`Connection::call`] uses. A server also uses it to answer a request whose ID it cannot read.
 const CALL_ID: u64 = 0;
 /// The ID of a request whose response is ignored. A [`Client`] uses the higher IDs.
 const NOTIFY_ID: u64 = 1;
@@ -54,10 +54,10 @@ impl Connection {
     }
 }
 
-/// Sends concurrent requests of type `Q`. Clones share state.
+/// The client side of the wire protocol, for concurrent requests of type `Q`. Clones share state.
 ///
-/// A client outlives its connections: it keeps each request until the response arrives, and sends it again on the next
-/// connection. The owner of the connection must keep calling [`Client::receive`].
+/// A client keeps each request until its response arrives, and sends it again after a reconnect. The owner of the
+/// connection must keep calling [`Client::receive`].
 #[derive(Debug)]
 pub struct Client<Q>(Arc<Mutex<State<Q>>>);
 
@@ -92,7 +92,8 @@ impl<Q> Default for Client<Q> {
 }
 
 impl<Q: Serialize> Client<Q> {
-    /// Sends a request, or queues it until the next [`Self::attach`]. The receiver fails if the client is closed first.
+    /// Sends a request, or queues it until [`Self::attach`] provides a connection. The returned channel gets the
+    /// response, or an error if the client is closed first.
     pub fn send(&self, request: Q) -> oneshot::Receiver<Response> {
         let (sender, receiver) = oneshot::channel();
         let mut state = lock(&self.0);
@@ -107,8 +108,8 @@ impl<Q: Serialize> Client<Q> {
         receiver
     }
 
-    /// Switches to `connection` and sends the unanswered requests in their original order. Skips those whose callers
-    /// have given up, which could overwrite newer state. Calls `on_send` for the others.
+    /// Makes `connection` the current connection, and resends the unanswered requests in order, calling `on_send` for
+    /// each. A request whose caller no longer waits is dropped, because it could overwrite newer state.
     pub fn attach(&self, connection: &Connection, mut on_send: impl FnMut(&Q)) {
         let mut state = lock(&self.0);
         state.pending.retain(|_, (_, caller)| !caller.is_closed());
@@ -119,8 +120,8 @@ impl<Q: Serialize> Client<Q> {
         state.link = Link::Attached(connection.outbox());
     }
 
-    /// Stops using a broken connection. Unanswered requests for which `is_complete` holds succeed; the others are sent
-    /// again on the next connection.
+    /// Stops using the current connection, which has broken. An unanswered request counts as successful if
+    /// `is_complete` returns `true` for it, and is otherwise sent again on the next connection.
     pub fn detach(&self, is_complete: impl Fn(&Q) -> bool) {
         let mut state = lock(&self.0);
         if matches!(state.link, Link::Attached(_)) {
@@ -150,13 +151,13 @@ impl<Q: Serialize> Client<Q> {
         matches!(lock(&self.0).link, Link::Closed)
     }
 
-    /// Returns whether any unanswered request satisfies `matches`.
+    /// Returns whether `matches` is true for any request that has no response yet.
     pub fn has_pending(&self, matches: impl Fn(&Q) -> bool) -> bool {
         lock(&self.0).pending.values().any(|(request, _)| matches(request))
     }
 
-    /// Reads one message and returns it if it is an event. A response goes to the requester instead, and gives `None`.
-    /// A requester thus gets its response only after the earlier events were handled. Cancel safe.
+    /// Reads one message from `connection`, and returns it if it is an event. If it is a response, passes it to the
+    /// caller of [`Self::send`] and returns `None`, so that events and responses are handled in order. Cancel safe.
     ///
     /// # Errors
     /// If the connection is broken or the message is invalid.

@@ -1,4 +1,4 @@
-//! Trialnet's handle to a helper process on the same host: the local supervisor or the reaper.
+//! Starts and controls a helper process on this host: the local supervisor, or the reaper of a Kubernetes namespace.
 
 use std::io;
 use std::path::Path;
@@ -13,6 +13,7 @@ use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 use trialnet_model::Ms;
 use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::process::RunState;
 
 use super::{Client, Connection, Error, decode};
 use crate::process_group;
@@ -67,7 +68,8 @@ impl<Q: Serialize + Send + 'static> Helper<Q> {
         Ok(Self::new((name, pid), exit_expected, connection, on_event, handle_exit))
     }
 
-    /// Connects to the Unix socket of a helper that another process has started. Its exit is not reported.
+    /// Connects to the Unix socket of a helper that another process has started, such as a session's local supervisor.
+    /// Unlike [`Self::spawn`], this reports no error when the helper exits.
     ///
     /// # Errors
     /// If the socket does not accept the connection.
@@ -148,9 +150,9 @@ impl<Q: Serialize + Send + 'static> Helper<Q> {
                 format!("the {name} has exited"),
             )),
             Err(_) => {
-                let state = process_table::process_status(*pid).map(|status| status.run);
+                let state = process_table::process_status(*pid).map_or(RunState::Gone, |status| status.run);
                 let timeout = Ms::from(timeout);
-                let message = format!("no response from the {name} within {timeout}; process {pid} is {state:?}");
+                let message = format!("no response from the {name} within {timeout}; process {pid} is {state}");
                 Err(InfraError::new(InfraCode::SupervisorTimeout, message))
             }
         }
@@ -161,7 +163,7 @@ impl<Q: Serialize + Send + 'static> Helper<Q> {
         self.exit_expected.cancel();
     }
 
-    /// Waits for the helper to exit. Kills it after `patience`, or immediately if that is `None`.
+    /// Waits for the helper process to exit. Kills it after the time `patience`, or at once if that is `None`.
     pub async fn wait_or_kill(&self, patience: Option<Duration>) {
         let waited = tokio::time::timeout(patience.unwrap_or_default(), self.exited.cancelled()).await;
         if waited.is_err() {

@@ -32,13 +32,13 @@ pub struct Responder {
 }
 
 impl Responder {
-    /// Queues the response.
+    /// Queues `result` for sending as the response to the request.
     pub fn respond(self, result: Result<impl Serialize, InfraError>) {
         let (id, result) = (self.id, result.and_then(encode));
         self.outbox.send(&Message::<()>::Response { id, result });
     }
 
-    /// Queues an error response.
+    /// Queues `error` for sending as the response to the request.
     pub fn fail(self, error: InfraError) {
         self.respond(Err::<(), _>(error));
     }
@@ -96,8 +96,8 @@ impl Connection {
         self.close().await;
     }
 
-    /// Writes the queued messages and closes the connection. Lets the client close first, because closing a socket with
-    /// unread input sends a reset, which could discard them.
+    /// Writes the queued messages and closes the connection. Waits briefly for the client to close its side first,
+    /// because closing a socket with unread input resets the connection, and the client could lose those messages.
     pub async fn close(mut self) {
         self.outbox.shut_down();
         let drain = async {
@@ -150,7 +150,7 @@ impl<Q> Default for Server<Q> {
 }
 
 impl<Q: DeserializeOwned + Send + 'static> Server<Q> {
-    /// Serves the clients from `accepted` whose first request passes `check`.
+    /// Serves each connection that the stream `accepted` yields, unless its first request fails `check`.
     pub fn listen<S: AsyncRead + AsyncWrite + Send + 'static>(
         &self,
         accepted: impl Stream<Item = io::Result<S>> + Send + 'static,

@@ -1,7 +1,6 @@
-//! Reads the container's OOM kill count.
+//! Reads how many processes the OOM killer has killed in this container.
 
-/// The counter files of the container's own cgroup, for v2 and v1 (the kernel's
-/// `Documentation/admin-guide/cgroup-v2.rst` and `cgroup-v1/memory.rst`).
+/// The files with the container's OOM kill count in cgroup v2 and v1 (see the kernel's `Documentation/admin-guide`).
 const FILES: [&str; 2] = [
     "/sys/fs/cgroup/memory.events",
     "/sys/fs/cgroup/memory/memory.oom_control",

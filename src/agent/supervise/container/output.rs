@@ -19,7 +19,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// An unfinished line is flushed to the container's log after this many milliseconds without output.
 const FLUSH_AFTER_MS: u16 = 250;
 
-/// The container's log.
+/// A shared handle to the container's log, which is the supervisor's standard output.
 #[derive(Clone, Debug)]
 pub(super) struct Log(Arc<Mutex<LogWriter>>);
 
@@ -34,9 +34,6 @@ struct LogWriter {
 
 impl Log {
     /// Creates a log that writes to standard output.
-    ///
-    /// # Errors
-    /// If standard output is closed.
     pub(super) fn stdout() -> io::Result<Self> {
         let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);
         Ok(Self::to(file, Some(FLUSH_AFTER_MS)))
@@ -59,7 +56,7 @@ impl Log {
         }
     }
 
-    /// Flushes an unfinished line through the container runtime, unless `pipe` has more output soon.
+    /// Ends a partial line with [`CONTINUED`] so that the container runtime logs it, unless `pipe` soon has more.
     fn flush_if_idle(&self, pipe: &PipeReader) {
         let wait = {
             let out = lock(&self.0);
@@ -87,11 +84,8 @@ pub(super) struct Output {
 }
 
 impl Output {
-    /// Opens a pipe for a process and starts a thread that writes `marker` and then the output to `log`. A blocked log
-    /// thus blocks only the process, as it would without the supervisor.
-    ///
-    /// # Errors
-    /// If the pipe or the thread cannot be created.
+    /// Opens a pipe for a process's output. A new thread writes the line `marker` to `log`, and then copies the pipe to
+    /// it, so that a full log blocks only the process and never the supervisor.
     pub(super) fn open(log: &Log, marker: String) -> io::Result<(PipeWriter, Self)> {
         let (reader, writer) = io::pipe()?;
         let last = Arc::new(Mutex::new(ExitLog::default()));

@@ -27,20 +27,20 @@ use crate::{files, launch, shim};
 /// The maximum number of unacknowledged errors kept for later connections.
 const MAX_UNACKNOWLEDGED: usize = 100;
 
-/// The container of one component. All descendants of the supervisor belong to the component, except the probers and
-/// the stressors.
+/// The [`Platform`] of a supervisor in a container. Every descendant of the supervisor counts as a process of the node,
+/// except those that it starts to verify faults or to cause stress.
 pub(super) struct Container {
     pub(super) spec: Spec,
     pub(super) state: State,
     pub(super) prober: Prober,
     pub(super) stressors: Stressors,
-    /// Whether a fault has made the first volume read-only.
+    /// Whether a fault has made the node's data volume read-only.
     pub(super) read_only: bool,
     /// The exit status of the component's process when it last exited.
     pub(super) last_exit: Exit,
     child_signals: Signal,
     log: Log,
-    /// The output of the most recently started process; `None` before the first start and once it was collected.
+    /// The captured output of the latest process; `None` before the first start, and once [`Self::exit_log`] took it.
     output: Option<Output>,
     /// The container's OOM kill count when the component's process was last started.
     oom_kills: u64,
@@ -96,7 +96,7 @@ impl Container {
         self.unacknowledged.retain(|(id, _)| *id != error_id);
     }
 
-    /// Persists the link faults for the next container.
+    /// Saves the link faults, so that the supervisor restores them if its container restarts.
     pub(super) fn save_links(&mut self, shapes: Vec<LinkShape>) {
         let saved = self.state.set_links(shapes);
         self.check_saved(saved);
@@ -108,8 +108,7 @@ impl Container {
         }
     }
 
-    /// Creates the component's home directory and writes its files. Skips those on a volume that a fault has made
-    /// read-only.
+    /// Creates the component's home directory and writes its files, except on a volume that a fault made read-only.
     fn write_files(&self) -> Result<(), InfraError> {
         fs_err::create_dir_all(&self.spec.home).context(InfraCode::Home, "cannot create the home directory")?;
         for SpecFile {
@@ -148,8 +147,8 @@ impl Container {
 }
 
 impl Platform for Container {
-    /// Starts the component's process. A binary that cannot be executed is not an error here: the process logs the
-    /// reason and exits.
+    /// Starts the component's process and returns its PID. If the binary cannot be executed, this still succeeds: the
+    /// new process logs the reason and exits.
     fn spawn(&mut self, node: &NodeDef, component: &ComponentDef, marker: String) -> Result<u32, InfraError> {
         self.write_files()?;
         self.oom_kills = oom::oom_kills();
@@ -177,9 +176,12 @@ impl Platform for Container {
             };
             self.prober.forget(pid);
             if let Some(fault) = self.stressors.forget(pid) {
-                let (component, status) = (&self.spec.component, (exit.code, exit.signal));
-                let message =
-                    format!("the stressor of fault {fault} in {component} exited with (code, signal) {status:?}");
+                let component = &self.spec.component;
+                let status = match (exit.code, exit.signal) {
+                    (_, Some(signal)) => format!("signal {signal}"),
+                    (code, None) => format!("exit code {}", code.unwrap_or_default()),
+                };
+                let message = format!("the stressor process of fault {fault} in {component} ended early with {status}");
                 self.report(InfraError::new(InfraCode::StressEnded, message));
             }
             return (pid, exit);
@@ -227,7 +229,7 @@ impl Platform for Container {
         self.check_saved(saved);
     }
 
-    /// Logs the error and sends it to the clients, and again on each new connection until a client acknowledges it.
+    /// Logs the error and sends it to the clients. Every new connection gets it too, until a client acknowledges it.
     fn report(&mut self, error: InfraError) {
         let error = error.on_node(&self.spec.node);
         super::log(format_args!("{}: {error}", error.code()));

@@ -22,15 +22,15 @@ pub(super) struct State {
     process: Process,
     /// The latest start and exit events of the process, with their sequence numbers.
     events: VecDeque<(u64, NodeEvent)>,
-    /// The links that have a fault.
+    /// The cuts and delays that currently apply to the component's links.
     links: Vec<LinkShape>,
     /// How many times this container has started in its pod, including this time.
     containers: u32,
 }
 
 impl State {
-    /// Loads a component's state from `dir`. A missing file means a new pod: its process starts only if `started` is
-    /// set, and its link faults are `links`.
+    /// Loads a component's state from `dir`. In a new pod, which has no state file yet, `started` says whether to start
+    /// the component's process, and `links` are the initial link faults.
     pub(super) fn open(dir: &Path, component: &str, started: bool, links: &[LinkShape]) -> io::Result<Self> {
         fs_err::create_dir_all(dir)?;
         let path = dir.join(format!("{component}.json"));
@@ -65,7 +65,7 @@ impl State {
         &self.links
     }
 
-    /// Saves the link faults.
+    /// Saves the link faults to the state file, if they have changed.
     pub(super) fn set_links(&mut self, links: Vec<LinkShape>) -> io::Result<()> {
         if self.links == links {
             return Ok(());
@@ -84,7 +84,8 @@ impl State {
         self.events.back().map_or(0, |(number, _)| *number)
     }
 
-    /// Returns the events after sequence number `number`; all of them if it is too high, and thus from an earlier pod.
+    /// Returns the events whose sequence number is above `number`. If `number` is above the latest event's, the client
+    /// got it from a pod that was since replaced, and all events are returned.
     pub(super) fn events_after(&self, number: u64) -> impl Iterator<Item = &(u64, NodeEvent)> {
         let number = if number > self.last_event_number() { 0 } else { number };
         self.events.iter().filter(move |(own, _)| *own > number)

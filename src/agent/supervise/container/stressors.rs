@@ -1,4 +1,4 @@
-//! The supervisor's stressors: one process per fault, so that faults add up and each can be measured separately.
+//! Runs CPU, memory and disk stress in a container. Each fault has its own process, so that it can be measured alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,9 +15,9 @@ use crate::{process_table, stress};
 /// The stressor processes in a container.
 #[derive(Debug)]
 pub(super) struct Stressors {
-    /// The command that runs trialnet itself.
+    /// The command line that runs trialnet's binary, without a subcommand.
     agent_command: Vec<String>,
-    /// The volume that disk-fill stressors fill.
+    /// The path of the node's data volume, which `disk_fill` faults fill; `None` if the node has no volume.
     volume: Option<PathBuf>,
     /// The running stressors, by fault ID.
     running: BTreeMap<String, (Stress, ProcessId)>,
@@ -87,17 +87,17 @@ impl Stressors {
         self.running.len()
     }
 
-    /// Returns the latest process started for a fault, even if it has exited.
+    /// Returns the stressor process that was last started for the fault with this ID, even if it has exited.
     pub(super) fn last(&self, fault: &str) -> Option<ProcessId> {
         self.last.get(fault).copied()
     }
 
-    /// Returns whether `pid` is a stressor.
+    /// Returns whether `pid` is a stressor process that the supervisor has started and not yet reaped.
     pub(super) fn has(&self, pid: u32) -> bool {
         self.pids.contains(&pid)
     }
 
-    /// Forgets a reaped child. Returns the fault ID if it was a stressor that exited unexpectedly.
+    /// Forgets a reaped child. If it was a stressor that should still be running, returns the ID of its fault.
     pub(super) fn forget(&mut self, pid: u32) -> Option<String> {
         self.pids.remove(&pid);
         let (fault, _) = self.running.iter().find(|(_, (_, process))| process.pid == pid)?;

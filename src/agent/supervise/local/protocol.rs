@@ -20,20 +20,19 @@ pub fn log_path(run_dir: &Path, node: &str, component: &str) -> PathBuf {
     run_dir.join(format!("logs/{node}.{component}.log"))
 }
 
-/// A request to the local supervisor.
+/// A request to the local supervisor, the process that starts and controls the nodes of a run on this host.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LocalRequest {
     /// Identifies the run. Must be the first request.
     Setup(Setup),
-    /// Releases the run's loopback range 127.N.0.0/16 and reserves the first free one. Returns N; `None` if none is
-    /// available.
+    /// Reserves a free loopback range 127.N.0.0/16 instead of the run's current one. Returns N; `None` if none is free.
     Claim {
         /// The values of N to skip, because ports in those loopback ranges are in use.
         except: Vec<u8>,
     },
     /// Opens the proxies of these links.
     OpenLinks(Vec<LinkDef>),
-    /// Runs a job to completion. Returns a [`JobExit`].
+    /// Runs a setup job, such as generating a node's keys, and waits for it to exit. Returns a [`JobExit`].
     Job(JobDef),
     /// Registers nodes and their command lines, without starting them. A node that is down can be redefined.
     Define(Vec<NodeDef>),
@@ -43,7 +42,7 @@ pub enum LocalRequest {
         node: NodeName,
         /// The component that a kill request applies to; `None` for all components of the node.
         component: Option<String>,
-        /// The action on the node. Only the variants up to [`SupervisorRequest::Read`] are allowed.
+        /// The action on the node. Only the variants from `Start` to [`SupervisorRequest::Read`] are allowed.
         request: SupervisorRequest,
     },
     /// Sets the faults of all links until the fault lease expires. A link that is not listed returns to normal.
@@ -53,11 +52,12 @@ pub enum LocalRequest {
         /// The bandwidth limits between pairs of nodes.
         rates: Vec<LinkRateLimit>,
     },
-    /// Renews the fault lease.
+    /// Renews the fault lease, so that active faults are not reverted.
     Renew,
-    /// Starts a session: the supervisor outlives its parent for at most this long, and listens on the run's socket.
+    /// Turns the run into a session that lasts at most this long: the supervisor keeps running after trialnet exits,
+    /// and accepts requests on a Unix socket.
     Detach(Ms),
-    /// Subscribes a session's client to events. Returns a [`ComponentProcess`] for each component that has started.
+    /// Makes this connection receive events. Returns a [`ComponentProcess`] for each component that has started.
     Attach,
     /// Stops all nodes, removes the run's resources and exits. Returns a description of each resource that remains.
     Teardown {
@@ -68,12 +68,12 @@ pub enum LocalRequest {
     },
 }
 
-/// The run that a local supervisor serves.
+/// The settings of the run that a local supervisor serves, sent in its first request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Setup {
-    /// The run ID.
+    /// The ID of the run, which marks its processes and its registry entry.
     pub run: String,
-    /// The scenario's name.
+    /// The name of the run's scenario, which `trialnet ps` shows.
     pub scenario: String,
     /// Trialnet's PID.
     pub owner: u32,
