@@ -1,13 +1,15 @@
 //! Corrupts a node's files by inverting bytes, and hashes the files to verify the corruption.
 
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io;
 use std::path::Path;
 
+use fs_err::os::unix::fs::FileExt;
 use sha2::{Digest as _, Sha256};
 use trialnet_model::Corrupt;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::volume::{Damage, Digest};
 
+use super::files::ignore_not_found;
 use super::snapshots::NOT_DATA;
 
 /// Returns the size and SHA-256 of each file under `root` that matches `pattern`.
@@ -15,15 +17,9 @@ use super::snapshots::NOT_DATA;
 /// # Errors
 /// `infra/home`, with the pattern and the OS error.
 pub fn digests(root: &Path, pattern: &str) -> Result<Vec<Digest>, InfraError> {
-    let read = || -> io::Result<Vec<Digest>> {
-        let mut found = Vec::new();
-        for file in matching_files(root, pattern)? {
-            let (size, sha256) = digest(&root.join(&file))?;
-            found.push(Digest { file, size, sha256 });
-        }
-        Ok(found)
-    };
-    read().context(InfraCode::Home, format!("cannot read {pattern}"))
+    let hash = |file: String| digest(&root.join(&file)).map(|(size, sha256)| Digest { file, size, sha256 });
+    let digests: io::Result<_> = matching_files(root, pattern).and_then(|files| files.into_iter().map(hash).collect());
+    digests.context(InfraCode::Home, format!("cannot read {pattern}"))
 }
 
 /// Inverts the bytes that `damages` lists in files under `root`. Skips a file that no longer has the hash in its
@@ -42,13 +38,11 @@ fn flip_bytes(root: &Path, Damage { file, sha256, offsets }: &Damage) -> io::Res
     if digest(&path)?.1 != *sha256 {
         return Ok(());
     }
-    let mut file = fs_err::OpenOptions::new().read(true).write(true).open(path)?;
+    let file = fs_err::OpenOptions::new().read(true).write(true).open(path)?;
     for offset in offsets {
         let mut byte = [0];
-        file.seek(SeekFrom::Start(*offset))?;
-        file.read_exact(&mut byte)?;
-        file.seek(SeekFrom::Start(*offset))?;
-        file.write_all(&[!byte[0]])?;
+        file.read_exact_at(&mut byte, *offset)?;
+        file.write_all_at(&[!byte[0]], *offset)?;
     }
     file.sync_all()
 }
@@ -58,39 +52,33 @@ fn matching_files(root: &Path, pattern: &str) -> io::Result<Vec<String>> {
     if !Corrupt::is_path(pattern) {
         return Ok(Vec::new());
     }
-    let mut found = vec![String::new()];
-    let mut parts = pattern.split('/').peekable();
-    while let Some(part) = parts.next() {
-        let last = parts.peek().is_none();
-        let mut next = Vec::new();
-        for directory in found {
-            for entry in entries(&root.join(&directory))? {
-                let (Ok(name), kind) = (entry.file_name().into_string(), entry.file_type()?) else {
-                    continue;
-                };
-                let fits = if last { kind.is_file() } else { kind.is_dir() };
-                let data = !(directory.is_empty() && NOT_DATA.contains(&name.as_str()));
-                if fits && data && matches_glob(part, &name) {
-                    next.push(if directory.is_empty() {
-                        name
-                    } else {
-                        format!("{directory}/{name}")
-                    });
-                }
-            }
-        }
-        found = next;
-    }
+    let mut found = Vec::new();
+    collect_matches(root, "", pattern, &mut found)?;
     found.sort();
     Ok(found)
 }
 
-fn entries(dir: &Path) -> io::Result<Vec<fs_err::DirEntry>> {
-    match fs_err::read_dir(dir) {
-        Ok(entries) => entries.collect(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(error),
+/// Appends the files that match `pattern` in the directory `prefix`, which is relative to `root` and ends with a slash.
+fn collect_matches(root: &Path, prefix: &str, pattern: &str, found: &mut Vec<String>) -> io::Result<()> {
+    let entries = match fs_err::read_dir(root.join(prefix)) {
+        Ok(entries) => entries,
+        Err(error) => return ignore_not_found(error),
+    };
+    for entry in entries {
+        let entry = entry?;
+        let (Ok(name), kind) = (entry.file_name().into_string(), entry.file_type()?) else {
+            continue;
+        };
+        match pattern.split_once('/') {
+            _ if prefix.is_empty() && NOT_DATA.contains(&name.as_str()) => {}
+            Some((first, rest)) if kind.is_dir() && matches_glob(first, &name) => {
+                collect_matches(root, &format!("{prefix}{name}/"), rest, found)?;
+            }
+            None if kind.is_file() && matches_glob(pattern, &name) => found.push(format!("{prefix}{name}")),
+            _ => {}
+        }
     }
+    Ok(())
 }
 
 /// Returns whether `name` matches `pattern`, in which `*` matches any substring.

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use nix::errno::Errno;
+use nix::libc::{EMFILE, ENFILE};
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 use nix::sys::statvfs::statvfs;
 use tokio::time::{Duration, Instant};
@@ -60,23 +60,16 @@ impl Capacity {
     fn shortage(self) -> Option<(&'static str, String)> {
         if self.free_bytes < MIN_FREE_BYTES.min(self.bytes / 100) {
             let (free, total) = (self.free_bytes >> 10, self.bytes >> 10);
-            return Some((
-                "is full (no disk space left)",
-                format!("{free} of {total} KiB are free"),
-            ));
+            let details = format!("{free} of {total} KiB are free");
+            return Some(("is full (no disk space left)", details));
         }
-        (self.inodes > 0 && self.free_inodes == 0).then(|| {
-            (
-                "is full (no inodes left)",
-                format!("all {} inodes are in use", self.inodes),
-            )
-        })
+        let details = format!("all {} inodes are in use", self.inodes);
+        (self.inodes > 0 && self.free_inodes == 0).then_some(("is full (no inodes left)", details))
     }
 }
 
 /// Returns an error if the file system of `directory` has no space or no inodes left.
-#[must_use]
-pub fn check_disk(directory: &Path) -> Option<InfraError> {
+fn check_disk(directory: &Path) -> Option<InfraError> {
     let (state, details) = Capacity::of(directory)?.shortage()?;
     Some(disk_full(directory, state, &details))
 }
@@ -89,11 +82,9 @@ pub fn check_write_error(directory: &Path, error: &io::Error) -> Option<InfraErr
 }
 
 fn disk_full(directory: &Path, state: &str, details: &str) -> InfraError {
-    let (mount, directory) = (mount_point(directory), directory.display());
-    let message = format!(
-        "the file system {} {state}; {details}; trialnet writes to it in {directory}",
-        mount.display()
-    );
+    let mount = mount_point(directory);
+    let (mount, directory) = (mount.display(), directory.display());
+    let message = format!("the file system {mount} {state}; {details}; trialnet writes to it in {directory}");
     InfraError::new(InfraCode::DiskFull, message).with_help("free up disk space, or choose another --run-dir")
 }
 
@@ -126,14 +117,7 @@ fn check_descriptors(pid: u32, node: impl FnOnce() -> Option<String>) -> Option<
     let details = match reached_descriptor_limit(pid) {
         Ok(limit) => format!("process {pid} has reached its limit of {} open files", limit?),
         // The measurement itself needs a descriptor.
-        Err(error)
-            if matches!(
-                error.raw_os_error().map(Errno::from_raw),
-                Some(Errno::EMFILE | Errno::ENFILE)
-            ) =>
-        {
-            error.to_string()
-        }
+        Err(error) if matches!(error.raw_os_error(), Some(EMFILE | ENFILE)) => error.to_string(),
         Err(_) => return None,
     };
     let message = |owner: &str| format!("{owner} is out of file descriptors; {details}");
@@ -181,7 +165,7 @@ impl OomKills {
     /// Reads the kernel's OOM kill count and returns whether it rose in the last few seconds. Call it once a second.
     pub fn poll(&mut self) -> bool {
         let vmstat = std::fs::read_to_string("/proc/vmstat").unwrap_or_default();
-        self.update(number_after("oom_kill ", &vmstat))
+        self.update(parse_oom_kills(&vmstat))
     }
 
     fn update(&mut self, count: Option<usize>) -> bool {
@@ -191,6 +175,19 @@ impl OomKills {
         self.count = count.or(self.count);
         self.last.is_some_and(|last| last.elapsed() <= OOM_WINDOW)
     }
+}
+
+/// Returns how many processes the OOM killer has killed in this container, from cgroup v2 or v1; 0 if unknown.
+pub(crate) fn container_oom_kills() -> usize {
+    let read = |file| std::fs::read_to_string(format!("/sys/fs/cgroup/{file}")).ok();
+    let mut texts = ["memory.events", "memory/memory.oom_control"]
+        .into_iter()
+        .filter_map(read);
+    texts.find_map(|text| parse_oom_kills(&text)).unwrap_or_default()
+}
+
+fn parse_oom_kills(text: &str) -> Option<usize> {
+    number_after("oom_kill ", text)
 }
 
 /// Builds the error for an OOM kill of a process of `node`, or of trialnet itself if `node` is `None`.
@@ -233,6 +230,13 @@ mod tests {
             "{full:?}"
         );
         assert_eq!(check(io::ErrorKind::PermissionDenied), None);
+    }
+
+    #[test]
+    fn cgroup_v1_and_v2_counters_are_parsed() {
+        let two = "low 0\nhigh 0\nmax 7\noom 2\noom_kill 1\noom_group_kill 0\n";
+        let one = "oom_kill_disable 0\nunder_oom 0\noom_kill 3\n";
+        assert_eq!([two, one, "low 0\n"].map(parse_oom_kills), [Some(1), Some(3), None]);
     }
 
     #[tokio::test(start_paused = true)]

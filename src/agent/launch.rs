@@ -19,11 +19,6 @@ pub const NOT_FOUND_CODE: u8 = 127;
 /// The prefix of the last log line of a container whose image has no usable binary. The reason follows it.
 pub const NOT_FOUND_PREFIX: &str = "trialnet: no binary to run: ";
 
-/// The reason why an image has no usable binary, and how to fix that.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(super) struct NotFound(String);
-
 /// Arguments of the subcommand `launch-job`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct LaunchJobArgs {
@@ -83,7 +78,7 @@ pub(super) fn unset_inherited(command: &mut Command, prefixes: &[String]) {
 ///
 /// # Errors
 /// If there is no such executable. The error lists the places searched, and the scenario key to set in `table`.
-pub(super) fn find_binary(binary: &Path, env: &BTreeMap<String, String>, table: &str) -> Result<PathBuf, NotFound> {
+pub(super) fn find_binary(binary: &Path, env: &BTreeMap<String, String>, table: &str) -> Result<PathBuf, String> {
     let path = env.get("PATH").map(OsString::from).or_else(|| std::env::var_os("PATH"));
     let working_dir = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"));
     search(binary, &path.unwrap_or_default(), &working_dir).map_err(|denied| {
@@ -96,17 +91,14 @@ pub(super) fn find_binary(binary: &Path, env: &BTreeMap<String, String>, table: 
             binary.display()
         );
         if let Some((path, owner)) = denied {
-            reason = format!(
-                "{reason}. User {} may not access {}; if the binary is there, {}",
-                getuid(),
-                path.display(),
-                match owner {
-                    0 => "rebuild the image so that all users may access it, since pods never run as root".to_owned(),
-                    _ => format!("set `user = {owner}` for the version"),
-                }
-            );
+            let help = match owner {
+                0 => "rebuild the image so that all users may access it, since pods never run as root".to_owned(),
+                _ => format!("set `user = {owner}` for the version"),
+            };
+            let (user, path) = (getuid(), path.display());
+            reason = format!("{reason}. User {user} may not access {path}; if the binary is there, {help}");
         }
-        NotFound(reason)
+        reason
     })
 }
 

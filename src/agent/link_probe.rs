@@ -61,33 +61,19 @@ pub async fn probe_links(probes: Vec<LinkProbe>, source: Source, timeout: Ms) ->
     let connections = tokio::task::spawn_blocking(move || connections(source)).await;
     let connections = connections.context(InfraCode::Internal, "cannot list the open connections")?;
     let attempts = probes.into_iter().map(|probe| {
-        let (open, accepted) = match &connections {
-            Some(all) => (
-                Some(received_by_dialer(all, probe.address)),
-                probe.accepts.map(|ends| received_by_listener(all, ends)),
-            ),
-            None => (None, None),
-        };
-        let LinkProbe {
-            link,
-            address,
-            direct,
-            handshake,
-            ..
-        } = probe;
+        let all = connections.as_deref();
+        let open = all.map(|all| received_by_dialer(all, probe.address));
+        let accepted = all
+            .zip(probe.accepts)
+            .map(|(all, ends)| received_by_listener(all, ends));
         async move {
-            let direct = async {
-                let direct = tokio::net::lookup_host(direct?).await.ok()?.next()?;
-                time_to_first_byte(direct, source(direct), &handshake, timeout).await
-            };
-            let (first_byte, direct) = tokio::join!(
-                time_to_first_byte(address, source(address), &handshake, timeout),
-                direct
-            );
+            let measure = |address| time_to_first_byte(address, source(address), &probe.handshake, timeout);
+            let direct = async { measure(tokio::net::lookup_host(probe.direct.as_deref()?).await.ok()?.next()?).await };
+            let (first_byte, baseline) = tokio::join!(measure(probe.address), direct);
             LinkEvidence {
-                link,
+                link: probe.link,
                 first_byte,
-                baseline: direct,
+                baseline,
                 open,
                 accepted,
             }

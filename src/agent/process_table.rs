@@ -31,10 +31,8 @@ impl ProcessId {
     /// Identifies the process that currently has this PID; `None` if there is none.
     #[must_use]
     pub fn from_pid(pid: u32) -> Option<Self> {
-        process_status(pid).map(|status| Self {
-            pid,
-            start: status.start,
-        })
+        let start = process_status(pid)?.start;
+        Some(Self { pid, start })
     }
 
     /// Identifies a child process that was just started. If it has already exited, [`Self::is_alive`] is `false`.
@@ -161,11 +159,8 @@ fn run_state(state: char) -> RunState {
 /// `/proc`.
 #[must_use]
 pub fn pids_of_run(run: &str) -> Vec<u32> {
-    let is_other = |pid: &u32| *pid != std::process::id();
-    (list_pids()
-        .filter(is_other)
-        .filter(|&pid| environment_in_run(pid, run).is_some()))
-    .collect()
+    let others = list_pids().filter(|&pid| pid != std::process::id());
+    others.filter(|&pid| environment_in_run(pid, run).is_some()).collect()
 }
 
 /// Returns the NUL-separated environment of a process; `None` unless its [`RUN_VARIABLE`] is `run`.
@@ -181,14 +176,13 @@ fn variable<'a>(environment: &'a str, name: &str) -> Option<&'a str> {
 }
 
 /// Returns the node name in the environment of process `pid`; `None` if the process is not part of a node of `run`.
-#[must_use]
-pub fn node_of(pid: u32, run: &str) -> Option<String> {
+pub(crate) fn node_of(pid: u32, run: &str) -> Option<String> {
     variable(&environment_in_run(pid, run)?, NODE_VARIABLE).map(str::to_owned)
 }
 
 /// A live process that belongs to one of a run's nodes, as found in the process table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
+pub(crate) struct Member {
     /// The PID by which the process can be signalled.
     pub pid: u32,
     /// The ID of the process group that the process is in.
@@ -199,8 +193,7 @@ pub struct Member {
 
 /// Lists the live processes that are in one of the process `groups`, or whose environment names a node of the run.
 /// Empty on a system without `/proc`.
-#[must_use]
-pub fn members(run: &str, groups: &[u32]) -> Vec<Member> {
+pub(crate) fn members(run: &str, groups: &[u32]) -> Vec<Member> {
     let member = |pid| {
         let (group, node) = (group_of(pid)?, node_of(pid, run));
         // A zombie has no environment.

@@ -204,7 +204,7 @@ impl Direction {
 
 /// The link proxies of one supervisor. Dropping this value closes all their connections.
 #[derive(Debug)]
-pub struct Links {
+pub(crate) struct Links {
     runtime: Handle,
     links: BTreeMap<LinkId, Link>,
     /// One rate limiter per (sender, receiver) pair of nodes, shared by the links that either of them dials.
@@ -220,8 +220,7 @@ struct Link {
 
 impl Links {
     /// Creates an empty set of links whose proxies will run on `runtime`.
-    #[must_use]
-    pub fn new(runtime: Handle) -> Self {
+    pub(crate) fn new(runtime: Handle) -> Self {
         Self {
             runtime,
             links: BTreeMap::new(),
@@ -230,12 +229,9 @@ impl Links {
     }
 
     /// Opens the proxy of a link.
-    ///
-    /// # Errors
-    /// If the listen address is in use.
-    pub fn open(&mut self, def: LinkDef) -> Result<(), InfraError> {
+    pub(crate) fn open(&mut self, def: LinkDef) -> Result<(), InfraError> {
         let route = Route {
-            target: Target::Address(def.target),
+            target: (def.target.ip().to_string(), def.target.port()),
             source: def.source,
             throughput_probe: def.throughput_probe,
             reached: AtomicBool::new(true),
@@ -245,12 +241,9 @@ impl Links {
 
     /// Opens the proxy of a link to a host name, which is resolved for each connection. Until the dialed node is first
     /// reached, the proxy retries and keeps clients waiting, because a refused client may back off for seconds.
-    ///
-    /// # Errors
-    /// If the listen address is in use.
-    pub fn open_named(&mut self, link: SpecLink) -> Result<(), InfraError> {
+    pub(crate) fn open_named(&mut self, link: SpecLink) -> Result<(), InfraError> {
         let route = Route {
-            target: Target::Name(link.host, link.port),
+            target: (link.host, link.port),
             source: None,
             throughput_probe: None,
             reached: AtomicBool::new(false),
@@ -274,44 +267,32 @@ impl Links {
             let pacer = Arc::clone(self.pacers.entry((from.clone(), to.clone())).or_default());
             Direction { pacer, reverse }
         });
-        let _task = AbortOnDropHandle::new(tokio::spawn(serve(
-            listener,
-            Arc::new(route),
-            directions.clone(),
-            watched,
-        )));
-        self.links.insert(
-            id,
-            Link {
-                shape,
-                directions,
-                _task,
-            },
-        );
+        let task = tokio::spawn(serve(listener, Arc::new(route), directions.clone(), watched));
+        let link = Link {
+            shape,
+            directions,
+            _task: AbortOnDropHandle::new(task),
+        };
+        self.links.insert(id, link);
         Ok(())
     }
 
     /// Returns whether a proxy is open for `link`.
-    #[must_use]
-    pub fn has(&self, link: &LinkId) -> bool {
+    pub(crate) fn has(&self, link: &LinkId) -> bool {
         self.links.contains_key(link)
     }
 
     /// Sets the cuts, delays and rate limits of all links. A link that is not listed returns to normal.
-    ///
-    /// # Errors
-    /// If a listed link does not exist. Nothing is changed then.
-    pub fn apply(&self, shapes: &[LinkShape], rates: &[LinkRateLimit]) -> Result<(), InfraError> {
+    /// Fails without changing anything if a listed link does not exist.
+    pub(crate) fn apply(&self, shapes: &[LinkShape], rates: &[LinkRateLimit]) -> Result<(), InfraError> {
         if let Some(unknown) = shapes.iter().find(|shape| !self.has(&shape.link)) {
             return Err(unknown_link(&unknown.link));
         }
         let pair = |limit: &LinkRateLimit| ((limit.from.clone(), limit.to.clone()), limit.rate);
         let rates: BTreeMap<_, _> = rates.iter().map(pair).collect();
         if let Some((from, to)) = rates.keys().find(|pair| !self.pacers.contains_key(pair)) {
-            return Err(InfraError::new(
-                InfraCode::Io,
-                format!("there is no link between {from} and {to}"),
-            ));
+            let message = format!("there is no link between {from} and {to}");
+            return Err(InfraError::new(InfraCode::Io, message));
         }
         let shapes: BTreeMap<_, _> = shapes.iter().map(|shape| (&shape.link, shape)).collect();
         self.set(|id, _| {
@@ -329,7 +310,7 @@ impl Links {
     }
 
     /// Removes the cuts, delays and rate limits of all links.
-    pub fn clear_faults(&self) {
+    pub(crate) fn clear_faults(&self) {
         self.set(|_, _| Shape::default());
     }
 
@@ -338,28 +319,23 @@ impl Links {
         for (id, link) in &self.links {
             link.shape.send_if_modified(|now| {
                 let next = shape(id, *now);
-                let changed = next != *now;
-                for direction in link
-                    .directions
-                    .iter()
-                    .filter(|direction| direction.rate(next).is_none())
-                {
-                    direction.pacer.clear();
+                for direction in &link.directions {
+                    if direction.rate(next).is_none() {
+                        direction.pacer.clear();
+                    }
                 }
-                *now = next;
-                changed
+                std::mem::replace(now, next) != next
             });
         }
     }
 
     /// Closes all proxies and their connections.
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.links.clear();
     }
 
     /// Returns the number of links that are cut, delayed or rate-limited.
-    #[must_use]
-    pub fn shaped_count(&self) -> usize {
+    pub(crate) fn shaped_count(&self) -> usize {
         self.links
             .values()
             .filter(|link| *link.shape.borrow() != Shape::default())
@@ -370,16 +346,15 @@ impl Links {
 /// Builds the error for a link that has no proxy.
 #[must_use]
 pub fn unknown_link(LinkId { from, to, port }: &LinkId) -> InfraError {
-    InfraError::new(
-        InfraCode::Io,
-        format!("there is no proxy for the link {from} -> {to} ({port})"),
-    )
+    let message = format!("there is no proxy for the link {from} -> {to} ({port})");
+    InfraError::new(InfraCode::Io, message)
 }
 
 /// Where a link's proxy forwards connections to, and from which source address.
 #[derive(Debug)]
 struct Route {
-    target: Target,
+    /// The host name or IP address of the dialed node, and its port.
+    target: (String, u16),
     source: Option<IpAddr>,
     throughput_probe: Option<ThroughputProbe>,
     /// Whether the dialed node is known to exist. Until then, the proxy retries a failed connection to it.
@@ -392,12 +367,6 @@ impl Route {
         let probe = self.throughput_probe.filter(|probe| probe.from == client.ip())?;
         Some(SocketAddr::new(probe.to, client.port()))
     }
-}
-
-#[derive(Debug)]
-enum Target {
-    Address(SocketAddr),
-    Name(String, u16),
 }
 
 async fn serve(listener: TcpListener, route: Arc<Route>, directions: [Direction; 2], shape: watch::Receiver<Shape>) {
@@ -444,16 +413,9 @@ async fn proxy_connection(
     let broken = {
         let (from_client, to_client) = client.split();
         let (from_target, to_target) = target.split();
-        let from_client = Sender {
-            early,
-            stream: from_client,
-        };
-        let from_target = Sender {
-            early: Vec::new(),
-            stream: from_target,
-        };
-        let outbound = forward(from_client, to_target, outbound, shape.clone());
-        let inbound = forward(from_target, to_client, inbound, shape);
+        let sender = |early, stream| Sender { early, stream };
+        let outbound = forward(sender(early, from_client), to_target, outbound, shape.clone());
+        let inbound = forward(sender(Vec::new(), from_target), to_client, inbound, shape);
         tokio::try_join!(outbound, inbound).is_err()
     };
     if broken {
@@ -488,10 +450,9 @@ async fn wait_for_link(
             readable = client.readable(), if early.len() < EARLY_LIMIT => {
                 readable.ok()?;
                 match client.try_read_buf(early) {
-                    Ok(0) => return None,
-                    Ok(_) => {}
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                    Err(_) => return None,
+                    Ok(0) | Err(_) => return None,
+                    Ok(_) => {}
                 }
             }
         }
@@ -509,19 +470,15 @@ async fn dial(route: &Route, probe_address: Option<SocketAddr>) -> io::Result<Tc
         if let Some(address) = probe_address {
             return connect(address, None).await;
         }
-        match &route.target {
-            Target::Address(address) => connect(*address, route.source).await,
-            Target::Name(host, port) => {
-                let mut failed = io::ErrorKind::NotFound.into();
-                for address in tokio::net::lookup_host((host.as_str(), *port)).await? {
-                    match connect(address, route.source).await {
-                        Ok(stream) => return Ok(stream),
-                        Err(error) => failed = error,
-                    }
-                }
-                Err(failed)
+        let mut failed = io::ErrorKind::NotFound.into();
+        // An IP address is parsed without a DNS query.
+        for address in tokio::net::lookup_host((route.target.0.as_str(), route.target.1)).await? {
+            match connect(address, route.source).await {
+                Ok(stream) => return Ok(stream),
+                Err(error) => failed = error,
             }
         }
+        Err(failed)
     })
     .await?
 }
@@ -623,9 +580,8 @@ fn read_and_forward(
     BUFFER.with_borrow_mut(|buffer| {
         let max_len = buffer.len().min(budget);
         let count = match from.try_read(&mut buffer[..max_len]) {
-            Ok(count) => count,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
-            Err(error) => return Err(error),
+            result => result?,
         };
         let mut rest = &buffer[..count];
         let due = due(count);

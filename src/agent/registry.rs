@@ -146,20 +146,17 @@ pub fn list_runs() -> Vec<RunEntry> {
 /// Lists the runs in `state_dir`; see [`list_runs`].
 #[must_use]
 pub fn list_runs_in(state_dir: &Path) -> Vec<RunEntry> {
-    let Ok(files) = std::fs::read_dir(state_dir.join("runs")) else {
-        return Vec::new();
+    let files = std::fs::read_dir(state_dir.join("runs"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let read = |file: std::fs::DirEntry| {
+        let path = Some(file.path()).filter(|path| path.extension() == Some("json".as_ref()))?;
+        serde_json::from_slice(&std::fs::read(path).ok()?).ok()
     };
+    let mut runs: Vec<RunEntry> = files.filter_map(read).collect();
     let namespace = pid_namespace();
-    let mut runs: Vec<RunEntry> = files
-        .filter_map(|file| {
-            let path = file.ok()?.path();
-            if path.extension()? != "json" {
-                return None;
-            }
-            serde_json::from_slice(&std::fs::read(path).ok()?).ok()
-        })
-        .filter(|entry: &RunEntry| entry.pid_namespace == namespace)
-        .collect();
+    runs.retain(|entry| entry.pid_namespace == namespace);
     runs.sort_by(|a, b| (a.started_at, &a.run).cmp(&(b.started_at, &b.run)));
     runs
 }
@@ -205,11 +202,9 @@ pub fn gc_in(state_dir: &Path, dry_run: bool) -> GcReport {
         let RunEntry { run, homes, .. } = &entry;
         let (processes, had_homes) = (entry.processes(), homes.exists());
         if dry_run {
-            done.extend(
-                processes
-                    .iter()
-                    .map(|pid| format!("run {run}: would kill process {pid}")),
-            );
+            for pid in processes {
+                done.push(format!("run {run}: would kill process {pid}"));
+            }
             if had_homes {
                 done.push(format!("run {run}: would remove {}", homes.display()));
             }
@@ -242,19 +237,13 @@ pub fn gc_in(state_dir: &Path, dry_run: bool) -> GcReport {
 /// # Errors
 /// If it cannot be created or belongs to another user.
 pub fn state_dir() -> io::Result<PathBuf> {
-    let named = |variable: &str| {
-        std::env::var_os(variable)
-            .filter(|value| !value.is_empty())
-            .map(PathBuf::from)
+    let named = |variable: &str| std::env::var_os(variable).filter(|value| !value.is_empty());
+    let runtime_dir = named("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|dir| dir.is_dir());
+    let dir = match (named(STATE_DIR), runtime_dir) {
+        (Some(dir), _) => dir.into(),
+        (None, Some(runtime_dir)) => runtime_dir.join("trialnet"),
+        (None, None) => format!("/tmp/trialnet-{}", nix::unistd::getuid()).into(),
     };
-    let uid = nix::unistd::getuid();
-    let dir = named(STATE_DIR)
-        .or_else(|| {
-            named("XDG_RUNTIME_DIR")
-                .filter(|dir| dir.is_dir())
-                .map(|dir| dir.join("trialnet"))
-        })
-        .unwrap_or_else(|| PathBuf::from(format!("/tmp/trialnet-{uid}")));
     prepare(&dir)?;
     Ok(dir)
 }
@@ -270,13 +259,9 @@ pub fn prepare(dir: &Path) -> io::Result<()> {
         .create(dir.join("runs"))?;
     let owner = std::fs::symlink_metadata(dir)?.uid();
     if owner != nix::unistd::getuid().as_raw() {
-        return Err(io::Error::new(
-            io::ErrorKind::PermissionDenied,
-            format!(
-                "{} belongs to user {owner}; set {STATE_DIR} to another directory",
-                dir.display()
-            ),
-        ));
+        let dir = dir.display();
+        let message = format!("{dir} belongs to user {owner}; set {STATE_DIR} to another directory");
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
     }
     Ok(())
 }
@@ -307,19 +292,13 @@ fn entry_path(state_dir: &Path, run: &str) -> PathBuf {
 }
 
 /// Creates the node homes directory and marks it with the run ID.
-///
-/// # Errors
-/// If it cannot be created.
-pub fn create_homes(homes: &Path, run: &str) -> io::Result<()> {
+pub(crate) fn create_homes(homes: &Path, run: &str) -> io::Result<()> {
     std::fs::create_dir_all(homes)?;
     std::fs::write(homes.join(MARKER), run)
 }
 
-/// Removes the node homes directory if it is marked with the run ID. Succeeds if it does not exist.
-///
-/// # Errors
-/// If the marker is missing or names another run, or if removal fails.
-pub fn remove_homes(homes: &Path, run: &str) -> io::Result<()> {
+/// Removes the node homes directory, if it exists. Fails unless it is marked with the run ID.
+fn remove_homes(homes: &Path, run: &str) -> io::Result<()> {
     if !homes.exists() {
         return Ok(());
     }
@@ -367,17 +346,16 @@ pub fn clean_up(state_dir: Option<&Path>, run: &str, homes: Option<&Path>) -> Ve
 /// It is implemented by binding an abstract Unix socket name. That name is visible to all users in the network
 /// namespace, leaves no file, and is released when the process exits.
 #[derive(Debug)]
-pub struct Slot {
+pub(crate) struct Slot {
     /// The second octet N of the reserved range 127.N.0.0/16, from 1 to 126.
-    pub number: u8,
+    pub(crate) number: u8,
     #[cfg(target_os = "linux")]
     _hold: std::os::unix::net::UnixDatagram,
 }
 
 impl Slot {
     /// Reserves the first free range 127.N.0.0/16 whose N is not in `except`; `None` if none is free, or outside Linux.
-    #[must_use]
-    pub fn take(except: &[u8]) -> Option<Self> {
+    pub(crate) fn take(except: &[u8]) -> Option<Self> {
         (1..=126).filter(|number| !except.contains(number)).find_map(Self::hold)
     }
 
@@ -386,9 +364,8 @@ impl Slot {
         use std::os::linux::net::SocketAddrExt;
         use std::os::unix::net::{SocketAddr, UnixDatagram};
         let name = SocketAddr::from_abstract_name(format!("trialnet-slot-{number}")).ok()?;
-        UnixDatagram::bind_addr(&name)
-            .ok()
-            .map(|hold| Self { number, _hold: hold })
+        let _hold = UnixDatagram::bind_addr(&name).ok()?;
+        Some(Self { number, _hold })
     }
 
     #[cfg(not(target_os = "linux"))]

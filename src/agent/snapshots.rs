@@ -100,11 +100,9 @@ fn snapshot_dir(volume: &Path, name: &str) -> PathBuf {
 
 /// Lists the top-level entries of a volume or a snapshot, except those in [`NOT_DATA`].
 fn data_entries(volume: &Path) -> io::Result<Vec<fs_err::DirEntry>> {
-    let is_data = |entry: &io::Result<fs_err::DirEntry>| {
-        let name = entry.as_ref().map(fs_err::DirEntry::file_name);
-        name.map_or(true, |name| !NOT_DATA.iter().any(|other| name == *other))
-    };
-    fs_err::read_dir(volume)?.filter(is_data).collect()
+    let mut entries = fs_err::read_dir(volume)?.collect::<io::Result<Vec<_>>>()?;
+    entries.retain(|entry| !NOT_DATA.iter().any(|name| entry.file_name() == *name));
+    Ok(entries)
 }
 
 /// Copies a file or a directory tree into the directory `into`. Skips special files such as sockets, which the node

@@ -72,11 +72,9 @@ fn dump(family: u8, transport: Transport, states: u32) -> io::Result<Vec<Socket>
     let mut sockets = Vec::new();
     netlink::exchange(SockProtocol::NetlinkSockDiag, &request, |datagram| {
         let messages = netlink::parse(datagram)?;
-        sockets.extend(
-            messages
-                .iter()
-                .filter_map(|message| read_socket(message.body, transport)),
-        );
+        for message in &messages {
+            sockets.extend(read_socket(message.body, transport));
+        }
         Ok(messages.iter().any(|message| message.kind == NLMSG_DONE))
     })?;
     Ok(sockets)

@@ -51,28 +51,21 @@ pub(crate) fn command(agent_command: &[String], cpu: u32, memory: u64) -> Comman
 /// Consumes the requested resources until terminated. Returns only on failure.
 #[must_use]
 pub fn run(args: &StressArgs) -> ExitCode {
-    let StressArgs {
-        cpu,
-        memory,
-        fill,
-        size,
-        within,
-    } = args;
-    if let Some(container) = within {
-        return super::node_agent::stress_container(container, *cpu);
+    if let Some(container) = &args.within {
+        return super::node_agent::stress_container(container, args.cpu);
     }
     // Make this process the OOM killer's first choice (proc_pid_oom_score_adj(5)). This has no effect with
     // `memory.oom.group`, which kubelets since 1.28 set where they can.
     drop(std::fs::write("/proc/self/oom_score_adj", "1000"));
     // Write every byte, so that all pages are resident.
-    let ballast = black_box(vec![1_u8; *memory]);
-    for index in 0..*cpu {
+    let ballast = black_box(vec![1_u8; args.memory]);
+    for index in 0..args.cpu {
         let name = format!("stress-{index}");
         if thread::Builder::new().name(name).spawn(spin).is_err() {
             return ExitCode::FAILURE;
         }
     }
-    if let (Some(percent), Some(size)) = (*fill, *size) {
+    if let (Some(percent), Some(size)) = (args.fill, args.size) {
         // Returns only on failure.
         drop(keep_full(Fill { percent, size }));
         return ExitCode::FAILURE;

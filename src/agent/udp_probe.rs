@@ -199,10 +199,8 @@ fn count_datagram(datagram: &[u8], counts: &Counts) {
 
 /// Sends a probe burst to each address, using the sockets round-robin.
 async fn send(sockets: Vec<std::net::UdpSocket>, to: &[SocketAddr], sender: u16, burst: ProbeBurst) -> io::Result<()> {
-    let sockets = sockets
-        .into_iter()
-        .map(UdpSocket::from_std)
-        .collect::<io::Result<Vec<_>>>()?;
+    let sockets: io::Result<Vec<_>> = sockets.into_iter().map(UdpSocket::from_std).collect();
+    let sockets = sockets?;
     let mut datagram = [MAGIC.as_slice(), &sender.to_be_bytes()].concat();
     datagram.resize(datagram.len().max(burst.size as usize), 0);
     let start = Instant::now();
@@ -214,12 +212,10 @@ async fn send(sockets: Vec<std::net::UdpSocket>, to: &[SocketAddr], sender: u16,
             Some(spread) => due(burst.count, spread, elapsed),
         };
         let now = due.clamp(sent, burst.count) - sent;
-        for (address, _) in to
-            .iter()
-            .flat_map(|address| (0..now).map(move |number| (address, number)))
-        {
-            let Some(socket) = turns.next() else { break };
-            socket.send_to(&datagram, address).await?;
+        for address in to {
+            for socket in turns.by_ref().take(now as usize) {
+                socket.send_to(&datagram, address).await?;
+            }
         }
         sent += now;
         tokio::time::sleep(PAUSE).await;

@@ -4,7 +4,7 @@
 //! on 127.S.0.(i+1) at the chain's default ports, and its link to node j is at 127.S.(i+1).(j+1). Other systems use
 //! free ports on 127.0.0.1.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -112,66 +112,67 @@ fn in_slot(
     links: &[LinkId],
     may_shift: bool,
 ) -> io::Result<Addresses> {
-    let octet = |index: usize| u8::try_from(index + 1).map_err(io::Error::other);
-    let ip = |third, fourth| IpAddr::V4(Ipv4Addr::new(127, slot, third, fourth));
-    let mut index = BTreeMap::new();
-    // All listen addresses, by the chain's default port.
+    let mut addresses = with_default_ports(slot, homes, requests, links);
+    // The IPs that listen on each of the chain's default ports.
     let mut listeners: BTreeMap<u16, Vec<IpAddr>> = BTreeMap::new();
-    for (i, node) in requests.iter().enumerate() {
-        index.insert(node.node.as_str(), (octet(i)?, node));
-        for port in &node.ports {
-            listeners.entry(port.number).or_default().push(ip(0, octet(i)?));
-        }
-    }
-    let mut link_ips = Vec::new();
-    for link in links {
-        let ((from, _), (to, node)) = (index[link.from.as_str()], index[link.to.as_str()]);
-        let number = node
-            .ports
-            .iter()
-            .find(|port| port.name == link.port)
-            .map_or(0, |port| port.number);
-        listeners.entry(number).or_default().push(ip(from, to));
-        link_ips.push((link, ip(from, to), number));
+    let nodes = addresses
+        .nodes
+        .values()
+        .flat_map(|node| node.ports.values().map(|&port| (node.ip, port)));
+    for (ip, port) in nodes.chain(addresses.links.values().map(|link| (link.ip(), link.port()))) {
+        listeners.entry(port).or_default().push(ip);
     }
     let numbers = choose_numbers(&listeners, may_shift)?;
-    let nodes = requests.iter().enumerate().map(|(i, node)| {
-        let ports = node
-            .ports
-            .iter()
-            .map(|port| (port.name.to_string(), numbers[&port.number]))
-            .collect();
-        Ok((
-            node.node.clone(),
-            NodeAddresses {
-                ip: ip(0, octet(i)?),
-                ports,
-                volumes: volumes(homes, node),
-            },
-        ))
-    });
-    Ok(Addresses {
-        nodes: nodes.collect::<io::Result<_>>()?,
-        links: link_ips
-            .into_iter()
-            .map(|(link, ip, number)| (link.clone(), SocketAddr::new(ip, numbers[&number])))
-            .collect(),
-    })
+    replace_ports(&mut addresses, |port| Ok(numbers[&port]))?;
+    Ok(addresses)
+}
+
+/// Lays out validated nodes and links in the loopback range 127.`slot`.0.0/16, without checking that ports are free.
+fn with_default_ports(slot: u8, homes: &Path, requests: &[NodeRequest], links: &[LinkId]) -> Addresses {
+    let ip = |third, fourth| IpAddr::from([127, slot, third, fourth]);
+    let octets: BTreeMap<_, u8> = requests.iter().map(|request| &request.node).zip(1..=u8::MAX).collect();
+    let mut addresses = Addresses::default();
+    for request in requests {
+        let ports = request.ports.iter().map(|port| (port.name.to_string(), port.number));
+        let node = NodeAddresses {
+            ip: ip(0, octets[&request.node]),
+            ports: ports.collect(),
+            volumes: volumes(homes, request),
+        };
+        addresses.nodes.insert(request.node.clone(), node);
+    }
+    for link in links {
+        let port = addresses.nodes[&link.to].ports[&link.port];
+        let proxy = SocketAddr::new(ip(octets[&link.from], octets[&link.to]), port);
+        addresses.links.insert(link.clone(), proxy);
+    }
+    addresses
+}
+
+/// Replaces every port of the nodes and link proxies with the result of `replace`.
+fn replace_ports(addresses: &mut Addresses, mut replace: impl FnMut(u16) -> io::Result<u16>) -> io::Result<()> {
+    for port in addresses.nodes.values_mut().flat_map(|node| node.ports.values_mut()) {
+        *port = replace(*port)?;
+    }
+    for proxy in addresses.links.values_mut() {
+        proxy.set_port(replace(proxy.port())?);
+    }
+    Ok(())
 }
 
 /// Maps each of the chain's default ports to the port to use: the same one if it is free on all IPs in `listeners`, and
 /// otherwise a free one if `may_shift` is set.
 fn choose_numbers(listeners: &BTreeMap<u16, Vec<IpAddr>>, may_shift: bool) -> io::Result<BTreeMap<u16, u16>> {
-    let mut used: BTreeSet<u16> = BTreeSet::new();
-    let mut numbers = BTreeMap::new();
+    let mut numbers: BTreeMap<u16, u16> = BTreeMap::new();
     for (&own, ips) in listeners {
         let mut candidate = own;
         loop {
-            let free = if candidate != own && (used.contains(&candidate) || listeners.contains_key(&candidate)) {
-                Err(io::Error::from(io::ErrorKind::AddrInUse))
-            } else {
-                ips.iter()
-                    .try_for_each(|&ip| check_free(SocketAddr::new(ip, candidate)))
+            let is_taken = listeners.contains_key(&candidate) || numbers.values().any(|&used| used == candidate);
+            let free = match candidate != own && is_taken {
+                true => Err(io::Error::from(io::ErrorKind::AddrInUse)),
+                false => ips
+                    .iter()
+                    .try_for_each(|&ip| check_free(SocketAddr::new(ip, candidate))),
             };
             match free {
                 Ok(()) => break,
@@ -179,7 +180,6 @@ fn choose_numbers(listeners: &BTreeMap<u16, Vec<IpAddr>>, may_shift: bool) -> io
                 Err(error) => candidate = candidate.checked_add(PORT_STEP).ok_or(error)?,
             }
         }
-        used.insert(candidate);
         numbers.insert(own, candidate);
     }
     Ok(numbers)
@@ -194,53 +194,33 @@ fn check_free(address: SocketAddr) -> io::Result<()> {
 /// Assigns free ports on 127.0.0.1, for systems that have no other loopback address.
 fn on_free_ports(homes: &Path, requests: &[NodeRequest], links: &[LinkId]) -> io::Result<Addresses> {
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
+    let mut addresses = with_default_ports(0, homes, requests, links);
+    addresses.nodes.values_mut().for_each(|node| node.ip = ip);
+    addresses.links.values_mut().for_each(|proxy| proxy.set_ip(ip));
     // Keep all listeners open until the end, so that no port is assigned twice.
     let mut kept = Vec::new();
-    let mut port = || -> io::Result<u16> {
+    replace_ports(&mut addresses, |_| {
         let listener = TcpListener::bind((ip, 0))?;
-        let number = listener.local_addr()?.port();
+        let port = listener.local_addr()?.port();
         kept.push(listener);
-        Ok(number)
-    };
-    let mut addresses = Addresses::default();
-    for node in requests {
-        let ports = node
-            .ports
-            .iter()
-            .map(|own| Ok((own.name.to_string(), port()?)))
-            .collect::<io::Result<_>>()?;
-        addresses.nodes.insert(
-            node.node.clone(),
-            NodeAddresses {
-                ip,
-                ports,
-                volumes: volumes(homes, node),
-            },
-        );
-    }
-    for link in links {
-        addresses.links.insert(link.clone(), SocketAddr::new(ip, port()?));
-    }
+        Ok(port)
+    })?;
     Ok(addresses)
 }
 
 fn volumes(homes: &Path, node: &NodeRequest) -> BTreeMap<String, PathBuf> {
-    node.volumes
-        .iter()
-        .map(|volume| {
-            let path = if volume == SOCKETS {
-                // Relative to the working directory, since the run directory's path may be too long for a socket.
-                PathBuf::from(volume)
-            } else {
-                homes.join(&node.node).join(volume)
-            };
-            (volume.clone(), path)
-        })
-        .collect()
+    let path = |volume: &String| match volume == SOCKETS {
+        // Relative to the working directory, since the run directory's path may be too long for a socket.
+        true => PathBuf::from(volume),
+        false => homes.join(&node.node).join(volume),
+    };
+    node.volumes.iter().map(|name| (name.clone(), path(name))).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use trialnet_model::spec::Port;
 
     use super::*;

@@ -9,6 +9,7 @@ use trialnet_agent::host;
 use trialnet_agent::proxy::LinkDef;
 use trialnet_agent::supervise::local::protocol::{JobDef, JobExit, LocalRequest};
 use trialnet_agent::supervise::protocol::{ComponentDef, NodeDef, SupervisorRequest};
+use trialnet_agent::wire::Helper;
 use trialnet_engine::backend::{Deployer, NodeOps, Teardown, async_trait};
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::link::LinkId;
@@ -145,12 +146,8 @@ impl Deployer for Local {
         // Each of these may be a mount point or a symbolic link.
         let mut directories = vec![options.run_dir.clone(), options.logs(), options.homes()];
         directories.extend(lock(&self.shared.nodes).keys().map(|node| options.homes().join(node)));
-        let supervisor = self.shared.supervisor.get();
-        host::check(
-            directories,
-            supervisor.map(|helper| (helper.pid(), options.run_id.clone())),
-        )
-        .await
+        let supervisor = self.shared.supervisor.get().map(Helper::pid);
+        host::check(directories, supervisor.map(|pid| (pid, options.run_id.clone()))).await
     }
 
     fn ops(&self) -> NodeOps {
@@ -167,10 +164,8 @@ impl Deployer for Local {
             return Vec::new();
         };
         supervisor.expect_exit();
-        let (request, timeout) = (
-            LocalRequest::Teardown { grace, keep_homes },
-            grace.duration() + TEARDOWN_SLACK,
-        );
+        let request = LocalRequest::Teardown { grace, keep_homes };
+        let timeout = grace.duration() + TEARDOWN_SLACK;
         let reported = supervisor.request::<Vec<String>>(request, timeout).await;
         supervisor.wait_or_kill(reported.is_ok().then_some(timeout)).await;
         // Sweep regardless of what the local supervisor reported.

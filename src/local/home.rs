@@ -10,9 +10,6 @@ use trialnet_model::crash::{self, ExitLog};
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::spec::{NodeSpec, Program};
 
-/// The text that error messages show as the binary's name if a chain version has only a container image.
-const NO_BINARY: &str = "the binary of an image-only version";
-
 /// Checks that trialnet's own executable and the binaries of all components exist.
 ///
 /// # Errors
@@ -26,29 +23,29 @@ pub(super) fn check_binaries(specs: &[NodeSpec], exe: &Path) -> Result<(), Infra
         .chain([&Program::Trialnet])
         .filter_map(|program| resolve_binary(program, exe).err());
     let missing: BTreeSet<String> = missing.map(|error| error.to_string()).collect();
-    match missing.is_empty() {
-        true => Ok(()),
-        false => Err(InfraError::new(
-            InfraCode::BinaryNotFound,
-            Vec::from_iter(missing).join("; "),
-        )),
+    if missing.is_empty() {
+        return Ok(());
     }
+    let message = Vec::from_iter(missing).join("; ");
+    Err(InfraError::new(InfraCode::BinaryNotFound, message))
 }
 
 /// Returns the path of a program's binary on this host. `exe` is trialnet's own executable.
 pub(super) fn resolve_binary(program: &Program, exe: &Path) -> Result<PathBuf, InfraError> {
     let exe_name = exe.to_string_lossy();
+    let not_found = |message| InfraError::new(InfraCode::BinaryNotFound, message);
     let (name, hint) = match program {
         Program::Trialnet if is_executable(exe) => return Ok(exe.to_path_buf()),
-        Program::Trialnet => (&*exe_name, "it is trialnet's own executable"),
-        Program::Attached => (NO_BINARY, "only the kubernetes backend can attach to existing nodes"),
-        Program::Chain { binary, hint, .. } => (binary.as_deref().unwrap_or(NO_BINARY), hint.as_str()),
+        Program::Trialnet => (Some(&*exe_name), "it is trialnet's own executable"),
+        Program::Attached => (None, "only the kubernetes backend can attach to existing nodes"),
+        Program::Chain { binary, hint, .. } => (binary.as_deref(), hint.as_str()),
     };
+    let name = name.ok_or_else(|| not_found(format!("no local binary is configured for a node: {hint}")))?;
     let problem = match name.contains('/') {
         true => "missing or not executable",
         false => "not on PATH",
     };
-    find_binary(name).ok_or_else(|| InfraError::new(InfraCode::BinaryNotFound, format!("{name} is {problem}: {hint}")))
+    find_binary(name).ok_or_else(|| not_found(format!("{name} is {problem}: {hint}")))
 }
 
 /// Builds the complete environment of a node or job: trialnet's `PATH`, `HOME` and `TMPDIR` set to `home`, the
@@ -67,9 +64,7 @@ pub(super) fn environment(
     all.extend(own.clone());
     // Set last, so that the markers cannot be overridden.
     all.insert(RUN_VARIABLE.to_owned(), run.to_owned());
-    if let Some(node) = node {
-        all.insert(NODE_VARIABLE.to_owned(), node.to_owned());
-    }
+    all.extend(node.map(|node| (NODE_VARIABLE.to_owned(), node.to_owned())));
     all
 }
 
@@ -96,10 +91,8 @@ pub(super) fn create_volumes(home: &Path, volumes: &[String]) -> Result<(), Infr
 
 /// Joins `path` to `home`. Fails if the result would be outside `home`.
 fn join_inside(home: &Path, path: &Path) -> io::Result<PathBuf> {
-    match path
-        .components()
-        .all(|part| matches!(part, Part::Normal(_) | Part::CurDir))
-    {
+    let stays_inside = |part| matches!(part, Part::Normal(_) | Part::CurDir);
+    match path.components().all(stays_inside) {
         true => Ok(home.join(path)),
         false => Err(io::Error::other("the path is outside the node's home directory")),
     }

@@ -184,16 +184,10 @@ impl Local {
         let shared = Arc::downgrade(&self.shared);
         let on_exit = move |error| shared.upgrade().map_or((), |shared| shared.on_supervisor_exit(error));
         let mut command = Command::new(&options.exe);
-        let supervisor = Helper::spawn(
-            SUPERVISOR,
-            command.arg(SUBCOMMAND).stderr(log),
-            self.event_handler(),
-            on_exit,
-        )
-        .context(
-            CODE,
-            format!("cannot run {} as the local supervisor", options.exe.display()),
-        )?;
+        command.arg(SUBCOMMAND).stderr(log);
+        let failure = format!("cannot run {} as the local supervisor", options.exe.display());
+        let supervisor =
+            Helper::spawn(SUPERVISOR, &mut command, self.event_handler(), on_exit).context(CODE, failure)?;
         let setup = LocalRequest::Setup(Setup {
             run: options.run_id.clone(),
             scenario: options.scenario.clone(),

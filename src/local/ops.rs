@@ -31,16 +31,12 @@ impl Local {
         request: SupervisorRequest,
         timeout: Duration,
     ) -> Result<T, InfraError> {
-        let (node, component) = (node.to_owned(), component.map(str::to_owned));
-        self.request(
-            LocalRequest::Node {
-                node,
-                component,
-                request,
-            },
-            timeout,
-        )
-        .await
+        let request = LocalRequest::Node {
+            node: node.to_owned(),
+            component: component.map(str::to_owned),
+            request,
+        };
+        self.request(request, timeout).await
     }
 
     async fn volume_request<T: DeserializeOwned>(
@@ -128,10 +124,8 @@ impl Links for Local {
             let (from, to) = (from.clone(), to.clone());
             rate.map(|rate| LinkRateLimit { from, to, rate })
         };
-        let (shapes, rates) = (
-            state.shapes.clone(),
-            state.packets.iter().filter_map(rate_limit).collect(),
-        );
+        let shapes = state.shapes.clone();
+        let rates = state.packets.iter().filter_map(rate_limit).collect();
         self.command(LocalRequest::SetLinks { shapes, rates }).await
     }
 

@@ -36,10 +36,8 @@ impl Local {
         addresses: Addresses,
         records: mpsc::UnboundedSender<Record>,
     ) -> Result<Self, InfraError> {
-        let local = Self::new(
-            LocalOptions::new(exe, entry.run_dir.clone(), entry.run.clone()),
-            records,
-        );
+        let options = LocalOptions::new(exe, entry.run_dir.clone(), entry.run.clone());
+        let local = Self::new(options, records);
         local.track(&specs);
         let baseline = blocking(Baseline::read_closed).await?;
         local.shared.network.get_or_init(|| (addresses, baseline));

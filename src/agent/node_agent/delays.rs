@@ -19,7 +19,7 @@ use trialnet_model::Ms;
 use trialnet_model::sync::lock;
 
 use super::nft;
-use super::protocol::{DelayRule, Rules};
+use super::protocol::Rules;
 use crate::netlink::{self, Attributes, NLM_F_ACK, field};
 
 /// The number of trialnet's NFQUEUE, chosen to avoid conflicts. Queue numbers are per network namespace.
@@ -64,14 +64,12 @@ impl Delays {
     /// Applies a pod's packet rules. If they include a delay, starts the thread that releases its queued packets. The
     /// calling thread must be in the pod's network namespace.
     pub(super) fn set(&self, pod: &str, rules: &Rules, lease: Ms) -> io::Result<()> {
-        let senders = |rule: &DelayRule| {
-            rule.from
-                .iter()
-                .map(|from| (*from, (rule.latency, rule.jitter)))
-                .collect::<Vec<_>>()
-        };
+        let mut by_sender = BTreeMap::new();
+        for rule in &rules.delays {
+            by_sender.extend(rule.from.iter().map(|from| (*from, (rule.latency, rule.jitter))));
+        }
         let config = DelayConfig {
-            by_sender: rules.delays.iter().flat_map(senders).collect(),
+            by_sender,
             until: Instant::now() + lease.duration(),
             no_rules: rules.has_no_packet_rules(),
         };
@@ -101,8 +99,7 @@ impl Delays {
             drop(queue.wait(wait));
             let mut all = lock(&self.0);
             // The lock prevents rule changes, so no packet queued under earlier rules is missed.
-            let mut arrived = Vec::new();
-            drop(queue.drain(&mut arrived));
+            let arrived = queue.drain();
             let Some(config) = all.get(pod) else { return };
             let now = Instant::now();
             for (packet, from) in arrived {
@@ -128,13 +125,8 @@ impl Delays {
 
 /// Returns a random delay, uniform within `latency` ± `jitter`.
 fn sample_delay(latency: Ms, jitter: Ms) -> Duration {
-    let share = rand::random::<f64>().mul_add(2.0, -1.0);
-    let jitter = jitter.duration().mul_f64(share.abs());
-    if share < 0.0 {
-        latency.duration().saturating_sub(jitter)
-    } else {
-        latency.duration() + jitter
-    }
+    let offset = jitter.duration().mul_f64(2.0 * rand::random::<f64>());
+    (latency.duration() + offset).saturating_sub(jitter.duration())
 }
 
 /// Delayed packets, ordered by release time. Each sender's packets stay in order.
@@ -225,16 +217,15 @@ impl Queue {
         }
     }
 
-    /// Appends the ID and source address of every pending packet to `into`.
-    fn drain(&self, into: &mut Vec<(u32, Ipv4Addr)>) -> io::Result<()> {
-        let mut buffer = [0; 4096];
+    /// Returns the ID and source address of every packet that the kernel has queued since the last call.
+    fn drain(&self) -> Vec<(u32, Ipv4Addr)> {
+        let (mut buffer, mut packets) = ([0; 4096], Vec::new());
         loop {
             match recv(self.0.as_raw_fd(), &mut buffer, MsgFlags::empty()) {
-                Ok(count) => into.extend(parse_packet(&buffer[..count])),
-                Err(Errno::EAGAIN) => return Ok(()),
+                Ok(count) => packets.extend(parse_packet(&buffer[..count])),
                 // `ENOBUFS`: the receive buffer overflowed, and those packets are lost.
                 Err(Errno::ENOBUFS | Errno::EINTR) => {}
-                Err(error) => return Err(error.into()),
+                Err(_) => return packets,
             }
         }
     }
@@ -252,11 +243,9 @@ fn parse_packet(message: &[u8]) -> Option<(u32, Ipv4Addr)> {
     let attributes = message.get(20..).filter(|_| is_packet)?;
     let find = |wanted| netlink::attributes(attributes).find_map(|(kind, value)| (kind == wanted).then_some(value));
     // `NFQA_PACKET_HDR` and `NFQA_PAYLOAD`.
-    let (id, sender) = (field(find(1)?, 0)?, find(10).and_then(|ip| field(ip, SENDER)));
-    Some((
-        u32::from_be_bytes(id),
-        sender.map_or(Ipv4Addr::UNSPECIFIED, Ipv4Addr::from),
-    ))
+    let id = u32::from_be_bytes(field(find(1)?, 0)?);
+    let sender = find(10).and_then(|ip| field(ip, SENDER));
+    Some((id, sender.map_or(Ipv4Addr::UNSPECIFIED, Ipv4Addr::from)))
 }
 
 /// Checks that NFQUEUE works in this thread's network namespace, leaving nothing behind.

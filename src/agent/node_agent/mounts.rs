@@ -30,10 +30,9 @@ pub(super) fn set_read_only(pod: &str, path: &Path, read_only: bool) -> io::Resu
             continue;
         };
         let Some(kept) = flags(&mounts, path) else { continue };
-        if !pods::is_in_pod(pod, &process) || done.contains(&namespace.metadata()?.ino()) {
+        if !pods::is_in_pod(pod, &process) || !done.insert(namespace.metadata()?.ino()) {
             continue;
         }
-        done.insert(namespace.metadata()?.ino());
         let mut flags = kept | MsFlags::MS_REMOUNT | MsFlags::MS_BIND;
         flags.set(MsFlags::MS_RDONLY, read_only);
         let path = path.to_owned();
@@ -53,27 +52,21 @@ pub(super) fn set_read_only(pod: &str, path: &Path, read_only: bool) -> io::Resu
 
 /// Returns the mount flags of `path`, such as `nosuid`, from the mountinfo text `mounts`; `None` if it is not mounted.
 fn flags(mounts: &str, path: &Path) -> Option<MsFlags> {
-    let fields = |line: &str| {
+    // The last entry is the visible mount. Its fifth field is the mount point, and its sixth the options.
+    let options = mounts.lines().rev().find_map(|line| {
         let mut fields = line.split(' ');
-        let at = fields.nth(4)?.to_owned();
-        Some((at, fields.next()?.to_owned()))
+        fields.nth(4).filter(|at| Path::new(at) == path).and(fields.next())
+    })?;
+    let flag = |option| match option {
+        "nosuid" => MsFlags::MS_NOSUID,
+        "nodev" => MsFlags::MS_NODEV,
+        "noexec" => MsFlags::MS_NOEXEC,
+        "noatime" => MsFlags::MS_NOATIME,
+        "nodiratime" => MsFlags::MS_NODIRATIME,
+        "relatime" => MsFlags::MS_RELATIME,
+        _ => MsFlags::empty(),
     };
-    // The last entry is the visible mount.
-    let mut all = mounts.lines().rev().filter_map(fields);
-    let (_, options) = all.find(|(at, _)| Path::new(at) == path)?;
-    let mut flags = MsFlags::empty();
-    for option in options.split(',') {
-        flags |= match option {
-            "nosuid" => MsFlags::MS_NOSUID,
-            "nodev" => MsFlags::MS_NODEV,
-            "noexec" => MsFlags::MS_NOEXEC,
-            "noatime" => MsFlags::MS_NOATIME,
-            "nodiratime" => MsFlags::MS_NODIRATIME,
-            "relatime" => MsFlags::MS_RELATIME,
-            _ => MsFlags::empty(),
-        };
-    }
-    Some(flags)
+    Some(options.split(',').map(flag).collect())
 }
 
 #[cfg(test)]

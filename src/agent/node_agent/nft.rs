@@ -212,27 +212,15 @@ impl Batch {
         self.chain(IN, LOCAL_IN.0);
         self.chain(OUT, LOCAL_OUT.0);
         for rule in &rules.losses {
-            let set = self.set(&rule.from);
-            self.rule(IN, |list| {
-                match_set(list, LOCAL_IN.1, &set);
-                add_drop(list, rule);
-            });
+            self.rule(IN, LOCAL_IN.1, &rule.from, |list| add_drop(list, rule));
         }
         if !rules.delays.is_empty() {
             // Drop rules come first, so dropped packets are not queued. The queue thread knows each sender's delay.
             let senders: Vec<Ipv4Addr> = rules.delays.iter().flat_map(|delay| delay.from.clone()).collect();
-            let set = self.set(&senders);
-            self.rule(IN, |list| {
-                match_set(list, LOCAL_IN.1, &set);
-                add_queue(list, queueing);
-            });
+            self.rule(IN, LOCAL_IN.1, &senders, |list| add_queue(list, queueing));
         }
         for (index, limit) in (0..).zip(&rules.rate_limits) {
-            let set = self.set(&limit.to);
-            self.rule(OUT, |list| {
-                match_set(list, LOCAL_OUT.1, &set);
-                set_class(list, tc::class(index));
-            });
+            self.rule(OUT, LOCAL_OUT.1, &limit.to, |list| set_class(list, tc::class(index)));
         }
         // The table exists, so this only requests an acknowledgment.
         self.message(NEW_TABLE, NLM_F_CREATE | NLM_F_ACK, |table| table.text(1, TABLE));
@@ -307,11 +295,16 @@ impl Batch {
         id
     }
 
-    fn rule(&mut self, chain: &str, body: impl FnOnce(&mut Attributes)) {
+    /// Adds a rule that applies `action` to packets whose IP header has one of `addresses` at `offset`.
+    fn rule(&mut self, chain: &str, offset: u32, addresses: &[Ipv4Addr], action: impl FnOnce(&mut Attributes)) {
+        let set = self.set(addresses);
         self.message(NEW_RULE, NLM_F_CREATE | NLM_F_APPEND, |message| {
             message.text(1, TABLE);
             message.text(2, chain);
-            message.nest(4, body);
+            message.nest(4, |list| {
+                match_set(list, offset, &set);
+                action(list);
+            });
         });
     }
 

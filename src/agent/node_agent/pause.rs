@@ -43,11 +43,8 @@ impl Pauses {
     /// Keeps exactly these `containers` of a pod paused for `lease`. On failure, none of its containers is paused.
     pub(super) fn set(&self, pod: &str, containers: &[String], lease: Duration) -> io::Result<()> {
         let mut all = lock(&self.0);
-        if let Some(tracer) = all.get(pod) {
-            let same = tracer.containers == containers;
-            if same && !containers.is_empty() && tracer.renew.send(lease).is_ok() {
-                return Ok(());
-            }
+        if (all.get(pod)).is_some_and(|tracer| tracer.containers == containers && tracer.renew.send(lease).is_ok()) {
+            return Ok(());
         }
         if let Some(Tracer { renew, thread, .. }) = all.remove(pod) {
             drop(renew);
@@ -66,9 +63,8 @@ impl Pauses {
         result_rx
             .recv()
             .unwrap_or_else(|_| Err(io::Error::other("the thread that pauses the containers panicked")))?;
-        let containers = containers.to_vec();
         let tracer = Tracer {
-            containers,
+            containers: containers.to_vec(),
             renew,
             thread,
         };
@@ -113,12 +109,11 @@ fn pause_threads(containers: &[String], paused: &mut BTreeSet<i32>) -> io::Resul
                 match ptrace::seize(pid, Options::empty()).and_then(|()| ptrace::interrupt(pid)) {
                     // `ESRCH`: the thread has exited.
                     Ok(()) | Err(Errno::ESRCH) => {}
-                    Err(Errno::EPERM) if is_gone(thread) => {}
+                    Err(Errno::EPERM) if run_state(thread) == RunState::Gone => {}
                     Err(error) => return Err(io::Error::other(format!("cannot pause thread {thread}: {error}"))),
                 }
             } else {
-                let state = u32::try_from(thread).ok().and_then(process_table::process_status);
-                all_stopped &= state.is_none_or(|status| status.run != RunState::Running);
+                all_stopped &= run_state(thread) != RunState::Running;
             }
         }
         if all_stopped {
@@ -133,10 +128,8 @@ fn pause_threads(containers: &[String], paused: &mut BTreeSet<i32>) -> io::Resul
     }
 }
 
-/// Returns whether a thread has exited or is a zombie.
-fn is_gone(thread: i32) -> bool {
-    let state = u32::try_from(thread).ok().and_then(process_table::process_status);
-    state.is_none_or(|status| status.run == RunState::Gone)
+fn run_state(thread: i32) -> RunState {
+    process_table::process_status(thread.cast_unsigned()).map_or(RunState::Gone, |status| status.run)
 }
 
 /// Lists the threads of all processes in the containers.
@@ -145,11 +138,8 @@ fn threads(containers: &[String]) -> io::Result<Vec<i32>> {
     for container in containers {
         for pid in pods::container_pids(container)? {
             // A process that has exited has no threads.
-            let tasks = fs::read_dir(format!("/proc/{pid}/task"))
-                .into_iter()
-                .flatten()
-                .flatten();
-            threads.extend(tasks.filter_map(|task| task.file_name().to_str()?.parse::<i32>().ok()));
+            let tasks = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten();
+            threads.extend(tasks.filter_map(|task| task.ok()?.file_name().to_str()?.parse::<i32>().ok()));
         }
     }
     Ok(threads)
@@ -160,7 +150,7 @@ fn reap() {
     let all = WaitPidFlag::WNOHANG | WaitPidFlag::__WALL | WaitPidFlag::__WNOTHREAD;
     loop {
         match waitpid(None, Some(all)) {
-            Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD) => return,
+            Ok(WaitStatus::StillAlive) => return,
             // `EINVAL` means an event with a signal that `nix` does not know.
             Ok(_) | Err(Errno::EINTR | Errno::EINVAL) => {}
             Err(_) => return,

@@ -11,13 +11,10 @@ use crate::process_table;
 
 /// Returns the PIDs of the processes of each pod in `uids`, found by their cgroup paths. Omits pods without processes.
 pub(super) fn processes<'a>(uids: &[&'a str]) -> io::Result<BTreeMap<&'a str, Vec<u32>>> {
-    let names: Vec<(&str, [String; 2])> = uids.iter().map(|uid| (*uid, cgroup_names(uid))).collect();
     let mut found: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
     for (pid, groups) in other_processes()? {
-        for (uid, names) in &names {
-            if names.iter().any(|name| cgroups_contain(&groups, name)) {
-                found.entry(uid).or_default().push(pid);
-            }
+        for uid in uids.iter().filter(|uid| has_pod_cgroup(&groups, uid)) {
+            found.entry(uid).or_default().push(pid);
         }
     }
     Ok(found)
@@ -46,10 +43,14 @@ fn cgroups_contain(groups: &str, name: &str) -> bool {
     groups.lines().any(matches)
 }
 
+/// Returns whether `groups`, the content of `/proc/PID/cgroup`, has a cgroup of the pod with this UID.
+fn has_pod_cgroup(groups: &str, uid: &str) -> bool {
+    cgroup_names(uid).iter().any(|name| cgroups_contain(groups, name))
+}
+
 /// Returns whether the process with this `/proc` directory belongs to the pod.
 pub(super) fn is_in_pod(uid: &str, process: &Path) -> bool {
-    let groups = fs::read_to_string(process.join("cgroup")).unwrap_or_default();
-    cgroup_names(uid).iter().any(|name| cgroups_contain(&groups, name))
+    fs::read_to_string(process.join("cgroup")).is_ok_and(|groups| has_pod_cgroup(&groups, uid))
 }
 
 /// Runs `act` on a temporary thread in the network namespace of pod `uid`, which it enters through one of the pod's
@@ -70,11 +71,9 @@ pub(super) fn in_netns_of_pids<T: Send + 'static>(
         }
         let network = |process: &Path| fs::read_link(process.join("ns/net")).ok();
         if network(&process).is_some_and(|own| network(Path::new("/proc/1")) == Some(own)) {
-            let reason = "the pod uses the host network, so a packet rule would affect the whole cluster node";
-            return Err(io::Error::new(
-                io::ErrorKind::Unsupported,
-                format!("pod {uid}: {reason}"),
-            ));
+            let reason =
+                format!("pod {uid} uses the host network, so a packet rule would affect the whole cluster node");
+            return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
         }
         return on_own_thread(move || {
             setns(&namespace, CloneFlags::CLONE_NEWNET)?;
@@ -91,13 +90,8 @@ pub(crate) fn in_pod_netns<T: Send + 'static>(
     act: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let found = processes(&[uid])?.remove(uid).unwrap_or_default();
-    let gone = || {
-        io::Error::new(
-            io::ErrorKind::NotFound,
-            format!("pod {uid} has no process on this cluster node"),
-        )
-    };
-    in_netns_of_pids(uid, &found, act)?.ok_or_else(gone)
+    let gone = format!("pod {uid} has no process on this cluster node");
+    in_netns_of_pids(uid, &found, act)?.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, gone))
 }
 
 /// Returns the PIDs of a container's processes, oldest first, except those that the node agent started.
@@ -129,11 +123,7 @@ pub(super) fn find_foreign_container(uids: &BTreeSet<String>, containers: &[Stri
 fn is_foreign(container: &str, uids: &BTreeSet<String>, processes: &[String]) -> bool {
     // IDs are matched as substrings of cgroup paths, so any other text could select the processes of many pods.
     let is_id = container.len() >= MIN_ID_LEN && container.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let is_allowed = |cgroups: &String| {
-        uids.iter()
-            .flat_map(|uid| cgroup_names(uid))
-            .any(|name| cgroups_contain(cgroups, &name))
-    };
+    let is_allowed = |cgroups: &String| uids.iter().any(|uid| has_pod_cgroup(cgroups, uid));
     !is_id || (processes.iter()).any(|cgroups| cgroups_contain(cgroups, container) && !is_allowed(cgroups))
 }
 

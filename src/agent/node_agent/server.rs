@@ -12,14 +12,13 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
-use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use trialnet_model::Ms;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 
 use super::delays::{self, Delays};
 use super::pause::{self, Pauses};
-use super::protocol::{AgentInfo, AgentRequest, Feature, PORT, PodRules, token};
+use super::protocol::{self, AgentInfo, AgentRequest, Feature, PORT, PodRules};
 use super::stressors::{self, Stressors};
 use super::{AgentArgs, mounts, nft, pods, probes, tc};
 use crate::process_table::ProcessId;
@@ -34,9 +33,9 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The UIDs of the pods that a client's token authorizes it to act on.
 type AllowedPods = BTreeSet<String>;
 
-pub(super) fn run(args: &AgentArgs) -> ExitCode {
-    let runtime = Builder::new_current_thread().enable_all().build();
-    let result = runtime.and_then(|runtime| runtime.block_on(Box::pin(serve(args))));
+#[tokio::main(flavor = "current_thread")]
+pub(super) async fn run(args: &AgentArgs) -> ExitCode {
+    let result = Box::pin(serve(args)).await;
     (result.inspect_err(|error| log(error))).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
@@ -90,23 +89,17 @@ fn find_unsupported() -> BTreeMap<Feature, String> {
     let delay =
         in_netns("NFQUEUE", delays::probe).or_else(|| in_netns("nf_tables rules for NFQUEUE", nft::probe_queue));
     let classes = in_netns("nf_tables packet classification", nft::probe_classes);
+    let rate_limit = classes.or_else(|| in_netns("the HTB qdisc", tc::probe));
+    let stress = directly("moving a process into a cgroup", stressors::probe);
     let reasons = [
         (Feature::Loss, in_netns("nf_tables", nft::probe)),
         (Feature::Delay, delay),
-        (
-            Feature::RateLimit,
-            classes.or_else(|| in_netns("the HTB qdisc", tc::probe)),
-        ),
+        (Feature::RateLimit, rate_limit),
         (Feature::Pause, directly("ptrace of another process", pause::probe)),
-        (
-            Feature::Stress,
-            directly("moving a process into a cgroup", stressors::probe),
-        ),
+        (Feature::Stress, stress),
     ];
-    (reasons
-        .into_iter()
-        .filter_map(|(feature, reason)| Some((feature, reason?))))
-    .collect()
+    let unsupported = |(feature, reason): (Feature, Option<String>)| Some((feature, reason?));
+    reasons.into_iter().filter_map(unsupported).collect()
 }
 
 fn refusal(reason: impl Into<String>) -> InfraError {
@@ -142,16 +135,11 @@ impl Agent {
 
     /// Checks the token of a `Hello` request, and returns the UIDs of the pods that the client may act on.
     fn authenticate(&self, hello: AgentRequest) -> Result<AllowedPods, InfraError> {
-        let AgentRequest::Hello {
-            run,
-            pods,
-            token: shown,
-        } = hello
-        else {
+        let AgentRequest::Hello { run, pods, token } = hello else {
             return Err(refusal("the client did not send a token in its first request"));
         };
         // Compare digests, so that timing does not leak the token.
-        match Sha256::digest(shown) == Sha256::digest(token(&self.key, &run, &pods)) {
+        match Sha256::digest(token) == Sha256::digest(protocol::token(&self.key, &run, &pods)) {
             true => Ok(pods),
             false => Err(refusal(format!(
                 "the token is not valid for run {run:?} and the pods in the request"
@@ -180,9 +168,8 @@ impl Agent {
             AgentRequest::Mount { pod, path, read_only } => {
                 let failure = format!("cannot remount {} in pod {pod}", path.display());
                 let remount = move || {
-                    Ok(Vec::from_iter(
-                        (!mounts::set_read_only(&pod, &path, read_only)?).then_some(pod),
-                    ))
+                    let is_mounted = mounts::set_read_only(&pod, &path, read_only)?;
+                    Ok(if is_mounted { Vec::new() } else { vec![pod] })
                 };
                 reply(blocking(remount).await, failure)
             }
@@ -319,7 +306,7 @@ mod tests {
 
     /// Builds a hello for run `cafe` that claims pod `mine`, with the token of `run` for `pod`.
     fn hello(version: u32, run: &str, pod: &str) -> String {
-        let token = token(b"key", run, &[pod.to_owned()].into());
+        let token = protocol::token(b"key", run, &[pod.to_owned()].into());
         line(
             version,
             &json!({ "Hello": { "run": "cafe", "pods": ["mine"], "token": token } }),
@@ -333,7 +320,7 @@ mod tests {
         send(json!({ "Kill": { "pod": "mine", "containers": [] } }))
             .await
             .unwrap();
-        let rules = json!([{ "pod": "other", "rules": super::super::protocol::Rules::default() }]);
+        let rules = json!([{ "pod": "other", "rules": protocol::Rules::default() }]);
         for request in [
             json!({ "Kill": { "pod": "other", "containers": [] } }),
             json!({ "Processes": { "pod": "mine", "containers": ["not-an-id"] } }),

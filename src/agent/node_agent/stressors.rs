@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::sync::Mutex;
@@ -122,13 +121,9 @@ fn own_command() -> io::Result<Vec<String>> {
 
 /// Runs `cpu` busy threads in the container with this ID, and returns when they exit.
 pub(crate) fn run_in_container(container: &str, cpu: u32) -> io::Result<ExitCode> {
-    let gone = || {
-        io::Error::new(
-            io::ErrorKind::NotFound,
-            "the container is not running on this cluster node",
-        )
-    };
-    let pid = *pods::container_pids(container)?.first().ok_or_else(gone)?;
+    let gone = "the container is not running on this cluster node";
+    let pids = pods::container_pids(container)?;
+    let pid = *pids.first().ok_or(io::Error::new(io::ErrorKind::NotFound, gone))?;
     join_cgroups(pid)?;
     setns(File::open(format!("/proc/{pid}/ns/pid"))?, CloneFlags::CLONE_NEWPID)?;
     let own = own_command()?;
@@ -140,8 +135,8 @@ pub(crate) fn run_in_container(container: &str, cpu: u32) -> io::Result<ExitCode
         .args(["stress", "--cpu", &cpu.to_string(), "--memory", "0"])
         .stdin(Stdio::null())
         .status()?;
-    let ended = status.code().and_then(|code| u8::try_from(code).ok());
-    Ok(ExitCode::from(ended.or(status.signal().map(|_| 1)).unwrap_or_default()))
+    let code = status.code().and_then(|code| u8::try_from(code).ok());
+    Ok(code.map_or(ExitCode::FAILURE, ExitCode::from))
 }
 
 /// Moves this process into the cgroups of process `pid`.
@@ -159,13 +154,10 @@ fn join_cgroups(pid: u32) -> io::Result<()> {
         }
     }
     let now = fs::read_to_string("/proc/self/cgroup")?;
-    if cpu_cgroup(&theirs) == cpu_cgroup(&now) {
+    let [target, current] = [&theirs, &now].map(|text| cpu_cgroup(text).unwrap_or_default());
+    if target == current {
         return Ok(());
     }
-    let (target, current) = (
-        cpu_cgroup(&theirs).unwrap_or_default(),
-        cpu_cgroup(&now).unwrap_or_default(),
-    );
     Err(io::Error::other(format!(
         "cannot move the CPU stressor from cgroup {current} to cgroup {target}"
     )))

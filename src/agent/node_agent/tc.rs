@@ -41,31 +41,25 @@ pub(super) const fn class(index: u32) -> u32 {
 /// of this thread's network namespace. If `rates` is empty, removes the qdisc. Fails if an interface has another qdisc.
 pub(super) fn set(rates: &[u64]) -> io::Result<()> {
     for interface in &if_nameindex()? {
-        if interface.name().to_bytes() == b"lo" {
-            continue;
+        if interface.name() != c"lo" {
+            set_on(interface.index().cast_signed(), rates)?;
         }
-        set_on(interface.index().cast_signed(), rates)?;
     }
     Ok(())
 }
 
 fn set_on(interface: i32, rates: &[u64]) -> io::Result<()> {
+    let root = (interface, HANDLE, ROOT);
     if rates.is_empty() {
         // The qdisc may be absent or not trialnet's.
-        drop(send_request(RTM_DELQDISC, 0, (interface, HANDLE, ROOT), |_| ()));
+        drop(send_request(RTM_DELQDISC, 0, root, |_| ()));
         return Ok(());
     }
-    let created = send_request(
-        RTM_NEWQDISC,
-        NLM_F_CREATE | NLM_F_EXCL,
-        (interface, HANDLE, ROOT),
-        |body| {
-            body.text(TCA_KIND, "htb");
-            body.nest(TCA_OPTIONS, |options| {
-                options.bytes(TCA_HTB_INIT, &words(&[HTB_VERSION, 10, 0, 0, 0]))
-            });
-        },
-    );
+    let created = send_request(RTM_NEWQDISC, NLM_F_CREATE | NLM_F_EXCL, root, |body| {
+        body.text(TCA_KIND, "htb");
+        let init = words(&[HTB_VERSION, 10, 0, 0, 0]);
+        body.nest(TCA_OPTIONS, |options| options.bytes(TCA_HTB_INIT, &init));
+    });
     match created {
         // If the existing qdisc is not trialnet's, adding the classes fails below.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
@@ -80,10 +74,7 @@ fn set_on(interface: i32, rates: &[u64]) -> io::Result<()> {
         send_request(RTM_NEWQDISC, NLM_F_CREATE, queue, |body| {
             body.text(TCA_KIND, "pfifo");
             // `struct tc_fifo_qopt`: packets.
-            body.bytes(
-                TCA_OPTIONS,
-                &words(&[u32::try_from(rate_queue(*rate)).unwrap_or(u32::MAX)]),
-            );
+            body.bytes(TCA_OPTIONS, &words(&[saturate(rate_queue(*rate))]));
         })?;
     }
     Ok(())
@@ -93,15 +84,14 @@ fn set_on(interface: i32, rates: &[u64]) -> io::Result<()> {
 fn parameters(rate: u64) -> Vec<u8> {
     let bytes = rate / 8;
     // A tick is 64 ns (`PSCHED_SHIFT`).
-    let ticks = rate_burst(rate) * 1_000_000_000 / bytes.max(1) / 64;
-    let ticks = u32::try_from(ticks).unwrap_or(u32::MAX);
+    let ticks = saturate(rate_burst(rate) * 1_000_000_000 / bytes.max(1) / 64);
     // `struct tc_ratespec`.
-    let spec = [
-        &[0, ETHERNET, 0, 0, 0, 0, 0, 0][..],
-        &words(&[u32::try_from(bytes).unwrap_or(u32::MAX)]),
-    ]
-    .concat();
+    let spec = [&[0, ETHERNET, 0, 0, 0, 0, 0, 0][..], &words(&[saturate(bytes)])].concat();
     [&spec, &spec, &words(&[ticks, ticks, QUANTUM, 0, 0])[..]].concat()
+}
+
+fn saturate(number: u64) -> u32 {
+    u32::try_from(number).unwrap_or(u32::MAX)
 }
 
 fn words(all: &[u32]) -> Vec<u8> {

@@ -8,12 +8,12 @@
 //! A process that exits on its own stays down until a start is requested. The exit is reported as an event and never
 //! causes a restart loop.
 
-mod oom;
 mod output;
 mod platform;
 mod state;
 mod stressors;
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -24,8 +24,8 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 use trialnet_model::crash::ExitLog;
-use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::{LinkId, LinkProbeOptions, LinkShape};
+use trialnet_model::error::{Context, InfraCode, InfraError};
+use trialnet_model::link::{LinkId, LinkProbeOptions};
 
 use self::platform::Container;
 use super::node::{Exit, Node};
@@ -185,11 +185,11 @@ impl ContainerSupervisor {
         for link in spec.links {
             core.links.open_named(link).map_err(io::Error::other)?;
         }
-        node.processes[0] = core.platform.state.process();
+        node.processes[0] = core.platform.state.process;
         // A process recorded as running died with its container; only the kubelet knows its exit status.
         node.report_exit(0, Exit::default(), &ExitLog::default(), &mut core.platform);
         // Skip links that the current spec lacks, and faults that do not survive a container restart.
-        let mut shapes = core.platform.state.links().to_vec();
+        let mut shapes = core.platform.state.links.clone();
         shapes.retain(|shape| core.links.has(&shape.link) && !shape.drops);
         core.set_links(&shapes, &[]).map_err(io::Error::other)?;
         if node.processes[0].is_held_by_fault() {
@@ -214,16 +214,11 @@ impl ContainerSupervisor {
 
     fn handle(&mut self, request: SupervisorRequest, responder: Responder) {
         let core = &mut self.core;
-        let result = match request {
+        let mut result = Ok(());
+        match request {
             SupervisorRequest::Hello { after, .. } => return core.platform.subscribe(after, responder),
-            SupervisorRequest::Acknowledge(id) => {
-                core.platform.acknowledge(id);
-                Ok(())
-            }
-            SupervisorRequest::Renew => {
-                core.renew_lease();
-                Ok(())
-            }
+            SupervisorRequest::Acknowledge(id) => core.platform.acknowledge(id),
+            SupervisorRequest::Renew => core.renew_lease(),
             SupervisorRequest::Crash => {
                 self.exit_container();
                 return self.node().respond_after_exit(None, responder);
@@ -231,20 +226,21 @@ impl ContainerSupervisor {
             SupervisorRequest::SiblingDown => {
                 self.sibling_down = true;
                 core.acquire_lease();
-                Ok(())
             }
             SupervisorRequest::MarkReadOnly(read_only) => {
                 core.platform.read_only = read_only;
                 core.acquire_lease();
-                Ok(())
             }
-            SupervisorRequest::Shape(shapes) => self.shape(shapes),
+            SupervisorRequest::Shape(shapes) => {
+                result = core.set_links(&shapes, &[]).map(|()| core.platform.save_links(shapes));
+            }
             SupervisorRequest::Stress(desired) => {
                 core.acquire_lease();
-                core.platform.stressors.set(&desired)
+                let started = core.platform.stressors.set(&desired);
+                result = started.context(InfraCode::StartFailed, "cannot start a stressor");
             }
             request => return self.delegate(request, responder),
-        };
+        }
         let node = &self.core.platform.spec.node;
         responder.respond(result.map_err(|error| error.on_node(node)));
     }
@@ -263,7 +259,9 @@ impl ContainerSupervisor {
             }),
             SupervisorRequest::Digests(pattern) => volume.map(|root| ProberRequest::Digests { root, pattern }),
             SupervisorRequest::Volume => volume.map(ProberRequest::Volume),
-            SupervisorRequest::MeasureStress(fault) => Ok(ProberRequest::MeasureStress(stressors.last(&fault))),
+            SupervisorRequest::MeasureStress(fault) => {
+                Ok(ProberRequest::MeasureStress(stressors.last.get(&fault).copied()))
+            }
             SupervisorRequest::Udp(probe) => Ok(ProberRequest::Udp(probe)),
             request => {
                 self.sibling_down &= request != SupervisorRequest::Start;
@@ -276,12 +274,6 @@ impl ContainerSupervisor {
             let result = async { response?.await }.await;
             responder.respond(result.map_err(|error| error.on_node(node)));
         });
-    }
-
-    fn shape(&mut self, shapes: Vec<LinkShape>) -> Result<(), InfraError> {
-        self.core.set_links(&shapes, &[])?;
-        self.core.platform.save_links(shapes);
-        Ok(())
     }
 
     fn on_stop_signal(&mut self) {
@@ -309,20 +301,18 @@ impl ContainerSupervisor {
     }
 
     fn on_lease_expiry(&mut self) {
-        let Container {
-            stressors, read_only, ..
-        } = &self.core.platform;
-        let (stressor_count, is_filling, read_only) = (stressors.count(), stressors.is_filling(), *read_only);
+        let (stressors, read_only) = (&self.core.platform.stressors, self.core.platform.read_only);
+        let (stressor_count, is_filling) = (stressors.running.len(), stressors.is_filling());
         // An exit while the disk was full or another component was down is an effect of that fault.
-        let is_excused = std::mem::take(&mut self.sibling_down) || is_filling;
+        let is_caused_by_fault = std::mem::take(&mut self.sibling_down) || is_filling;
         let process = &mut self.node().processes[0];
-        process.held_down |= is_excused && !process.running;
+        process.held_down |= is_caused_by_fault && !process.running;
         let also = [
             describe_count("killed", stressor_count, "stressor"),
             read_only.then(|| "restarted the container to make its volume writable".to_owned()),
         ];
         self.core.revert_faults(also.into_iter().flatten().collect());
-        self.core.platform.stressors.kill_all();
+        self.core.platform.stressors.retain(&BTreeMap::new());
         self.core.platform.save_links(Vec::new());
         if read_only {
             self.node().processes[0].held_down = false;
@@ -367,12 +357,8 @@ fn link_probes(spec: &Spec, links: &[LinkId], options: &LinkProbeOptions) -> Res
     let probe = |id: &LinkId| {
         let link = spec.links.iter().find(|link| link.link == *id);
         let link = link.ok_or_else(|| proxy::unknown_link(id))?;
-        Ok(LinkProbe::new(
-            id,
-            link.listen,
-            format!("{}:{}", link.host, link.port),
-            options,
-        ))
+        let direct = format!("{}:{}", link.host, link.port);
+        Ok(LinkProbe::new(id, link.listen, direct, options))
     };
     let links = links.iter().map(probe).collect::<Result<_, InfraError>>()?;
     Ok(ProberRequest::Links(links, options.timeout))

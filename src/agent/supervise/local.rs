@@ -64,7 +64,6 @@ async fn serve(proxies: Handle) -> io::Result<()> {
 struct LocalSupervisor {
     core: Supervisor<Host>,
     entry: RunEntry,
-    state_dir: PathBuf,
     slot: Option<Slot>,
     /// Receives the requests of session commands, such as `trialnet inject`, on the run's Unix socket.
     server: Server<LocalRequest>,
@@ -76,18 +75,16 @@ impl LocalSupervisor {
     /// Registers the run and creates the parent directory of the nodes' home directories.
     fn new(setup: Setup, proxies: Handle, parent: Outbox) -> Result<Self, InfraError> {
         let entry = RunEntry::new(&setup.run, &setup.scenario, setup.owner, &setup.run_dir)?;
+        let lease = setup.lease;
         let host = Host {
-            run: setup.run,
-            exe: setup.exe,
-            run_dir: setup.run_dir,
+            setup,
             log_starts: BTreeMap::new(),
             children: FuturesUnordered::new(),
             clients: vec![parent],
         };
         let supervisor = Self {
-            core: Supervisor::new(host, proxies, setup.lease),
+            core: Supervisor::new(host, proxies, lease),
             entry,
-            state_dir: setup.state_dir,
             slot: None,
             server: Server::default(),
             session_end: None,
@@ -99,15 +96,14 @@ impl LocalSupervisor {
     }
 
     fn register(&self) -> Result<(), InfraError> {
-        registry::write_entry(&self.state_dir, &self.entry)
+        registry::write_entry(&self.core.platform.setup.state_dir, &self.entry)
             .context(InfraCode::SupervisorSetup, "cannot write to the run registry")
     }
 
     /// Handles requests and process exits until the run ends, then removes the network.
     async fn serve(mut self, parent: &mut Connection, signals: &mut Signals) {
-        let (mut grace, mut keep_homes, mut requester) = (ORPHAN_GRACE, false, None);
         let mut has_parent = true;
-        loop {
+        let teardown = loop {
             let session_end = self.session_end;
             let request = tokio::select! {
                 request = parent.next_request(), if has_parent => {
@@ -119,29 +115,22 @@ impl LocalSupervisor {
                     self.on_wakeup(wakeup).await;
                     None
                 }
-                () = tokio::time::sleep_until(session_end.unwrap_or_else(Instant::now)), if session_end.is_some() => break,
-                () = signals.terminated() => break,
+                () = tokio::time::sleep_until(session_end.unwrap_or_else(Instant::now)), if session_end.is_some() => break None,
+                () = signals.terminated() => break None,
             };
             match request {
-                Some((
-                    LocalRequest::Teardown {
-                        grace: time,
-                        keep_homes: keep,
-                    },
-                    responder,
-                )) => {
-                    (grace, keep_homes, requester) = (time, keep, Some(responder));
-                    break;
+                Some((LocalRequest::Teardown { grace, keep_homes }, responder)) => {
+                    break Some((grace, keep_homes, responder));
                 }
                 Some((request, responder)) => self.handle(request, responder),
                 // Trialnet has exited or sent an invalid request. Only a session outlives it.
-                None if !has_parent && session_end.is_none() => break,
+                None if !has_parent && session_end.is_none() => break None,
                 None => {}
             }
-        }
-        let left = self.tear_down(grace, keep_homes).await;
-        if let Some(responder) = requester {
-            responder.respond(Ok(left));
+        };
+        match teardown {
+            Some((grace, keep_homes, responder)) => responder.respond(Ok(self.tear_down(grace, keep_homes).await)),
+            None => drop(self.tear_down(ORPHAN_GRACE, false).await),
         }
         self.server.close().await;
     }
@@ -167,15 +156,13 @@ impl LocalSupervisor {
                 node,
                 component,
                 request,
-            } => {
-                return core.handle(&node, component.as_deref(), request, responder);
-            }
+            } => return core.handle(&node, component.as_deref(), request, responder),
             LocalRequest::Claim { except } => return responder.respond(self.claim_slot(&except)),
             LocalRequest::Attach => {
                 core.platform.clients.push(responder.outbox());
                 return responder.respond(Ok(self.list_processes()));
             }
-            LocalRequest::Job(job) => return run_job(&core.platform.exe, job, responder),
+            LocalRequest::Job(job) => return run_job(&core.platform.setup.exe, job, responder),
             LocalRequest::Define(defs) => defs.into_iter().try_for_each(|def| core.define(def)),
             LocalRequest::OpenLinks(defs) => defs.into_iter().try_for_each(|def| core.links.open(def)),
             LocalRequest::SetLinks { shapes, rates } => core.set_links(&shapes, &rates),
@@ -191,13 +178,10 @@ impl LocalSupervisor {
     /// Turns the run into a session: listens on the run's Unix socket, and removes the network after `time`. The fault
     /// lease also lasts `time`, because no process stays to renew it.
     fn detach(&mut self, time: Ms) -> Result<(), InfraError> {
-        let path = registry::socket_path(&self.state_dir, &self.entry.run);
-        let listener = files::remove_if_exists(&path)
-            .and_then(|()| UnixListener::bind(&path))
-            .context(
-                InfraCode::SupervisorSetup,
-                format!("cannot listen on {}", path.display()),
-            )?;
+        let path = registry::socket_path(&self.core.platform.setup.state_dir, &self.entry.run);
+        let failure = format!("cannot listen on {}", path.display());
+        let listener = files::remove_if_exists(&path).and_then(|()| UnixListener::bind(&path));
+        let listener = listener.context(InfraCode::SupervisorSetup, failure)?;
         let accepted = stream::poll_fn(move |cx| listener.poll_accept(cx).map_ok(|(stream, _)| stream).map(Some));
         // Only this user can reach the registry directory, so clients need no token.
         self.server.listen(accepted, Ok);
@@ -248,7 +232,7 @@ impl LocalSupervisor {
         drop(tokio::time::timeout(grace.duration() + KILL_TIMEOUT, all_exited).await);
         core.links.close();
         let homes = (!keep_homes).then_some(self.entry.homes.as_path());
-        let left = registry::clean_up(Some(&self.state_dir), &self.entry.run, homes);
+        let left = registry::clean_up(Some(&self.core.platform.setup.state_dir), &self.entry.run, homes);
         self.slot = None;
         left
     }
@@ -284,9 +268,7 @@ fn run_job(exe: &Path, job: JobDef, responder: Responder) {
 
 /// The [`Platform`] of the local supervisor. It runs nodes on the host, and finds their processes by their environment.
 struct Host {
-    run: String,
-    exe: PathBuf,
-    run_dir: PathBuf,
+    setup: Setup,
     /// The byte offset in each log file at which the output of the most recently started process begins.
     log_starts: BTreeMap<PathBuf, u64>,
     children: FuturesUnordered<BoxFuture<'static, (u32, Exit)>>,
@@ -296,11 +278,11 @@ struct Host {
 
 impl Platform for Host {
     fn spawn(&mut self, node: &NodeDef, component: &ComponentDef, marker: String) -> Result<u32, InfraError> {
-        let path = log_path(&self.run_dir, &node.name, &component.name);
+        let path = log_path(&self.setup.run_dir, &node.name, &component.name);
         let spawn = || {
             let (log, start) = open_log(&path, &marker)?;
             self.log_starts.insert(path, start);
-            Command::from(shim::command(&[&self.exe], &component.binary, &component.args))
+            Command::from(shim::command(&[&self.setup.exe], &component.binary, &component.args))
                 .env_clear()
                 .envs(&component.env)
                 .current_dir(&node.home)
@@ -328,11 +310,11 @@ impl Platform for Host {
     }
 
     fn members(&self, groups: &[u32]) -> Vec<Member> {
-        process_table::members(&self.run, groups)
+        process_table::members(&self.setup.run, groups)
     }
 
     async fn exit_log(&mut self, node: &str, component: &str, _: Exit) -> ExitLog {
-        let path = log_path(&self.run_dir, node, component);
+        let path = log_path(&self.setup.run_dir, node, component);
         // Report the exit even if the log is unreadable.
         ExitLog::from_file(&path, self.log_starts.get(&path).copied().unwrap_or(0)).unwrap_or_default()
     }

@@ -9,7 +9,6 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::runtime::Builder;
 use trialnet_model::Ms;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::process::RunState;
@@ -53,23 +52,17 @@ pub(super) enum ProberRequest {
 }
 
 /// Runs the prober, the supervisor's child process that verifies faults, until its standard input closes.
-#[must_use]
-pub fn run() -> ExitCode {
-    let runtime = Builder::new_current_thread().enable_all().build();
-    match runtime.and_then(|runtime| runtime.block_on(serve_requests())) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(_) => ExitCode::FAILURE,
-    }
-}
-
-async fn serve_requests() -> io::Result<()> {
-    let mut connection = Connection::stdio()?;
+#[tokio::main(flavor = "current_thread")]
+pub async fn run() -> ExitCode {
+    let Ok(mut connection) = Connection::stdio() else {
+        return ExitCode::FAILURE;
+    };
     let listeners = ProbeListeners::default();
     while let Some((request, responder)) = connection.next_request().await {
         let listeners = listeners.clone();
         tokio::spawn(async move { responder.respond(handle_request(request, &listeners).await) });
     }
-    Ok(())
+    ExitCode::SUCCESS
 }
 
 async fn handle_request(request: ProberRequest, listeners: &ProbeListeners) -> Response {
@@ -98,17 +91,14 @@ async fn handle_request(request: ProberRequest, listeners: &ProbeListeners) -> R
 fn check_writable(dir: &Path) -> io::Result<Writable> {
     let mount = nix::sys::statvfs::statvfs(dir)?;
     let name = dir.join(format!(".trialnet-probe-{}", std::process::id()));
-    let refused = match fs_err::OpenOptions::new().write(true).create_new(true).open(&name) {
-        Ok(_created) => {
-            fs_err::remove_file(&name)?;
-            None
-        }
+    let write_error = match fs_err::OpenOptions::new().write(true).create_new(true).open(&name) {
+        Ok(_created) => fs_err::remove_file(&name).map(|()| None)?,
         Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => Some("Read-only file system".to_owned()),
         Err(error) => Some(error.to_string()),
     };
     Ok(Writable {
         read_only: mount.flags().contains(nix::sys::statvfs::FsFlags::ST_RDONLY),
-        write_error: refused,
+        write_error,
     })
 }
 
@@ -137,7 +127,7 @@ pub(super) struct Prober {
     agent_command: Vec<String>,
     client: Option<Client<ProberRequest>>,
     /// The PIDs of the prober processes that the supervisor has started and not yet reaped.
-    pids: BTreeSet<u32>,
+    pub(super) pids: BTreeSet<u32>,
 }
 
 impl Prober {
@@ -160,23 +150,8 @@ impl Prober {
             None => self.spawn().context(InfraCode::Prober, "cannot start the prober")?,
         };
         let response = self.client.insert(client).send(request);
-        let exited = |_| {
-            Err(InfraError::new(
-                InfraCode::Prober,
-                "the prober exited before responding",
-            ))
-        };
-        Ok(async move { response.await.unwrap_or_else(exited) })
-    }
-
-    /// Returns whether `pid` is a prober process that the supervisor has started and not yet reaped.
-    pub(super) fn has(&self, pid: u32) -> bool {
-        self.pids.contains(&pid)
-    }
-
-    /// Removes a reaped child from the set of prober processes, because its PID may be reused.
-    pub(super) fn forget(&mut self, pid: u32) {
-        self.pids.remove(&pid);
+        let exited = |_| InfraError::new(InfraCode::Prober, "the prober exited before responding");
+        Ok(async move { response.await.map_err(exited)? })
     }
 
     /// Starts a prober process and connects to it. Uses `std::process`, because the supervisor reaps its children.

@@ -100,15 +100,10 @@ impl<P: Platform> Supervisor<P> {
         match request {
             SupervisorRequest::Start => return to.respond(node.start(platform)),
             SupervisorRequest::Kill | SupervisorRequest::Stop(_) => {
-                let which = match component
-                    .map(|component| node.index_of(component).ok_or(component))
-                    .transpose()
-                {
-                    Ok(which) => which,
-                    Err(unknown) => {
-                        return to.fail(node.error(InfraCode::Io, format!("the node has no component {unknown}")));
-                    }
-                };
+                let which = component.and_then(|component| node.index_of(component));
+                if let (Some(unknown), None) = (component, which) {
+                    return to.fail(node.error(InfraCode::Io, format!("the node has no component {unknown}")));
+                }
                 node.selected(which)
                     .iter_mut()
                     .for_each(|process| process.held_down = true);
@@ -261,13 +256,11 @@ fn is_held_by_fault(node: &Node) -> bool {
 }
 
 fn require_down(node: &Node, action: &str) -> Result<(), InfraError> {
-    match node.is_running() {
-        true => Err(node.error(
-            InfraCode::NodeRunning,
-            format!("the node is running; stop it before {action}"),
-        )),
-        false => Ok(()),
+    if node.is_running() {
+        let message = format!("the node is running; stop it before {action}");
+        return Err(node.error(InfraCode::NodeRunning, message));
     }
+    Ok(())
 }
 
 /// Returns the path of the volume that holds a node's data, which is its first.
@@ -293,10 +286,8 @@ fn access_files(node: &Node, request: SupervisorRequest) -> Response {
             snapshots::copy(data_volume(&node.def)?, &op)?;
         }
         _ => {
-            return Err(node.error(
-                InfraCode::SupervisorProtocol,
-                "the supervisor does not support this type of request",
-            ));
+            let message = "the supervisor does not support this type of request";
+            return Err(node.error(InfraCode::SupervisorProtocol, message));
         }
     }
     wire::encode(())

@@ -43,47 +43,33 @@ pub struct TestnodeArgs {
 const RETRY: Duration = Duration::from_millis(10);
 
 /// Runs the test node until it is terminated.
-#[must_use]
-pub fn run(args: TestnodeArgs) -> ExitCode {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime.and_then(|runtime| runtime.block_on(node(args))) {
-        Ok(code) => code,
-        Err(error) => {
-            drop(writeln!(io::stderr(), "testnode: {error}"));
-            ExitCode::FAILURE
-        }
-    }
+#[tokio::main(flavor = "current_thread")]
+pub async fn run(args: TestnodeArgs) -> ExitCode {
+    node(args).await.unwrap_or_else(|error| {
+        drop(writeln!(io::stderr(), "testnode: {error}"));
+        ExitCode::FAILURE
+    })
 }
 
 async fn node(args: TestnodeArgs) -> io::Result<ExitCode> {
-    let TestnodeArgs {
-        listen,
-        dial,
-        spam,
-        beat,
-        stubborn,
-        escape,
-        exit,
-        session,
-    } = args;
-    let beat = Duration::from_millis(beat);
-    if session {
+    let beat = Duration::from_millis(args.beat);
+    if args.session {
         nix::unistd::setsid()?;
     }
     let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
-    if escape {
+    if args.escape {
         drop(
             std::process::Command::new(std::env::current_exe()?)
                 .args(["testnode", "--listen", "127.0.0.1:0", "--session", "--stubborn"])
                 .spawn()?,
         );
     }
-    write_lines(spam)?;
-    if let Some(code) = exit {
+    write_lines(args.spam)?;
+    if let Some(code) = args.exit {
         writeln!(io::stdout(), "last words")?;
         return Ok(ExitCode::from(code));
     }
-    for address in listen {
+    for address in args.listen {
         let listener = TcpListener::bind(address).await?;
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -91,7 +77,7 @@ async fn node(args: TestnodeArgs) -> io::Result<ExitCode> {
             }
         });
     }
-    for address in dial {
+    for address in args.dial {
         tokio::spawn(async move {
             loop {
                 if let Ok(stream) = TcpStream::connect(address).await {
@@ -103,7 +89,7 @@ async fn node(args: TestnodeArgs) -> io::Result<ExitCode> {
     }
     loop {
         term.recv().await;
-        if !stubborn {
+        if !args.stubborn {
             writeln!(io::stdout(), "ended politely")?;
             return Ok(ExitCode::SUCCESS);
         }

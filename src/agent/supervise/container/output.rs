@@ -94,8 +94,7 @@ impl Output {
         std::thread::Builder::new().name("output".to_owned()).spawn(move || {
             log.write_line(&marker);
             forward_output(reader, &log, &keep);
-            // The receiver may have been dropped.
-            let _: Result<(), ()> = done_tx.send(());
+            drop(done_tx);
         })?;
         Ok((writer, Self { last, ended }))
     }
@@ -111,10 +110,9 @@ fn forward_output(mut from: PipeReader, log: &Log, keep: &Mutex<ExitLog>) {
     let mut buffer = vec![0; 64 << 10];
     loop {
         let count = match from.read(&mut buffer) {
-            Ok(0) => return,
-            Ok(count) => count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(_) => return,
+            Ok(0) | Err(_) => return,
+            Ok(count) => count,
         };
         let bytes = &buffer[..count];
         lock(keep).push(bytes);

@@ -12,17 +12,16 @@ use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::link::LinkShape;
 use trialnet_model::record::NodeEvent;
 
-use super::oom;
 use super::output::{Log, Output};
 use super::state::State;
 use super::stressors::Stressors;
 use crate::process_table::{self, Member};
 use crate::supervise::node::{Exit, Process};
 use crate::supervise::probe::Prober;
-use crate::supervise::protocol::{ComponentDef, Event, Hello, NodeDef, Spec, SpecFile};
+use crate::supervise::protocol::{ComponentDef, Event, Hello, NodeDef, Spec};
 use crate::supervise::supervisor::Platform;
 use crate::wire::{Outbox, Responder};
-use crate::{files, launch, shim};
+use crate::{files, host, launch, shim};
 
 /// The maximum number of unacknowledged errors kept for later connections.
 const MAX_UNACKNOWLEDGED: usize = 100;
@@ -43,7 +42,7 @@ pub(super) struct Container {
     /// The captured output of the latest process; `None` before the first start, and once [`Self::exit_log`] took it.
     output: Option<Output>,
     /// The container's OOM kill count when the component's process was last started.
-    oom_kills: u64,
+    oom_kills: usize,
     /// The connections that receive events.
     clients: Vec<Outbox>,
     /// The errors that no client has acknowledged, with their IDs. A connection can break before it delivers them.
@@ -78,7 +77,7 @@ impl Container {
         let client = responder.outbox();
         responder.respond(Ok(Hello {
             last: self.state.last_event_number(),
-            container: self.state.container(),
+            container: self.state.containers,
         }));
         // Replay errors before events, as originally sent: the cause precedes the exit.
         for (id, error) in self.unacknowledged.iter().cloned() {
@@ -111,16 +110,10 @@ impl Container {
     /// Creates the component's home directory and writes its files, except on a volume that a fault made read-only.
     fn write_files(&self) -> Result<(), InfraError> {
         fs_err::create_dir_all(&self.spec.home).context(InfraCode::Home, "cannot create the home directory")?;
-        for SpecFile {
-            from,
-            to,
-            secret,
-            write,
-        } in &self.spec.files
-        {
-            match files::write(to, *write, *secret, || fs_err::read(from)) {
+        for file in &self.spec.files {
+            match files::write(&file.to, file.write, file.secret, || fs_err::read(&file.from)) {
                 Err(error) if self.read_only && error.kind() == io::ErrorKind::ReadOnlyFilesystem => {}
-                result => result.context(InfraCode::Home, format!("cannot write {}", to.display()))?,
+                result => result.context(InfraCode::Home, format!("cannot write {}", file.to.display()))?,
             }
         }
         Ok(())
@@ -133,7 +126,7 @@ impl Container {
                 Ok(WaitStatus::Exited(pid, code)) => (pid, Some(code), None),
                 Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, None, Some(signal as i32)),
                 // A signal that `nix` does not know has killed a child, whose PID is lost. It may be the component.
-                Err(Errno::EINVAL) => match self.state.process().group() {
+                Err(Errno::EINVAL) => match self.state.process.group() {
                     Some(pid) if process_table::process_status(pid).is_none() => return Some((pid, Exit::default())),
                     _ => continue,
                 },
@@ -151,7 +144,7 @@ impl Platform for Container {
     /// new process logs the reason and exits.
     fn spawn(&mut self, node: &NodeDef, component: &ComponentDef, marker: String) -> Result<u32, InfraError> {
         self.write_files()?;
-        self.oom_kills = oom::oom_kills();
+        self.oom_kills = host::container_oom_kills();
         let spawn = || -> io::Result<u32> {
             let (writer, output) = Output::open(&self.log, marker)?;
             let mut command = shim::command(&self.spec.agent_command, &component.binary, &component.args);
@@ -162,10 +155,8 @@ impl Platform for Container {
             self.output = Some(output);
             Ok(child.id())
         };
-        spawn().context(
-            InfraCode::StartFailed,
-            format!("cannot start {}", component.binary.display()),
-        )
+        let failure = format!("cannot start {}", component.binary.display());
+        spawn().context(InfraCode::StartFailed, failure)
     }
 
     async fn next_exit(&mut self) -> (u32, Exit) {
@@ -174,7 +165,7 @@ impl Platform for Container {
                 self.child_signals.recv().await;
                 continue;
             };
-            self.prober.forget(pid);
+            self.prober.pids.remove(&pid);
             if let Some(fault) = self.stressors.forget(pid) {
                 let component = &self.spec.component;
                 let status = match (exit.code, exit.signal) {
@@ -194,7 +185,7 @@ impl Platform for Container {
             let (group, node) = (process_table::group_of(pid)?, Some(self.spec.node.clone()));
             Some(Member { pid, group, node })
         };
-        all.filter(|&pid| !self.prober.has(pid) && !self.stressors.has(pid))
+        all.filter(|&pid| !self.prober.pids.contains(&pid) && !self.stressors.pids.contains(&pid))
             .filter_map(member)
             .collect()
     }
@@ -204,7 +195,7 @@ impl Platform for Container {
             Some(output) => output.finish().await,
             None => ExitLog::default(),
         };
-        if exit == Exit::KILLED && oom::oom_kills() > self.oom_kills {
+        if exit == Exit::KILLED && host::container_oom_kills() > self.oom_kills {
             let reason = "OOMKilled: the kernel killed the process; increase `memory_limit`";
             let message = format!("{component} exceeded its container's memory limit: {reason}");
             // This reports the cause before the exit event.

@@ -19,13 +19,13 @@ const MAX_EVENTS: usize = 100;
 pub(super) struct State {
     #[serde(skip)]
     path: PathBuf,
-    process: Process,
+    pub(super) process: Process,
     /// The latest start and exit events of the process, with their sequence numbers.
     events: VecDeque<(u64, NodeEvent)>,
     /// The cuts and delays that currently apply to the component's links.
-    links: Vec<LinkShape>,
+    pub(super) links: Vec<LinkShape>,
     /// How many times this container has started in its pod, including this time.
-    containers: u32,
+    pub(super) containers: u32,
 }
 
 impl State {
@@ -49,20 +49,10 @@ impl State {
         files::write_atomically(&self.path, &serde_json::to_vec(self)?, 0o644)
     }
 
-    /// Returns the process state that was saved last.
-    pub(super) const fn process(&self) -> Process {
-        self.process
-    }
-
     /// Saves the process state to the file, together with the events added by [`Self::push`].
     pub(super) fn set_process(&mut self, process: Process) -> io::Result<()> {
         self.process = process;
         self.save()
-    }
-
-    /// Returns the link faults that were saved last.
-    pub(super) fn links(&self) -> &[LinkShape] {
-        &self.links
     }
 
     /// Saves the link faults to the state file, if they have changed.
@@ -72,11 +62,6 @@ impl State {
         }
         self.links = links;
         self.save()
-    }
-
-    /// Returns how many times this container has started in its pod, including this time.
-    pub(super) const fn container(&self) -> u32 {
-        self.containers
     }
 
     /// Returns the sequence number of the latest event; 0 if there is none.
@@ -116,7 +101,7 @@ mod tests {
     fn new_container_resumes_the_previous_state() {
         let dir = tempfile::tempdir().unwrap();
         let mut state = open(dir.path());
-        assert_eq!((state.process(), state.last_event_number()), (Process::default(), 0));
+        assert_eq!((state.process, state.last_event_number()), (Process::default(), 0));
         assert_eq!([(); 3].map(|()| state.push(NodeEvent::Wiped)), [1, 2, 3]);
         let process = Process {
             generation: 2,
@@ -128,7 +113,7 @@ mod tests {
         state.set_process(process).unwrap();
 
         let state = open(dir.path());
-        assert_eq!((state.process(), state.container()), (process, 2));
+        assert_eq!((state.process, state.containers), (process, 2));
         let numbers = |after| state.events_after(after).map(|(number, _)| *number).collect::<Vec<_>>();
         assert_eq!(numbers(0), [1, 2, 3]);
         assert_eq!(numbers(2), [3]);
@@ -152,24 +137,24 @@ mod tests {
             drops: false,
         }];
         let with_initial_cut = || State::open(dir.path(), "node", true, &cut).unwrap();
-        assert_eq!(with_initial_cut().links(), cut);
+        assert_eq!(with_initial_cut().links, cut);
         let mut state = open(dir.path());
-        assert_eq!(state.links(), cut);
+        assert_eq!(state.links, cut);
         state.set_links(Vec::new()).unwrap();
-        assert_eq!(with_initial_cut().links(), []);
+        assert_eq!(with_initial_cut().links, []);
     }
 
     #[test]
     fn state_is_per_component_and_events_are_capped() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(State::open(dir.path(), "app", false, &[]).unwrap().process().held_down);
+        assert!(State::open(dir.path(), "app", false, &[]).unwrap().process.held_down);
         let mut state = open(dir.path());
         for _ in 0..2 * MAX_EVENTS {
             state.push(NodeEvent::Wiped);
         }
         state.save().unwrap();
         let state = open(dir.path());
-        assert!(!state.process().held_down);
+        assert!(!state.process.held_down);
         assert_eq!(state.events_after(0).count(), MAX_EVENTS);
         assert_eq!(state.last_event_number(), 2 * MAX_EVENTS as u64);
     }

@@ -7,24 +7,23 @@ use std::process::Stdio;
 
 use nix::sys::signal::Signal;
 use trialnet_model::Stress;
-use trialnet_model::error::{Context, InfraCode, InfraError};
 
 use crate::process_table::ProcessId;
 use crate::{process_table, stress};
 
 /// The stressor processes in a container.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Stressors {
     /// The command line that runs trialnet's binary, without a subcommand.
     agent_command: Vec<String>,
     /// The path of the node's data volume, which `disk_fill` faults fill; `None` if the node has no volume.
     volume: Option<PathBuf>,
     /// The running stressors, by fault ID.
-    running: BTreeMap<String, (Stress, ProcessId)>,
+    pub(super) running: BTreeMap<String, (Stress, ProcessId)>,
     /// The most recently started stressor process of each fault, by fault ID.
-    last: BTreeMap<String, ProcessId>,
+    pub(super) last: BTreeMap<String, ProcessId>,
     /// The stressor PIDs that are not reaped yet. They are children of the supervisor but not part of the component.
-    pids: BTreeSet<u32>,
+    pub(super) pids: BTreeSet<u32>,
 }
 
 impl Stressors {
@@ -32,14 +31,12 @@ impl Stressors {
         Self {
             agent_command,
             volume,
-            running: BTreeMap::new(),
-            last: BTreeMap::new(),
-            pids: BTreeSet::new(),
+            ..Self::default()
         }
     }
 
-    /// Makes the running stressors match `desired`, by fault ID. Does not wait for killed ones to exit.
-    pub(super) fn set(&mut self, desired: &BTreeMap<String, Stress>) -> Result<(), InfraError> {
+    /// Kills the stressors that `desired` does not list with the same settings. Does not wait for them to exit.
+    pub(super) fn retain(&mut self, desired: &BTreeMap<String, Stress>) {
         self.running.retain(|fault, (stress, process)| {
             let is_kept = desired.get(fault) == Some(stress);
             if !is_kept {
@@ -47,22 +44,19 @@ impl Stressors {
             }
             is_kept
         });
+    }
+
+    /// Makes the running stressors match `desired`, whose keys are fault IDs.
+    pub(super) fn set(&mut self, desired: &BTreeMap<String, Stress>) -> io::Result<()> {
+        self.retain(desired);
         for (fault, stress) in desired {
             if !self.running.contains_key(fault) {
-                let process = self
-                    .start(*stress)
-                    .context(InfraCode::StartFailed, "cannot start a stressor")?;
+                let process = self.start(*stress)?;
                 self.last.insert(fault.clone(), process);
                 self.running.insert(fault.clone(), (*stress, process));
             }
         }
         Ok(())
-    }
-
-    pub(super) fn kill_all(&mut self) {
-        for (_, process) in std::mem::take(&mut self.running).into_values() {
-            process_table::signal_group(process.pid, Signal::SIGKILL);
-        }
     }
 
     fn start(&mut self, Stress { cpu, memory, fill, .. }: Stress) -> io::Result<ProcessId> {
@@ -80,21 +74,6 @@ impl Stressors {
     /// Returns whether any stressor is filling the volume.
     pub(super) fn is_filling(&self) -> bool {
         self.running.values().any(|(stress, _)| stress.fill.is_some())
-    }
-
-    /// Returns the number of running stressors.
-    pub(super) fn count(&self) -> usize {
-        self.running.len()
-    }
-
-    /// Returns the stressor process that was last started for the fault with this ID, even if it has exited.
-    pub(super) fn last(&self, fault: &str) -> Option<ProcessId> {
-        self.last.get(fault).copied()
-    }
-
-    /// Returns whether `pid` is a stressor process that the supervisor has started and not yet reaped.
-    pub(super) fn has(&self, pid: u32) -> bool {
-        self.pids.contains(&pid)
     }
 
     /// Forgets a reaped child. If it was a stressor that should still be running, returns the ID of its fault.
