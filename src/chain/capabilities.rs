@@ -18,25 +18,25 @@ pub struct ChainCapabilities {
     pub setup: Option<&'static dyn SetupJobs>,
     /// Builds the transactions of `tx` and `load` steps.
     pub transactions: Option<&'static dyn Transactions>,
-    /// Transactions that deploy and call contracts.
+    /// Builds the transactions that deploy and call contracts.
     pub contracts: Option<&'static dyn Contracts>,
     /// How the validator set can be changed while the chain runs.
     pub membership: Option<MembershipMethod>,
     /// Jailing of validators that double-sign or miss too many blocks.
     pub jailing: Option<&'static dyn Jailing>,
-    /// Votes on upgrade plans.
+    /// Submits upgrade proposals to the chain and votes on them.
     pub governance: Option<&'static dyn Governance>,
-    /// Nodes that start from a snapshot instead of fetching every block.
+    /// Configures a node to start from a state snapshot instead of fetching every block.
     pub state_sync: Option<StateSync>,
     /// Queries the token balances and supply for `expect.balances`.
     pub balances: Option<&'static dyn BalanceQueries>,
-    /// Checks that an upgraded node uses its new genesis settings.
+    /// Describes a node's genesis settings, so that trialnet can check that an upgrade changed them.
     pub genesis_reports: Option<&'static dyn GenesisReports>,
 }
 
-/// The rules for the keys under `config`.
+/// The validation rules for the chain's own settings, which a scenario gives under `config`.
 pub trait Configuration: Send + Sync {
-    /// Validates one configuration key and its value, as far as the chain knows them.
+    /// Validates one configuration key and its value for a node that runs `version`.
     ///
     /// # Errors
     /// If the key or the value is invalid.
@@ -54,13 +54,13 @@ pub trait Configuration: Send + Sync {
         Ok(())
     }
 
-    /// Returns an error for each dotted key, of the network or of a node's overrides (`own`), that does not fit the
-    /// file that it addresses. Keys into the output of a setup job are checked later, when the network is rendered.
+    /// Returns an error for each dotted key that cannot be set in its file, such as `genesis.json`. `own` holds a
+    /// node's overrides of the network's keys. Keys that depend on a setup job's output are checked during rendering.
     fn check_paths(&self, _plan: &Plan, _own: &BTreeMap<String, serde_json::Value>) -> Vec<PathError> {
         Vec::new()
     }
 
-    /// The height of the first block of a network that trialnet creates; `None` if the chain cannot know it.
+    /// Returns the height of the network's first block, or `None` if it is unknown before the nodes start.
     fn initial_height(&self, _network: &Network) -> Option<u64> {
         Some(1)
     }
@@ -72,7 +72,7 @@ pub trait Configuration: Send + Sync {
     }
 }
 
-/// The configuration of a chain without settings.
+/// The validation rules of a chain without settings: every key is rejected.
 pub(crate) struct NoConfiguration;
 
 impl Configuration for NoConfiguration {
@@ -82,7 +82,7 @@ impl Configuration for NoConfiguration {
     }
 }
 
-/// Jobs whose output [`Chain::render`](crate::Chain::render) needs.
+/// Commands that run before the nodes start, and whose output [`Chain::render`](crate::Chain::render) needs.
 pub trait SetupJobs: Send + Sync {
     /// Returns the setup jobs that must run before rendering. The jobs of one node run in order, and those of different
     /// nodes run concurrently.
@@ -100,20 +100,20 @@ pub trait Transactions: Send + Sync {
     /// Encodes the transaction of the `tx` step `id`, with `text` as its payload.
     fn text_tx(&self, plan: &Plan, id: &str, text: &str) -> Vec<u8>;
 
-    /// Sends the `n`th transaction of a load and returns its hash.
+    /// Sends the `n`th transaction of a `load` step and returns its hash.
     fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String>;
 }
 
 /// Transactions that deploy and call contracts.
 pub trait Contracts: Send + Sync {
-    /// Encodes the `tx` step `id` that deploys the code `data`, or calls the contract deployed by the step `of` with
-    /// `data` as input. `data` is hex.
+    /// Encodes the transaction of the `tx` step `id`. If `of` is `None`, it deploys the hex code `data`. Otherwise it
+    /// calls the contract that the step `of` deployed, with the hex input `data`.
     fn contract_tx(&self, plan: &Plan, id: &str, of: Option<&str>, data: &str) -> Vec<u8>;
 }
 
-/// Automatic jailing of validators.
+/// Automatic removal (jailing) of validators that double-sign or miss too many blocks.
 pub trait Jailing: Send + Sync {
-    /// Returns whether downtime jailing happens soon enough for a scenario to wait for it.
+    /// Returns whether this network jails an offline validator soon enough for a scenario to wait for the jailing.
     fn has_fast_jailing(&self, network: &Network) -> bool;
 }
 
@@ -131,7 +131,7 @@ pub trait BalanceQueries: Send + Sync {
 pub struct Balances {
     /// The sum of all account balances.
     pub sum: u128,
-    /// The supply according to the chain's rules.
+    /// The total token supply that should exist, which `sum` must equal.
     pub supply: u128,
 }
 
@@ -144,19 +144,19 @@ pub trait GenesisReports: Send + Sync {
     fn reported_genesis<'a>(&'a self, rpc: &'a Rpc) -> RpcFuture<'a, String>;
 }
 
-/// On-chain voting on upgrade plans.
+/// On-chain voting on software upgrades.
 pub trait Governance: Send + Sync {
     /// Returns the length of the voting period.
     fn voting_period(&self, network: &Network) -> Ms;
 
-    /// Submits the upgrade proposal of a step.
+    /// Submits `proposal` to the chain, for the upgrade step with the ID `step`.
     fn propose<'a>(&'a self, plan: &'a Plan, step: &'a str, proposal: &'a Proposal, rpc: &'a Rpc) -> RpcFuture<'a, ()>;
 
-    /// Casts every operator's vote in favor of a step's proposal.
+    /// Votes for the proposal of the upgrade step `step`, from the account of every node's operator.
     fn vote<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, ()>;
 
-    /// Queries a node for the status of a step's proposal. A node that does not know the proposal yet refuses the
-    /// request.
+    /// Queries a node for the status of the proposal of the upgrade step `step`. Fails with
+    /// [`RpcError::Refused`](crate::rpc::RpcError::Refused) if the node does not know the proposal yet.
     fn proposal_status<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, ProposalStatus>;
 }
 
@@ -174,10 +174,10 @@ pub enum ProposalStatus {
 /// A function that returns the configuration keys that make a node use state sync.
 pub type StateSync = fn(&TrustOptions) -> BTreeMap<String, serde_json::Value>;
 
-/// The trusted block and RPC servers from which a node state-syncs.
+/// The trusted block and the RPC servers against which a node verifies a state snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrustOptions {
-    /// A height that the network has already committed.
+    /// The height of the trusted block, which the network has already committed.
     pub height: u64,
     /// The hash of the block at `height`, in hex.
     pub hash: String,

@@ -9,7 +9,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Starts the clock.
+    /// Creates a clock that reads zero now.
     #[must_use]
     pub fn start() -> Self {
         Self {

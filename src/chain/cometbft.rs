@@ -37,9 +37,9 @@ use super::{
 #[derive(Clone, Copy, Debug)]
 pub struct Cometbft;
 
-/// The name of a node's only component if the application is built in.
+/// The name of a node's only process if the ABCI application is built into CometBFT.
 const SINGLE_COMPONENT: &str = "cometbft";
-/// The application's socket in the volume [`SOCKETS`].
+/// The file name of the ABCI application's Unix socket, in the volume [`SOCKETS`].
 const SOCKET: &str = "app.sock";
 /// The timeout of a job that generates or prints a key. It includes the time to start a pod.
 const KEY_JOB_TIMEOUT: Ms = Ms::secs(60);
@@ -47,19 +47,19 @@ const KEY_JOB_TIMEOUT: Ms = Ms::secs(60);
 /// The version to use if the scenario names none.
 const DEFAULT_VERSION: &str = "0.38.17";
 
-/// Release series that differ in file formats or RPC responses.
+/// The CometBFT release series, which differ in file formats or RPC responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Family {
-    /// 0.37.x
+    /// CometBFT 0.37.x.
     V0_37,
-    /// 0.38.x
+    /// CometBFT 0.38.x.
     V0_38,
-    /// 1.x
+    /// CometBFT 1.x.
     V1,
 }
 
 impl Family {
-    /// Returns the family of a version number such as `0.38.17`, or `None` for other names.
+    /// Returns the release series of a version number such as `0.38.17`, or `None` for any other text.
     fn of(number: &str) -> Option<Self> {
         let mut parts = number.split('.').map(|part| part.parse::<u32>().ok());
         match (parts.next()??, parts.next()??, parts.next()??, parts.next()) {
@@ -71,7 +71,7 @@ impl Family {
     }
 }
 
-/// Returns the family of a plan's version, from its name or else from the version that it reports. Defaults to 0.38.
+/// Returns the release series of a version, from its name or else from its `reported_version`. Defaults to 0.38.
 pub(crate) fn family_of(plan: &Plan, version: &str) -> Family {
     let reports = || Family::of(plan.versions.get(version)?.reported_version.as_deref()?);
     Family::of(version).or_else(reports).unwrap_or(Family::V0_38)
@@ -228,7 +228,7 @@ impl SetupJobs for Cometbft {
         Ok(jobs)
     }
 
-    /// Returns public keys derived from the seed in place of those that the key generation jobs would print.
+    /// Returns keys derived from the seed, as stand-ins for the public keys that the setup jobs would print.
     fn placeholder_outputs(&self, plan: &Plan) -> BTreeMap<String, JobOutput> {
         let output = |node: &Node| {
             let stdout = public_key_json(&ed25519(plan.seed, &node.name))
@@ -241,7 +241,7 @@ impl SetupJobs for Cometbft {
 }
 
 impl PowerTransactions for Cometbft {
-    /// Encodes a power change for the kvstore application, which before 0.38 has no key types and uses `:` for `=`.
+    /// Encodes a power change for the kvstore application. Its prefix is `val:` in 0.37 and `val=ed25519!` later.
     fn power_tx(&self, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey, version: &str) -> Vec<u8> {
         let old = family_of(plan, version) == Family::V0_37;
         kvstore_tx(if old { "val:" } else { "val=ed25519!" }, plan, id, change, key)
@@ -272,7 +272,7 @@ fn generated_key(node: &Node, outputs: &BTreeMap<String, JobOutput>) -> Result<V
     let failed = |reason: &str| ChainError::new(format!("the key of {}", node.name), reason);
     let output = outputs
         .get(&key_job(node))
-        .ok_or_else(|| failed("the job that generates it on the node has not run"))?;
+        .ok_or_else(|| failed("the setup job that generates the key has not run"))?;
     let text = String::from_utf8_lossy(&output.stdout);
     let shown: Value = serde_json::from_str(text.trim()).unwrap_or_default();
     let public = match (shown["type"].as_str(), shown["value"].as_str()) {
@@ -297,8 +297,8 @@ struct ConsensusTimeouts {
     vote_delta: u64,
 }
 
-/// The time per block in addition to `timeout_commit`, in milliseconds, with four local validators (measured: see
-/// `tests/it/chain.rs`).
+/// The milliseconds that consensus adds to `timeout_commit` per block. Measured with four local validators in
+/// `tests/it/chain.rs`.
 const CONSENSUS_OVERHEAD_MS: u64 = 60;
 
 impl ConsensusTimeouts {
@@ -320,7 +320,7 @@ impl ConsensusTimeouts {
         }
     }
 
-    /// Returns the milliseconds that a round with a dead proposer takes: the propose plus the precommit timeout.
+    /// Returns how many milliseconds round number `round` takes if its proposer is down.
     fn failed_round_ms(&self, round: u64) -> u64 {
         self.propose + self.vote + round * (self.propose_delta + self.vote_delta)
     }
@@ -384,8 +384,8 @@ pub(super) fn key_files(plan: &Plan, node: &Node) -> Vec<File> {
     files
 }
 
-/// Builds a node's application component. It removes the socket that a killed instance leaves, which would block the
-/// next one from listening.
+/// Builds the process that runs a node's external ABCI application. Its socket file is deleted before each start,
+/// because a file left by a killed process would prevent listening.
 fn app_component(context: &NodeContext<'_>, app: &App) -> Result<Component, ChainError> {
     let socket = socket(context)?;
     let source = app.binary.as_deref().or(app.image.as_deref());
@@ -419,7 +419,7 @@ fn app_program(app: &App) -> Program {
     }
 }
 
-/// Returns the path of the application's socket, as both components see it.
+/// Returns the path of the Unix socket on which CometBFT connects to the external ABCI application.
 fn socket(context: &NodeContext<'_>) -> Result<String, ChainError> {
     let directory = volume_path(context.node, context.reserved, SOCKETS)?;
     Ok(directory.join(SOCKET).display().to_string())
@@ -437,9 +437,8 @@ fn private_key_json(key: &Key) -> Value {
     json!({ "type": "tendermint/PrivKeyEd25519", "value": key.private_base64() })
 }
 
-/// Builds CometBFT's `types.GenesisDoc`, in which 64-bit integers are strings. Versions differ only in consensus
-/// parameters, which get their defaults. Returns the document with the scenario's keys applied, and an error for each
-/// key that does not fit.
+/// Builds CometBFT's `genesis.json` and applies the scenario's `genesis.*` keys. Returns the document and an error for
+/// each key that cannot be set.
 fn genesis_document(plan: &Plan, keys: &ExternalKeys) -> (Value, Vec<PathError>) {
     let validators: Vec<Value> = genesis_validators(plan)
         .map(|node| {
@@ -479,8 +478,8 @@ fn genesis_document(plan: &Plan, keys: &ExternalKeys) -> (Value, Vec<PathError>)
     (document, errors)
 }
 
-/// Renders a node's `config.toml`: the settings that a test network needs, overridden by the scenario's. All other keys
-/// keep CometBFT's defaults.
+/// Renders a node's CometBFT `config.toml`: trialnet's settings, overridden by the scenario's keys in `given`. All
+/// other keys keep CometBFT's defaults.
 pub(super) fn core_config<'a>(
     context: &NodeContext<'_>,
     family: Family,

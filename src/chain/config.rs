@@ -5,14 +5,14 @@ use serde_json::Value;
 pub(crate) const PEERS: &str = "peers are determined by the network's topology";
 pub(crate) const FILES: &str = "trialnet writes the node's files";
 pub(crate) const LISTENS: &str = "the node listens on addresses that trialnet allocates";
-pub(crate) const PORT: &str = "it needs an extra port, which trialnet does not allocate";
+pub(crate) const PORT: &str = "the feature needs an extra port, which trialnet does not allocate";
 pub(crate) const BLOCK_TIME: &str = "the block interval is set by `block_time`";
-pub(crate) const NODE_NAME: &str = "it is the node's name";
+pub(crate) const NODE_NAME: &str = "the value is always the node's name";
 
 /// A configuration key or value that the chain would reject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigProblem {
-    /// A description of the problem.
+    /// The error message for the user, which names the key.
     pub message: String,
     /// A suggested fix.
     pub help: Option<String>,
@@ -46,7 +46,7 @@ impl ConfigProblem {
         self
     }
 
-    /// Suggests the `known` key that the scenario probably meant by `key`, if there is one.
+    /// Adds a "did you mean" help if one of the `known` keys resembles the unknown `key`.
     pub(crate) fn with_suggestion(self, key: &str, known: &[&str]) -> Self {
         // The most likely mistake is a missing section, followed by a typo.
         let same_end = known.iter().find(|known| known.rsplit('.').next() == Some(key));
@@ -61,16 +61,16 @@ impl ConfigProblem {
     }
 }
 
-/// The type of a key's value.
+/// The values that a configuration key accepts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ValueKind {
     Text,
-    /// A string that passes a test, with a description of such strings.
+    /// A string that the function accepts. The text describes such strings in error messages.
     Matching(&'static str, fn(&str) -> bool),
     OneOf(&'static [&'static str]),
     TextList,
     Flag,
-    /// Must be `true`, for the given reason.
+    /// Only `true` is accepted. The text explains why in error messages.
     True(&'static str),
     /// An integer of at least this value.
     AtLeast(i64),
@@ -80,7 +80,7 @@ pub(crate) enum ValueKind {
     Number,
     /// A block height at which a feature activates, or `false` if it never does.
     Height,
-    /// Trialnet sets this key, so a scenario may not. Holds the reason.
+    /// No value is accepted, because trialnet sets the key itself. The text explains why in error messages.
     Managed(&'static str),
 }
 
@@ -121,7 +121,7 @@ impl ValueKind {
             },
             Self::Height => (
                 integer >= Some(0) || *value == false,
-                "a height, or false for never".into(),
+                "a block height, or `false` to disable the feature".into(),
             ),
         };
         let converted = toml::Value::try_from(value).ok().filter(|_| fits);

@@ -43,7 +43,7 @@ use super::{
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CosmosSdk;
 
-/// The name of a node's only component.
+/// The name of a node's only process.
 const COMPONENT: &str = "node";
 /// The version to use if the scenario names none.
 const DEFAULT_VERSION: &str = "0.46.16";
@@ -55,7 +55,7 @@ const INIT_TIMEOUT: Ms = Ms::secs(60);
 const APP: &str = "app.";
 /// The snapshot interval in blocks, used if any node state-syncs.
 const SNAPSHOT_INTERVAL: i64 = 5;
-/// The configuration key for the address prefix.
+/// The configuration key for the prefix of account addresses, such as `cosmos`.
 const BECH32_PREFIX_KEY: &str = "bech32_prefix";
 
 static INFO: ChainInfo = ChainInfo {
@@ -116,7 +116,7 @@ impl Chain for CosmosSdk {
         addresses: &Addresses,
         outputs: &BTreeMap<String, JobOutput>,
     ) -> Result<Rendered, ChainError> {
-        let missing = || genesis::error("the `init` job that generates it has not run");
+        let missing = || genesis::error("the `init` job that generates the genesis has not run");
         let printed = outputs.get(INIT).ok_or_else(missing)?;
         let genesis = json_file(&genesis::document(plan, printed)?);
         render_nodes(plan, addresses, |context| node_spec(context, &genesis))
@@ -176,10 +176,14 @@ impl Configuration for CosmosSdk {
 }
 
 impl SetupJobs for CosmosSdk {
-    /// Runs `init` to get the initial state of each module, which only the binary knows.
+    /// Returns the job that runs the binary's `init` command, which prints the initial state of each SDK module.
     fn prepare(&self, plan: &Plan, _addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
         let version = &plan.network.version;
-        let missing = || genesis::error(&format!("no node runs version {version}, whose binary generates it"));
+        let missing = || {
+            genesis::error(&format!(
+                "no node runs the network's version {version}, whose binary must generate the genesis"
+            ))
+        };
         let node = plan.network.nodes.iter().find(|node| node.version == *version);
         let node = node.ok_or_else(missing)?;
         let args = ["init", "trialnet", "--chain-id", &chain_id(plan), "--home", INIT];
@@ -220,7 +224,7 @@ impl PowerTransactions for CosmosSdk {
 }
 
 impl Jailing for CosmosSdk {
-    /// True only if the scenario sets `signed_blocks_window`; trialnet's default is too long for jailing in a run.
+    /// Returns whether the scenario sets `signed_blocks_window`. With trialnet's default, the window is 100,000 blocks.
     fn has_fast_jailing(&self, network: &Network) -> bool {
         network
             .config
@@ -262,7 +266,7 @@ fn is_sdk_key(key: &str) -> bool {
     key == BECH32_PREFIX_KEY || key.starts_with(APP) || key.starts_with(GENESIS)
 }
 
-/// Returns the named account, with the chain's address prefix.
+/// Derives the account that has this internal name, such as a step ID, from the plan's seed.
 fn account(plan: &Plan, name: &str) -> Account {
     let prefix = plan.network.config.get(BECH32_PREFIX_KEY).and_then(Value::as_str);
     Account::derive(plan.seed, name, prefix.unwrap_or("cosmos"))
@@ -273,8 +277,8 @@ fn operator(node: &str) -> String {
     format!("operator of {node}")
 }
 
-/// Returns the account names in account number order: the operators of all nodes, then the senders and proposers of
-/// steps.
+/// Returns the internal names of all genesis accounts, indexed by account number: each node's operator, then the
+/// accounts from which steps send transactions and proposals.
 fn accounts(plan: &Plan) -> Vec<String> {
     let mut names: Vec<String> = plan.network.nodes.iter().map(|node| operator(&node.name)).collect();
     names.extend(senders(plan));
@@ -322,7 +326,7 @@ fn app_defaults(plan: &Plan, ip: IpAddr) -> Value {
 fn set_app_key(document: &mut Value, key: &str, value: &Value) -> Result<(), PathError> {
     if key.starts_with(APP) {
         toml::Value::try_from(value)
-            .map_err(|error| PathError::invalid(key, format!("it is not a TOML value: {error}")))?;
+            .map_err(|error| PathError::invalid(key, format!("the value cannot be written as TOML: {error}")))?;
         *path::entry(document, APP, key)? = value.clone();
     }
     Ok(())
@@ -332,8 +336,7 @@ fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
     resolve_program(&CosmosSdk, plan, node, "simd", overriding_env)
 }
 
-/// Sends the `n`th transaction of a load, a transfer with a memo of `size` bytes. If an earlier transaction of the
-/// account was rejected or lost, the node's error supplies the correct sequence.
+/// Sends the `n`th transaction of a `load` step: a transfer with a memo of `load.size` bytes.
 async fn send_load(plan: &Plan, load: &Load, rpc: &Rpc, n: u64) -> Result<String, RpcError> {
     let sender = sender(load, n);
     let memo = "x".repeat(load.size);
@@ -375,19 +378,19 @@ fn sign(plan: &Plan, name: &str, account: &Account, sequence: u64, message: &pro
     signed_tx(message, memo, account, &of)
 }
 
-/// Builds the transaction of the step `id` that changes a validator's power: it creates the validator, delegates or
-/// undelegates the difference, or unjails. The signer is the operator of the node that originally had the key.
+/// Builds the transaction with which the step `id` changes a validator's power: it creates the validator, delegates or
+/// undelegates the difference, or unjails. The operator of the consensus key's original node signs it.
 fn staking_tx(plan: &Plan, id: &str, PowerChange { validator, power }: &PowerChange) -> Vec<u8> {
-    let here = plan.steps.iter().position(|step| has_action_id(step, id));
-    let here = here.unwrap_or(plan.steps.len());
-    let owner = owner_of_key(plan, validator, here);
+    let step_index = plan.steps.iter().position(|step| has_action_id(step, id));
+    let step_index = step_index.unwrap_or(plan.steps.len());
+    let owner = owner_of_key(plan, validator, step_index);
     let node = plan.network.nodes.iter().find(|node| node.name == owner);
     let in_genesis = node.filter(|node| node.role == Role::Validator && node.power > 0);
     // Key moves and jailing keep the stake and involve no transaction.
     let sends_tx =
         |step: &Step| !matches!(step.action, Action::Upgrade(_)) && change_method(step) != ChangeMethod::Jail;
     let earlier: Vec<u64> = (plan.power_changes())
-        .filter(|(step, ..)| step.index < here && sends_tx(step))
+        .filter(|(step, ..)| step.index < step_index && sends_tx(step))
         .filter(|(step, node, _)| owner_of_key(plan, node, step.index) == owner)
         .map(|(.., power)| power)
         .collect();
@@ -396,7 +399,7 @@ fn staking_tx(plan: &Plan, id: &str, PowerChange { validator, power }: &PowerCha
     let account = account(plan, &name);
 
     let message = match before {
-        _ if plan.steps.get(here).map(change_method) == Some(ChangeMethod::Unjail) => unjail(&account),
+        _ if plan.steps.get(step_index).map(change_method) == Some(ChangeMethod::Unjail) => unjail(&account),
         Some(before) => restake(&account, before, *power),
         None => Candidate {
             moniker: owner,
@@ -406,7 +409,7 @@ fn staking_tx(plan: &Plan, id: &str, PowerChange { validator, power }: &PowerCha
         .message(&account),
     };
     // Every operator votes on each plan.
-    let voted = plan.proposals().filter(|(step, ..)| step.index < here).count();
+    let voted = plan.proposals().filter(|(step, ..)| step.index < step_index).count();
     let sequence = (earlier.len() + voted) as u64 + u64::from(in_genesis.is_some());
     sign(plan, &name, &account, sequence, &message, "")
 }
@@ -419,7 +422,8 @@ fn change_method(step: &Step) -> ChangeMethod {
     }
 }
 
-/// Returns the original owner of the key that `node` holds at the start of a step.
+/// Returns the node that originally had the consensus key which `node` uses at the step with index `step`. Upgrade
+/// steps can swap the keys of two nodes.
 fn owner_of_key<'a>(plan: &'a Plan, node: &'a str, step: usize) -> &'a str {
     let earlier = plan.upgrades().filter(|(other, _)| other.index < step);
     let moves: Vec<&KeyMove> = earlier.filter_map(|(_, upgrade)| upgrade.keys.as_ref()).collect();

@@ -24,7 +24,7 @@ use super::{
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Custom;
 
-/// The name of a node's only component.
+/// The name of a node's only process.
 const COMPONENT: &str = "node";
 
 /// The name of the chain that `[network.custom]` defines.
@@ -33,7 +33,7 @@ pub const NAME: &str = "custom";
 /// The constants of the custom chain. Its default version is a placeholder, because the scenario names the binary.
 static INFO: ChainInfo = ChainInfo {
     template: Some(include_str!("template/custom.toml")),
-    ..ChainInfo::new(NAME, "Any binary, as defined in `custom`.", "given")
+    ..ChainInfo::new(NAME, "Any node binary, as described in `[network.custom]`.", "given")
 };
 
 impl Chain for Custom {
@@ -172,7 +172,7 @@ fn peer_text(plan: &Plan, described: &Described, peer: &Node, address: SocketAdd
     })
 }
 
-/// Returns the handshake payload for a node's `p2p` port, or `None` if the node sends data first or has no peers.
+/// Returns the bytes that make a node respond on its P2P port; `None` if it sends data first or has no P2P port.
 fn handshake_payload(plan: &Plan, described: &Described, node: &Node) -> Option<Vec<u8>> {
     if !described.has_p2p() {
         return None;

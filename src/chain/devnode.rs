@@ -1,7 +1,7 @@
 //! Trialnet's built-in BFT chain, `trialnet devnode`.
 //!
-//! In each pair, only the node that comes later in the plan dials. Devnodes redial within a second, so a second link
-//! would gain nothing.
+//! Of two peers, only the one that comes later in the plan dials. Devnodes redial within a second, so dialing in both
+//! directions would gain nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,7 +32,7 @@ use super::{
 #[derive(Clone, Copy, Debug)]
 pub struct Devnode;
 
-/// The name of a node's only component.
+/// The name of a devnode's only process.
 const COMPONENT: &str = "devnode";
 
 const MISBEHAVE: &str = "misbehave";
@@ -43,7 +43,7 @@ const DURATION: &str = "a duration such as \"500ms\"";
 /// The type of a consensus timeout: a nonzero duration, because with zero the nodes would never agree.
 const TIMEOUT: ValueKind = Matching(DURATION, |text| duration(text).is_some_and(|time| !time.is_zero()));
 
-/// The keys of `config.json`.
+/// The keys of a devnode's `config.json`, each with the values that a scenario may give it.
 const KEYS: &[(&str, ValueKind)] = &[
     ("timeout_propose", TIMEOUT),
     ("timeout_prevote", TIMEOUT),
@@ -52,12 +52,18 @@ const KEYS: &[(&str, ValueKind)] = &[
     (HALT, AtLeast(1)),
     (MISBEHAVE, Text),
     ("name", Managed(NODE_NAME)),
-    ("chain_id", Managed("it derives from the scenario name and the seed")),
+    (
+        "chain_id",
+        Managed("the chain ID derives from the scenario name and the seed"),
+    ),
     ("p2p_listen", Managed(LISTENS)),
     ("rpc_listen", Managed(LISTENS)),
     ("peers", Managed(PEERS)),
     ("block_time", Managed(BLOCK_TIME)),
-    ("version", Managed("it is the `version` of the network or the group")),
+    (
+        "version",
+        Managed("the value is the `version` of the network or the group"),
+    ),
 ];
 
 static INFO: ChainInfo = ChainInfo {
@@ -166,7 +172,7 @@ fn node_spec(context: &NodeContext<'_>, genesis: &[u8]) -> Result<NodeSpec, Chai
     Ok(context.spec(COMPONENT, program(plan, node), &["devnode", "--home", home], files))
 }
 
-/// Returns the trialnet build that the node's version names, or else the running one.
+/// Returns the trialnet binary that the scenario sets for the node's version, or else trialnet's own executable.
 fn program(plan: &Plan, node: &Node) -> Program {
     match plan.versions.get(&node.version) {
         Some(Version {
@@ -175,7 +181,7 @@ fn program(plan: &Plan, node: &Node) -> Program {
             binary: binary.clone(),
             image: image.clone(),
             program: program.clone().unwrap_or_else(|| "trialnet".into()),
-            hint: "it must be a build of trialnet; omit `binary` to use the running one".into(),
+            hint: "a devnode's `binary` must be a build of trialnet; omit it to use the running trialnet".into(),
             table: version_table(&node.version),
             unset_env: Vec::new(),
         },

@@ -11,14 +11,14 @@ use trialnet_model::sync::lock;
 
 use crate::rpc::ClientFactory;
 
-/// The endpoint of a node's port.
+/// How trialnet connects to one port of a node.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
     /// The address at which trialnet, on its own host, connects to the port.
     pub address: SocketAddr,
     /// The status of the port-forward to the node, if there is one.
     pub port_forward: Option<PortForwardStatus>,
-    /// Replaces the chain's client, for a backend whose nodes cannot be reached at `address`.
+    /// A client to use instead of the chain's own, for simulated nodes that do not listen at `address`.
     pub client: Option<ClientFactory>,
 }
 
@@ -49,7 +49,7 @@ impl PortForwardStatus {
         *lock(&self.0) = None;
     }
 
-    /// Returns why the last connection failed, if it did.
+    /// Returns the kind and description of the last connection's failure; `None` if it did not fail.
     #[must_use]
     pub fn last_failure(&self) -> Option<(RpcFailure, String)> {
         lock(&self.0).clone()
@@ -61,5 +61,5 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
-/// A function that connects to a remote trialnet process.
+/// A function that opens a connection to a trialnet process in the cluster, such as the observer.
 pub type Dialer = Arc<dyn Fn() -> BoxFuture<'static, Result<Box<dyn ByteStream>, BoxError>> + Send + Sync>;

@@ -46,11 +46,11 @@ use super::{
 #[derive(Clone, Copy, Debug)]
 pub struct Ethereum;
 
-/// The name of a node's only component.
+/// The name of a node's only process.
 const COMPONENT: &str = "geth";
 /// The path of the configuration file, relative to the node's home.
 const CONFIG: &str = "config.toml";
-/// The version to use if the scenario names none. It is the last one with Clique.
+/// The geth version to use if the scenario names none: the last release that supports Clique.
 const DEFAULT_VERSION: &str = "1.13.15";
 
 /// The genesis timestamp: 2025-01-01 in Unix seconds, as for the other chains. Clique only requires it to be at least
@@ -58,12 +58,12 @@ const DEFAULT_VERSION: &str = "1.13.15";
 const GENESIS_TIME: i64 = 1_735_689_600;
 /// The block gas limit.
 const GAS_LIMIT: i64 = 30_000_000;
-/// The balance of each genesis account: a million ether.
+/// The balance of each genesis account in wei: a million ether.
 const BALANCE: u128 = 1_000_000 * 10_u128.pow(18);
 /// The number of blocks between checkpoints that list all sealers, as EIP-225 suggests.
 const EPOCH: i64 = 30_000;
 
-/// The maximum delay of an out-of-turn sealer, in milliseconds per member of the majority
+/// The longest time, in milliseconds, that a Clique sealer waits before it seals out of turn, per sealer in a majority
 /// (`consensus/clique/clique.go`, `wiggleTime`).
 const WIGGLE: u64 = 500;
 /// The interval, in milliseconds, at which a node checks for peers that are ahead of it (`eth/sync.go`,
@@ -183,7 +183,7 @@ impl Configuration for Ethereum {
 }
 
 impl Transactions for Ethereum {
-    /// Builds a transfer between two accounts that only this step uses, with the text as data.
+    /// Builds a transfer with `text` as its data, between two accounts that only the step `id` uses.
     fn text_tx(&self, plan: &Plan, id: &str, text: &str) -> Vec<u8> {
         transfer(plan, id, 0, text.as_bytes())
     }
@@ -244,7 +244,7 @@ pub(super) fn node_key(seed: u64, node: &str) -> (String, String) {
     (key.private(), key.public())
 }
 
-/// Returns the account with which a node seals, or would seal once authorized.
+/// Returns the account with which a node signs blocks if it is, or becomes, a Clique sealer.
 fn sealer(seed: u64, node: &str) -> ValidatorKey {
     let address = Key::derive(seed, Purpose::Validator, node).address().to_uppercase();
     ValidatorKey {
@@ -253,8 +253,8 @@ fn sealer(seed: u64, node: &str) -> ValidatorKey {
     }
 }
 
-/// Builds a transaction that deploys the code `data`, or calls the contract deployed by the step `of` with `data` as
-/// input.
+/// Builds a transaction from the account `from`. If `of` is `None`, it deploys the hex code `data`. Otherwise it calls
+/// the contract that the step `of` deployed, with the hex input `data`.
 fn deploy_or_call(plan: &Plan, from: &str, nonce: u64, of: Option<&str>, data: &str) -> Vec<u8> {
     let account = |name: &str| Key::derive(plan.seed, Purpose::Account, name);
     let transaction = Transaction {
@@ -266,8 +266,8 @@ fn deploy_or_call(plan: &Plan, from: &str, nonce: u64, of: Option<&str>, data: &
     transaction.sign_contract_tx(&account(from))
 }
 
-/// Sends the `n`th transaction of a load: a call, or a transfer with `size` bytes of data. The nonce is queried from
-/// the node, because a rejected or lost transaction would leave a gap that blocks all later ones.
+/// Sends the `n`th transaction of a `load` step: a contract call, or a transfer with `load.size` bytes of data. The
+/// nonce is queried from the node, because a lost transaction would leave a gap that blocks all later ones.
 async fn send_load(plan: &Plan, load: &Load, rpc: &Rpc, n: u64) -> Result<String, RpcError> {
     let sender = sender(load, n);
     let account = Key::derive(plan.seed, Purpose::Account, &sender).address();
@@ -308,12 +308,12 @@ async fn balances(plan: &Plan, rpc: &Rpc, height: u64) -> Result<Balances, RpcEr
     })
 }
 
-/// Returns the recipient of an account's transfers.
+/// Returns the key of the account that receives all transfers from the account `from`.
 fn receiver(plan: &Plan, from: &str) -> Key {
     Key::derive(plan.seed, Purpose::Account, &format!("to {from}"))
 }
 
-/// Returns the accounts that the genesis funds: the senders of steps, and the sealers.
+/// Returns the addresses that get ether in the genesis: the sealers, and the accounts that steps send from.
 fn funded(plan: &Plan) -> BTreeSet<String> {
     let steps = senders(plan)
         .into_iter()
@@ -322,8 +322,8 @@ fn funded(plan: &Plan) -> BTreeSet<String> {
     steps.chain(sealers).collect()
 }
 
-/// Returns the chain ID and network ID. It derives from the scenario name and the seed, in a range that avoids public
-/// networks.
+/// Returns the number that geth uses as both chain ID and network ID. It is derived from the scenario name and the
+/// seed, and lies in a range that avoids public networks.
 fn network_id(plan: &Plan) -> u64 {
     let digest = Sha256::digest(chain_id(plan));
     let number = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
@@ -345,7 +345,7 @@ fn seals_first_block(plan: &Plan, key: &Key) -> bool {
     sealers.len() > 1 && sealers[1] == key.account()
 }
 
-/// Returns the configuration keys of the genesis, except the forks. They are the same on all nodes.
+/// Returns the `Eth.Genesis.*` settings that all nodes share. Fork heights are omitted because they can differ by node.
 fn genesis(plan: &Plan) -> Vec<(String, toml::Value)> {
     // 32 vanity bytes, the sealers in address order, and 65 bytes for a signature, which the genesis block leaves
     // empty.

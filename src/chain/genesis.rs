@@ -6,15 +6,15 @@ use serde_json::{Value, json};
 
 use super::path::{self, PathError};
 
-/// The prefix of the keys that address the genesis.
+/// The prefix of the configuration keys that set fields of `genesis.json`.
 pub(super) const PREFIX: &str = "genesis.";
 
 const INITIAL_HEIGHT: &str = "genesis.initial_height";
 
-/// The largest initial height. It leaves room to grow below 2^53, up to which the HTML report's numbers are exact.
+/// The largest initial height. Later heights then stay below 2^53, the limit of exact integers in the HTML report.
 const MAX_INITIAL_HEIGHT: u64 = 1 << 52;
 
-/// Returns the height of the first block, or `None` if the key has an invalid value.
+/// Returns the height of the first block, or `None` if `genesis.initial_height` has an invalid value.
 pub(super) fn initial_height(config: &BTreeMap<String, Value>) -> Option<u64> {
     let height = match config.get(INITIAL_HEIGHT) {
         None => 1,
@@ -25,7 +25,7 @@ pub(super) fn initial_height(config: &BTreeMap<String, Value>) -> Option<u64> {
     (height <= MAX_INITIAL_HEIGHT).then_some(height.max(1))
 }
 
-/// Applies the `genesis.*` keys of `config` to `document`, and returns an error for each key that does not fit.
+/// Applies the `genesis.*` keys of `config` to `document`, and returns an error for each key that cannot be set.
 ///
 /// CometBFT ignores unknown fields, so a path outside `app_state` must exist in `document` or in `optional`.
 pub(super) fn apply(document: &mut Value, optional: &Value, config: &BTreeMap<String, Value>) -> Vec<PathError> {
@@ -34,7 +34,7 @@ pub(super) fn apply(document: &mut Value, optional: &Value, config: &BTreeMap<St
         .filter_map(|(key, value)| set(document, optional, key, value).err())
         .collect();
     if initial_height(config).is_none() {
-        let reason = format!("it must be an integer from 1 to {MAX_INITIAL_HEIGHT}");
+        let reason = format!("the value must be an integer from 1 to {MAX_INITIAL_HEIGHT}");
         errors.push(PathError::invalid(INITIAL_HEIGHT, reason));
     }
     errors

@@ -1,5 +1,5 @@
-//! Ed25519 node keys derived from the run's seed, in the formats that CometBFT and the devnode share.
-//! [`super::ethereum`] derives its secp256k1 keys from the same secrets.
+//! Ed25519 node keys derived from the run's seed, in the formats that CometBFT and the devnode share. Ethereum's
+//! secp256k1 keys also derive from [`secret`].
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -12,14 +12,14 @@ use super::{ExternalKeys, adapter};
 /// The public part of a node's consensus key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValidatorKey {
-    /// The ed25519 public key in base64. On Ethereum, which only uses addresses, the address.
+    /// The ed25519 public key in base64. Ethereum identifies validators only by address, so there it equals `address`.
     pub public: String,
-    /// The address in upper-case hex: the first 20 bytes of the SHA-256 of an ed25519 key, or a sealer's account.
+    /// The address in upper-case hex: the first 20 bytes of the ed25519 key's SHA-256, or the Ethereum account.
     pub address: String,
 }
 
-/// Returns a node's consensus key, whether or not the node is a validator yet, or `None` if the node or its key is
-/// unknown. A key that is not in `external` depends only on the key type, the seed and the node name.
+/// Returns a node's public consensus key, from `external` or else derived from the seed. The node need not be a
+/// validator yet. Returns `None` if the plan has no such node or the chain cannot derive keys.
 #[must_use]
 pub fn validator_key(plan: &Plan, external: &ExternalKeys, node: &str) -> Option<ValidatorKey> {
     plan.node_index(node)?;
@@ -47,16 +47,15 @@ impl ValidatorKey {
 /// The purpose of a key. A node has one key for each purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// Signs votes.
+    /// The consensus key, which signs votes and blocks.
     Validator,
-    /// Identifies the node to its peers.
+    /// The P2P key, which identifies the node to its peers.
     Node,
-    /// Signs the transactions of a step or of a node's operator.
+    /// An account key, which signs transactions.
     Account,
 }
 
-/// Derives a secret as the SHA-256 of the seed, the purpose and the owner's name, so that no two nodes, purposes or
-/// runs share one.
+/// Derives 32 secret bytes from the run's seed. Each combination of seed, purpose and owner `name` gives other bytes.
 pub(crate) fn secret(seed: u64, purpose: Purpose, name: &str) -> [u8; 32] {
     let purpose: &[u8] = match purpose {
         Purpose::Validator => b"validator",
@@ -82,7 +81,6 @@ impl Key {
         Self::from_seed(secret(seed, purpose, node))
     }
 
-    /// Creates a key from an ed25519 seed.
     pub(crate) fn from_seed(seed: [u8; 32]) -> Self {
         Self(SigningKey::from_bytes(&seed))
     }
@@ -92,7 +90,6 @@ impl Key {
         BASE64.encode(self.0.to_bytes())
     }
 
-    /// Returns the public key.
     pub(crate) fn public(&self) -> [u8; 32] {
         self.0.verifying_key().to_bytes()
     }

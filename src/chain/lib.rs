@@ -49,11 +49,11 @@ use trialnet_model::spec::{Addresses, JobOutput, NodeSpec, Port, Program};
 use trialnet_model::{Ms, Network, Node, NodeName, Plan, Role, Version};
 pub use tx::{SENDERS, load_tx, tx_bytes, tx_hash};
 
-/// Name of the port that the observer polls.
+/// The name of the node's port that serves RPC requests.
 pub const RPC: &str = "rpc";
-/// Name of the port that peer links connect to.
+/// The name of the node's port that its peers connect to.
 pub const P2P: &str = "p2p";
-/// The largest number of nodes that form a full mesh.
+/// The largest network in which every node connects to every other node.
 const MAX_MESH_NODES: usize = 12;
 
 /// The future result of an RPC call to a node.
@@ -65,21 +65,20 @@ pub trait Chain: Send + Sync {
     /// Returns the chain's name and constants.
     fn info(&self) -> &ChainInfo;
 
-    /// Returns the built-in defaults for a version, or `None` if the version is unknown and the scenario must define
-    /// it.
+    /// Returns the built-in binary and image for a version, or `None` if the scenario must define the version.
     fn version(&self, name: &str) -> Option<Version>;
 
-    /// Returns the ports, volumes and components of each node.
+    /// Returns the ports, volumes and components (processes) that each node has.
     fn layout(&self, network: &Network) -> NodeLayout;
 
-    /// Returns the links as (dialer, listener) pairs of indices into `nodes`. By default, both sides of a pair dial,
-    /// and up to 12 nodes form a full mesh.
+    /// Returns the peer links as (dialer, listener) pairs of indices into `nodes`. By default, up to 12 nodes form a
+    /// full mesh, and two peers dial each other.
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
         topology::bidirectional(nodes, MAX_MESH_NODES)
     }
 
-    /// Returns defaults for (`max_stall`, `max_lag`) that hold even with as many nodes down as the network tolerates.
-    /// The default is generous, because the cost of a round without a leader and the sync interval are unknown.
+    /// Returns the default limits (`max_stall`, `max_lag`): the longest time without a new block, and the most blocks
+    /// that a node may be behind. The limits must hold with as many nodes down as the network tolerates.
     fn default_invariants(&self, network: &Network) -> (Ms, u64) {
         let block = network.block_time;
         (
@@ -96,8 +95,8 @@ pub trait Chain: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Renders the nodes of a plan. `outputs` holds the output of the [`SetupJobs::prepare`] jobs, keyed by job
-    /// name. The same plan, addresses and outputs always give the same bytes, because keys derive from the seed.
+    /// Generates the command line and files of each node. `outputs` holds the output of each [`SetupJobs::prepare`]
+    /// job, by job name. Equal arguments must give equal bytes, so derive keys from the plan's seed.
     ///
     /// # Errors
     /// If a node or the genesis cannot be rendered.
@@ -108,10 +107,10 @@ pub trait Chain: Send + Sync {
         outputs: &BTreeMap<String, JobOutput>,
     ) -> Result<Rendered, ChainError>;
 
-    /// Creates the client for one node. `dialect` is the one that `[network.custom]` declares; other chains get `None`.
+    /// Creates the RPC client for one node. `dialect` is the RPC protocol from `[network.custom]`, if there is one.
     fn client(&self, connection: Connection, dialect: Option<&Dialect>) -> Box<dyn NodeClient>;
 
-    /// Returns the rules for the keys under `config`. The default rejects every key.
+    /// Returns the validation rules for a scenario's `config` keys. The default rejects every key.
     fn configuration(&self) -> &dyn Configuration {
         &capabilities::NoConfiguration
     }
@@ -133,19 +132,19 @@ impl fmt::Debug for dyn Chain {
 pub struct ChainInfo {
     /// The value of `network.chain` in scenarios.
     pub name: &'static str,
-    /// One sentence for the schema and the command line help.
+    /// A one-sentence description of the chain, shown in the JSON schema and the command line help.
     pub description: &'static str,
-    /// The consensus model, unless the scenario sets one.
+    /// The consensus model to use if the scenario sets none.
     pub consensus: ConsensusModel,
     /// The version to use if the scenario names none.
     pub default_version: &'static str,
-    /// The patterns that [`Chain::version`] accepts, for display. `*` matches any number.
+    /// The version names that [`Chain::version`] accepts, as patterns for messages, such as `0.38.*`.
     pub versions: &'static [&'static str],
     /// The block time to use if the scenario sets none.
     pub default_block_time: Ms,
-    /// The granularity of the block time, which must be a multiple of this value.
+    /// A scenario's block time must be a multiple of this duration.
     pub block_time_step: Ms,
-    /// Whether a version must name a binary or an image. If not, nodes can run from the current executable.
+    /// Whether a version must name a binary or an image. If `false`, nodes can run trialnet's own executable.
     pub needs_binary: bool,
     /// How to install a built-in version, with the placeholders `{version}` and `{binary}`.
     pub install_hint: Option<&'static str>,
@@ -158,8 +157,8 @@ pub struct ChainInfo {
     /// The files, relative to the node's home, that record what a validator has signed. `None` means that this state
     /// cannot be separated from the node's other data, so a validator restored from older data may double-sign.
     pub signing_state_files: Option<&'static [&'static str]>,
-    /// The files that must move with a consensus key to another node, or `None` if moving the key could cause
-    /// double-signing.
+    /// The files that must move with a consensus key to another node. `None` forbids moving keys, because the validator
+    /// could then double-sign.
     pub files_moved_with_key: Option<&'static [&'static str]>,
     /// Whether the application can run as a separate process (`[network.app]`).
     pub supports_external_app: bool,
@@ -200,9 +199,9 @@ impl ChainInfo {
 pub struct NodeLayout {
     /// The ports. The observer polls [`RPC`], and peer links connect to [`P2P`].
     pub ports: Vec<Port>,
-    /// The names of the volumes.
+    /// The names of the node's volumes, such as [`HOME`].
     pub volumes: Vec<String>,
-    /// The names of the components, in start order.
+    /// The names of the node's components (processes), in start order.
     pub components: Vec<&'static str>,
 }
 
@@ -218,22 +217,21 @@ impl NodeLayout {
     }
 }
 
-/// The node specs, keys and handshakes that a chain generates from a plan.
+/// The output of [`Chain::render`]: everything that is needed to start and probe the nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rendered {
-    /// One spec per node, in plan order.
+    /// The command lines and files of each node, in plan order.
     pub nodes: Vec<NodeSpec>,
-    /// The consensus keys that are not derived from the seed.
+    /// The public consensus keys that validators generated themselves (`keys = "in-place"`).
     pub keys: ExternalKeys,
-    /// The bytes that a probe sends to each node's `p2p` port to get a response. Nodes without an entry respond
-    /// unasked.
+    /// The bytes that make each node respond on its P2P port. A node that sends data first has no entry.
     pub handshakes: Handshakes,
 }
 
-/// Handshake bytes that a probe sends to each node's P2P port to get a response.
+/// For each node, the bytes that a connectivity probe sends to the node's P2P port to get a response.
 pub type Handshakes = BTreeMap<NodeName, Vec<u8>>;
 
-/// Consensus keys that are not derived from the seed, by node.
+/// The public consensus keys that nodes generated themselves instead of deriving them from the seed, by node name.
 pub type ExternalKeys = BTreeMap<NodeName, ValidatorKey>;
 
 /// Returns CometBFT's default P2P and RPC ports.
@@ -241,11 +239,11 @@ fn comet_ports() -> Vec<Port> {
     vec![Port::new(P2P, 26656), Port::new(RPC, 26657)]
 }
 
-/// Returns defaults for (`max_stall`, `max_lag`) of a Tendermint chain, given the milliseconds that a round with a dead
-/// proposer takes.
+/// Returns [`Chain::default_invariants`] for a Tendermint-style chain. `failed_round_ms` maps a round number to the
+/// milliseconds that the round takes if its proposer is down.
 ///
-/// With f validators down, up to f consecutive proposers may be down (rarely more than five). `max_stall` is twice
-/// their rounds, plus three block times and five seconds for a busy host.
+/// With f validators down, up to f consecutive rounds may fail (rarely more than five). `max_stall` is twice the
+/// duration of these rounds, plus three block times, plus five seconds for a busy host.
 fn bft_invariants(network: &Network, failed_round_ms: impl Fn(u64) -> u64) -> (Ms, u64) {
     let validators = network
         .nodes
@@ -261,8 +259,8 @@ fn bft_invariants(network: &Network, failed_round_ms: impl Fn(u64) -> u64) -> (M
     (Ms(2 * dead + 3 * block.0 + 5_000), default_lag(block))
 }
 
-/// Returns the default `max_lag`: three blocks plus two seconds' worth. Samples of two nodes are up to a second apart,
-/// and more on a busy host.
+/// Returns the default `max_lag`: three blocks, plus the blocks produced in two seconds, because two nodes are polled
+/// up to a second apart, or more on a busy host.
 fn default_lag(block_time: Ms) -> u64 {
     3 + 2_000_u64.div_ceil(block_time.0.max(1))
 }

@@ -13,19 +13,21 @@ use super::{Chain, ChainError, ExternalKeys, RpcFuture};
 pub enum MembershipMethod {
     /// A transaction sent to any node. Used by CometBFT's kvstore applications, the devnode and Cosmos SDK staking.
     Transaction(&'static dyn PowerTransactions),
-    /// A vote of more than half of the sealers (Clique, EIP-225).
+    /// More than half of the validators must vote for the change. Used by Ethereum's Clique (EIP-225).
     Votes(&'static dyn ValidatorVotes),
 }
 
 /// Transactions that change a validator's voting power.
 pub trait PowerTransactions: Send + Sync {
-    /// Encodes the transaction of the step `id`, in the format of the receiving node's version.
+    /// Encodes the transaction with which the step `id` applies `change` to the validator that has `key`. `version` is
+    /// the version of the node that receives the transaction.
     fn power_tx(&self, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey, version: &str) -> Vec<u8>;
 }
 
 /// Votes by which validators add and remove other validators. Accounts are in lower-case hex.
 pub trait ValidatorVotes: Send + Sync {
-    /// Makes a node vote, in the blocks that it produces from now on, to add (`authorize`) or remove an account.
+    /// Makes a node vote on `account` in the blocks that it produces from now on: to add the account to the validators
+    /// if `authorize` is `true`, otherwise to remove it.
     fn propose<'a>(&'a self, rpc: &'a Rpc, account: &'a str, authorize: bool) -> RpcFuture<'a, ()>;
 
     /// Makes a node stop voting on an account. Does nothing if it has no such vote.
@@ -68,8 +70,8 @@ pub(super) fn kvstore_tx(prefix: &str, plan: &Plan, id: &str, change: &PowerChan
     format!("{prefix}{}!{}{power}", key.public, "0".repeat(before)).into_bytes()
 }
 
-/// Returns whether `step` is the transaction or membership action with this ID. The step itself may have no ID in the
-/// scenario.
+/// Returns whether `step` is the transaction or validator change with this action ID. Unlike `Step::id`, the action ID
+/// is always set.
 pub(super) fn has_action_id(step: &Step, id: &str) -> bool {
     match &step.action {
         Action::Tx(tx) => tx.id == id,

@@ -1,11 +1,11 @@
 //! The observer: polls each node independently and writes the responses as records. It does not interpret them and
 //! shares no state with the engine.
 //!
-//! Each node has two tasks, one for `/status` at the polling interval and one for all other queries, each with at most
-//! one request in flight. A hanging node thus loses only its own samples, and header requests never wait for status
-//! requests. Changes are recorded immediately; unchanged samples once per second, as a heartbeat.
+//! Each node has two tasks, each with at most one request in flight: one polls the status, and the other sends all
+//! other queries. A node that hangs therefore does not delay the polls of other nodes. A changed status is recorded
+//! immediately, and an unchanged one once per second.
 //!
-//! The observer runs in trialnet's process, or in the cluster ([`pod`]), from where [`mod@stream`] streams its records.
+//! The observer runs either in trialnet's process or in a pod ([`pod`]), whose records [`mod@stream`] fetches.
 
 mod details;
 mod hash_history;
@@ -31,13 +31,13 @@ use crate::clock::Clock;
 use crate::endpoint::Endpoint;
 use crate::rpc::{Client, ClientFactory, Rpc, RpcError, Status};
 
-/// The interval at which an unchanged sample is recorded again.
+/// The interval at which a node's status is recorded again although it has not changed.
 pub const HEARTBEAT: Ms = Ms::secs(1);
 
 /// The observer's configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// All nodes. Those not started yet are recorded as unreachable.
+    /// The nodes to poll. A node that has not started yet is recorded as unreachable.
     pub targets: Vec<Target>,
     /// The status polling interval.
     pub interval: Ms,
@@ -45,9 +45,9 @@ pub struct Config {
     pub timeout: Ms,
     /// The node names by validator address (upper-case hex).
     pub validators: BTreeMap<String, NodeName>,
-    /// The reorg depth: this many blocks at the tip may still be replaced, so their headers and states are not read.
+    /// The number of latest blocks that a reorganization may still replace. Their headers and states are not read.
     pub depth: u64,
-    /// The height of the chain's first block. If `None`, the observer searches each node for its oldest recent block.
+    /// The height of the chain's first block. If `None`, the observer searches each node's last 1,000 heights for it.
     pub initial_height: Option<u64>,
 }
 
@@ -69,8 +69,8 @@ pub struct Target {
     pub client: ClientFactory,
 }
 
-/// Spawns a task that observes until `cancel` fires or `out` is closed. A full channel slows the observer down; no
-/// records are dropped. Requires a tokio runtime.
+/// Spawns a task that polls the nodes and sends records to `out`, until `cancel` fires or `out` is closed. A full
+/// channel slows the polling down; no records are dropped. Requires a tokio runtime.
 pub fn observe(config: Config, clock: Clock, out: mpsc::Sender<Record>, cancel: CancellationToken) -> JoinHandle<()> {
     tokio::spawn(async move {
         let output = Output { out, clock };
@@ -84,7 +84,7 @@ pub fn observe(config: Config, clock: Clock, out: mpsc::Sender<Record>, cancel: 
     })
 }
 
-/// The destination for records.
+/// The channel to which the observer sends its records, and the clock that timestamps them.
 #[derive(Clone)]
 struct Output {
     out: mpsc::Sender<Record>,
@@ -94,7 +94,7 @@ struct Output {
 /// The polls of different nodes are staggered by multiples of this time.
 const OFFSET_STEP: Ms = Ms(20);
 
-/// The receiver of the records was dropped.
+/// The error that ends a polling task when the record channel has been closed.
 struct Closed;
 
 impl Output {
@@ -162,16 +162,16 @@ struct Poller {
     node: NodeName,
     rpc: Rpc,
     interval: Ms,
-    /// The polling interval until the first response.
+    /// The shorter polling interval that is used until the node first responds.
     eager: Ms,
     output: Output,
     max_delay: Arc<AtomicU64>,
     view: watch::Sender<NodeView>,
-    /// The last recorded result, and when its request was sent.
+    /// The last poll result that was recorded, and the time at which its request was sent.
     written: Option<(PollResult, Ms)>,
 }
 
-/// The result of a poll, without the details that differ on every request.
+/// The result of a status poll, without timestamps or error text, so that equal results compare equal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum PollResult {
     Status(Status),
@@ -260,8 +260,8 @@ impl Poller {
     }
 }
 
-/// Records the worst polling delay of each second, if it exceeds a tenth of the interval. This task's own delay counts
-/// too, because the host can stall while all requests are in flight.
+/// Records once per second how late the polls were, if the `worst` delay (in milliseconds) exceeds a tenth of the
+/// polling interval. This task's own delay counts too, because the host can stall while all requests are in flight.
 async fn record_poll_delays(worst: Arc<AtomicU64>, interval: Ms, output: Output) -> Result<(), Closed> {
     let mut due = Instant::now();
     loop {

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 /// The most segments in a path. Documents are serialized and dropped recursively, so their depth needs a bound.
 const MAX_SEGMENTS: usize = 32;
 
-/// A configuration key that cannot be applied to its document.
+/// A dotted configuration key that cannot be set in the file that it addresses, such as `genesis.json`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{key}` cannot be set: {reason}")]
 pub struct PathError {
@@ -13,13 +13,12 @@ pub struct PathError {
     pub key: String,
     /// Why the key cannot be set, and what would be valid.
     pub reason: String,
-    /// Whether the path only refers to something that the document lacks, so that it may apply to a more complete
-    /// document.
+    /// Whether the key failed only because a list on its path does not exist. The real file may still have that list.
     pub missing: bool,
 }
 
 impl PathError {
-    /// Creates an error that would occur with any document.
+    /// Creates an error with `missing` set to `false`.
     pub(super) fn invalid(key: &str, reason: impl Into<String>) -> Self {
         Self {
             key: key.to_owned(),
@@ -37,8 +36,8 @@ pub(super) fn get<'a>(document: &'a Value, path: &str) -> Option<&'a Value> {
     })
 }
 
-/// Returns the value in `document` that `key` addresses after its `prefix`. Missing tables are created, but list
-/// elements are not. A new entry holds `null`.
+/// Returns the value in `document` at the dotted path `key`, ignoring the key's `prefix`. Missing tables are created,
+/// but list elements are not. A new entry holds `null`.
 ///
 /// # Errors
 /// If the path is malformed, has an index that is out of range, or continues into a string, number or boolean.
@@ -46,7 +45,9 @@ pub(super) fn entry<'a>(document: &'a mut Value, prefix: &str, key: &str) -> Res
     let invalid = |reason: String| PathError::invalid(key, reason);
     let segments: Vec<&str> = key.strip_prefix(prefix).unwrap_or(key).split('.').collect();
     if segments.len() > MAX_SEGMENTS {
-        return Err(invalid(format!("a path has at most {MAX_SEGMENTS} segments")));
+        return Err(invalid(format!(
+            "a key may have at most {MAX_SEGMENTS} dot-separated parts"
+        )));
     }
     if segments
         .iter()

@@ -56,7 +56,7 @@ impl Registry {
         );
     }
 
-    /// Returns the registry of the process: the installed one, or else the built-in chains.
+    /// Returns the registry that was passed to [`Self::install`], or else a registry of the built-in chains.
     #[must_use]
     pub fn current() -> &'static Self {
         INSTALLED.get_or_init(Self::builtin)

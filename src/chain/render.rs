@@ -1,4 +1,4 @@
-//! The parts of rendering that all chains share: reserved addresses, binaries, files and node specs.
+//! Helpers with which all chains generate their nodes' command lines and files.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -18,7 +18,7 @@ use crate::{Chain, ConfigProblem, P2P, PathError, RPC, Rendered};
 pub struct ChainError {
     /// The node or document that could not be rendered.
     pub subject: String,
-    /// Why the subject could not be rendered.
+    /// Why the node or document could not be rendered.
     pub reason: String,
 }
 
@@ -45,11 +45,11 @@ pub(crate) struct NodeContext<'a> {
     pub(crate) reserved: &'a NodeAddresses,
     /// The node's home directory as its process sees it.
     pub(crate) home: String,
-    /// The peers that the node dials, each with the address of the link.
+    /// The peers that the node dials, each with the address at which the node must dial it.
     pub(crate) peers: Vec<(&'a Node, SocketAddr)>,
 }
 
-/// Renders each node of a plan with `render`.
+/// Calls `render` for each node of a plan, and collects the node specs.
 pub(crate) fn render_nodes(
     plan: &Plan,
     addresses: &Addresses,
@@ -100,7 +100,7 @@ impl<'a> NodeContext<'a> {
         Ok(file(path, text))
     }
 
-    /// Builds a [`single_component_spec`] that runs as the user of the node's version.
+    /// Builds the spec of a node with one process, which runs as the UID that the scenario sets for the node's version.
     pub(crate) fn spec(&self, component: &str, program: Program, args: &[impl ToString], files: Vec<File>) -> NodeSpec {
         let args = args.iter().map(ToString::to_string).collect();
         let mut spec = single_component_spec(self.node, component, program, args, files);
@@ -120,7 +120,7 @@ pub(crate) fn file(path: &str, content: impl Into<Vec<u8>>) -> File {
     }
 }
 
-/// Returns a [`file()`] that holds a key.
+/// Returns a [`file()`] that is marked as secret, for a private key or a password.
 pub(crate) fn secret_file(path: &str, content: impl Into<Vec<u8>>) -> File {
     File {
         secret: true,
@@ -128,7 +128,7 @@ pub(crate) fn secret_file(path: &str, content: impl Into<Vec<u8>>) -> File {
     }
 }
 
-/// Returns the UID that runs a node's version, if the scenario sets one.
+/// Returns the UID as which the node's processes run, if the scenario sets one for the node's version.
 pub(crate) fn user(plan: &Plan, node: &Node) -> Option<u32> {
     plan.versions.get(&node.version)?.user
 }
@@ -158,7 +158,8 @@ pub(crate) const GENESIS_TIME: &str = "2025-01-01T00:00:00Z";
 /// The volume that holds a node's home directory. Every node has it.
 pub const HOME: &str = "home";
 
-/// Builds the spec of a node that has one component, named `chain`, with all ports and the home volume only.
+/// Builds the spec of a node with one process, which is named `chain`. The node has the [`P2P`] and [`RPC`] ports and
+/// the [`HOME`] volume.
 #[must_use]
 pub fn single_component_spec(
     node: &Node,
@@ -226,12 +227,12 @@ pub fn resolve_program(
     })
 }
 
-/// Formats the name of a version's scenario table for messages.
+/// Returns `[versions."VERSION"]` in backticks, for messages.
 pub(crate) fn version_table(version: &str) -> String {
     format!("`[versions.\"{version}\"]`")
 }
 
-/// Labels a node's main binary with its version, for [`Chain::programs`].
+/// Pairs a node's binary with the display name `version VERSION`, for [`Chain::programs`].
 pub(crate) fn named_by_version(node: &Node, program: Program) -> (String, Program) {
     (format!("version {}", node.version), program)
 }
@@ -273,10 +274,10 @@ fn not_reserved(node: &Node, resource: &str) -> ChainError {
     ChainError::new(&node.name, format!("the backend allocated no {resource} for this node"))
 }
 
-/// Returns the addresses reserved for a node.
+/// Returns the IP address, ports and volumes that the backend reserved for a node.
 ///
 /// # Errors
-/// If the backend did not allocate the requested address, port or directory.
+/// If `addresses` has no entry for the node.
 pub fn addresses_of<'a>(addresses: &'a Addresses, node: &Node) -> Result<&'a NodeAddresses, ChainError> {
     let reserved = addresses.nodes.get(&node.name);
     reserved.ok_or_else(|| not_reserved(node, "address"))
@@ -285,17 +286,17 @@ pub fn addresses_of<'a>(addresses: &'a Addresses, node: &Node) -> Result<&'a Nod
 /// Returns the listen address of one of a node's ports.
 ///
 /// # Errors
-/// If the backend did not allocate the requested address, port or directory.
+/// If the backend reserved no port of that name.
 pub fn listen_address(node: &Node, reserved: &NodeAddresses, port: &str) -> Result<SocketAddr, ChainError> {
     let number = reserved.ports.get(port);
     let number = number.ok_or_else(|| not_reserved(node, &format!("port `{port}`")))?;
     Ok(SocketAddr::new(reserved.ip, *number))
 }
 
-/// Returns a node's home directory as its process sees it.
+/// Returns the path of a node's home directory as the node's process sees it.
 ///
 /// # Errors
-/// If the backend did not allocate the requested address, port or directory.
+/// If the backend reserved no [`HOME`] volume, or its path is not UTF-8.
 pub fn home(node: &Node, reserved: &NodeAddresses) -> Result<String, ChainError> {
     let path = volume_path(node, reserved, HOME)?;
     let reason = || format!("its home directory {} is not valid UTF-8", path.display());
@@ -309,10 +310,10 @@ pub(crate) fn volume_path<'a>(node: &Node, reserved: &'a NodeAddresses, name: &s
     path.ok_or_else(|| not_reserved(node, &format!("volume `{name}`")))
 }
 
-/// Returns the peers that the node at `index` dials, each with the address of the link.
+/// Returns the peers that the node at `index` dials, each with the address at which the node must dial it.
 ///
 /// # Errors
-/// If the backend did not allocate the requested address, port or directory.
+/// If the backend reserved no address for one of the node's links.
 pub fn dialed_peers<'a>(
     plan: &'a Plan,
     addresses: &Addresses,

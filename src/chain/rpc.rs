@@ -1,8 +1,8 @@
 //! The [`NodeClient`] trait and its built-in implementations: CometBFT's RPC (also used by the devnode), Ethereum's
 //! JSON-RPC, and queries that a scenario defines.
 //!
-//! No response can cause worse than an [`RpcError`]: bodies are bounded, redirects are not followed, numbers may be
-//! JSON numbers or strings, and every request has a timeout.
+//! A malformed or hostile response causes at most an [`RpcError`]: body sizes are limited, redirects are not followed,
+//! and every request has a timeout.
 
 mod comet;
 mod connection;
@@ -23,18 +23,18 @@ use trialnet_model::record::{Header, RpcFailure};
 
 use super::{Chain, Dialect, RpcFuture};
 
-/// The maximum number of headers per request.
+/// The maximum number of block headers that one [`NodeClient::headers`] request returns.
 pub const MAX_HEADERS: u64 = 20;
 
 /// The requests that trialnet sends to a node of any chain. Hashes and addresses are in upper-case hex.
 ///
 /// Every request must end within the timeout of the client's [`Connection`].
 pub trait NodeClient: Send + Sync {
-    /// Returns the node's status.
+    /// Returns the node's latest height, sync state and version.
     fn status(&self) -> RpcFuture<'_, Status>;
 
-    /// Returns the headers from `from` to `to` that the node has, in ascending order. Only the highest [`MAX_HEADERS`]
-    /// are returned.
+    /// Returns the block headers that the node has for the heights `from..=to`, in ascending order. If the range is
+    /// longer than [`MAX_HEADERS`], its lowest heights are omitted.
     fn headers(&self, from: u64, to: u64) -> RpcFuture<'_, Vec<Header>>;
 
     /// Returns the application hash after the block at `height`, or `None` if the node does not keep it per height
@@ -63,18 +63,18 @@ pub trait NodeClient: Send + Sync {
     /// Looks up a committed transaction by its hash. Returns `None` if the node does not know it.
     fn tx<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, Option<Committed>>;
 
-    /// Returns the control of the node's Byzantine behavior, if the protocol has one.
+    /// Returns the interface that makes the node misbehave, or `None` if the RPC protocol has no such requests.
     fn misbehavior(&self) -> Option<&dyn Misbehavior> {
         None
     }
 }
 
-/// Control of a node's Byzantine behavior.
+/// Requests that turn a node's Byzantine behavior on and off.
 pub trait Misbehavior: Send + Sync {
     /// Makes the node misbehave as `spec` describes, for example `silent` or `crash@15`.
     fn misbehave<'a>(&'a self, spec: &'a str) -> RpcFuture<'a, ()>;
 
-    /// Clears all misbehaviors.
+    /// Makes the node behave correctly again.
     fn behave(&self) -> RpcFuture<'_, ()>;
 }
 
@@ -83,7 +83,7 @@ pub trait Misbehavior: Send + Sync {
 pub struct ClientFactory(Arc<dyn Fn(Connection) -> Box<dyn NodeClient> + Send + Sync>);
 
 impl ClientFactory {
-    /// Creates a factory that calls `create` to build the client for each connection.
+    /// Wraps a function that creates a client for a connection.
     pub fn new(create: impl Fn(Connection) -> Box<dyn NodeClient> + Send + Sync + 'static) -> Self {
         Self(Arc::new(create))
     }
@@ -123,7 +123,7 @@ pub enum RpcError {
     Failed {
         /// The kind of failure.
         cause: RpcFailure,
-        /// A description of the failure.
+        /// The error message, such as "no response within 2s".
         detail: String,
     },
     /// The node responded with an error.
@@ -151,11 +151,11 @@ pub struct Status {
     pub version: String,
     /// The ID of the chain that the node is on.
     pub chain: String,
-    /// The node's own name.
+    /// The name that the node reports for itself; empty if its RPC has none.
     pub moniker: String,
 }
 
-/// The peers of a node.
+/// The peers that a node is currently connected to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peers {
     /// The number of peers.
@@ -164,7 +164,7 @@ pub struct Peers {
     pub names: Vec<String>,
 }
 
-/// A validator set.
+/// The validators of a chain at one height, as a node reports them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValidatorSet {
     /// The height that the set belongs to.
@@ -184,7 +184,7 @@ pub struct Validator {
     pub power: u64,
 }
 
-/// The current proposer.
+/// The validator that proposes the block in the current consensus round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
     /// The height that is being decided.
@@ -204,14 +204,14 @@ pub struct AppState {
     pub app_hash: String,
 }
 
-/// A committed transaction.
+/// The result of a transaction that is included in a block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
     /// The height of the block that contains the transaction.
     pub height: u64,
     /// The application's result code; 0 is success.
     pub code: u64,
-    /// The number of blocks after the transaction's block, on chains where finality depends on depth. Otherwise 0.
+    /// The number of blocks built on the transaction's block. Always 0 on a chain with instant finality, like CometBFT.
     pub confirmations: u64,
 }
 
@@ -225,7 +225,7 @@ impl RpcError {
         }
     }
 
-    /// Returns the error for a request that the chain's RPC does not have.
+    /// Returns the error that says that the chain's RPC protocol does not support `request`.
     #[must_use]
     pub fn unsupported(request: &str) -> Self {
         Self::refused(
@@ -267,8 +267,8 @@ impl Rpc {
         }
     }
 
-    /// Returns a client that opens a new connection for each request, with the given timeout. An existing connection
-    /// may be stale: a port-forward reports a close a second after the node closed it.
+    /// Returns a client that opens a new connection for each request, with the given timeout. A reused connection may
+    /// be dead, because a port-forward takes a second to report that the node closed it.
     #[must_use]
     pub fn with_fresh_connections(&self, timeout: Ms) -> Self {
         Self::new(self.connection.unpooled(timeout), self.factory.clone())

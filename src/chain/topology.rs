@@ -2,12 +2,14 @@
 
 use trialnet_model::{Node, Role};
 
-/// The largest number of validators that form a full mesh.
+/// The largest number of validators that are all connected to each other.
 const MAX_MESH_VALIDATORS: usize = 20;
 
-/// Returns the pairs of peers, lower index first. Up to `max_mesh` nodes form a full mesh. In larger networks only the
-/// validators do; with more than 20, each connects to those 1, 2, 4, 8… positions after it. Each full node then
-/// connects to two validators and two earlier full nodes, so that no validator serves them all.
+/// Returns the pairs of nodes that are peers, lower index first.
+///
+/// Up to `max_mesh` nodes form a full mesh. In a larger network, up to 20 validators form a full mesh; beyond 20, each
+/// validator connects to the validators 1, 2, 4, 8… positions after it. Each full node then connects to two validators
+/// and two earlier full nodes, which spreads the full nodes over the validators.
 pub(crate) fn pairs(nodes: &[Node], max_mesh: usize) -> Vec<(usize, usize)> {
     let mut pairs = Vec::new();
     let all: Vec<usize> = (0..nodes.len()).collect();

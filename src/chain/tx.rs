@@ -56,15 +56,15 @@ impl Transactions for Kvstore {
     }
 }
 
-/// The number of concurrent senders of a `load` step. Each has one transaction in flight and always uses the same node.
+/// The number of concurrent senders of a `load` step. Each sender has one transaction in flight, always to one node.
 pub const SENDERS: u64 = 64;
 
-/// Returns the name of the account that sends the `n`th transaction of a load.
+/// Returns the internal name of the account that sends the `n`th transaction of a `load` step.
 pub(crate) fn sender(load: &Load, n: u64) -> String {
     format!("{}/{}", load.id, n % SENDERS)
 }
 
-/// Returns the names of the accounts that steps send from.
+/// Returns the internal names of the accounts from which `tx` and `load` steps send.
 pub(crate) fn senders(plan: &Plan) -> Vec<String> {
     let mut names = Vec::new();
     for step in &plan.steps {
@@ -81,8 +81,8 @@ pub(crate) fn transaction_error(id: &str, reason: &str) -> ChainError {
     ChainError::new(format!("the transaction `{id}`"), reason)
 }
 
-/// Returns the `n`th transaction of a kvstore load: a `key=value` that is unique in the run, padded to at least `size`
-/// bytes.
+/// Returns the `n`th transaction of the `load` step with the ID `load`, for a key-value application. It is a
+/// `key=value` text that is unique in the run, padded to at least `size` bytes.
 #[must_use]
 pub fn load_tx(seed: u64, load: &str, n: u64, size: usize) -> Vec<u8> {
     // The load's ID may contain characters that the application interprets, so it is hashed.

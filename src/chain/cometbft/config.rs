@@ -22,7 +22,11 @@ const RECENT: &[Family] = &[V0_38, V1];
 const KEYS: &[(&str, ValueKind, &[Family])] = &[
     ("proxy_app", OneOf(&["persistent_kvstore", "kvstore", "noop"]), ALL),
     ("moniker", Managed(NODE_NAME), ALL),
-    ("version", Managed("the binary determines it"), RECENT),
+    (
+        "version",
+        Managed("the value is the version of the CometBFT binary"),
+        RECENT,
+    ),
     ("block_sync", Flag, &[V0_37]),
     ("db_backend", OneOf(&["goleveldb", "pebbledb"]), ALL),
     ("db_dir", Managed(FILES), ALL),
@@ -159,7 +163,7 @@ const KEYS: &[(&str, ValueKind, &[Family])] = &[
     ("instrumentation.namespace", Text, ALL),
 ];
 
-/// Validates a `config.toml` key and value for a release series (`None`: any), and returns the value as TOML.
+/// Validates a `config.toml` key and returns its value as TOML. If `family` is `None`, keys of any release are valid.
 pub(crate) fn check(family: Option<Family>, key: &str, value: &Value) -> Result<toml::Value, ConfigProblem> {
     let applies = |families: &[Family]| family.is_none_or(|family| families.contains(&family));
     match KEYS.iter().find(|(known, ..)| *known == key) {
@@ -167,7 +171,7 @@ pub(crate) fn check(family: Option<Family>, key: &str, value: &Value) -> Result<
         Some((.., families)) => {
             let series: Vec<&str> = families.iter().copied().map(series_name).collect();
             let problem = ConfigProblem::of_key(format!("this version of CometBFT has no key `{key}`"));
-            Err(problem.with_help(format!("CometBFT {} has it", series.join(" and "))))
+            Err(problem.with_help(format!("the key exists only in CometBFT {}", series.join(" and "))))
         }
         None => {
             let settable = KEYS
@@ -280,7 +284,7 @@ mod tests {
         assert!(check(Some(V0_37), key, &json!(5)).is_ok());
         assert!(check(None, key, &json!(5)).is_ok());
         let problem = check(Some(V1), key, &json!(5)).unwrap_err();
-        assert_eq!(problem.help.as_deref(), Some("CometBFT 0.37 has it"));
+        assert_eq!(problem.help.as_deref(), Some("the key exists only in CometBFT 0.37"));
         assert!(problem.key);
     }
 

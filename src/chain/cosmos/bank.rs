@@ -40,10 +40,10 @@ pub(crate) async fn balances(rpc: &Rpc, height: u64) -> Result<Balances, RpcErro
 }
 
 fn unreadable(what: &str) -> RpcError {
-    RpcError::invalid_response(format!("an invalid response from the bank module: {what}"))
+    RpcError::invalid_response(format!("the bank module sent an invalid response: {what}"))
 }
 
-/// Returns the sum of the balances on a page, and the key of the next page, which is empty after the last.
+/// Decodes a page of token holders. Returns their total balance and the next page's key (empty on the last page).
 fn parse_holders_page(response: &[u8]) -> Option<(u128, Vec<u8>)> {
     let page = proto::QueryDenomOwnersResponse::decode(response).ok()?;
     let mut sum: u128 = 0;

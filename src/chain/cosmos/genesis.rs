@@ -32,18 +32,18 @@ pub(super) fn error(reason: &str) -> ChainError {
     ChainError::new("the genesis", reason)
 }
 
-/// Returns a placeholder for the application state, used until the chain's binary has printed it.
+/// Returns a stand-in for the genesis `app_state`, for use before the binary's `init` command has run.
 pub(super) fn placeholder_state() -> Value {
     json!({ "auth": {}, "bank": {}, "genutil": {} })
 }
 
-/// Returns an error for each `genesis.*` key that is wrong whatever the chain's binary prints.
+/// Returns an error for each `genesis.*` key that can be rejected without running the binary's `init` command.
 pub(super) fn check_paths(plan: &Plan) -> Vec<PathError> {
     assemble(plan, placeholder_state(), true).1
 }
 
-/// Builds the genesis around an application state, and returns it with an error for each key that does not fit. A
-/// `placeholder` state is incomplete, so a key may address something that it lacks.
+/// Builds the genesis with `state` as its `app_state`, and returns it with an error for each `genesis.*` key that
+/// cannot be set. If `placeholder` is set, `state` is incomplete, so missing modules and lists are not errors.
 fn assemble(plan: &Plan, state: Value, placeholder: bool) -> (Value, Vec<PathError>) {
     let mut errors = Vec::new();
     for key in plan.network.config.keys().filter(|_| !placeholder) {
@@ -151,7 +151,7 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
     Ok(())
 }
 
-/// Returns overrides for the SDK defaults that suit long-lived chains but not a test network.
+/// Returns the genesis paths and values that replace SDK defaults which are unsuitable for a short test.
 fn test_network_overrides(plan: &Plan) -> Vec<(&'static str, Value)> {
     let validators = plan.network.nodes.len().max(100);
     let zero = || json!("0.000000000000000000");

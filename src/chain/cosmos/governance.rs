@@ -16,7 +16,7 @@ use crate::{Governance, ProposalStatus, RpcFuture};
 const DEPOSIT: u128 = 10_000_000;
 /// The default voting period, which is also written to the genesis.
 pub(super) const VOTING_PERIOD: Ms = Ms::secs(10);
-/// The genesis paths of the voting period, before and since SDK 0.47.
+/// The genesis paths of the voting period: the first before SDK 0.47, the second since.
 const VOTING_KEYS: [&str; 2] = [
     "app_state.gov.voting_params.voting_period",
     "app_state.gov.params.voting_period",
@@ -24,7 +24,7 @@ const VOTING_KEYS: [&str; 2] = [
 /// The protobuf value of a yes vote (`VOTE_OPTION_YES`).
 const YES: i32 = 1;
 
-/// The SDK's `gov` module.
+/// Upgrade proposals through the SDK's `gov` module.
 pub(super) struct Gov;
 
 impl Governance for Gov {
@@ -36,7 +36,7 @@ impl Governance for Gov {
         given.map_or(VOTING_PERIOD, Ms::from)
     }
 
-    /// Submits the proposal from the step's own account.
+    /// Submits the proposal from an account that only the step `step` uses.
     fn propose<'a>(&'a self, plan: &'a Plan, step: &'a str, proposal: &'a Proposal, rpc: &'a Rpc) -> RpcFuture<'a, ()> {
         Box::pin(async move {
             let account = account(plan, step);
@@ -46,7 +46,7 @@ impl Governance for Gov {
         })
     }
 
-    /// Votes yes with every operator. Votes of operators without a stake have no weight.
+    /// Votes yes from the operator account of every node. An account without a stake has no weight.
     fn vote<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, ()> {
         Box::pin(async move {
             for node in &plan.network.nodes {
@@ -99,7 +99,7 @@ fn build_vote(voter: &Account, proposal_id: u64) -> Any {
     any("/cosmos.gov.v1beta1.MsgVote", &vote)
 }
 
-/// Returns the proposal ID of a step. IDs start at 1, and only trialnet submits proposals on this chain.
+/// Returns the on-chain ID of a step's proposal. The chain numbers proposals from 1, and only trialnet submits any.
 fn proposal_id(plan: &Plan, step: &str) -> u64 {
     plan.proposals().take_while(|(_, id, _)| *id != step).count() as u64 + 1
 }

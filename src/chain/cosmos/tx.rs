@@ -17,7 +17,7 @@ pub(super) const STAKE: &str = "stake";
 /// The number of tokens per unit of voting power (`DefaultPowerReduction`).
 pub(super) const TOKENS_PER_POWER: u128 = 1_000_000;
 
-/// The base gas limit of a transaction, and the extra gas per memo byte.
+/// The gas limit of a transaction without a memo.
 const GAS: u64 = 500_000;
 const GAS_PER_BYTE: u64 = 10;
 /// `SIGN_MODE_DIRECT`: the signature covers the bytes as they are sent.
@@ -30,7 +30,7 @@ pub(super) struct Account {
 }
 
 impl Account {
-    /// Derives the named account for a chain with this address prefix.
+    /// Derives the account `name` from the run's seed. `prefix` is the chain's address prefix, such as `cosmos`.
     pub(super) fn derive(seed: u64, name: &str, prefix: &str) -> Self {
         Self {
             key: Key::derive(seed, Purpose::Account, name),
@@ -38,24 +38,24 @@ impl Account {
         }
     }
 
-    /// Returns the account address.
+    /// Returns the account's Bech32 address, such as `cosmos1…`.
     pub(super) fn address(&self) -> String {
         self.bech32(&self.prefix)
     }
 
-    /// Returns the account's validator operator address.
+    /// Returns the account's validator operator address, such as `cosmosvaloper1…`.
     pub(super) fn operator(&self) -> String {
         self.bech32(&format!("{}valoper", self.prefix))
     }
 
-    /// Encodes the RIPEMD-160 of the SHA-256 of the public key as Bech32 (BIP-173).
+    /// Returns the account's address in Bech32 (BIP-173) with the given prefix.
     fn bech32(&self, prefix: &str) -> String {
         let hash = Ripemd160::digest(Sha256::digest(self.public()));
         let prefix = Hrp::parse(prefix).unwrap_or(Hrp::parse_unchecked("cosmos"));
-        bech32::encode::<Bech32>(prefix, &hash).expect("20 bytes are short enough")
+        bech32::encode::<Bech32>(prefix, &hash).expect("a 20-byte address fits the Bech32 length limit")
     }
 
-    /// Returns the compressed public key: the parity of y, followed by x.
+    /// Returns the compressed secp256k1 public key: one byte for the parity of y, followed by x.
     fn public(&self) -> [u8; 33] {
         let point = self.key.point();
         let mut short = [2 + (point[63] & 1); 33];
@@ -136,14 +136,14 @@ pub(super) struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
-    /// The commission rate, maximum rate and maximum daily change. The values are arbitrary.
+    /// A validator's commission: the rate, its maximum, and its maximum daily change. The values are arbitrary.
     const RATES: [&'static str; 3] = ["0.100000000000000000", "0.200000000000000000", "0.010000000000000000"];
 
     fn stake(&self) -> u128 {
         stake_of(self.power)
     }
 
-    /// Builds the `MsgCreateValidator`.
+    /// Builds the message that creates this validator, with `account` as its operator.
     pub(super) fn message(&self, account: &Account) -> Any {
         // Decimals are encoded as integer multiples of 10^-18.
         let [rate, max_rate, max_change] =
@@ -165,8 +165,8 @@ impl Candidate<'_> {
         any("/cosmos.staking.v1beta1.MsgCreateValidator", &create)
     }
 
-    /// Builds the signed genesis transaction as JSON, from which the chain reconstructs the signed bytes. `number` is
-    /// the account number that the signature covers.
+    /// Builds the signed transaction that creates this validator in the genesis, in JSON. `number` is the account
+    /// number that the signature covers.
     pub(super) fn genesis_tx(&self, account: &Account, number: u64, chain_id: &str) -> Value {
         let signer_data = SignerData {
             chain_id,
@@ -207,8 +207,8 @@ impl Candidate<'_> {
     }
 }
 
-/// Returns the stake for a voting power. Power 0 keeps one token, because with none the chain would jail the validator,
-/// and a delegation alone would not restore it.
+/// Returns the tokens to stake for a voting power. Power 0 keeps one token, because the chain jails a validator without
+/// any stake, and a later delegation would not unjail it.
 fn stake_of(power: u64) -> u128 {
     (u128::from(power) * TOKENS_PER_POWER).max(1)
 }

@@ -7,17 +7,20 @@ use crate::ConfigProblem;
 use crate::config::ValueKind::{self, AtLeast, Between, Flag, Height, Managed, Number};
 use crate::config::{BLOCK_TIME, FILES, LISTENS, NODE_NAME, PEERS, PORT};
 
-/// The key for the log level, from 0 to 5. It is passed as a flag instead of in the file.
+/// The configuration key for geth's log level, from 0 to 5. It becomes a command line flag, not a `config.toml` entry.
 pub(super) const VERBOSITY: &str = "verbosity";
 
-const GENESIS: &str = "it is part of the genesis, which trialnet generates";
+const GENESIS: &str = "the value is part of the genesis, which trialnet generates";
 const NO_PRUNING: &str = "with pruning, a killed node would restart many blocks behind";
 
 /// The known geth configuration keys, each with the type of its value.
 const KEYS: &[(&str, ValueKind)] = &[
     (VERBOSITY, Between(0, 5)),
     ("Eth.NetworkId", Managed(GENESIS)),
-    ("Eth.SyncMode", Managed("each node executes every block")),
+    (
+        "Eth.SyncMode",
+        Managed("every node must use full sync, so that it executes every block"),
+    ),
     ("Eth.NoPruning", Managed(NO_PRUNING)),
     ("Eth.NoPrefetch", Flag),
     ("Eth.DatabaseCache", Between(16, 1 << 20)),

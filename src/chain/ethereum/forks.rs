@@ -13,7 +13,7 @@ use crate::ConfigProblem;
 
 type Config = BTreeMap<String, Value>;
 
-/// The forks that are active from genesis. Trialnet's transactions and receipt parsing assume the last of them.
+/// The hard forks that are always active from genesis. Trialnet's transactions and receipt parsing need Istanbul.
 const ALWAYS: [&str; 8] = [
     "Homestead",
     "EIP150",
@@ -24,14 +24,14 @@ const ALWAYS: [&str; 8] = [
     "Petersburg",
     "Istanbul",
 ];
-/// The forks whose height a scenario may set, in order. No later fork has any effect with Clique.
+/// The hard forks whose height a scenario may set, in order. Forks after London have no effect with Clique.
 const SCHEDULED: [&str; 2] = ["Berlin", "London"];
 
-/// The lowest fork height that can be changed. London at 0 changes the genesis block, and geth accepts a change at 1
-/// without checking its existing blocks.
+/// The lowest fork height that a node may override. Activating London at 0 changes the genesis block, and geth accepts
+/// a change at height 1 without checking its existing blocks.
 const MIN_CHANGEABLE_HEIGHT: i64 = 2;
 
-/// Returns the configuration key and height of each enabled fork, for a node with the overrides `own`.
+/// Returns the configuration key and height of each enabled fork. The node's keys (`own`) override the `network`'s.
 pub(super) fn keys(network: &Config, own: &Config) -> Vec<(String, toml::Value)> {
     let always = ALWAYS.map(|fork| (fork, Some(0)));
     let all = always.into_iter().chain(heights(network, own));
@@ -39,7 +39,7 @@ pub(super) fn keys(network: &Config, own: &Config) -> Vec<(String, toml::Value)>
         .collect()
 }
 
-/// Checks that geth would start with these forks on the chain that the network's configuration creates.
+/// Checks that a node's fork heights (`own`) are in order and compatible with the genesis block of the `network`.
 pub(super) fn check(network: &Config, own: &Config) -> Result<(), ConfigProblem> {
     let problem = |message, help: String| ConfigProblem::of_value(message).with_help(help);
     let now = heights(network, own);
@@ -47,9 +47,11 @@ pub(super) fn check(network: &Config, own: &Config) -> Result<(), ConfigProblem>
         let is_early = |height: Option<i64>| height.is_some_and(|height| height < MIN_CHANGEABLE_HEIGHT);
         if first != height && (is_early(first) || is_early(height)) {
             return Err(problem(
-                format!("whether {fork} is active from genesis must be the same for all nodes and cannot change later"),
                 format!(
-                    "start without it by setting `\"{}\" = false` in `[network.config]`, and set a height of \
+                    "the {fork} fork must be active from genesis on all nodes or on none, and an upgrade cannot change that"
+                ),
+                format!(
+                    "start without the fork by setting `\"{}\" = false` in `[network.config]`, and set a height of \
                      {MIN_CHANGEABLE_HEIGHT} or more here",
                     key(fork)
                 ),
@@ -66,8 +68,8 @@ pub(super) fn check(network: &Config, own: &Config) -> Result<(), ConfigProblem>
     Ok(())
 }
 
-/// Returns the height of each schedulable fork. `false` disables a fork, and an unset fork activates with the previous
-/// one.
+/// Returns the name and height of each fork in [`SCHEDULED`]; `None` if it is disabled with `false`. A fork that
+/// neither the node (`own`) nor the `network` sets activates with the previous one.
 fn heights(network: &Config, own: &Config) -> [(&'static str, Option<i64>); 2] {
     let mut height = Some(0);
     SCHEDULED.map(|fork| {
@@ -82,7 +84,7 @@ pub(super) fn is_scheduled(name: &str) -> bool {
     SCHEDULED.into_iter().any(|fork| key(fork) == name)
 }
 
-/// Describes the fork heights in a node's rendered files.
+/// Describes the fork heights in a node's `config.toml`, such as "Berlin at height 5, no London".
 pub(super) fn describe_configured(spec: &NodeSpec) -> Option<String> {
     let mut files = spec.components.iter().flat_map(|component| &component.files);
     let file = files.find(|file| file.path.as_os_str() == super::CONFIG)?;

@@ -1,4 +1,4 @@
-//! The RLPx auth message, encrypted for one node. An Ethereum node sends nothing until it receives this message.
+//! The first message (auth) of RLPx, Ethereum's P2P protocol. A node sends nothing until it receives this message.
 
 use pbkdf2::hmac::{Hmac, Mac as _};
 use sha2::{Digest as _, Sha256};
@@ -14,8 +14,7 @@ const PADDING: usize = 100;
 /// The bytes that ECIES adds: a public key, an initialization vector and a tag.
 const ECIES_OVERHEAD: usize = 65 + 16 + 32;
 
-/// Builds the auth message for a node, from an identity that no node knows. The node responds with its ack and then
-/// waits for a Hello.
+/// Builds the RLPx auth message that makes `node` respond on its P2P port. The sender's key belongs to no real peer.
 pub(crate) fn auth(seed: u64, node: &str) -> Vec<u8> {
     let target = Key::derive(seed, Purpose::Node, node);
     let own = |what: &str| Key::derive(seed, Purpose::Account, &format!("{what} at {node}"));
@@ -39,7 +38,7 @@ pub(crate) fn auth(seed: u64, node: &str) -> Vec<u8> {
 /// Encrypts a message with go-ethereum's ECIES and prefixes its length.
 fn encrypt(ephemeral: &Key, target: &Key, random: [u8; 32], mut message: Vec<u8>) -> Vec<u8> {
     let length = u16::try_from(message.len() + ECIES_OVERHEAD)
-        .expect("a handshake is short")
+        .expect("the auth message is shorter than 64 KB")
         .to_be_bytes();
     let derived: [u8; 32] = Sha256::digest([&[0, 0, 0, 1][..], &ephemeral.shared_secret(target)].concat()).into();
     let iv: [u8; 16] = random[..16].try_into().expect("16 of 32 bytes");

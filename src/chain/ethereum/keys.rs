@@ -16,17 +16,16 @@ pub(super) const PASSWORD: &str = "trialnet";
 
 /// The PBKDF2 iteration count of a keystore file, chosen so that unlocking is instant.
 const ROUNDS: u32 = 1;
-/// The iteration count for the sealer that is in turn for the first block, which delays it by about a second.
+/// The PBKDF2 iteration count that delays the start of one sealer by about a second: the one in turn for block 1.
 ///
-/// Every sealer seals its own first block, and the in-turn one has the highest difficulty. Geth broadcasts it once, and
-/// discards blocks until it starts sealing itself ("Syncing, discarded propagated block"). A sealer that misses it
-/// cannot seal a second block, and the chain halts at height 1 permanently. Geth dials its peers, then unlocks its key,
-/// then seals.
+/// Every sealer seals its own block 1, and the in-turn block wins. Geth broadcasts that block only once, and a sealer
+/// discards blocks until it has unlocked its key ("Syncing, discarded propagated block"). A sealer that misses the
+/// winning block cannot seal block 2, which can halt the chain permanently. The delay lets the others start first.
 const SLOW_ROUNDS: u32 = 2_000_000;
 
 /// The salt of all keystore files. It is fixed so that the derived key can be precomputed.
 const SALT: &[u8] = b"trialnet";
-/// The key derived from the password with [`SLOW_ROUNDS`] iterations.
+/// The PBKDF2 output for [`PASSWORD`], [`SALT`] and [`SLOW_ROUNDS`], precomputed because deriving it is slow.
 const SLOW_DERIVED_KEY: [u8; 32] = [
     0xec, 0x6e, 0xdb, 0x95, 0xc1, 0x60, 0x11, 0x46, 0x68, 0x9d, 0xc3, 0xbc, 0x3b, 0x6a, 0x7b, 0x84, 0xe1, 0x29, 0x84,
     0x3a, 0x44, 0xcb, 0xf5, 0x2f, 0x32, 0x48, 0xa9, 0x1e, 0x9f, 0xae, 0x87, 0x83,
@@ -67,10 +66,10 @@ impl Key {
         hex::encode(self.account())
     }
 
-    /// Signs a hash and returns r, s and whether the point's y is odd.
+    /// Signs a hash with ECDSA. Returns the signature's `r` and `s`, and its recovery bit (the y parity).
     pub(crate) fn sign(&self, hash: &[u8; 32]) -> ([u8; 32], [u8; 32], bool) {
         let signed = self.0.sign_prehash_recoverable(hash);
-        let (signature, recovery) = signed.expect("32 bytes can be signed");
+        let (signature, recovery) = signed.expect("signing a 32-byte hash cannot fail");
         let (r, s) = signature.split_bytes();
         (r.into(), s.into(), recovery.is_y_odd())
     }
@@ -116,7 +115,6 @@ impl Key {
     }
 }
 
-/// Returns the Keccak-256 hash.
 pub(super) fn keccak(bytes: &[u8]) -> [u8; 32] {
     Keccak256::digest(bytes).into()
 }
@@ -125,7 +123,7 @@ fn derived(password: &str, salt: &[u8], rounds: u32) -> [u8; 32] {
     pbkdf2::pbkdf2_hmac_array::<Sha256, 32>(password.as_bytes(), salt, rounds)
 }
 
-/// Encrypts or decrypts with AES-128-CTR, using the first half of the derived key.
+/// Encrypts or decrypts `bytes` in place with AES-128-CTR. The AES key is the first half of `derived`.
 pub(super) fn apply_aes_ctr(derived: &[u8; 32], iv: &[u8; 16], bytes: &mut [u8]) {
     let key: &[u8; 16] = derived[..16].try_into().expect("16 of 32 bytes");
     ctr::Ctr128BE::<Aes128>::new(key.into(), iv.into()).apply_keystream(bytes);

@@ -24,7 +24,7 @@ pub(super) fn list(content: &[u8]) -> Vec<u8> {
     [&length_prefix(0xc0, content.len())[..], content].concat()
 }
 
-/// Encodes the length prefix of a string or list.
+/// Encodes the RLP length prefix. `kind` is 0x80 for a byte string and 0xc0 for a list.
 fn length_prefix(kind: u8, length: usize) -> Vec<u8> {
     if let Ok(short @ 0..=55) = u8::try_from(length) {
         return vec![kind + short];

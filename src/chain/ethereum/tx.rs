@@ -5,7 +5,7 @@ use super::rlp::{big_number, bytes, list, number};
 
 /// The gas price in wei: a hundred times the first block's base fee, which only falls while blocks are empty.
 const GAS_PRICE: u64 = 100_000_000_000;
-/// The gas of a transfer, and the gas per byte of data.
+/// The gas that a transfer without data uses.
 const TRANSFER_GAS: u64 = 21_000;
 const GAS_PER_BYTE: u64 = 16;
 /// The gas limit of a deployment or call. It is enough for the largest contract and stays below geth's transaction fee
@@ -18,7 +18,7 @@ pub(super) struct Transaction<'a> {
     pub(super) nonce: u64,
     /// The recipient, or `None` to deploy a contract.
     pub(super) to: Option<[u8; 20]>,
-    /// The transaction data.
+    /// The contract code to deploy, the input of a call, or the payload of a transfer.
     pub(super) data: &'a [u8],
     pub(super) chain_id: u64,
 }

@@ -15,15 +15,14 @@ use crate::rpc::{MAX_HEADERS, Peers, Rpc, RpcError};
 
 /// The polling interval for peers, validators and application states.
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval for re-reading the latest headers and a rotating batch of older ones. A restart can fall between two
-/// polls, and an old header can change.
+/// The interval at which headers are fetched again to detect changed blocks: the latest ones and a batch of older ones.
 const REREAD_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of headers that are fetched again at a time, to detect changed blocks.
 const REREAD_COUNT: u64 = MAX_HEADERS;
 /// The maximum number of requests for new headers before the node's other queries get their turn.
-const BATCHES: usize = 25;
+const MAX_HEADER_REQUESTS: usize = 25;
 /// The number of attempts to read the application state at a height before that height is skipped.
-const TRIES: u32 = 3;
+const STATE_ATTEMPTS: u32 = 3;
 /// The polling interval for `/abci_info`, when it is the only source of application state.
 const INFO_INTERVAL: Duration = Duration::from_millis(500);
 /// How many blocks from before the run are read if the chain's initial height is unknown.
@@ -33,9 +32,9 @@ pub(super) struct Details {
     node: NodeName,
     rpc: Rpc,
     config: Arc<Config>,
-    /// The lowest height to read; `None` until it has been found.
+    /// The lowest height whose header is fetched; `None` until [`Self::find_first`] has found it.
     first: Option<u64>,
-    /// The queries that got an invalid response, which is already recorded, and have not succeeded since.
+    /// The queries whose last response was invalid. Further invalid responses to them are not recorded.
     failing: BTreeSet<Query>,
     output: Output,
     epoch: u32,
@@ -48,9 +47,10 @@ pub(super) struct Details {
     /// The height up to which application states have been read.
     state: u64,
     refusals: u32,
-    /// The last height from `/abci_info`. Set only if the node does not serve states by height.
-    info: Option<u64>,
-    info_due: Instant,
+    /// The last height from `/abci_info`, 0 at first. `None` unless the node cannot return application states by
+    /// height.
+    latest_state_height: Option<u64>,
+    latest_state_due: Instant,
     last_peers: Option<Peers>,
     last_powers: Option<BTreeMap<String, u64>>,
 }
@@ -71,14 +71,15 @@ impl Details {
             last_reread: Instant::now(),
             state: 0,
             refusals: 0,
-            info: None,
-            info_due: Instant::now(),
+            latest_state_height: None,
+            latest_state_due: Instant::now(),
             last_peers: None,
             last_powers: None,
         }
     }
 
-    /// Polls the node's headers, states, peers and validators when its status changes, and at least once per second.
+    /// Polls the node whenever its status changes, and at least once per second. `pause` is the time between two rounds
+    /// of queries, and `offset` delays the first timed round.
     pub(super) async fn run(
         mut self,
         mut view: watch::Receiver<NodeView>,
@@ -129,8 +130,8 @@ impl Details {
         Ok(())
     }
 
-    /// Finds the lowest of the last [`HISTORY`] heights whose header the node has, by bisection: most dialects do not
-    /// report it. `None` if the node does not give its latest header.
+    /// Finds by bisection the lowest of the last [`HISTORY`] heights for which the node has a header, because most RPC
+    /// protocols do not report it. Returns `None` if the node does not respond or lacks its latest header.
     async fn find_first(&mut self, view: NodeView) -> Result<Option<u64>, Closed> {
         let mut high = view.height;
         let mut low = high.saturating_sub(HISTORY).max(view.earliest).max(1);
@@ -150,8 +151,8 @@ impl Details {
         Ok(Some(high))
     }
 
-    /// Returns the response, or `None` if the query failed. Records only the first of consecutive invalid responses;
-    /// the status task records a node that does not respond at all.
+    /// Returns the response, or `None` if the query failed. An invalid response is recorded, unless the previous
+    /// response to `query` was invalid too.
     async fn check<T>(&mut self, query: Query, response: Result<T, RpcError>) -> Result<Option<T>, Closed> {
         match response.as_ref().err().map(RpcError::to_failure) {
             None => drop(self.failing.remove(&query)),
@@ -171,7 +172,7 @@ impl Details {
         self.hashes.forget_above(height);
         self.state = self.state.min(height.saturating_sub(1));
         self.refusals = 0;
-        self.info = None;
+        self.latest_state_height = None;
     }
 
     fn rewind(&mut self, height: u64) {
@@ -181,7 +182,7 @@ impl Details {
     }
 
     async fn poll_headers(&mut self, view: NodeView) -> Result<(), Closed> {
-        for _ in 0..BATCHES {
+        for _ in 0..MAX_HEADER_REQUESTS {
             let from = self.next.max(view.earliest);
             if from > view.height {
                 break;
@@ -201,7 +202,7 @@ impl Details {
         Ok(())
     }
 
-    /// Records the new or changed headers in this range. Returns the last height received; `None` if there was none.
+    /// Fetches the headers `from..=to` and records the new or changed ones. Returns the last height received, if any.
     async fn fetch_headers(&mut self, from: u64, to: u64) -> Result<Option<u64>, Closed> {
         let sent = self.output.now();
         let response = self.rpc.headers(from, to).await;
@@ -217,11 +218,10 @@ impl Details {
         Ok(last)
     }
 
-    /// Records application states at heights that are comparable across nodes: every height on a slow chain, multiples
-    /// of a power of two on a fast one. These grids are nested, so a node that is catching up is also sampled at
-    /// heights shared with the others. Sends at most two requests per second.
+    /// Records the application state at up to two new heights. The heights are multiples of a power of two that grows
+    /// with the number of new blocks, so that nodes are sampled at common heights even if one is catching up.
     async fn poll_states(&mut self, view: NodeView) -> Result<(), Closed> {
-        if self.info.is_some() {
+        if self.latest_state_height.is_some() {
             return Ok(());
         }
         let done = self.state.max(view.earliest.saturating_sub(1));
@@ -230,7 +230,7 @@ impl Details {
         while let Some(height) = next.filter(|height| *height <= view.height) {
             let sent = self.output.now();
             let response = self.rpc.app_state(height).await;
-            if self.refusals + 1 == TRIES || !matches!(response, Err(RpcError::Refused { .. })) {
+            if self.refusals + 1 == STATE_ATTEMPTS || !matches!(response, Err(RpcError::Refused { .. })) {
                 self.check(Query::AppState, response.clone()).await?;
             }
             match response {
@@ -239,11 +239,11 @@ impl Details {
                     self.write_state(sent, height, hash).await?;
                 }
                 Ok(None) => {
-                    self.info = Some(0);
+                    self.latest_state_height = Some(0);
                     return Ok(());
                 }
                 // A block is stored before it is executed, so its results are briefly missing.
-                Err(RpcError::Refused { .. }) if self.refusals + 1 < TRIES => {
+                Err(RpcError::Refused { .. }) if self.refusals + 1 < STATE_ATTEMPTS => {
                     self.refusals += 1;
                     self.state = height - 1;
                     return Ok(());
@@ -262,16 +262,16 @@ impl Details {
 
     /// Records the latest application state from `/abci_info`, for nodes that do not serve states by height.
     async fn poll_latest_state(&mut self, view: NodeView) -> Result<(), Closed> {
-        let Some(last) = self.info else {
+        let Some(last) = self.latest_state_height else {
             return Ok(());
         };
-        if Instant::now() < self.info_due || last == view.height {
+        if Instant::now() < self.latest_state_due || last == view.height {
             return Ok(());
         }
-        self.info_due = Instant::now() + INFO_INTERVAL;
+        self.latest_state_due = Instant::now() + INFO_INTERVAL;
         let sent = self.output.now();
         if let Ok(Some(info)) = self.rpc.latest_app_state().await {
-            self.info = Some(info.height);
+            self.latest_state_height = Some(info.height);
             if info.height != last && info.height > 0 {
                 self.write_state(sent, info.height, info.app_hash).await?;
             }
@@ -339,7 +339,7 @@ impl Details {
     }
 }
 
-/// Returns the smallest power of two that has at most two multiples in this many consecutive heights.
+/// Returns the sampling step for `heights` new blocks: the smallest power of two that selects at most two of them.
 fn stride(heights: u64) -> u64 {
     heights.clamp(1, 1 << 32).div_ceil(2).next_power_of_two()
 }

@@ -3,21 +3,21 @@
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-/// The number of heights remembered, one digest each: 64 KB per node.
+/// The number of heights whose block hash is remembered. It takes 64 KB of memory per node.
 const CAPACITY: usize = 4096;
 
-/// The digests of a node's block hashes, from height `first` on.
+/// The recent block hashes of one node, each shortened to a 64-bit digest.
 #[derive(Debug, Default)]
 pub(super) struct HashHistory {
     first: u64,
-    /// `None` for a height that the node has not reported.
+    /// The digest for each height from `first` on; `None` for a height that the node has not reported.
     digests: VecDeque<Option<u64>>,
     /// The lowest height of the last range that [`Self::next_reread_range`] returned.
     reread_from: u64,
 }
 
 impl HashHistory {
-    /// Stores the hash and returns whether it differs from the one remembered for this height.
+    /// Stores the block hash for `height`, and returns `true` unless the same hash was already stored.
     pub(super) fn is_new(&mut self, height: u64, hash: &str) -> bool {
         if self.digests.is_empty() {
             self.first = height;
@@ -48,7 +48,8 @@ impl HashHistory {
         self.digests.truncate(usize::try_from(kept).unwrap_or(usize::MAX));
     }
 
-    /// Returns the next range of up to `count` heights below `under` to re-read. Moves downwards and wraps around.
+    /// Returns the next inclusive range of up to `count` heights below `under` whose headers should be fetched again.
+    /// Successive calls move down to the oldest remembered height, and then start again at the top.
     pub(super) fn next_reread_range(&mut self, under: u64, count: u64) -> Option<(u64, u64)> {
         let top = if self.reread_from > self.first {
             self.reread_from.min(under)

@@ -1,8 +1,8 @@
 //! Searches the nodes' log files for patterns as the files grow.
 //!
-//! One task samples the length of every file at a fixed interval, and another reads up to each sample in turn. A line
-//! is therefore dated by the time it was written, however far the search is behind. Memory use does not depend on the
-//! size of a file or the length of a line.
+//! One task samples the length of every file at a fixed interval, and another searches the files up to each sampled
+//! length in turn. A line gets the time of its sample, so its timestamp is accurate even if the search falls behind.
+//! Memory use does not depend on the size of a file or the length of a line.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -21,15 +21,15 @@ use crate::clock::Clock;
 
 /// The interval at which file lengths are sampled.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// The number of file length samples that may be queued for the search. Beyond it, lines are dated less precisely.
+/// How many samples of the file lengths may wait to be searched. If the queue is full, log timestamps lose precision.
 const QUEUE: usize = 512;
 /// The number of bytes read at a time.
 const CHUNK: u64 = 256 * 1024;
-/// When a line is searched in pieces, they overlap by the longest pattern plus this many bytes for escape sequences.
+/// A long line is searched in pieces, which overlap by the longest pattern plus this many bytes for color codes.
 const OVERLAP: usize = 4096;
 /// The maximum number of characters that are recorded of a matching log line.
-const KEPT: usize = 400;
-/// The number of matches recorded per file, pattern and sample; one is enough for any expectation.
+const MAX_EXCERPT: usize = 400;
+/// The most matches that are recorded for one pattern in the text that a file gained between two samples of its length.
 const MAX_MATCHES: usize = 10;
 /// The first byte of a terminal escape sequence.
 const ESCAPE: u8 = 0x1b;
@@ -41,13 +41,13 @@ pub struct Source {
     pub node: NodeName,
     /// The name of the node's process that writes the log.
     pub component: String,
-    /// The file; it need not exist yet.
+    /// The path of the log file, which need not exist yet.
     pub path: PathBuf,
     /// The texts to search for.
     pub patterns: Vec<String>,
 }
 
-/// The reason why a node's log could not be read completely, by node.
+/// For each node whose log could not be read completely, the reason.
 pub type Gaps = BTreeMap<NodeName, String>;
 
 /// A handle to the tasks that search the logs.
@@ -56,7 +56,7 @@ pub struct Reader {
     requests: mpsc::UnboundedSender<oneshot::Sender<Gaps>>,
 }
 
-/// The length of each file at one moment.
+/// The length of each log file at one moment, in bytes.
 struct Sample {
     at: Ms,
     lengths: Vec<io::Result<u64>>,
@@ -64,7 +64,8 @@ struct Sample {
 }
 
 impl Reader {
-    /// Sends a [`Record::Log`] to `out` for matching lines until `cancel`. Must be called in a tokio runtime.
+    /// Spawns tasks that send a [`Record::Log`] to `out` for matching lines, until `cancel` fires. Requires a tokio
+    /// runtime.
     #[must_use]
     pub fn spawn(
         sources: Vec<Source>,
@@ -82,8 +83,8 @@ impl Reader {
         Self { requests }
     }
 
-    /// Resolves when everything that the files hold now has been searched and its records have been sent, including
-    /// last lines without a newline. `None` if the reader has stopped.
+    /// Waits until the current content of all files, including unfinished last lines, has been searched and its records
+    /// have been sent. Returns the logs that could not be read completely, or `None` if the reader has stopped.
     pub async fn read_to_end(&self) -> Option<Gaps> {
         let (reply, gaps) = oneshot::channel();
         self.requests.send(reply).ok()?;
@@ -122,7 +123,8 @@ async fn search_samples(
     cancel: CancellationToken,
 ) {
     while let Some(Sample { at, lengths, reply }) = samples.recv().await {
-        let is_current = |(tail, length): (&Tail, &io::Result<u64>)| length.as_ref().is_ok_and(|end| tail.is_at(*end));
+        let is_current =
+            |(tail, length): (&Tail, &io::Result<u64>)| length.as_ref().is_ok_and(|end| tail.is_searched_to(*end));
         if !tails.iter().zip(&lengths).all(is_current) {
             let (out, stop, flush) = (out.clone(), cancel.clone(), reply.is_some());
             let searching = tokio::task::spawn_blocking(move || {
@@ -145,19 +147,19 @@ async fn search_samples(
     }
 }
 
-/// The position of the search in one file.
+/// The progress of the pattern search in one log file.
 struct Tail {
     source: Source,
     /// A substring searcher for each pattern of `source`.
     finders: Vec<Finder<'static>>,
     offset: u64,
-    /// The last line while it has no newline; of a long line, only the end.
+    /// The file's unfinished last line. Only the end of a very long line is kept.
     partial: Vec<u8>,
     /// How many bytes of `partial`, without escape sequences, have been searched.
     searched: usize,
     /// Whether `partial` has grown since it was searched.
     unsearched: bool,
-    /// Why the last read failed. The next sample retries it.
+    /// The error of the last read of the file, if it failed. The read is retried after the next length sample.
     error: Option<String>,
     /// Whether the file has shrunk, so that lines may have been lost.
     truncated: bool,
@@ -186,8 +188,8 @@ impl Tail {
         }
     }
 
-    /// Whether a file of this length has been searched completely.
-    fn is_at(&self, length: u64) -> bool {
+    /// Returns whether the file has been searched completely, given its current `length`.
+    fn is_searched_to(&self, length: u64) -> bool {
         self.offset == length && !self.unsearched && self.error.is_none()
     }
 
@@ -197,8 +199,8 @@ impl Tail {
         Some((self.source.node.clone(), reason))
     }
 
-    /// Searches the file up to the `length` that it had at time `at`. An unfinished last line is searched once the
-    /// file has stopped growing, or at once if `flush` is set.
+    /// Searches the file up to the `length` that it had at time `at`, and returns a record per match. An unfinished
+    /// last line is searched once the file has stopped growing, or immediately if `flush` is set.
     fn advance(&mut self, length: io::Result<u64>, at: Ms, flush: bool, cancel: &CancellationToken) -> Vec<Record> {
         let mut matches = Matches {
             at,
@@ -257,7 +259,7 @@ impl Tail {
         }
     }
 
-    /// Records the matches in `partial` that end beyond the part that was searched before.
+    /// Searches the buffered text (`partial`) and adds the matches that no earlier search has found to `matches`.
     fn search_partial(&mut self, matches: &mut Matches) {
         let text = strip_escapes(&self.partial);
         let patterns = self.source.patterns.iter().zip(&self.finders);
@@ -302,14 +304,20 @@ fn strip_escapes(mut text: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(plain)
 }
 
-/// At most [`KEPT`] characters of a line: its beginning, or the characters up to byte `end` if the match ends later.
+/// Returns at most [`MAX_EXCERPT`] characters of a line, chosen so that they include the match that ends at byte `end`.
 fn excerpt(line: &[u8], end: usize) -> String {
     // No character is longer than four bytes.
-    let (from, to) = (end.saturating_sub(4 * KEPT), line.len().min(end + 4 * KEPT));
+    let (from, to) = (
+        end.saturating_sub(4 * MAX_EXCERPT),
+        line.len().min(end + 4 * MAX_EXCERPT),
+    );
     let before = String::from_utf8_lossy(&line[from..end]).chars().count();
     let window = String::from_utf8_lossy(&line[from..to]);
     let characters = window.trim_end_matches('\r').chars();
-    characters.skip(before.saturating_sub(KEPT)).take(KEPT).collect()
+    characters
+        .skip(before.saturating_sub(MAX_EXCERPT))
+        .take(MAX_EXCERPT)
+        .collect()
 }
 
 #[cfg(test)]
@@ -376,7 +384,7 @@ mod tests {
             let mut log = Log::new();
             let found = log.append([vec![0xff; before], b"needle".to_vec(), vec![b'x'; 2 * chunk]].concat());
             assert_eq!(found.len(), 1, "after {before} bytes");
-            assert!(found[0].ends_with("needle") && found[0].chars().count() == KEPT);
+            assert!(found[0].ends_with("needle") && found[0].chars().count() == MAX_EXCERPT);
             assert!(log.tail.partial.len() < chunk / 8);
             assert_eq!(log.append("\n"), [""; 0]);
         }

@@ -1,8 +1,8 @@
-//! The in-cluster observer: `trialnet observe-pod`, in its own pod.
+//! The in-cluster observer: `trialnet observe-pod`, which polls the nodes from its own pod.
 //!
-//! It runs the same code as the in-process observer, and spools numbered records on disk until they are fetched. The
-//! client is [`super::stream`]; the protocol is newline-delimited JSON over a TCP connection that only a port-forward
-//! can reach. Timestamps come from the cluster node's monotonic clock, which continues across container restarts.
+//! It stores numbered records on disk until trialnet fetches them with [`super::stream`]. The protocol is
+//! newline-delimited JSON over a TCP connection that only a port-forward can reach. Timestamps come from the cluster
+//! node's monotonic clock, which continues across container restarts.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -43,13 +43,13 @@ const CHUNK: usize = 64 * 1024;
 const MAX_REQUEST: usize = 1024;
 /// How long a write may block before the connection is closed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long to retry resolving a node's name.
+/// How long the observer retries a failed DNS lookup of a node's Service.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay before retrying a failed name resolution or a failed accept.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of records that may wait in memory to be written to disk.
 const QUEUE_CAPACITY: usize = 1024;
-/// The file that holds the observer ID.
+/// The name of the file that holds the observer's random ID, in the directory of the stored records.
 const ID_FILE: &str = "observer-id";
 
 /// Arguments of the hidden subcommand `observe-pod`.
@@ -60,14 +60,14 @@ pub struct ObservePodArgs {
     pub config: PathBuf,
 }
 
-/// The observer's settings: [`ObserverFile::settings`].
+/// The in-cluster observer's settings, which trialnet passes as JSON in [`ObserverFile::settings`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// The [`PROTOCOL`] version that the sender uses.
+    /// The [`PROTOCOL`] version of the trialnet binary that wrote the settings.
     pub protocol: u32,
     /// The name of the chain, which determines the RPC client for the nodes.
     pub chain: String,
-    /// The RPC dialect that `[network.custom]` declares.
+    /// The RPC protocol that `[network.custom]` declares; `None` for other chains.
     pub dialect: Option<Dialect>,
     /// The interval between status polls of each node.
     pub interval: Ms,
@@ -84,10 +84,10 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Returns the factory for the nodes' clients.
+    /// Returns the factory that creates the RPC client for each node.
     ///
     /// # Errors
-    /// If this binary does not have the chain.
+    /// If the chain is not registered in this binary.
     pub fn client_factory(&self) -> io::Result<ClientFactory> {
         let unknown = || io::Error::other(format!("this binary does not have the chain `{}`", self.chain));
         let chain = Registry::current().get(&self.chain).ok_or_else(unknown)?;
@@ -98,17 +98,17 @@ impl Settings {
 /// A request to the in-cluster observer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObserverRequest {
-    /// The first request on a connection. Returns [`ObserverMessage::Hello`].
+    /// The first request on a connection. The observer responds with [`ObserverMessage::Hello`].
     Hello {
-        /// The [`PROTOCOL`] version that the sender uses.
+        /// The client's [`PROTOCOL`] version.
         protocol: u32,
     },
-    /// Reads the observer's clock. Returns [`ObserverMessage::Clock`].
+    /// Asks for the time on the observer's clock. The observer responds with [`ObserverMessage::Clock`].
     Clock {
         /// A request ID, which the observer repeats in its response.
         id: u64,
     },
-    /// Streams the stored records, and then each new one.
+    /// Asks the observer to send its stored records, and then each new one.
     Follow {
         /// The number of the last record that the client has; 0 for none.
         after: u64,
@@ -123,16 +123,16 @@ pub enum ObserverRequest {
 /// A message from the in-cluster observer. All times are on its own clock.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ObserverMessage {
-    /// The observer's identity.
+    /// The response to [`ObserverRequest::Hello`], which identifies the observer.
     Hello {
-        /// The [`PROTOCOL`] version that the sender uses.
+        /// The observer's [`PROTOCOL`] version.
         protocol: u32,
-        /// The observer ID. A different ID means different records and a different clock.
+        /// A random ID that changes if the observer loses its stored records or its clock restarts.
         observer_id: String,
     },
-    /// A clock reading.
+    /// The response to [`ObserverRequest::Clock`].
     Clock {
-        /// The request ID.
+        /// The ID of the [`ObserverRequest::Clock`] that this message answers.
         id: u64,
         /// The current time on the observer's clock.
         now: Ms,
@@ -141,12 +141,12 @@ pub enum ObserverMessage {
     Record {
         /// The sequence number, from 1, without gaps.
         number: u64,
-        /// The timestamp, never earlier than the previous record's.
+        /// The time at which the observer stored the record; never earlier than that of the previous record.
         at: Ms,
         /// What the observer saw, such as a node's status or headers.
         record: Record,
     },
-    /// A watermark: all records from before this time have been sent.
+    /// Announces that all records from before the time `at` have been sent.
     Upto {
         /// The time, on the observer's clock, before which all records have been sent.
         at: Ms,
@@ -160,8 +160,8 @@ pub struct PodObserver {
 }
 
 impl PodObserver {
-    /// Starts observing until `cancel` fires, keeping any records already in the directory. The returned task ends
-    /// early only if a record cannot be written. Requires a tokio runtime.
+    /// Starts polling the nodes until `cancel` fires, and stores the records in `dir`, after any that it already holds.
+    /// The returned task ends early only if a record cannot be written. Requires a tokio runtime.
     ///
     /// # Errors
     /// If the directory cannot be used.
@@ -189,7 +189,7 @@ impl PodObserver {
         Ok((pod, writer))
     }
 
-    /// Serves one connection until it closes. Any number may be open at once.
+    /// Answers the [`ObserverRequest`]s of one client until it disconnects. Several clients may be served at once.
     ///
     /// # Errors
     /// If the connection breaks or a request is invalid.
@@ -269,14 +269,14 @@ async fn send(write: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result
         .map_err(|_| io::ErrorKind::TimedOut)?
 }
 
-/// Returns the time since boot, which is the same for all processes.
+/// Returns the time since the kernel booted, which continues across container restarts.
 fn monotonic() -> Ms {
     // `CLOCK_MONOTONIC` is always available.
     clock_gettime(ClockId::CLOCK_MONOTONIC).map_or(Ms(0), |time| Duration::from(time).into())
 }
 
-/// Returns the observer ID. It is reused if the spool still exists and the cluster node, whose clock the records use,
-/// has not rebooted.
+/// Returns the observer ID that is stored in `dir`. If there is none, or the cluster node has rebooted and thereby
+/// reset the records' clock, creates a new ID. A reboot also deletes the stored records.
 fn load_or_create_id(dir: &Path) -> io::Result<String> {
     // Without a boot ID, a reboot is not detected.
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
@@ -312,7 +312,7 @@ fn try_run(config: &Path) -> io::Result<()> {
     if settings.protocol != PROTOCOL {
         let version = settings.protocol;
         return Err(io::Error::other(format!(
-            "the settings have protocol version {version}, but this binary uses version {PROTOCOL}"
+            "the observer's settings have protocol version {version}, but this binary uses version {PROTOCOL}"
         )));
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -367,8 +367,8 @@ async fn observe_and_serve(file: ObserverFile, settings: Settings) -> io::Result
     }
 }
 
-/// Resolves a node's address. Called only once: a Service keeps its IP, and a later DNS failure must not count as a
-/// node failure.
+/// Resolves a node's `host:port`, with retries. It is called only at startup, because a Service keeps its IP, and a
+/// later DNS failure must not count as a node failure.
 async fn resolve(node: &str, host_port: &str) -> io::Result<SocketAddr> {
     let deadline = Instant::now() + RESOLVE_TIMEOUT;
     loop {

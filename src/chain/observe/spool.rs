@@ -16,11 +16,11 @@ use trialnet_model::record::{Record, json_line};
 
 use super::pod::ObserverMessage;
 
-/// The size at which a segment is rotated, in bytes.
+/// The size in bytes at which a file of records is closed and the next one is started.
 const SEGMENT_SIZE: u64 = 4 * 1024 * 1024;
-/// The total size limit in bytes: enough for hours with 100 nodes.
+/// The most bytes of records that are stored on disk: enough for hours with 100 nodes.
 const MAX_SIZE: u64 = 256 * 1024 * 1024;
-/// The file name suffix of segments.
+/// The suffix of the files that hold the records.
 const SUFFIX: &str = ".jsonl";
 
 /// An on-disk queue of records.
@@ -29,15 +29,15 @@ pub(super) struct Spool {
     now: Box<dyn Fn() -> Ms + Send + Sync>,
     max_size: u64,
     segment_size: u64,
-    /// The number of the last record.
+    /// Publishes the sequence number of the last written record.
     last: watch::Sender<u64>,
-    /// Notified when segments are deleted.
+    /// Wakes a waiting writer when files of acknowledged records are deleted.
     space_freed: Notify,
 }
 
 struct Inner {
     dir: PathBuf,
-    /// The segments in order. Records are appended to the last one.
+    /// The files of records, oldest first. Records are appended to the last one.
     files: VecDeque<Segment>,
     written: File,
     next: u64,
@@ -49,7 +49,7 @@ struct Segment {
     bytes: u64,
 }
 
-/// A watermark: a time and the last record written before it. Later records have no earlier timestamp.
+/// A point in the record sequence: no record after number `last` has a timestamp before `at`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Mark {
     pub(super) at: Ms,
@@ -57,8 +57,8 @@ pub(super) struct Mark {
 }
 
 impl Spool {
-    /// Opens the spool in a directory, creating it if needed and keeping existing records. `now` provides the
-    /// timestamps.
+    /// Opens the queue in `dir`, creating the directory if needed and keeping existing records. `now` returns the
+    /// timestamp for a new record.
     pub(super) fn open(dir: &Path, now: impl Fn() -> Ms + Send + Sync + 'static) -> io::Result<Self> {
         Self::with_limits(dir, now, SEGMENT_SIZE, MAX_SIZE)
     }
@@ -105,7 +105,7 @@ impl Spool {
         })
     }
 
-    /// Appends a record, waiting while the spool is full.
+    /// Appends a record. If the size limit is reached, waits until the client acknowledges older records.
     pub(super) async fn write(&self, record: Record) -> io::Result<()> {
         loop {
             // Register before checking, so that no notification is missed.
@@ -134,7 +134,7 @@ impl Spool {
         Ok(())
     }
 
-    /// Acknowledges all records up to `number`, and deletes the segments that are no longer needed.
+    /// Deletes the files that hold only records up to `number`, which the client has acknowledged.
     pub(super) fn acknowledge(&self, number: u64) {
         let mut inner = self.lock();
         // A segment ends where the next one begins. The last one is still being written.
@@ -156,12 +156,12 @@ impl Spool {
         }
     }
 
-    /// Subscribes to the number of the last record.
+    /// Returns a receiver that gets the sequence number of each newly written record.
     pub(super) fn last(&self) -> watch::Receiver<u64> {
         self.last.subscribe()
     }
 
-    /// Returns a reader that starts after record `after`, or at the oldest remaining record if that one was deleted.
+    /// Returns a reader that starts after record number `after`, or at the oldest stored record if that is later.
     pub(super) fn reader(&self, after: u64) -> io::Result<Reader> {
         let start = after.saturating_add(1);
         let (path, first) = {
@@ -190,16 +190,16 @@ impl Inner {
     }
 }
 
-/// A read position in the spool.
+/// A read position in the stored records.
 pub(super) struct Reader {
     lines: BufReader<File>,
-    /// The number of the next record.
+    /// The sequence number of the next record to read.
     next: u64,
 }
 
 impl Reader {
-    /// Appends the next record's line to `to` and returns `true`, unless its number exceeds `last`. Record `last` must
-    /// already be written.
+    /// Appends the next record's JSON line to `to` and returns `true`. Returns `false` instead if record number `last`,
+    /// which must already be written, has been read.
     pub(super) fn read(&mut self, spool: &Spool, last: u64, to: &mut Vec<u8>) -> io::Result<bool> {
         if self.next > last {
             return Ok(false);
@@ -223,7 +223,7 @@ fn create_segment(dir: &Path, files: &mut VecDeque<Segment>, first: u64) -> io::
     Ok(file)
 }
 
-/// Counts the complete lines of a segment, and truncates a partial last line left by a crash.
+/// Returns the number of records in a file, after removing an incomplete last line that a crash left.
 fn recover_segment(segment: &mut Segment) -> io::Result<u64> {
     let content = std::fs::read(&segment.path)?;
     let whole = content.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);

@@ -1,10 +1,9 @@
 //! Streams records from the in-cluster observer over one connection, reconnecting whenever it breaks. Each record is
 //! delivered exactly once.
 //!
-//! The observer's timestamps are converted to the run's clock. Its clock is queried on each new connection and every
-//! ten seconds. Each reading lies between the request and the response, which bounds the offset on both sides, and all
-//! bounds are intersected. A converted time is off by at most half the shortest round trip, plus the drift since the
-//! last reading.
+//! Timestamps are converted from the observer's clock to the run's clock. To find the offset, the client queries the
+//! observer's clock on each new connection and every ten seconds. A converted time is off by at most half the shortest
+//! round trip, plus the clock drift since the last query.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -30,16 +29,16 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for the handshake and the initial clock queries.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The read and write timeout. The observer sends a watermark 20 times per second.
+/// The read and write timeout of the connection to the observer, which sends 20 messages per second even when idle.
 const IO_TIMEOUT: Duration = Duration::from_secs(3);
-/// The number of clock queries on a new connection, and the interval between later ones.
+/// The number of times that the observer's clock is queried on a new connection.
 const INITIAL_CLOCK_QUERIES: u64 = 5;
 const CLOCK_QUERY_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval between acknowledgments of received records.
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum length of a message from the observer, in bytes. A record holds at most one response of a node.
 const MAX_LINE: usize = 2 * MAX_BODY;
-/// The assumed maximum drift between the observer's clock and trialnet's: 1 ms in this many milliseconds.
+/// The observer's clock and trialnet's are assumed to drift apart by at most 1 ms in this many milliseconds.
 const DRIFT: i64 = 10_000;
 
 /// An event from the observer stream. Events arrive in chronological order.
@@ -49,9 +48,9 @@ pub enum StreamEvent {
     Record(Ms, Record),
     /// All records from before this time have been delivered.
     Watermark(Ms),
-    /// The connection is up. The text states the accuracy of the clock offset.
+    /// The observer is connected. The text, for the user, states how accurately its timestamps can be converted.
     Connected(String),
-    /// The connection is down, with the reason. Sent after each failed attempt.
+    /// The connection to the observer failed, for the given reason. Sent again after each failed reconnect.
     Disconnected(String),
     /// Records are permanently lost, with the reason. This is the final event.
     Lost(String),
@@ -63,7 +62,7 @@ pub fn follow(dial: Dialer, clock: Clock, out: mpsc::Sender<StreamEvent>, cancel
         clock,
         out,
         offset: None,
-        after: 0,
+        last_delivered: 0,
         observer_id: None,
     };
     tokio::spawn(async move {
@@ -76,7 +75,7 @@ pub fn follow(dial: Dialer, clock: Clock, out: mpsc::Sender<StreamEvent>, cancel
 enum Disconnect {
     Broken(String),
     Lost(String),
-    /// The receiver of the events was dropped.
+    /// The channel for [`StreamEvent`]s was closed, so streaming stops.
     Closed,
 }
 
@@ -92,7 +91,7 @@ struct Connection(Framed<Box<dyn ByteStream>, LinesCodec>);
 impl Connection {
     /// Receives the next message. Cancel-safe.
     async fn receive(&mut self) -> Result<ObserverMessage, Disconnect> {
-        let closed = || Disconnect::Broken("the connection was closed".to_owned());
+        let closed = || Disconnect::Broken("the connection to the observer was closed".to_owned());
         let line = self.0.next().await.ok_or_else(closed)??;
         let invalid = |error| Disconnect::Broken(format!("invalid message from the observer: {error}"));
         serde_json::from_str(&line).map_err(invalid)
@@ -114,8 +113,8 @@ struct ObserverStream {
     clock: Clock,
     out: mpsc::Sender<StreamEvent>,
     offset: Option<ClockOffset>,
-    /// The number of the last delivered record.
-    after: u64,
+    /// The sequence number of the last record that was delivered; 0 before the first.
+    last_delivered: u64,
     /// The ID of the observer that the records come from; `None` before the first handshake.
     observer_id: Option<String>,
 }
@@ -145,7 +144,7 @@ impl ObserverStream {
         within(HANDSHAKE_TIMEOUT, failure, self.handshake(&mut connection)).await??;
         let known = self.offset.as_ref().map_or(Ms(0), ClockOffset::error);
         self.emit(StreamEvent::Connected(format!(
-            "the observer's clock offset is known to ±{known}"
+            "the observer's timestamps are accurate to ±{known}"
         )))
         .await?;
         let (mut clock, mut ack) = (interval(CLOCK_QUERY_INTERVAL), interval(ACK_INTERVAL));
@@ -169,7 +168,7 @@ impl ObserverStream {
                     sent_at = self.clock.now();
                     connection.send(ObserverRequest::Clock { id }).await?;
                 }
-                _ = ack.tick() => connection.send(ObserverRequest::Have { number: self.after }).await?,
+                _ = ack.tick() => connection.send(ObserverRequest::Have { number: self.last_delivered }).await?,
                 () = sleep_until(last_received + IO_TIMEOUT) => {
                     return Err(Disconnect::Broken(format!("no data from the observer for {}", Ms::from(IO_TIMEOUT))));
                 }
@@ -182,7 +181,9 @@ impl ObserverStream {
     async fn handshake(&mut self, connection: &mut Connection) -> Result<(), Disconnect> {
         connection.send(ObserverRequest::Hello { protocol: PROTOCOL }).await?;
         let ObserverMessage::Hello { protocol, observer_id } = connection.receive().await? else {
-            return Err(Disconnect::Broken("the observer did not send a hello".into()));
+            return Err(Disconnect::Broken(
+                "the observer sent an unexpected first message".into(),
+            ));
         };
         if protocol != PROTOCOL {
             let reason = format!("the observer uses protocol version {protocol}, but this trialnet uses {PROTOCOL}");
@@ -199,22 +200,30 @@ impl ObserverStream {
             connection.send(ObserverRequest::Clock { id }).await?;
             match connection.receive().await? {
                 ObserverMessage::Clock { id: of, now } if of == id => self.update_offset(sent_at, now),
-                other => return Err(Disconnect::Broken(format!("expected a clock reading, got {other:?}"))),
+                other => {
+                    return Err(Disconnect::Broken(format!(
+                        "the observer answered a query of its clock with {other:?}"
+                    )));
+                }
             }
         }
-        connection.send(ObserverRequest::Follow { after: self.after }).await
+        connection
+            .send(ObserverRequest::Follow {
+                after: self.last_delivered,
+            })
+            .await
     }
 
     async fn handle_message(&mut self, message: ObserverMessage) -> Result<(), Disconnect> {
         match message {
-            ObserverMessage::Record { number, .. } if number <= self.after => Ok(()),
-            ObserverMessage::Record { number, .. } if number > self.after + 1 => {
-                let (first, last) = (self.after + 1, number - 1);
-                let reason = format!("records {first} to {last} are no longer available");
+            ObserverMessage::Record { number, .. } if number <= self.last_delivered => Ok(()),
+            ObserverMessage::Record { number, .. } if number > self.last_delivered + 1 => {
+                let (first, last) = (self.last_delivered + 1, number - 1);
+                let reason = format!("the observer no longer has its records {first} to {last}");
                 Err(Disconnect::Lost(reason))
             }
             ObserverMessage::Record { number, at, mut record } => {
-                self.after = number;
+                self.last_delivered = number;
                 record.map_sent_time(|sent| self.to_run_time(sent));
                 self.emit(StreamEvent::Record(self.to_run_time(at), record)).await
             }
@@ -234,7 +243,8 @@ impl ObserverStream {
             .map_or(remote_time, |offset| offset.to_run_time(remote_time))
     }
 
-    /// Refines the offset with a clock reading taken between the request and now.
+    /// Refines the clock offset with the observer's time `remote_time`, which was requested at `sent_at` and just
+    /// arrived.
     fn update_offset(&mut self, sent_at: Ms, remote_time: Ms) {
         let sample = ClockOffset::between(sent_at, remote_time, self.clock.now());
         self.offset = Some(match self.offset.take() {
@@ -244,21 +254,21 @@ impl ObserverStream {
     }
 }
 
-/// The offset to add to an observer timestamp to get run time, in milliseconds.
+/// The milliseconds to add to an observer timestamp to convert it to the run's clock, with lower and upper bounds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ClockOffset {
     min: i64,
     max: i64,
-    /// The offset in use. It changes only when it falls outside the bounds, so that intervals between timestamps are
-    /// preserved.
+    /// The offset that conversions use. It changes only if it falls outside `min..=max`, so that the intervals between
+    /// converted timestamps stay exact.
     estimate: i64,
     /// When the observer's clock was last read, on the run's clock.
     at: Ms,
 }
 
 impl ClockOffset {
-    /// Bounds the offset from one clock reading, taken between a request and its response. All times are rounded down
-    /// to milliseconds.
+    /// Computes the offset from one query of the observer's clock, which read `remote_time` between the local times
+    /// `sent_at` and `received_at`. The bounds allow 1 ms for rounding.
     fn between(sent_at: Ms, remote_time: Ms, received_at: Ms) -> Self {
         let min = signed(sent_at) - signed(remote_time) - 1;
         let max = signed(received_at) - signed(remote_time) + 1;
@@ -270,7 +280,7 @@ impl ClockOffset {
         }
     }
 
-    /// Intersects the bounds with those of a newer reading, allowing for drift.
+    /// Narrows the offset's bounds with those of the newer measurement `sample`, allowing for clock drift.
     fn intersect(self, sample: Self) -> Self {
         let drift = 1 + signed(sample.at.since(self.at)) / DRIFT;
         let (min, max) = (sample.min.max(self.min - drift), sample.max.min(self.max + drift));
@@ -290,7 +300,7 @@ impl ClockOffset {
         Ms(u64::try_from(signed(remote_time) + self.estimate).unwrap_or(0))
     }
 
-    /// Returns the maximum error of a converted time.
+    /// Returns the largest possible error of a timestamp that is converted with this offset.
     fn error(&self) -> Ms {
         Ms(self.estimate.abs_diff(self.min).max(self.estimate.abs_diff(self.max)))
     }

@@ -14,9 +14,9 @@ use super::{
 };
 use crate::RpcFuture;
 
-/// The maximum size of a status response, in bytes. It is lower because status is polled many times a second.
+/// The maximum size of a `/status` response in bytes. It is below [`MAX_BODY`] because status is polled very often.
 const MAX_STATUS: usize = 256 * 1024;
-/// The page size for `/validators`, and the maximum number of pages to read.
+/// The number of validators requested per page of `/validators`.
 const PAGE: usize = 100;
 const MAX_PAGES: usize = 100;
 
@@ -28,7 +28,7 @@ pub struct CometClient {
 }
 
 impl CometClient {
-    /// Creates a client.
+    /// Creates a client that sends CometBFT requests over `connection`.
     #[must_use]
     pub fn new(connection: Connection) -> Self {
         Self {
@@ -37,7 +37,7 @@ impl CometClient {
         }
     }
 
-    /// Makes the status report the application's version instead of CometBFT's, as Cosmos SDK chains need.
+    /// Makes [`NodeClient::status`] return the application's version instead of CometBFT's, as Cosmos SDK chains need.
     #[must_use]
     pub fn with_app_version(self) -> Self {
         Self {
@@ -78,7 +78,7 @@ impl CometClient {
         decode_base64(&response.value)
     }
 
-    /// Returns the application's version if the status reports it instead of CometBFT's.
+    /// Queries the application's version if [`Self::with_app_version`] was called, and returns `None` otherwise.
     async fn app_version(&self) -> Result<Option<String>, RpcError> {
         if !self.reports_app_version {
             return Ok(None);
@@ -240,7 +240,7 @@ impl NodeClient for CometClient {
     }
 }
 
-/// Only devnodes have these endpoints.
+/// Uses `/misbehave` and `/behave`, which only devnodes serve.
 impl Misbehavior for CometClient {
     fn misbehave<'a>(&'a self, spec: &'a str) -> RpcFuture<'a, ()> {
         let query = [("spec", format!("\"{spec}\""))];
@@ -252,8 +252,8 @@ impl Misbehavior for CometClient {
     }
 }
 
-/// Converts CometBFT's base64 bytes to upper-case hex. A SHA-256 hash or an address that is already hex is also
-/// accepted; read as base64, it would have a length that no hash has.
+/// Converts a base64 value from CometBFT to upper-case hex. A text of 40 or 64 hex digits is taken to be hex already,
+/// because as base64 it would decode to a length that no hash has.
 fn bytes_as_hex(text: String) -> Result<String, RpcError> {
     if matches!(text.len(), 40 | 64) && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return normalize_hex(text);
@@ -324,7 +324,7 @@ struct BlockResults {
     app_hash: Option<String>,
 }
 
-/// The result of an ABCI request.
+/// The JSON wrapper around the application's response in `/abci_info` and `/abci_query`.
 #[derive(Deserialize)]
 struct Abci<T> {
     response: T,

@@ -20,12 +20,12 @@ use crate::endpoint::{Endpoint, PortForwardStatus};
 pub struct Client {
     /// The HTTP client that keeps connections open for reuse.
     pooled: reqwest::Client,
-    /// Opens a new connection for each request.
+    /// The HTTP client that opens a new connection for each request.
     unpooled: reqwest::Client,
 }
 
 impl Client {
-    /// Creates a client.
+    /// Creates the HTTP clients.
     ///
     /// # Errors
     /// If the HTTP client cannot be initialized.
@@ -53,7 +53,7 @@ impl Client {
         })
     }
 
-    /// Returns a client for the node at `endpoint`, with the given request timeout.
+    /// Returns an RPC client for the node at `endpoint`, built by `factory`, with the given request timeout.
     #[must_use]
     pub fn node(&self, endpoint: impl Into<Endpoint>, factory: impl Into<ClientFactory>, timeout: Ms) -> Rpc {
         let endpoint = endpoint.into();
@@ -61,7 +61,7 @@ impl Client {
         let connection = Connection {
             client: self.clone(),
             address: endpoint.address,
-            base: base.expect("a socket address makes a URL"),
+            base: base.expect("a socket address is a valid URL host"),
             timeout: timeout.duration(),
             port_forward: endpoint.port_forward,
         };
@@ -84,7 +84,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Returns the address of the RPC port, for clients that bring their own transport.
+    /// Returns the address of the RPC port, for clients that use another transport than HTTP, such as gRPC.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -145,8 +145,7 @@ impl Connection {
         result.unwrap_or_else(|_| Err(RpcError::failed(RpcFailure::Timeout, detail())))
     }
 
-    /// Replaces a connection error with the port-forward's last failure, if there is one, because that is the more
-    /// accurate cause.
+    /// Replaces a connection error with the failure that the port-forward recorded, if any, which is more specific.
     fn attribute_error(&self, error: RpcError) -> RpcError {
         let known = self.port_forward.as_ref().and_then(PortForwardStatus::last_failure);
         match (error.to_failure().0, known) {
@@ -158,7 +157,8 @@ impl Connection {
     }
 }
 
-/// Returns a response and its body regardless of the HTTP status, because CometBFT sends its errors with status 500.
+/// Sends a request and returns the response and its body. An HTTP error status is not a failure, because CometBFT sends
+/// its JSON-RPC errors with status 500.
 async fn fetch(request: RequestBuilder, max_bytes: usize) -> Result<(reqwest::Response, Vec<u8>), RpcError> {
     let mut response = request.send().await.map_err(|error| transport_error(&error))?;
     let status = response.status();

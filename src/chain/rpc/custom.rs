@@ -1,4 +1,4 @@
-//! An RPC dialect that the scenario defines, with one query for each property of a node.
+//! The RPC client for a custom chain whose requests the scenario defines in `[network.custom.rpc]`.
 
 use futures::{StreamExt as _, stream};
 
@@ -24,7 +24,7 @@ impl QueryClient {
         Self { connection, queries }
     }
 
-    /// Sends a query, if the scenario defines it, and decodes the value at its JSON pointer.
+    /// Sends `query` and applies `decode` to the response value that the query selects. Returns `None` without a query.
     async fn query<T>(
         &self,
         query: Option<&RpcQuery>,
@@ -35,7 +35,8 @@ impl QueryClient {
         self.request(&query.request, None, decode).await
     }
 
-    /// Sends a request and decodes the result of a method, or the whole body for a path.
+    /// Sends the request `template` with `{height}` filled in. `decode` gets the `result` of a JSON-RPC call, or the
+    /// whole body of a GET request.
     async fn request<T>(
         &self,
         template: &RpcRequest,
@@ -170,7 +171,7 @@ fn header(block: &BlockQuery, height: u64, response: &Value) -> Result<Header, R
     })
 }
 
-/// Returns the formatted height if `placeholder` is `height`.
+/// Returns the text that replaces `{height}` in a request, or `None` for any other placeholder.
 fn height_placeholder(placeholder: &str, height: Option<u64>, numbers: HeightFormat) -> Option<String> {
     let height = height.filter(|_| placeholder == "height")?;
     Some(match numbers {
@@ -192,7 +193,7 @@ fn with_height(params: &Value, height: Option<u64>, numbers: HeightFormat) -> Va
 }
 
 fn find<'a>(response: &'a Value, at: &str) -> Result<&'a Value, RpcError> {
-    let missing = || RpcError::invalid_response(format!("the response has nothing at `{at}`"));
+    let missing = || RpcError::invalid_response(format!("the response has no value at the JSON pointer `{at}`"));
     response.pointer(at).ok_or_else(missing)
 }
 
@@ -356,17 +357,17 @@ mod tests {
             (
                 500,
                 "database is\nlocked",
-                "HTTP 500 Internal Server Error for /tip: not valid JSON; received `database is locked`",
+                "HTTP 500 Internal Server Error for /tip: the response is not valid JSON; received `database is locked`",
             ),
             (
                 404,
                 "",
-                "HTTP 404 Not Found for /tip: not valid JSON; received an empty body",
+                "HTTP 404 Not Found for /tip: the response is not valid JSON; received an empty body",
             ),
             (
                 200,
                 r#"{"tip":3}"#,
-                r#"HTTP 200 OK for /tip: the response has nothing at `/height`; received `{"tip":3}`"#,
+                r#"HTTP 200 OK for /tip: the response has no value at the JSON pointer `/height`; received `{"tip":3}`"#,
             ),
             (
                 200,

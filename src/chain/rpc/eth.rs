@@ -28,7 +28,7 @@ pub struct EthClient {
 }
 
 impl EthClient {
-    /// Creates a client.
+    /// Creates a client that sends Ethereum JSON-RPC requests over `connection`.
     #[must_use]
     pub fn new(connection: Connection) -> Self {
         Self { connection }
@@ -96,8 +96,8 @@ impl EthClient {
         Ok(sum)
     }
 
-    /// Makes the node vote to add (`authorize`) or remove the sealer `account`. Each block that the node seals carries
-    /// one of its votes, as long as the vote would change the set of sealers.
+    /// Makes the node vote on the sealer `account`: to add it if `authorize` is `true`, otherwise to remove it. Each
+    /// block that the node seals carries one of its votes, as long as the vote would change the set of sealers.
     ///
     /// # Errors
     /// See [`RpcError`].
@@ -106,7 +106,7 @@ impl EthClient {
         self.call::<Value>("clique_propose", params).await.map(drop)
     }
 
-    /// Withdraws a Clique proposal. Does nothing if there is none for the account.
+    /// Makes the node stop voting on the sealer `account`. Does nothing if the node has no such vote.
     ///
     /// # Errors
     /// See [`RpcError`].
@@ -132,7 +132,7 @@ impl EthClient {
         decode_result(&self.connection.exchange(request, MAX_BODY, parse).await?)
     }
 
-    /// Returns the latest height and its sealers.
+    /// Returns the latest height and the addresses of the Clique sealers at that height.
     async fn latest_signers(&self) -> Result<(Quantity, Vec<Hash>), RpcError> {
         let signers = ("clique_getSigners", json!(["latest"]));
         self.batch(vec![("eth_blockNumber", json!([])), signers]).await
@@ -264,7 +264,7 @@ impl NodeClient for EthClient {
     }
 }
 
-/// Returns the call that gets a block without the bodies of its transactions.
+/// Returns the JSON-RPC method and parameters that get the block at `height`, without transaction bodies.
 fn get_block(height: u64) -> (&'static str, Value) {
     ("eth_getBlockByNumber", json!([hex(height), false]))
 }
@@ -346,7 +346,7 @@ struct PeerInfo {
     name: String,
 }
 
-/// An Ethereum quantity up to [`MAX_NUMBER`].
+/// A hex number in Ethereum's JSON-RPC, such as a height, of at most [`MAX_NUMBER`].
 #[derive(Deserialize)]
 struct Quantity(#[serde(deserialize_with = "quantity")] u64);
 
@@ -354,7 +354,7 @@ struct Quantity(#[serde(deserialize_with = "quantity")] u64);
 #[derive(Deserialize)]
 struct Amount(#[serde(deserialize_with = "amount")] u128);
 
-/// A hash or address, in upper case and without the `0x` that it must have in JSON.
+/// A hash or address. In JSON it must start with `0x`; here it is in upper case and without the prefix.
 #[derive(Deserialize)]
 struct Hash(#[serde(deserialize_with = "hash")] String);
 
@@ -378,8 +378,8 @@ fn hash<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> 
     hash.ok_or_else(|| D::Error::custom(RpcError::invalid_value(text, "a hash")))
 }
 
-/// Parses a client version. `Geth/validator-0/v1.13.15-stable/linux-amd64/go1.21` gives the name `validator-0` and the
-/// version `1.13.15`. Without a node name the string has four parts.
+/// Splits a geth client string into (node name, version). For example,
+/// `Geth/validator-0/v1.13.15-stable/linux-amd64/go1.21` gives `validator-0` and `1.13.15`.
 fn name_and_version(client: &str) -> (String, String) {
     let parts: Vec<&str> = client.split('/').collect();
     let (name, version) = match parts[..] {

@@ -1,4 +1,4 @@
-//! JSON-RPC messages, and lenient but bounded parsing of the values in a node's response.
+//! JSON-RPC messages, and parsers that limit the size of the values in a node's response.
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -13,7 +13,7 @@ pub(super) const MAX_NUMBER: u64 = i64::MAX.unsigned_abs();
 pub(super) fn from_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError> {
     serde_json::from_slice(body).map_err(|error| match error.is_data() {
         true => RpcError::invalid_response(error),
-        false => RpcError::invalid_response("not valid JSON"),
+        false => RpcError::invalid_response("the response is not valid JSON"),
     })
 }
 
@@ -29,7 +29,7 @@ pub(super) fn quote(body: &[u8]) -> String {
     }
 }
 
-/// Validates a hex hash or address of at most 64 bytes and converts it to upper case. An empty string means none.
+/// Converts a hex hash or address of at most 64 bytes to upper case, and rejects other text. Empty text is valid.
 pub(super) fn normalize_hex(mut text: String) -> Result<String, RpcError> {
     if text.len() > 128 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err(RpcError::invalid_value(text, "a hash"));
@@ -99,7 +99,7 @@ impl TryFrom<Value> for Number {
     }
 }
 
-/// Parses a [`Number`].
+/// Parses a JSON number, or a string with a decimal or `0x` hex number, of at most [`MAX_NUMBER`].
 pub(super) fn number(value: &Value) -> Result<u64, RpcError> {
     let number = match value {
         Value::String(text) => match text.strip_prefix("0x") {
@@ -112,7 +112,7 @@ pub(super) fn number(value: &Value) -> Result<u64, RpcError> {
     number.ok_or_else(|| RpcError::invalid_value(value, "a number"))
 }
 
-/// Checks that a node returned the `item` of the requested height.
+/// Fails unless a node returned the height that was requested. `item` names the data in the message, such as "block".
 pub(super) fn check_height(item: &str, requested: u64, received: u64) -> Result<(), RpcError> {
     if requested == received {
         return Ok(());
