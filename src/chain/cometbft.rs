@@ -133,8 +133,9 @@ impl Chain for Cometbft {
     }
 
     fn default_invariants(&self, network: &Network) -> (Ms, u64) {
-        let timeouts = ConsensusTimeouts::of(network);
-        super::bft_invariants(network, |round| timeouts.failed_round_ms(round))
+        let [propose, propose_delta, vote, vote_delta, ..] = consensus_timeouts(network).map(|(_, ms)| ms);
+        // A round whose proposer is down takes the propose timeout plus the precommit timeout.
+        super::bft_invariants(network, |round| propose + vote + round * (propose_delta + vote_delta))
     }
 
     fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
@@ -248,12 +249,6 @@ impl PowerTransactions for Cometbft {
     }
 }
 
-/// Returns the prefixes of environment variables that override a node's settings: `CMTHOME` (set by the official image)
-/// and `TMHOME` override `--home`, and `CMT_SECTION_KEY` overrides `config.toml`.
-fn overriding_env(_binary: &str) -> Vec<String> {
-    vec!["CMT".into(), "TMHOME".into()]
-}
-
 /// Returns the validators that generate their own keys (`keys = "in-place"`), including those that join later.
 fn validators_in_place(plan: &Plan) -> impl Iterator<Item = &Node> {
     let in_place = plan.network.keys == Keys::InPlace;
@@ -270,9 +265,8 @@ fn key_job(node: &Node) -> String {
 /// `{"type":"tendermint/PubKeyEd25519","value":"…"}`.
 fn generated_key(node: &Node, outputs: &BTreeMap<String, JobOutput>) -> Result<ValidatorKey, ChainError> {
     let failed = |reason: &str| ChainError::new(format!("the key of {}", node.name), reason);
-    let output = outputs
-        .get(&key_job(node))
-        .ok_or_else(|| failed("the setup job that generates the key has not run"))?;
+    let output = outputs.get(&key_job(node));
+    let output = output.ok_or_else(|| failed("the setup job that generates the key has not run"))?;
     let text = String::from_utf8_lossy(&output.stdout);
     let shown: Value = serde_json::from_str(text.trim()).unwrap_or_default();
     let public = match (shown["type"].as_str(), shown["value"].as_str()) {
@@ -283,60 +277,34 @@ fn generated_key(node: &Node, outputs: &BTreeMap<String, JobOutput>) -> Result<V
     public.ok_or_else(|| failed(&reason))
 }
 
-/// The consensus timeouts in milliseconds, named after their configuration keys.
+/// The milliseconds that consensus adds to `timeout_commit` per block. Measured with four local validators in
+/// `tests/it/chain.rs`.
+const CONSENSUS_OVERHEAD_MS: u64 = 60;
+
+/// Returns the configuration key and the milliseconds of each consensus timeout.
 ///
 /// `timeout_commit`, the pause after a block, is `block_time` minus the time that consensus itself takes. With a block
 /// time of one second or more, the other timeouts are CometBFT's defaults. For faster chains they shrink, down to what
 /// a busy host needs, so that a dead proposer costs about four block times instead of four seconds. `[network.config]`
 /// overrides all of them.
-struct ConsensusTimeouts {
-    commit: u64,
-    propose: u64,
-    propose_delta: u64,
-    vote: u64,
-    vote_delta: u64,
-}
-
-/// The milliseconds that consensus adds to `timeout_commit` per block. Measured with four local validators in
-/// `tests/it/chain.rs`.
-const CONSENSUS_OVERHEAD_MS: u64 = 60;
-
-impl ConsensusTimeouts {
-    fn of(network: &Network) -> Self {
-        let block = network.block_time.0;
-        let time = |key: &str, default: u64| {
-            let given = network.config.get(key).and_then(Value::as_str);
-            given.and_then(config::parse_duration).map_or(default, |time| time.0)
-        };
-        Self {
-            commit: time(
-                "consensus.timeout_commit",
-                block.saturating_sub(CONSENSUS_OVERHEAD_MS).max(block / 4).max(1),
-            ),
-            propose: time("consensus.timeout_propose", (3 * block).clamp(1_000, 3_000)),
-            propose_delta: time("consensus.timeout_propose_delta", 500),
-            vote: time("consensus.timeout_precommit", block.clamp(500, 1_000)),
-            vote_delta: time("consensus.timeout_precommit_delta", 500),
-        }
-    }
-
-    /// Returns how many milliseconds round number `round` takes if its proposer is down.
-    fn failed_round_ms(&self, round: u64) -> u64 {
-        self.propose + self.vote + round * (self.propose_delta + self.vote_delta)
-    }
-
-    fn settings(&self) -> [(&'static str, toml::Value); 7] {
-        let time = |ms: u64| toml::Value::from(format!("{ms}ms"));
-        [
-            ("consensus.timeout_commit", time(self.commit)),
-            ("consensus.timeout_propose", time(self.propose)),
-            ("consensus.timeout_propose_delta", time(self.propose_delta)),
-            ("consensus.timeout_prevote", time(self.vote)),
-            ("consensus.timeout_prevote_delta", time(self.vote_delta)),
-            ("consensus.timeout_precommit", time(self.vote)),
-            ("consensus.timeout_precommit_delta", time(self.vote_delta)),
-        ]
-    }
+fn consensus_timeouts(network: &Network) -> [(&'static str, u64); 7] {
+    let block = network.block_time.0;
+    let timeout = |key: &'static str, default: u64| {
+        let given = network.config.get(key).and_then(Value::as_str);
+        (key, given.and_then(config::parse_duration).map_or(default, |ms| ms.0))
+    };
+    let commit = block.saturating_sub(CONSENSUS_OVERHEAD_MS).max(block / 4).max(1);
+    let vote = timeout("consensus.timeout_precommit", block.clamp(500, 1_000));
+    let vote_delta = timeout("consensus.timeout_precommit_delta", 500);
+    [
+        timeout("consensus.timeout_propose", (3 * block).clamp(1_000, 3_000)),
+        timeout("consensus.timeout_propose_delta", 500),
+        vote,
+        vote_delta,
+        ("consensus.timeout_prevote", vote.1),
+        ("consensus.timeout_prevote_delta", vote_delta.1),
+        timeout("consensus.timeout_commit", commit),
+    ]
 }
 
 fn node_spec(context: &NodeContext<'_>, genesis: &[u8]) -> Result<NodeSpec, ChainError> {
@@ -426,6 +394,8 @@ fn socket(context: &NodeContext<'_>) -> Result<String, ChainError> {
 }
 
 fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
+    // `CMTHOME` (set by the official image) and `TMHOME` override `--home`; `CMT_SECTION_KEY` overrides `config.toml`.
+    let overriding_env = |_: &str| vec!["CMT".into(), "TMHOME".into()];
     resolve_program(&Cometbft, plan, node, "cometbft", overriding_env)
 }
 
@@ -506,7 +476,7 @@ pub(super) fn core_config<'a>(
         ("p2p.flush_throttle_timeout", "10ms".into()),
         ("consensus.peer_gossip_sleep_duration", "20ms".into()),
     ]);
-    settings.extend(ConsensusTimeouts::of(&plan.network).settings());
+    settings.extend(consensus_timeouts(&plan.network).map(|(key, ms)| (key, toml::Value::from(format!("{ms}ms")))));
     for (key, value) in given {
         let value =
             config::check(Some(family), key, value).map_err(|problem| context.invalid_setting(key, &problem))?;

@@ -21,7 +21,7 @@ use trialnet_model::membership::{ChangeMethod, PowerChange};
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::spec::{Addresses, Job, JobOutput, NodeSpec, Program};
 use trialnet_model::upgrade::KeyMove;
-use trialnet_model::{Action, Load, Ms, Network, Node, Plan, Role, Step, SyncMode, Version};
+use trialnet_model::{Action, Load, Ms, Network, Node, Plan, Step, SyncMode, Version};
 use tx::{Account, Candidate, STAKE, SignerData, restake, send, signed_tx, unjail};
 
 use super::cometbft::{self, Cometbft, Family};
@@ -30,7 +30,9 @@ use super::genesis::PREFIX as GENESIS;
 use super::keys::ed25519;
 use super::membership::has_action_id;
 use super::path::{self, PathError};
-use super::render::{NodeContext, file, insert, json_file, named_by_version, render_nodes, toml_table, user};
+use super::render::{
+    NodeContext, file, genesis_validators, insert, json_file, named_by_version, render_nodes, toml_table, user,
+};
 use super::rpc::{CometClient, Connection, NodeClient, Rpc, RpcError};
 use super::tx::{sender, senders};
 use super::{
@@ -213,7 +215,9 @@ impl Transactions for CosmosSdk {
     }
 
     fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String> {
-        Box::pin(send_load(plan, load, rpc, n))
+        let (sender, memo) = (sender(load, n), "x".repeat(load.size));
+        let build = move |sequence| transfer(plan, &sender, sequence, &memo);
+        Box::pin(send_with_sequence(rpc, n / SENDERS, build))
     }
 }
 
@@ -254,11 +258,6 @@ fn state_sync_settings(trusted: &TrustOptions) -> BTreeMap<String, Value> {
         ("statesync.discovery_time", "5s".into()),
     ];
     settings.map(|(key, value)| (key.to_owned(), value)).into()
-}
-
-/// Returns the prefix of the environment variables that override `config.toml` and `app.toml`, such as `SIMD_`.
-fn overriding_env(binary: &str) -> Vec<String> {
-    vec![format!("{}_", binary.to_uppercase().replace(['.', '-'], "_"))]
 }
 
 /// Returns whether a configuration key belongs to the SDK rather than to CometBFT.
@@ -333,14 +332,9 @@ fn set_app_key(document: &mut Value, key: &str, value: &Value) -> Result<(), Pat
 }
 
 fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
+    // Variables named after the binary, such as `SIMD_HOME`, override `config.toml` and `app.toml`.
+    let overriding_env = |binary: &str| vec![format!("{}_", binary.to_uppercase().replace(['.', '-'], "_"))];
     resolve_program(&CosmosSdk, plan, node, "simd", overriding_env)
-}
-
-/// Sends the `n`th transaction of a `load` step: a transfer with a memo of `load.size` bytes.
-async fn send_load(plan: &Plan, load: &Load, rpc: &Rpc, n: u64) -> Result<String, RpcError> {
-    let sender = sender(load, n);
-    let memo = "x".repeat(load.size);
-    send_with_sequence(rpc, n / SENDERS, |sequence| transfer(plan, &sender, sequence, &memo)).await
 }
 
 /// Sends the transaction that `make` builds for the account sequence number `sequence`. If the node expects another
@@ -384,8 +378,7 @@ fn staking_tx(plan: &Plan, id: &str, PowerChange { validator, power }: &PowerCha
     let step_index = plan.steps.iter().position(|step| has_action_id(step, id));
     let step_index = step_index.unwrap_or(plan.steps.len());
     let owner = owner_of_key(plan, validator, step_index);
-    let node = plan.network.nodes.iter().find(|node| node.name == owner);
-    let in_genesis = node.filter(|node| node.role == Role::Validator && node.power > 0);
+    let in_genesis = genesis_validators(plan).find(|node| node.name == owner);
     // Key moves and jailing keep the stake and involve no transaction.
     let sends_tx =
         |step: &Step| !matches!(step.action, Action::Upgrade(_)) && change_method(step) != ChangeMethod::Jail;

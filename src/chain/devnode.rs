@@ -24,8 +24,8 @@ use super::render::{
 use super::rpc::{CometClient, Connection, NodeClient};
 use super::tx::Kvstore;
 use super::{
-    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Dialect, MAX_MESH_NODES,
-    MembershipMethod, NodeLayout, P2P, PowerTransactions, RPC, Rendered, ValidatorKey, chain_id, comet_ports, topology,
+    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Dialect, MembershipMethod,
+    NodeLayout, P2P, PowerTransactions, RPC, Rendered, ValidatorKey, chain_id, comet_ports, topology,
 };
 
 /// The [`Chain`] implementation that configures and queries trialnet's built-in nodes.
@@ -101,7 +101,7 @@ impl Chain for Devnode {
     }
 
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
-        let pairs = topology::pairs(nodes, MAX_MESH_NODES);
+        let pairs = topology::pairs(nodes);
         pairs.into_iter().map(|(earlier, later)| (later, earlier)).collect()
     }
 

@@ -21,9 +21,10 @@ mod tx;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::TryFutureExt as _;
 pub(super) use handshake::auth as handshake_payload;
 use keys::Key;
-use serde_json::Value;
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::spec::{Addresses, JobOutput, NodeSpec, Port, Program};
@@ -202,11 +203,12 @@ impl Contracts for Ethereum {
 
 impl ValidatorVotes for Ethereum {
     fn propose<'a>(&'a self, rpc: &'a Rpc, account: &'a str, authorize: bool) -> RpcFuture<'a, ()> {
-        Box::pin(async move { EthClient::new(rpc.connection()).propose(account, authorize).await })
+        let params = json!([format!("0x{account}"), authorize]);
+        Box::pin(call(rpc, "clique_propose", params).map_ok(drop))
     }
 
     fn discard<'a>(&'a self, rpc: &'a Rpc, account: &'a str) -> RpcFuture<'a, ()> {
-        Box::pin(async move { EthClient::new(rpc.connection()).discard(account).await })
+        Box::pin(call(rpc, "clique_discard", json!([format!("0x{account}")])).map_ok(drop))
     }
 }
 
@@ -227,15 +229,18 @@ impl GenesisReports for Ethereum {
 
     fn reported_genesis<'a>(&'a self, rpc: &'a Rpc) -> RpcFuture<'a, String> {
         Box::pin(async {
-            let config = EthClient::new(rpc.connection()).chain_config().await?;
-            Ok(forks::describe_reported(&config))
+            let info = call(rpc, "admin_nodeInfo", json!([])).await?;
+            let config = info
+                .pointer("/protocols/eth/config")
+                .filter(|config| config.is_object());
+            let missing = || RpcError::invalid_response("`admin_nodeInfo` has no chain configuration");
+            config.map(forks::describe_reported).ok_or_else(missing)
         })
     }
 }
 
-/// Returns the prefix of the environment variables, such as `GETH_DATADIR`, that override the config file since 1.13.
-fn overriding_env(_binary: &str) -> Vec<String> {
-    vec!["GETH_".into()]
+async fn call(rpc: &Rpc, method: &str, params: Value) -> Result<Value, RpcError> {
+    EthClient::new(rpc.connection()).call(method, params).await
 }
 
 /// Returns a node's P2P identity in hex: the private key as in a `nodekey` file, and the ID used in an `enode` URL.
@@ -315,11 +320,9 @@ fn receiver(plan: &Plan, from: &str) -> Key {
 
 /// Returns the addresses that get ether in the genesis: the sealers, and the accounts that steps send from.
 fn funded(plan: &Plan) -> BTreeSet<String> {
-    let steps = senders(plan)
-        .into_iter()
-        .map(|name| Key::derive(plan.seed, Purpose::Account, &name).address());
-    let sealers = genesis_validators(plan).map(|node| Key::derive(plan.seed, Purpose::Validator, &node.name).address());
-    steps.chain(sealers).collect()
+    let address = |name: String| Key::derive(plan.seed, Purpose::Account, &name).address();
+    let sealers = sealers(plan).into_iter().map(hex::encode);
+    senders(plan).into_iter().map(address).chain(sealers).collect()
 }
 
 /// Returns the number that geth uses as both chain ID and network ID. It is derived from the scenario name and the
@@ -379,11 +382,7 @@ fn node_spec(context: &NodeContext<'_>, genesis: &[(String, toml::Value)]) -> Re
         context.toml_file(CONFIG, &config_table(context, genesis)?)?,
         secret_file("nodekey", node_key(plan.seed, &node.name).0),
     ];
-    let (config, node_key, password) = (
-        format!("{home}/{CONFIG}"),
-        format!("{home}/nodekey"),
-        format!("{home}/password"),
-    );
+    let [config, node_key, password] = [CONFIG, "nodekey", "password"].map(|name| format!("{home}/{name}"));
     let network = network_id(plan).to_string();
     let verbosity = context.setting(config::VERBOSITY).and_then(Value::as_u64);
     let verbosity = verbosity.unwrap_or(3).to_string();
@@ -403,7 +402,8 @@ fn node_spec(context: &NodeContext<'_>, genesis: &[(String, toml::Value)]) -> Re
 }
 
 fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
-    resolve_program(&Ethereum, plan, node, "geth", overriding_env)
+    // Since geth 1.13, variables such as `GETH_DATADIR` override the config file.
+    resolve_program(&Ethereum, plan, node, "geth", |_| vec!["GETH_".into()])
 }
 
 fn config_table(context: &NodeContext<'_>, genesis: &[(String, toml::Value)]) -> Result<toml::Table, ChainError> {

@@ -33,14 +33,17 @@ pub(super) fn ed25519(seed: u64, node: &str) -> ValidatorKey {
 }
 
 impl ValidatorKey {
-    /// Parses a base64 public key. Returns `None` unless it decodes to 32 bytes.
+    /// Parses a base64 ed25519 public key. Returns `None` unless it decodes to 32 bytes.
     #[must_use]
     pub fn from_base64(public: &str) -> Option<Self> {
-        let bytes: [u8; 32] = BASE64.decode(public).ok()?.try_into().ok()?;
-        Some(Self {
-            public: public.to_owned(),
-            address: hex::encode_upper(&Sha256::digest(bytes)[..20]),
-        })
+        Some(Self::from_bytes(BASE64.decode(public).ok()?.try_into().ok()?))
+    }
+
+    fn from_bytes(public: [u8; 32]) -> Self {
+        Self {
+            public: BASE64.encode(public),
+            address: hex::encode_upper(&Sha256::digest(public)[..20]),
+        }
     }
 }
 
@@ -62,13 +65,8 @@ pub(crate) fn secret(seed: u64, purpose: Purpose, name: &str) -> [u8; 32] {
         Purpose::Node => b"node",
         Purpose::Account => b"account",
     };
-    let mut hash = Sha256::new();
-    hash.update(b"trialnet key 1\0");
-    hash.update(seed.to_be_bytes());
-    hash.update(purpose);
-    hash.update([0]);
-    hash.update(name.as_bytes());
-    hash.finalize().into()
+    let parts: [&[u8]; 5] = [b"trialnet key 1\0", &seed.to_be_bytes(), purpose, &[0], name.as_bytes()];
+    Sha256::digest(parts.concat()).into()
 }
 
 /// An ed25519 key pair for a node's consensus key or P2P identity.
@@ -78,25 +76,12 @@ pub(crate) struct Key(SigningKey);
 impl Key {
     /// Derives a node's key from the run's seed.
     pub(crate) fn derive(seed: u64, purpose: Purpose, node: &str) -> Self {
-        Self::from_seed(secret(seed, purpose, node))
-    }
-
-    pub(crate) fn from_seed(seed: [u8; 32]) -> Self {
-        Self(SigningKey::from_bytes(&seed))
+        Self(SigningKey::from_bytes(&secret(seed, purpose, node)))
     }
 
     /// Returns the ed25519 seed, which RFC 8032 calls the private key, in base64.
     pub(crate) fn seed_base64(&self) -> String {
         BASE64.encode(self.0.to_bytes())
-    }
-
-    pub(crate) fn public(&self) -> [u8; 32] {
-        self.0.verifying_key().to_bytes()
-    }
-
-    /// Returns the public key in base64.
-    pub(crate) fn public_base64(&self) -> String {
-        BASE64.encode(self.public())
     }
 
     /// Returns the private key in CometBFT's format: the seed and the public key (64 bytes), in base64.
@@ -107,15 +92,12 @@ impl Key {
     /// Returns the address of a validator key or the ID of a node key: the first 20 bytes of the public key's SHA-256,
     /// in lower-case hex.
     pub(crate) fn id(&self) -> String {
-        hex::encode(&Sha256::digest(self.public())[..20])
+        self.validator().address.to_lowercase()
     }
 
     /// Returns the public key and its address.
     pub(crate) fn validator(&self) -> ValidatorKey {
-        ValidatorKey {
-            public: self.public_base64(),
-            address: self.id().to_uppercase(),
-        }
+        ValidatorKey::from_bytes(self.0.verifying_key().to_bytes())
     }
 }
 
@@ -125,16 +107,17 @@ mod tests {
 
     #[test]
     fn known_vectors() {
-        let zero = Key::from_seed([0; 32]);
-        assert_eq!(zero.public_base64(), "O2onvM62pC1io6jQKm8Nc2UyFXcd4kOmOsBIoYtZ2ik=");
+        let from_seed = |seed| Key(SigningKey::from_bytes(&seed));
+        let zero = from_seed([0; 32]);
+        assert_eq!(zero.validator().public, "O2onvM62pC1io6jQKm8Nc2UyFXcd4kOmOsBIoYtZ2ik=");
         assert_eq!(zero.id(), "139e3940e64b5491722088d9a0d741628fc826e0");
-        assert_eq!(Key::from_seed([7; 32]).id(), "fe812c12f3ab4ce6ac5db69ac352f906cb1b11ef");
+        assert_eq!(from_seed([7; 32]).id(), "fe812c12f3ab4ce6ac5db69ac352f906cb1b11ef");
         assert_eq!(zero.validator().address, "139E3940E64B5491722088D9A0D741628FC826E0");
         let private = BASE64.decode(zero.private_base64()).unwrap();
         assert_eq!(private.len(), 64);
         assert_eq!(private[..32], [0; 32]);
         assert_eq!(BASE64.decode(zero.seed_base64()).unwrap(), [0; 32]);
-        assert_eq!(private[32..], zero.public());
+        assert_eq!(private[32..], zero.0.verifying_key().to_bytes());
     }
 
     #[test]

@@ -47,14 +47,12 @@ pub use trialnet_model::custom::Dialect;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::spec::{Addresses, JobOutput, NodeSpec, Port, Program};
 use trialnet_model::{Ms, Network, Node, NodeName, Plan, Role, Version};
-pub use tx::{SENDERS, load_tx, tx_bytes, tx_hash};
+pub use tx::{SENDERS, load_tx, tx_bytes};
 
 /// The name of the node's port that serves RPC requests.
 pub const RPC: &str = "rpc";
 /// The name of the node's port that its peers connect to.
 pub const P2P: &str = "p2p";
-/// The largest network in which every node connects to every other node.
-const MAX_MESH_NODES: usize = 12;
 
 /// The future result of an RPC call to a node.
 pub type RpcFuture<'a, T> = BoxFuture<'a, Result<T, RpcError>>;
@@ -74,7 +72,8 @@ pub trait Chain: Send + Sync {
     /// Returns the peer links as (dialer, listener) pairs of indices into `nodes`. By default, up to 12 nodes form a
     /// full mesh, and two peers dial each other.
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
-        topology::bidirectional(nodes, MAX_MESH_NODES)
+        let both_ways = |(one, other)| [(one, other), (other, one)];
+        topology::pairs(nodes).into_iter().flat_map(both_ways).collect()
     }
 
     /// Returns the default limits (`max_stall`, `max_lag`): the longest time without a new block, and the most blocks

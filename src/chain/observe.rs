@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
@@ -32,12 +33,13 @@ use crate::endpoint::Endpoint;
 use crate::rpc::{Client, ClientFactory, Rpc, RpcError, Status};
 
 /// The interval at which a node's status is recorded again although it has not changed.
-pub const HEARTBEAT: Ms = Ms::secs(1);
+const HEARTBEAT: Ms = Ms::secs(1);
 
 /// The observer's configuration.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Config {
     /// The nodes to poll. A node that has not started yet is recorded as unreachable.
+    #[serde(skip)]
     pub targets: Vec<Target>,
     /// The status polling interval.
     pub interval: Ms,
@@ -46,6 +48,7 @@ pub struct Config {
     /// The node names by validator address (upper-case hex).
     pub validators: BTreeMap<String, NodeName>,
     /// The number of latest blocks that a reorganization may still replace. Their headers and states are not read.
+    #[serde(default)]
     pub depth: u64,
     /// The height of the chain's first block. If `None`, the observer searches each node's last 1,000 heights for it.
     pub initial_height: Option<u64>,

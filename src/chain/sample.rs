@@ -12,6 +12,12 @@ use trialnet_model::spec::NodeAddresses;
 
 use super::*;
 
+/// Returns the hash that CometBFT gives a transaction: its SHA-256 in upper-case hex.
+#[must_use]
+pub fn tx_hash(bytes: &[u8]) -> String {
+    hex::encode_upper(<sha2::Sha256 as sha2::Digest>::digest(bytes))
+}
+
 /// Replaces the plan's steps with one step per transaction.
 pub fn set_tx_steps(plan: &mut Plan, all: &[Tx]) {
     plan.steps = (all.iter().enumerate())

@@ -1,68 +1,40 @@
 //! Deterministic peer topologies for chains that leave the choice of peers to trialnet.
 
+use std::collections::BTreeSet;
+
 use trialnet_model::{Node, Role};
 
+/// The largest network in which every node connects to every other node.
+const MAX_MESH_NODES: usize = 12;
 /// The largest number of validators that are all connected to each other.
 const MAX_MESH_VALIDATORS: usize = 20;
 
 /// Returns the pairs of nodes that are peers, lower index first.
 ///
-/// Up to `max_mesh` nodes form a full mesh. In a larger network, up to 20 validators form a full mesh; beyond 20, each
+/// Up to 12 nodes form a full mesh. In a larger network, up to 20 validators form a full mesh; beyond 20, each
 /// validator connects to the validators 1, 2, 4, 8… positions after it. Each full node then connects to two validators
 /// and two earlier full nodes, which spreads the full nodes over the validators.
-pub(crate) fn pairs(nodes: &[Node], max_mesh: usize) -> Vec<(usize, usize)> {
-    let mut pairs = Vec::new();
-    let all: Vec<usize> = (0..nodes.len()).collect();
-    if nodes.len() <= max_mesh {
-        mesh(&all, &mut pairs);
-    } else {
-        let (validators, full): (Vec<usize>, Vec<usize>) =
-            all.into_iter().partition(|index| nodes[*index].role == Role::Validator);
-        if validators.len() <= MAX_MESH_VALIDATORS {
-            mesh(&validators, &mut pairs);
-        } else {
-            chords(&validators, &mut pairs);
-        }
-        for (position, index) in full.iter().enumerate() {
-            let mut peers = Vec::new();
-            if !validators.is_empty() {
-                peers.push(validators[(2 * position) % validators.len()]);
-                peers.push(validators[(2 * position + 1) % validators.len()]);
-            }
-            if position > 0 {
-                peers.push(full[position - 1]);
-                peers.push(full[position / 2]);
-            }
-            let others = peers.into_iter().filter(|peer| peer != index);
-            pairs.extend(others.map(|peer| (peer.min(*index), peer.max(*index))));
+pub(crate) fn pairs(nodes: &[Node]) -> Vec<(usize, usize)> {
+    let is_small = nodes.len() <= MAX_MESH_NODES;
+    let is_core = |index: &usize| is_small || nodes[*index].role == Role::Validator;
+    let (core, full): (Vec<usize>, Vec<usize>) = (0..nodes.len()).partition(is_core);
+    let count = core.len();
+    let is_linked = |step: &usize| count <= MAX_MESH_VALIDATORS || (step.is_power_of_two() && *step <= count / 2);
+    let mut pairs = BTreeSet::new();
+    let mut link = |one: usize, other: usize| pairs.insert((one.min(other), one.max(other)));
+    for (position, node) in core.iter().enumerate() {
+        for step in (1..count).filter(is_linked) {
+            link(*node, core[(position + step) % count]);
         }
     }
-    pairs.sort_unstable();
-    pairs.dedup();
-    pairs
-}
-
-/// Returns the [`pairs`] in both directions, so that both peers dial.
-pub(crate) fn bidirectional(nodes: &[Node], max_mesh: usize) -> Vec<(usize, usize)> {
-    let both = |(one, other)| [(one, other), (other, one)];
-    pairs(nodes, max_mesh).into_iter().flat_map(both).collect()
-}
-
-fn mesh(nodes: &[usize], pairs: &mut Vec<(usize, usize)>) {
-    for (position, one) in nodes.iter().enumerate() {
-        pairs.extend(nodes[position + 1..].iter().map(|other| (*one, *other)));
-    }
-}
-
-fn chords(nodes: &[usize], pairs: &mut Vec<(usize, usize)>) {
-    for (position, one) in nodes.iter().enumerate() {
-        let mut step = 1;
-        while step <= nodes.len() / 2 {
-            let other = nodes[(position + step) % nodes.len()];
-            pairs.push(((*one).min(other), (*one).max(other)));
-            step *= 2;
+    for (position, node) in full.iter().enumerate() {
+        let validators = core.iter().cycle().skip(2 * position).take(2);
+        let earlier = [&full[position.saturating_sub(1)], &full[position / 2]];
+        for peer in validators.chain(earlier).filter(|peer| *peer != node) {
+            link(*node, *peer);
         }
     }
+    pairs.into_iter().collect()
 }
 
 #[cfg(test)]
@@ -72,7 +44,7 @@ mod tests {
     use crate::sample::plan;
 
     fn pairs_of(validators: usize, full: usize) -> Vec<(usize, usize)> {
-        pairs(&plan("devnode", validators, full).network.nodes, 12)
+        pairs(&plan("devnode", validators, full).network.nodes)
     }
 
     #[test]

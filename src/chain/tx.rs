@@ -94,18 +94,12 @@ pub fn load_tx(seed: u64, load: &str, n: u64, size: usize) -> Vec<u8> {
     text
 }
 
-/// Returns the hash used to look up a transaction: SHA-256 in upper-case hex.
-#[must_use]
-pub fn tx_hash(bytes: &[u8]) -> String {
-    hex::encode_upper(Sha256::digest(bytes))
-}
-
 #[cfg(test)]
 mod tests {
     use trialnet_model::TxBody;
 
     use super::*;
-    use crate::sample::{plan, set_tx_steps};
+    use crate::sample::{plan, set_tx_steps, tx_hash};
     use crate::validator_key;
 
     fn power(id: &str, power: u64) -> Tx {

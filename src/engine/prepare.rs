@@ -260,23 +260,11 @@ pub fn observer(plan: &Plan, chain: &dyn Chain, rendered: &Rendered) -> Option<O
     if plan.kubernetes.observe != ObserveFrom::Cluster {
         return None;
     }
-    let observe::Config {
-        interval,
-        timeout,
-        validators,
-        depth,
-        initial_height,
-        targets: _,
-    } = observer_config(plan, &rendered.keys, Vec::new());
     let settings = ObserverSettings {
         protocol: observe::pod::PROTOCOL,
         chain: chain.info().name.to_owned(),
         dialect: plan.network.custom_dialect(),
-        interval,
-        timeout,
-        validators,
-        depth,
-        initial_height,
+        config: observer_config(plan, &rendered.keys, Vec::new()),
     };
     let target = |spec: &NodeSpec| (spec.name.clone(), RPC.to_owned());
     Some(Observer {

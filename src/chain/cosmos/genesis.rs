@@ -2,8 +2,8 @@
 //! overrides.
 
 use serde_json::{Value, json};
+use trialnet_model::Plan;
 use trialnet_model::spec::JobOutput;
-use trialnet_model::{Node, Plan};
 
 use super::governance::VOTING_PERIOD;
 use super::tx::{Candidate, STAKE, TOKENS_PER_POWER};
@@ -101,16 +101,11 @@ fn app_state(printed: &[u8]) -> Option<Value> {
 /// Adds the plan's accounts, balances and validators to the application state.
 fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), ChainError> {
     let stake = |name: &String| {
-        let staked = |node: &&Node| operator(&node.name) == *name;
-        genesis_validators(plan)
-            .find(staked)
-            .map_or(0, |node| u128::from(node.power) * TOKENS_PER_POWER)
+        let validator = genesis_validators(plan).find(|node| operator(&node.name) == *name);
+        validator.map_or(0, |node| u128::from(node.power))
     };
     // Undelegated tokens do not unbond in time to be staked again, and a key may move away from its operator's node.
-    let later: u128 = plan
-        .power_changes()
-        .map(|(_, _, power)| u128::from(power) * TOKENS_PER_POWER)
-        .sum();
+    let later: u128 = plan.power_changes().map(|(.., power)| u128::from(power)).sum();
     let mut known = Vec::new();
     let mut balances = Vec::new();
     for (number, name) in accounts(plan).iter().enumerate() {
@@ -122,7 +117,7 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
             "account_number": number.to_string(),
             "sequence": "0",
         }));
-        let amount = (BALANCE + stake(name) + later).to_string();
+        let amount = (BALANCE + (stake(name) + later) * TOKENS_PER_POWER).to_string();
         balances.push(json!({ "address": address, "coins": [{ "denom": STAKE, "amount": amount }] }));
     }
     let chain = chain_id(plan);

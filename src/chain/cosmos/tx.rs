@@ -50,17 +50,9 @@ impl Account {
 
     /// Returns the account's address in Bech32 (BIP-173) with the given prefix.
     fn bech32(&self, prefix: &str) -> String {
-        let hash = Ripemd160::digest(Sha256::digest(self.public()));
+        let hash = Ripemd160::digest(Sha256::digest(self.key.compressed_point()));
         let prefix = Hrp::parse(prefix).unwrap_or(Hrp::parse_unchecked("cosmos"));
         bech32::encode::<Bech32>(prefix, &hash).expect("a 20-byte address fits the Bech32 length limit")
-    }
-
-    /// Returns the compressed secp256k1 public key: one byte for the parity of y, followed by x.
-    fn public(&self) -> [u8; 33] {
-        let point = self.key.point();
-        let mut short = [2 + (point[63] & 1); 33];
-        short[1..].copy_from_slice(&point[..32]);
-        short
     }
 }
 
@@ -84,7 +76,7 @@ fn build_tx(message: &Any, memo: &str, account: &Account, signer_data: &SignerDa
         messages: vec![message.clone()],
         memo: memo.to_owned(),
     };
-    let (key, single) = (account.public().to_vec(), proto::Single { mode: DIRECT });
+    let (key, single) = (account.key.compressed_point(), proto::Single { mode: DIRECT });
     let auth_info = proto::AuthInfo {
         signer_infos: vec![proto::SignerInfo {
             public_key: any("/cosmos.crypto.secp256k1.PubKey", &proto::PubKey { key }),
@@ -139,10 +131,6 @@ impl Candidate<'_> {
     /// A validator's commission: the rate, its maximum, and its maximum daily change. The values are arbitrary.
     const RATES: [&'static str; 3] = ["0.100000000000000000", "0.200000000000000000", "0.010000000000000000"];
 
-    fn stake(&self) -> u128 {
-        stake_of(self.power)
-    }
-
     /// Builds the message that creates this validator, with `account` as its operator.
     pub(super) fn message(&self, account: &Account) -> Any {
         // Decimals are encoded as integer multiples of 10^-18.
@@ -160,7 +148,7 @@ impl Candidate<'_> {
             delegator: account.address(),
             validator: account.operator(),
             pubkey: any("/cosmos.crypto.ed25519.PubKey", &proto::PubKey { key }),
-            value: coins(self.stake()),
+            value: coins(stake_of(self.power)),
         };
         any("/cosmos.staking.v1beta1.MsgCreateValidator", &create)
     }
@@ -175,6 +163,7 @@ impl Candidate<'_> {
         };
         let tx = build_tx(&self.message(account), "", account, &signer_data);
         let [rate, max_rate, change] = Self::RATES;
+        let public_key = BASE64.encode(account.key.compressed_point());
         json!({
             "body": {
                 "messages": [{
@@ -187,7 +176,7 @@ impl Candidate<'_> {
                     "delegator_address": account.address(),
                     "validator_address": account.operator(),
                     "pubkey": { "@type": "/cosmos.crypto.ed25519.PubKey", "key": self.key },
-                    "value": { "denom": STAKE, "amount": self.stake().to_string() },
+                    "value": { "denom": STAKE, "amount": stake_of(self.power).to_string() },
                 }],
                 "memo": "",
                 "timeout_height": "0",
@@ -196,7 +185,7 @@ impl Candidate<'_> {
             },
             "auth_info": {
                 "signer_infos": [{
-                    "public_key": { "@type": "/cosmos.crypto.secp256k1.PubKey", "key": BASE64.encode(account.public()) },
+                    "public_key": { "@type": "/cosmos.crypto.secp256k1.PubKey", "key": public_key },
                     "mode_info": { "single": { "mode": "SIGN_MODE_DIRECT" } },
                     "sequence": "0",
                 }],
@@ -286,7 +275,7 @@ pub(super) mod tests {
             prefix: "cosmos".to_owned(),
         };
         assert_eq!(
-            hex::encode(account.public()),
+            hex::encode(account.key.compressed_point()),
             "0210ddc89abc90bbcbec8c63f5a4ebb016b58063b9d1a77854502042bdfcac5e51"
         );
         for (prefix, address) in [("cosmos", account.address()), ("cosmosvaloper", account.operator())] {

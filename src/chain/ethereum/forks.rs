@@ -47,9 +47,7 @@ pub(super) fn check(network: &Config, own: &Config) -> Result<(), ConfigProblem>
         let is_early = |height: Option<i64>| height.is_some_and(|height| height < MIN_CHANGEABLE_HEIGHT);
         if first != height && (is_early(first) || is_early(height)) {
             return Err(problem(
-                format!(
-                    "the {fork} fork must be active from genesis on all nodes or on none, and an upgrade cannot change that"
-                ),
+                format!("the {fork} fork must be active from genesis on all nodes or on none, also after an upgrade"),
                 format!(
                     "start without the fork by setting `\"{}\" = false` in `[network.config]`, and set a height of \
                      {MIN_CHANGEABLE_HEIGHT} or more here",

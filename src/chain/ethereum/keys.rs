@@ -106,8 +106,13 @@ impl Key {
         (*shared.raw_secret_bytes()).into()
     }
 
+    /// Returns the 33-byte compressed public key.
+    pub(crate) fn compressed_point(&self) -> Vec<u8> {
+        self.0.verifying_key().to_encoded_point(true).as_bytes().to_vec()
+    }
+
     /// Returns the 64-byte uncompressed public key.
-    pub(crate) fn point(&self) -> [u8; 64] {
+    pub(super) fn point(&self) -> [u8; 64] {
         let point = self.0.verifying_key().to_encoded_point(false);
         point.as_bytes()[1..]
             .try_into()

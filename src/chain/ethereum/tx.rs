@@ -54,9 +54,7 @@ impl Transaction<'_> {
 /// Returns the address of the contract that an account deploys with nonce 0.
 pub(super) fn contract_address(account: &[u8; 20]) -> [u8; 20] {
     let hash = keccak(&list(&[bytes(account), number(0)].concat()));
-    let mut address = [0; 20];
-    address.copy_from_slice(&hash[12..]);
-    address
+    hash[12..].try_into().expect("20 of 32 bytes")
 }
 
 #[cfg(test)]

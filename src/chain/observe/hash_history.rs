@@ -1,7 +1,7 @@
 //! Tracks the block hashes that a node reported, so that a header is recorded only when it is new or has changed.
 
 use std::collections::VecDeque;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 /// The number of heights whose block hash is remembered. It takes 64 KB of memory per node.
 const CAPACITY: usize = 4096;
@@ -36,9 +36,7 @@ impl HashHistory {
         if self.digests.len() <= at {
             self.digests.resize(at + 1, None);
         }
-        let mut digest = DefaultHasher::new();
-        hash.hash(&mut digest);
-        let digest = Some(digest.finish());
+        let digest = Some(BuildHasherDefault::<DefaultHasher>::default().hash_one(hash));
         std::mem::replace(&mut self.digests[at], digest) != digest
     }
 

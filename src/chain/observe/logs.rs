@@ -35,7 +35,7 @@ const MAX_MATCHES: usize = 10;
 const ESCAPE: u8 = 0x1b;
 
 /// A log file to search.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Source {
     /// The node that writes the log.
     pub node: NodeName,
@@ -148,6 +148,7 @@ async fn search_samples(
 }
 
 /// The progress of the pattern search in one log file.
+#[derive(Default)]
 struct Tail {
     source: Source,
     /// A substring searcher for each pattern of `source`.
@@ -179,12 +180,7 @@ impl Tail {
         Self {
             finders: source.patterns.iter().map(finder).collect(),
             source,
-            offset: 0,
-            partial: Vec::new(),
-            searched: 0,
-            unsearched: false,
-            error: None,
-            truncated: false,
+            ..Self::default()
         }
     }
 

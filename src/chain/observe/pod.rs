@@ -4,7 +4,6 @@
 //! newline-delimited JSON over a TCP connection that only a port-forward can reach. Timestamps come from the cluster
 //! node's monotonic clock, which continues across container restarts.
 
-use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -23,9 +22,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::codec::{FramedRead, LinesCodec};
 use tokio_util::sync::CancellationToken;
+use trialnet_model::Ms;
 use trialnet_model::record::{Record, json_line};
 use trialnet_model::spec::ObserverFile;
-use trialnet_model::{Ms, NodeName};
 
 use super::spool::{Reader, Spool};
 use super::{Config, Target, observe};
@@ -61,7 +60,7 @@ pub struct ObservePodArgs {
 }
 
 /// The in-cluster observer's settings, which trialnet passes as JSON in [`ObserverFile::settings`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Settings {
     /// The [`PROTOCOL`] version of the trialnet binary that wrote the settings.
     pub protocol: u32,
@@ -69,18 +68,9 @@ pub struct Settings {
     pub chain: String,
     /// The RPC protocol that `[network.custom]` declares; `None` for other chains.
     pub dialect: Option<Dialect>,
-    /// The interval between status polls of each node.
-    pub interval: Ms,
-    /// The RPC timeout, after which a node counts as unreachable.
-    pub timeout: Ms,
-    /// The node names by validator address (upper-case hex).
-    pub validators: BTreeMap<String, NodeName>,
-    /// The number of latest blocks that may still be replaced, and whose headers and states are therefore not read.
-    #[serde(default)]
-    pub depth: u64,
-    /// The height of the chain's first block, or `None` if it is unknown.
-    #[serde(default)]
-    pub initial_height: Option<u64>,
+    /// How to poll the nodes. Its `targets` are not serialized: they come from [`ObserverFile::targets`].
+    #[serde(flatten)]
+    pub config: Config,
 }
 
 impl Settings {
@@ -264,9 +254,8 @@ async fn send(write: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result
         write.write_all(bytes).await?;
         write.flush().await
     };
-    timeout(WRITE_TIMEOUT, sending)
-        .await
-        .map_err(|_| io::ErrorKind::TimedOut)?
+    let sent = timeout(WRITE_TIMEOUT, sending).await;
+    sent.map_err(|_| io::ErrorKind::TimedOut)?
 }
 
 /// Returns the time since the kernel booted, which continues across container restarts.
@@ -330,22 +319,14 @@ async fn observe_and_serve(file: ObserverFile, settings: Settings) -> io::Result
     let mut interrupt = signal(SignalKind::interrupt())?;
     let listener = TcpListener::bind(("127.0.0.1", file.listen)).await?;
     let client = settings.client_factory()?;
-    let mut resolved = Vec::new();
+    let mut config = settings.config;
     for (node, host_port) in file.targets {
-        resolved.push(Target {
+        config.targets.push(Target {
             endpoint: resolve(&node, &host_port).await?.into(),
             node,
             client: client.clone(),
         });
     }
-    let config = Config {
-        targets: resolved,
-        interval: settings.interval,
-        timeout: settings.timeout,
-        validators: settings.validators,
-        depth: settings.depth,
-        initial_height: settings.initial_height,
-    };
     let (pod, mut writer) = PodObserver::start(config, &file.spool, CancellationToken::new())?;
     loop {
         tokio::select! {
@@ -373,18 +354,14 @@ async fn resolve(node: &str, host_port: &str) -> io::Result<SocketAddr> {
     let deadline = Instant::now() + RESOLVE_TIMEOUT;
     loop {
         let found = tokio::net::lookup_host(host_port).await;
-        match found.and_then(|mut found| {
-            found
-                .next()
-                .ok_or_else(|| io::Error::other("the name resolves to no address"))
-        }) {
+        let no_address = || io::Error::other("the name resolves to no address");
+        let error = match found.and_then(|mut found| found.next().ok_or_else(no_address)) {
             Ok(address) => return Ok(address),
-            Err(_) if Instant::now() <= deadline => sleep(RETRY_INTERVAL).await,
-            Err(error) => {
-                return Err(io::Error::other(format!(
-                    "cannot resolve {host_port} for {node}: {error}"
-                )));
-            }
+            Err(error) => format!("cannot resolve {host_port} for {node}: {error}"),
+        };
+        if Instant::now() > deadline {
+            return Err(io::Error::other(error));
         }
+        sleep(RETRY_INTERVAL).await;
     }
 }

@@ -4,7 +4,7 @@
 //! ([`ObserverMessage::Record`]), so a reader only copies bytes. Fully acknowledged segments are deleted. When the
 //! spool is full the writer waits, which slows the observer down but loses nothing.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -25,6 +25,7 @@ const SUFFIX: &str = ".jsonl";
 
 /// An on-disk queue of records.
 pub(super) struct Spool {
+    dir: PathBuf,
     inner: Mutex<Inner>,
     now: Box<dyn Fn() -> Ms + Send + Sync>,
     max_size: u64,
@@ -36,17 +37,10 @@ pub(super) struct Spool {
 }
 
 struct Inner {
-    dir: PathBuf,
-    /// The files of records, oldest first. Records are appended to the last one.
-    files: VecDeque<Segment>,
+    /// The size in bytes of each file, by the number of its first record. Records are appended to the last file.
+    files: BTreeMap<u64, u64>,
     written: File,
     next: u64,
-}
-
-struct Segment {
-    first: u64,
-    path: PathBuf,
-    bytes: u64,
 }
 
 /// A point in the record sequence: no record after number `last` has a timestamp before `at`.
@@ -60,46 +54,29 @@ impl Spool {
     /// Opens the queue in `dir`, creating the directory if needed and keeping existing records. `now` returns the
     /// timestamp for a new record.
     pub(super) fn open(dir: &Path, now: impl Fn() -> Ms + Send + Sync + 'static) -> io::Result<Self> {
-        Self::with_limits(dir, now, SEGMENT_SIZE, MAX_SIZE)
-    }
-
-    fn with_limits(
-        dir: &Path,
-        now: impl Fn() -> Ms + Send + Sync + 'static,
-        segment_size: u64,
-        max_size: u64,
-    ) -> io::Result<Self> {
         std::fs::create_dir_all(dir)?;
-        let mut files: Vec<Segment> = Vec::new();
+        let mut files: BTreeMap<u64, u64> = BTreeMap::new();
         for entry in std::fs::read_dir(dir)? {
-            let path = entry?.path();
-            let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-            let Some(first) = name.strip_suffix(SUFFIX).and_then(|name| name.parse().ok()) else {
-                continue;
-            };
-            let bytes = std::fs::metadata(&path)?.len();
-            files.push(Segment { first, path, bytes });
+            let entry = entry?;
+            let name = entry.file_name();
+            if let Some(first) = name.to_str().and_then(|name| name.strip_suffix(SUFFIX)?.parse().ok()) {
+                files.insert(first, entry.metadata()?.len());
+            }
         }
-        files.sort_by_key(|segment| segment.first);
-        let mut files = VecDeque::from(files);
-        let next = match files.back_mut() {
-            None => 1,
-            Some(last) => last.first + recover_segment(last)?,
-        };
-        let written = match files.back() {
-            Some(last) => OpenOptions::new().append(true).open(&last.path)?,
-            None => create_segment(dir, &mut files, next)?,
-        };
+        let first = files.last_key_value().map_or(1, |(first, _)| *first);
+        let written = open_for_append(dir, first)?;
+        // A crash may have left an incomplete last line.
+        let content = std::fs::read(file_path(dir, first))?;
+        let whole = memchr::memrchr(b'\n', &content).map_or(0, |end| end as u64 + 1);
+        written.set_len(whole)?;
+        files.insert(first, whole);
+        let next = first + memchr::memchr_iter(b'\n', &content).count() as u64;
         Ok(Self {
-            inner: Mutex::new(Inner {
-                dir: dir.to_owned(),
-                files,
-                written,
-                next,
-            }),
+            dir: dir.to_owned(),
+            inner: Mutex::new(Inner { files, written, next }),
             now: Box::new(now),
-            max_size,
-            segment_size,
+            max_size: MAX_SIZE,
+            segment_size: SEGMENT_SIZE,
             last: watch::channel(next - 1).0,
             space_freed: Notify::new(),
         })
@@ -110,7 +87,7 @@ impl Spool {
         loop {
             // Register before checking, so that no notification is missed.
             let space_freed = self.space_freed.notified();
-            if self.lock().bytes() < self.max_size {
+            if self.lock().files.values().sum::<u64>() < self.max_size {
                 break;
             }
             space_freed.await;
@@ -123,10 +100,11 @@ impl Spool {
         let line = json_line(&ObserverMessage::Record { number, at, record })?;
         inner.written.write_all(&line)?;
         inner.next += 1;
-        if let Some(segment) = inner.files.back_mut() {
-            segment.bytes += line.len() as u64;
-            if segment.bytes >= self.segment_size {
-                inner.written = create_segment(&inner.dir, &mut inner.files, inner.next)?;
+        if let Some(bytes) = inner.files.values_mut().next_back() {
+            *bytes += line.len() as u64;
+            if *bytes >= self.segment_size {
+                inner.written = open_for_append(&self.dir, inner.next)?;
+                inner.files.insert(inner.next, 0);
             }
         }
         drop(guard);
@@ -138,12 +116,12 @@ impl Spool {
     pub(super) fn acknowledge(&self, number: u64) {
         let mut inner = self.lock();
         // A segment ends where the next one begins. The last one is still being written.
-        while let [_, after, ..] = inner.files.make_contiguous()
-            && after.first <= number.saturating_add(1)
-            && let Some(segment) = inner.files.pop_front()
+        while let Some(&second) = inner.files.keys().nth(1)
+            && second <= number.saturating_add(1)
+            && let Some((first, _)) = inner.files.pop_first()
         {
             // A failed deletion only wastes space.
-            drop(std::fs::remove_file(segment.path));
+            drop(std::fs::remove_file(file_path(&self.dir, first)));
             self.space_freed.notify_waiters();
         }
     }
@@ -164,15 +142,15 @@ impl Spool {
     /// Returns a reader that starts after record number `after`, or at the oldest stored record if that is later.
     pub(super) fn reader(&self, after: u64) -> io::Result<Reader> {
         let start = after.saturating_add(1);
-        let (path, first) = {
+        let mut next = {
             let inner = self.lock();
-            let of = |segment: &Segment| (segment.path.clone(), segment.first);
-            let holds = inner.files.iter().rev().find(|segment| segment.first <= start);
-            holds.or(inner.files.front()).map(of).ok_or(io::ErrorKind::NotFound)?
+            let holding = inner.files.range(..=start).next_back();
+            *holding
+                .or(inner.files.first_key_value())
+                .ok_or(io::ErrorKind::NotFound)?
+                .0
         };
-        let mut lines = BufReader::new(File::open(path)?);
-        let mut next = first;
-
+        let mut lines = BufReader::new(File::open(file_path(&self.dir, next))?);
         while next < start && lines.skip_until(b'\n')? > 0 {
             next += 1;
         }
@@ -181,12 +159,6 @@ impl Spool {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         trialnet_model::sync::lock(&self.inner)
-    }
-}
-
-impl Inner {
-    fn bytes(&self) -> u64 {
-        self.files.iter().map(|segment| segment.bytes).sum()
     }
 }
 
@@ -216,21 +188,13 @@ impl Reader {
     }
 }
 
-fn create_segment(dir: &Path, files: &mut VecDeque<Segment>, first: u64) -> io::Result<File> {
-    let path = dir.join(format!("{first:020}{SUFFIX}"));
-    let file = OpenOptions::new().create(true).append(true).open(&path)?;
-    files.push_back(Segment { first, path, bytes: 0 });
-    Ok(file)
+/// Returns the path of the file whose first record has the number `first`.
+fn file_path(dir: &Path, first: u64) -> PathBuf {
+    dir.join(format!("{first:020}{SUFFIX}"))
 }
 
-/// Returns the number of records in a file, after removing an incomplete last line that a crash left.
-fn recover_segment(segment: &mut Segment) -> io::Result<u64> {
-    let content = std::fs::read(&segment.path)?;
-    let whole = content.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-    let file = OpenOptions::new().write(true).open(&segment.path)?;
-    file.set_len(whole as u64)?;
-    segment.bytes = whole as u64;
-    Ok(content[..whole].iter().filter(|byte| **byte == b'\n').count() as u64)
+fn open_for_append(dir: &Path, first: u64) -> io::Result<File> {
+    OpenOptions::new().create(true).append(true).open(file_path(dir, first))
 }
 
 #[cfg(test)]
@@ -238,6 +202,14 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    fn small_spool(dir: &Path, max_size: u64) -> Spool {
+        Spool {
+            segment_size: 300,
+            max_size,
+            ..Spool::open(dir, || Ms(7)).unwrap()
+        }
+    }
 
     fn record(by: u64) -> Record {
         Record::PollDelay {
@@ -270,7 +242,7 @@ mod tests {
     #[tokio::test]
     async fn records_are_readable_from_any_number_across_segments_and_restarts() {
         let dir = tempfile::tempdir().unwrap();
-        let open = || Spool::with_limits(dir.path(), || Ms(7), 300, 1 << 20).unwrap();
+        let open = || small_spool(dir.path(), 1 << 20);
         let spool = open();
         for number in 1..=20 {
             spool.write(record(number)).await.unwrap();
@@ -280,7 +252,7 @@ mod tests {
             assert_eq!(read(&spool, after), (after + 1..=20).collect::<Vec<_>>());
         }
         // Simulate a crash in the middle of a line.
-        let last = spool.lock().files.back().unwrap().path.clone();
+        let last = file_path(dir.path(), *spool.lock().files.keys().next_back().unwrap());
         drop(spool);
         let mut file = OpenOptions::new().append(true).open(last).unwrap();
         file.write_all(b"{\"Record\":{\"num").unwrap();
@@ -293,7 +265,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn acknowledging_records_frees_space() {
         let dir = tempfile::tempdir().unwrap();
-        let spool = Spool::with_limits(dir.path(), || Ms(7), 300, 1000).unwrap();
+        let spool = small_spool(dir.path(), 1000);
         let mut written = 0;
         while let Ok(done) = tokio::time::timeout(Duration::from_millis(50), spool.write(record(written + 1))).await {
             done.unwrap();

@@ -46,18 +46,6 @@ impl CometClient {
         }
     }
 
-    /// Returns the application's height and hash.
-    ///
-    /// # Errors
-    /// See [`RpcError`].
-    pub async fn abci_info(&self) -> Result<AppState, RpcError> {
-        let Abci::<Info> { response } = self.get("abci_info", &[]).await?;
-        Ok(AppState {
-            height: response.last_block_height.0,
-            app_hash: bytes_as_hex(response.last_block_app_hash)?,
-        })
-    }
-
     /// Sends an ABCI query against the state after the block at `height`, or the latest state for `None`.
     ///
     /// # Errors
@@ -164,31 +152,27 @@ impl NodeClient for CometClient {
 
     fn validators(&self, height: Option<u64>) -> RpcFuture<'_, ValidatorSet> {
         Box::pin(async move {
-            let mut set = ValidatorSet {
-                height: height.unwrap_or(0),
-                validators: Vec::new(),
-            };
-            let mut at = height;
+            let (mut at, mut validators) = (height, Vec::new());
             for page in 1..=MAX_PAGES {
                 let mut query = vec![("page", page.to_string()), ("per_page", PAGE.to_string())];
                 query.extend(at.map(|height| ("height", height.to_string())));
                 let result: ValidatorsResult = self.get("validators", &query).await?;
                 // Pin the height, so that later pages belong to the same set.
                 at = Some(result.block_height.0);
-                set.height = result.block_height.0;
                 let last = result.validators.len() < PAGE;
                 for validator in result.validators {
-                    set.validators.push(Validator {
+                    validators.push(Validator {
                         address: normalize_hex(validator.address)?,
                         key: truncate(validator.pub_key.value),
                         power: validator.voting_power.0,
                     });
                 }
-                if last || set.validators.len() as u64 >= result.total.0 {
+                if last || validators.len() as u64 >= result.total.0 {
                     break;
                 }
             }
-            Ok(set)
+            let height = at.unwrap_or_default();
+            Ok(ValidatorSet { height, validators })
         })
     }
 
@@ -232,7 +216,13 @@ impl NodeClient for CometClient {
     }
 
     fn latest_app_state(&self) -> RpcFuture<'_, Option<AppState>> {
-        Box::pin(async { self.abci_info().await.map(Some) })
+        Box::pin(async {
+            let Abci::<Info> { response } = self.get("abci_info", &[]).await?;
+            Ok(Some(AppState {
+                height: response.last_block_height.0,
+                app_hash: bytes_as_hex(response.last_block_app_hash)?,
+            }))
+        })
     }
 
     fn misbehavior(&self) -> Option<&dyn Misbehavior> {

@@ -43,18 +43,6 @@ impl EthClient {
         Ok(self.call::<Quantity>("eth_getTransactionCount", params).await?.0)
     }
 
-    /// Returns the node's chain configuration, in the format of an Ethereum genesis `config`.
-    ///
-    /// # Errors
-    /// See [`RpcError`].
-    pub async fn chain_config(&self) -> Result<Value, RpcError> {
-        let mut info: Value = self.call("admin_nodeInfo", json!([])).await?;
-        let config = info.pointer_mut("/protocols/eth/config").map(Value::take);
-        config
-            .filter(Value::is_object)
-            .ok_or_else(|| RpcError::invalid_response("`admin_nodeInfo` has no chain configuration"))
-    }
-
     /// Returns the total balance of these accounts (40 hex digits each) after the block at `height`.
     ///
     /// # Errors
@@ -84,38 +72,16 @@ impl EthClient {
             for (height, block) in (first..).zip(blocks) {
                 let block = block.ok_or_else(|| RpcError::no_block(height))?;
                 check_height("block", height, block.number.0)?;
-                let burned = block
-                    .gas_used
-                    .0
-                    .checked_mul(block.base_fee_per_gas.map_or(0, |fee| fee.0));
-                sum = burned
-                    .and_then(|burned| sum.checked_add(burned))
-                    .ok_or_else(overflow_error)?;
+                let base_fee = block.base_fee_per_gas.map_or(0, |fee| fee.0);
+                let burned = block.gas_used.0.checked_mul(base_fee).ok_or_else(overflow_error)?;
+                sum = sum.checked_add(burned).ok_or_else(overflow_error)?;
             }
         }
         Ok(sum)
     }
 
-    /// Makes the node vote on the sealer `account`: to add it if `authorize` is `true`, otherwise to remove it. Each
-    /// block that the node seals carries one of its votes, as long as the vote would change the set of sealers.
-    ///
-    /// # Errors
-    /// See [`RpcError`].
-    pub async fn propose(&self, account: &str, authorize: bool) -> Result<(), RpcError> {
-        let params = json!([format!("0x{account}"), authorize]);
-        self.call::<Value>("clique_propose", params).await.map(drop)
-    }
-
-    /// Makes the node stop voting on the sealer `account`. Does nothing if the node has no such vote.
-    ///
-    /// # Errors
-    /// See [`RpcError`].
-    pub async fn discard(&self, account: &str) -> Result<(), RpcError> {
-        let params = json!([format!("0x{account}")]);
-        self.call::<Value>("clique_discard", params).await.map(drop)
-    }
-
-    async fn call<T: DeserializeOwned>(&self, method: &str, params: Value) -> Result<T, RpcError> {
+    /// Sends one JSON-RPC call and decodes its result.
+    pub(crate) async fn call<T: DeserializeOwned>(&self, method: &str, params: Value) -> Result<T, RpcError> {
         let request = self.connection.post(&request(0, method, &params));
         decode_result(&self.connection.exchange(request, MAX_BODY, parse_result).await?)
     }

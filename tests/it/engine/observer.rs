@@ -55,11 +55,7 @@ impl ObserverBackend {
             };
             let config = Config {
                 targets: observer.targets.iter().map(target).collect(),
-                interval: settings.interval,
-                timeout: settings.timeout,
-                validators: settings.validators.clone(),
-                depth: settings.depth,
-                initial_height: settings.initial_height,
+                ..settings.config.clone()
             };
             let dir = tempfile::tempdir().unwrap();
             let (pod, _task) = PodObserver::start(config, dir.path(), CancellationToken::new()).unwrap();

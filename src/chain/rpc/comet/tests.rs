@@ -110,7 +110,7 @@ async fn parses_recorded_cometbft_responses() {
         let state = rpc.app_state(3).await.unwrap();
         assert_eq!(state.as_deref(), (version != "0.37.18").then_some("0000000000000000"));
         assert!(matches!(rpc.app_state(99_999).await, Err(RpcError::Refused { .. })));
-        let info = CometClient::new(rpc.connection()).abci_info().await.unwrap();
+        let info = rpc.latest_app_state().await.unwrap().unwrap();
         assert!(info.height > 50);
         assert_eq!(info.app_hash, "0200000000000000");
 
