@@ -532,7 +532,7 @@ mod tests {
 
     fn text_of(plan: &Plan, tx: &Tx) -> String {
         let bytes = tx_bytes(
-            crate::adapter(&plan.network.chain),
+            crate::chain_by_name(&plan.network.chain),
             plan,
             &ExternalKeys::new(),
             tx,

@@ -7,7 +7,7 @@ use ed25519_dalek::SigningKey;
 use sha2::{Digest, Sha256};
 use trialnet_model::Plan;
 
-use super::{ExternalKeys, adapter};
+use super::{ExternalKeys, chain_by_name};
 
 /// The public part of a node's consensus key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,8 @@ pub struct ValidatorKey {
 #[must_use]
 pub fn validator_key(plan: &Plan, external: &ExternalKeys, node: &str) -> Option<ValidatorKey> {
     plan.node_index(node)?;
-    let own = || Some(adapter(&plan.network.chain).capabilities().derive_key?(plan.seed, node));
+    let derive_key = || chain_by_name(&plan.network.chain).capabilities().derive_key;
+    let own = || Some(derive_key()?(plan.seed, node));
     external.get(node).cloned().or_else(own)
 }
 

@@ -36,7 +36,7 @@ use futures::future::BoxFuture;
 pub use keys::{ValidatorKey, validator_key};
 pub use membership::{MembershipMethod, PowerTransactions, ValidatorVotes, power_tx};
 pub use path::PathError;
-pub use registry::{Registry, adapter};
+pub use registry::{Registry, chain_by_name};
 pub use render::{
     ChainError, HOME, addresses_of, chain_id, dialed_peers, home, listen_address, resolve_program,
     single_component_spec,

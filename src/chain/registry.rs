@@ -79,7 +79,7 @@ impl Registry {
 /// # Panics
 /// If the chain is not in [`Registry::current`]. Validation rejects such a name.
 #[must_use]
-pub fn adapter(name: &str) -> &'static dyn Chain {
+pub fn chain_by_name(name: &str) -> &'static dyn Chain {
     let chain = Registry::current().get(name);
     chain.unwrap_or_else(|| panic!("the chain `{name}` is not registered"))
 }

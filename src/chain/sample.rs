@@ -12,12 +12,6 @@ use trialnet_model::spec::NodeAddresses;
 
 use super::*;
 
-/// Returns the hash that CometBFT gives a transaction: its SHA-256 in upper-case hex.
-#[must_use]
-pub fn tx_hash(bytes: &[u8]) -> String {
-    hex::encode_upper(<sha2::Sha256 as sha2::Digest>::digest(bytes))
-}
-
 /// Replaces the plan's steps with one step per transaction.
 pub fn set_tx_steps(plan: &mut Plan, all: &[Tx]) {
     plan.steps = (all.iter().enumerate())
@@ -37,7 +31,7 @@ pub fn set_tx_steps(plan: &mut Plan, all: &[Tx]) {
 /// Builds a plan with a validator group and a full node group, the chain's topology and no steps.
 #[must_use]
 pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
-    let definition = adapter(chain);
+    let definition = chain_by_name(chain);
     let version = definition.info().default_version.to_owned();
     let groups = [
         ("validator", Role::Validator, validators, 10),

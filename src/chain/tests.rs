@@ -10,11 +10,23 @@ fn rendering_is_deterministic_and_depends_on_the_seed() {
     for chain in ["devnode", "cometbft", "ethereum"] {
         let mut plan = plan(chain, 4, 1);
         let addresses = addresses(&plan);
-        let one = adapter(chain).render(&plan, &addresses, &BTreeMap::new()).unwrap();
-        assert_eq!(one, adapter(chain).render(&plan, &addresses, &BTreeMap::new()).unwrap());
+        let one = chain_by_name(chain)
+            .render(&plan, &addresses, &BTreeMap::new())
+            .unwrap();
+        assert_eq!(
+            one,
+            chain_by_name(chain)
+                .render(&plan, &addresses, &BTreeMap::new())
+                .unwrap()
+        );
         assert_eq!(one.nodes.len(), 5);
         plan.seed += 1;
-        assert_ne!(one, adapter(chain).render(&plan, &addresses, &BTreeMap::new()).unwrap());
+        assert_ne!(
+            one,
+            chain_by_name(chain)
+                .render(&plan, &addresses, &BTreeMap::new())
+                .unwrap()
+        );
     }
 }
 
@@ -22,7 +34,7 @@ fn rendering_is_deterministic_and_depends_on_the_seed() {
 fn all_nodes_have_the_same_genesis() {
     for chain in ["devnode", "cometbft"] {
         let plan = plan(chain, 4, 1);
-        let rendered = adapter(chain)
+        let rendered = chain_by_name(chain)
             .render(&plan, &addresses(&plan), &BTreeMap::new())
             .unwrap();
         let geneses: BTreeSet<&[u8]> = rendered
@@ -40,7 +52,7 @@ fn all_nodes_have_the_same_genesis() {
 fn keys_are_secret_files() {
     for chain in ["devnode", "cometbft"] {
         let plan = plan(chain, 1, 0);
-        let rendered = adapter(chain)
+        let rendered = chain_by_name(chain)
             .render(&plan, &addresses(&plan), &BTreeMap::new())
             .unwrap();
         for file in &rendered.nodes[0].components[0].files {
@@ -56,11 +68,15 @@ fn error_names_the_missing_address() {
         let plan = plan(chain, 2, 0);
         let mut short = addresses(&plan);
         short.nodes.remove("validator-1");
-        let error = adapter(chain).render(&plan, &short, &BTreeMap::new()).unwrap_err();
+        let error = chain_by_name(chain)
+            .render(&plan, &short, &BTreeMap::new())
+            .unwrap_err();
         assert_eq!(error.subject, "validator-1");
         let mut short = addresses(&plan);
         short.links.clear();
-        let error = adapter(chain).render(&plan, &short, &BTreeMap::new()).unwrap_err();
+        let error = chain_by_name(chain)
+            .render(&plan, &short, &BTreeMap::new())
+            .unwrap_err();
         assert!(error.reason.contains("the connection to validator-"), "{error}");
     }
 }

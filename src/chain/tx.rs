@@ -99,7 +99,7 @@ mod tests {
     use trialnet_model::TxBody;
 
     use super::*;
-    use crate::sample::{plan, set_tx_steps, tx_hash};
+    use crate::sample::{plan, set_tx_steps};
     use crate::validator_key;
 
     fn power(id: &str, power: u64) -> Tx {
@@ -116,7 +116,7 @@ mod tests {
     fn text(plan: &Plan, tx: &Tx, version: &str) -> String {
         String::from_utf8(
             tx_bytes(
-                crate::adapter(&plan.network.chain),
+                crate::chain_by_name(&plan.network.chain),
                 plan,
                 &ExternalKeys::new(),
                 tx,
@@ -142,7 +142,7 @@ mod tests {
         };
         assert!(
             tx_bytes(
-                crate::adapter(&plan.network.chain),
+                crate::chain_by_name(&plan.network.chain),
                 &plan,
                 &ExternalKeys::new(),
                 &unknown,
@@ -173,13 +173,5 @@ mod tests {
         assert_ne!(tx, load_tx(7, "step-4", 1, 100));
         assert_ne!(load_tx(7, "a=:b", 1, 0), load_tx(7, "a=:b", 11, 0));
         assert!(load_tx(7, "a=:b", 1, 0).ends_with(b"=v"));
-    }
-
-    #[test]
-    fn tx_hash_matches_cometbft() {
-        assert_eq!(
-            tx_hash(b"a=b"),
-            "42144F3939C3FFBBF0BF8B1F12AFFB5C23A4C5BD41E0FF672D54A5754F062058"
-        );
     }
 }

@@ -181,7 +181,7 @@ impl Launch {
     /// Converts this into the `Setup` with which the engine starts the run. `sink` receives every event of the run.
     pub(crate) fn into_setup(self, heal_requests: HealRequests, sink: &mut (dyn FnMut(Event) + Send)) -> Setup<'_> {
         Setup {
-            adapter: trialnet_chain::adapter(&self.plan.network.chain),
+            chain: trialnet_chain::chain_by_name(&self.plan.network.chain),
             plan: Arc::new(self.plan),
             run: self.run_id,
             deployer: self.backend.deployer(),

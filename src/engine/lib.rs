@@ -46,8 +46,8 @@ pub struct Setup<'a> {
     pub records: mpsc::UnboundedSender<Record>,
     /// The receiver of `records`.
     pub events: mpsc::UnboundedReceiver<Record>,
-    /// The adapter for the plan's chain.
-    pub adapter: &'static dyn Chain,
+    /// The implementation of the plan's chain.
+    pub chain: &'static dyn Chain,
     /// Ends the run early.
     pub cancel: Cancel,
     /// Requests to heal faults manually.
@@ -138,7 +138,7 @@ async fn execute(setup: Setup<'_>, detach: bool) -> (Finished, Option<RenderInpu
     let driver = RunDriver {
         plan,
         deployer: setup.deployer,
-        chain: setup.adapter,
+        chain: setup.chain,
         engine,
         clock,
         cancel: setup.cancel,

@@ -12,13 +12,14 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use indexmap::IndexMap;
+use sha2::{Digest as _, Sha256};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::clock::Clock;
 use trialnet_chain::observe::{Config, Target, observe};
 use trialnet_chain::rpc::{Client, ClientFactory, Rpc, Status};
-use trialnet_chain::{adapter, validator_key};
+use trialnet_chain::{chain_by_name, validator_key};
 use trialnet_model::link::LinkId;
 use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, NodeAddresses, NodeSpec, Program};
@@ -55,7 +56,7 @@ impl Net {
         };
         let version = &self.plan.network.version;
         trialnet_chain::tx_bytes(
-            adapter(&self.plan.network.chain),
+            chain_by_name(&self.plan.network.chain),
             &self.plan,
             &trialnet_chain::ExternalKeys::new(),
             &change,
@@ -101,7 +102,7 @@ impl Net {
                 .links
                 .insert(link, via(SocketAddr::new(IpAddr::V4(ip(*to)), 26656)));
         }
-        let specs = adapter(&plan.network.chain)
+        let specs = chain_by_name(&plan.network.chain)
             .render(&plan, &addresses, &BTreeMap::new())
             .unwrap()
             .nodes;
@@ -153,7 +154,7 @@ impl Net {
     }
 
     fn rpc(&self, index: usize) -> Rpc {
-        let factory = ClientFactory::for_chain(adapter(&self.plan.network.chain), None);
+        let factory = ClientFactory::for_chain(chain_by_name(&self.plan.network.chain), None);
         self.client.node(self.addresses[index], factory, Ms::secs(5))
     }
 
@@ -187,7 +188,7 @@ impl Drop for Net {
 }
 
 fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: Ms) -> Plan {
-    let adapter = adapter(chain);
+    let definition = chain_by_name(chain);
     let node = |(group, role, index, power): (&str, Role, usize, u64)| Node {
         name: format!("{group}-{index}"),
         group: group.into(),
@@ -212,7 +213,7 @@ fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: 
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
             chain: chain.to_owned(),
-            consensus: adapter.info().consensus,
+            consensus: definition.info().consensus,
             jails: false,
             custom: None,
             version: version.into(),
@@ -223,10 +224,10 @@ fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: 
             keys: trialnet_model::Keys::Seed,
             attach: None,
             config: BTreeMap::new(),
-            links: adapter.topology(&nodes),
+            links: definition.topology(&nodes),
             nodes,
         },
-        versions: IndexMap::from([(version.to_owned(), adapter.version(version).unwrap())]),
+        versions: IndexMap::from([(version.to_owned(), definition.version(version).unwrap())]),
         timeouts: Timeouts {
             start: Ms::secs(60),
             run: Ms::secs(600),
@@ -298,7 +299,7 @@ async fn a_single_validator_produces_blocks() {
         let status = net
             .wait_for_status(0, "three blocks", |status| status.height >= 3)
             .await;
-        let known = adapter("cometbft").version(version).unwrap();
+        let known = chain_by_name("cometbft").version(version).unwrap();
         assert_eq!(Some(status.version), known.reported_version);
         assert_eq!(status.chain, trialnet_chain::chain_id(&net.plan));
         assert_eq!(status.moniker, "validator-0");
@@ -315,7 +316,7 @@ async fn a_single_validator_produces_blocks() {
 
         let bytes = net.power_tx("validator-0", 25);
         let hash = rpc.send_tx(&bytes).await.unwrap();
-        assert_eq!(hash, trialnet_chain::sample::tx_hash(&bytes));
+        assert_eq!(hash, hex::encode_upper(Sha256::digest(&bytes)));
         rpc.send_tx(&trialnet_chain::load_tx(7, "load", 0, 200)).await.unwrap();
         let at = net.rpc(0).status().await.unwrap().height;
         net.wait_for_status(0, "four more blocks", |status| status.height >= at + 4)

@@ -192,21 +192,21 @@ impl EndedRun {
 
 /// Runs a plan and calls `during` on every event.
 async fn run_with(plan: Plan, tamper: Tamper, during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync) -> EndedRun {
-    run_with_adapter(trialnet_chain::adapter(&plan.network.chain), plan, tamper, during).await
+    run_with_chain(trialnet_chain::chain_by_name(&plan.network.chain), plan, tamper, during).await
 }
 
-async fn run_with_adapter(
-    adapter: &'static dyn trialnet_chain::Chain,
+async fn run_with_chain(
+    chain: &'static dyn trialnet_chain::Chain,
     plan: Plan,
     tamper: Tamper,
     during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync,
 ) -> EndedRun {
-    run_with_driver(trialnet_engine::run, adapter, plan, tamper, during).await
+    run_with_driver(trialnet_engine::run, chain, plan, tamper, during).await
 }
 
 async fn run_with_driver(
     driver: impl AsyncFnOnce(Setup<'_>) -> Finished,
-    adapter: &'static dyn trialnet_chain::Chain,
+    chain: &'static dyn trialnet_chain::Chain,
     plan: Plan,
     tamper: Tamper,
     during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync,
@@ -227,7 +227,7 @@ async fn run_with_driver(
         deployer: Arc::new(memory.clone()),
         records: reports,
         events,
-        adapter,
+        chain,
         cancel: cancel.clone(),
         heal_requests: trialnet_engine::heal_channel().1,
         sink: &mut sink,
@@ -287,7 +287,7 @@ async fn up_tears_down_if_a_node_exits_while_another_catches_up() {
                 later.call_once(|| memory.die("validator-2", 3));
             }
         };
-        let devnode = trialnet_chain::adapter("devnode");
+        let devnode = trialnet_chain::chain_by_name("devnode");
         let up = async |setup: Setup<'_>| trialnet_engine::up(setup).await.0;
         let ended = run_with_driver(up, devnode, plan(Vec::new()), Tamper::None, during).await;
         assert_eq!(ended.memory.is_empty(), exits);

@@ -345,7 +345,7 @@ fn comet_answers() {
         return;
     }
     let node = AssertUnwindSafe(FakeNode::new(ClientFactory::for_chain(
-        trialnet_chain::adapter("cosmos-sdk"),
+        trialnet_chain::chain_by_name("cosmos-sdk"),
         None,
     )));
     node.fuzz(

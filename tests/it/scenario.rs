@@ -222,7 +222,7 @@ fn shipped_scenarios_and_templates_are_valid() {
     for chain in ["devnode", "cometbft", "ethereum", "cosmos-sdk", "custom"] {
         load(
             chain,
-            trialnet_chain::adapter(chain).info().template.unwrap(),
+            trialnet_chain::chain_by_name(chain).info().template.unwrap(),
             Some(seed()),
         )
         .unwrap_or_else(|diagnostics| panic!("{diagnostics}"));

@@ -337,7 +337,7 @@ async fn run_trial(mut plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Ti
         written.lock().unwrap().push(stamped);
     };
     let finished = trialnet_engine::run(Setup {
-        adapter: trialnet_chain::adapter(&plan.network.chain),
+        chain: trialnet_chain::chain_by_name(&plan.network.chain),
         plan,
         run: "trial".to_owned(),
         deployer: Arc::new(memory.clone()),

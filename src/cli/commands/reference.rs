@@ -36,7 +36,7 @@ fn template_parser() -> impl TypedValueParser<Value = &'static str> {
     let chains = Registry::current().chains().map(|chain| chain.info());
     let with_template = chains.filter(|info| info.template.is_some());
     PossibleValuesParser::new(with_template.map(|info| PossibleValue::new(info.name).help(info.description)))
-        .map(|name| trialnet_chain::adapter(&name).info().template.unwrap_or_default())
+        .map(|name| trialnet_chain::chain_by_name(&name).info().template.unwrap_or_default())
 }
 
 /// The arguments of `trialnet completions`.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueHint};
-use trialnet_chain::adapter;
+use trialnet_chain::chain_by_name;
 use trialnet_kubernetes::api::Manifest;
 use trialnet_kubernetes::credentials::Credentials;
 use trialnet_kubernetes::image::Platform;
@@ -96,19 +96,19 @@ pub fn objects_with_images(
     namespace: Option<&str>,
     images: impl FnOnce(&[NodeSpec]) -> Result<PodImages, InfraError>,
 ) -> Result<(Vec<Manifest>, Options), InfraError> {
-    let adapter = adapter(&plan.network.chain);
+    let chain = chain_by_name(&plan.network.chain);
     let links = trialnet_engine::all_links(plan);
-    let addresses = objects::addresses(&trialnet_engine::node_requests(plan, adapter), &links)?;
+    let addresses = objects::addresses(&trialnet_engine::node_requests(plan, chain), &links)?;
     // Job outputs exist only in a real run, so use placeholders.
-    let setup = adapter.capabilities().setup;
+    let setup = chain.capabilities().setup;
     let render = |plan: &Plan| {
         let outputs = setup.map(|setup| setup.placeholder_outputs(plan));
-        adapter.render(plan, &addresses, &outputs.unwrap_or_default())
+        chain.render(plan, &addresses, &outputs.unwrap_or_default())
     };
     let failure = "cannot render the network";
     let rendered = render(plan).context(InfraCode::Render, failure)?;
     // Like a run, fail if an upgrade cannot be rendered.
-    trialnet_engine::render_upgrades(plan, &rendered, adapter.info().halt_key, render)
+    trialnet_engine::render_upgrades(plan, &rendered, chain.info().halt_key, render)
         .context(InfraCode::Render, failure)?;
     // A real run has a random ID; derive it from the seed to make the output reproducible.
     let run = format!("{:08x}", plan.seed & 0xffff_ffff);
@@ -139,7 +139,7 @@ pub fn objects_with_images(
         expires: None,
     };
     let mut objects = objects::network(&rendered.nodes, &addresses, &links, &options)?;
-    if let Some(observer) = trialnet_engine::observer(plan, adapter, &rendered) {
+    if let Some(observer) = trialnet_engine::observer(plan, chain, &rendered) {
         objects.extend(objects::observer::objects(&observer, &addresses, &options)?);
     }
     Ok((objects, options))

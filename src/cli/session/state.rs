@@ -84,7 +84,7 @@ impl SessionState {
     }
 
     pub(crate) fn chain(&self) -> &'static dyn Chain {
-        trialnet_chain::adapter(&self.plan.network.chain)
+        trialnet_chain::chain_by_name(&self.plan.network.chain)
     }
 
     pub(super) fn fault_set(&self) -> FaultSet {

@@ -18,7 +18,7 @@ impl<'a> Checker<'a> {
         given: &NetworkContext<'_>,
     ) -> Self {
         let mut check = Self::new(source, problems, options);
-        check.chain = Some(trialnet_chain::adapter(&given.plan.network.chain));
+        check.chain = Some(trialnet_chain::chain_by_name(&given.plan.network.chain));
         check.plan = Plan {
             steps: Vec::new(),
             ..given.plan.clone()

@@ -106,7 +106,7 @@ async fn sealers_produce_blocks_and_commit_transfers() {
         wait_for_peers(&rpc, &["validator-1", "validator-2"]).await;
 
         let bytes = trialnet_chain::tx_bytes(
-            trialnet_chain::adapter(&net.plan.network.chain),
+            trialnet_chain::chain_by_name(&net.plan.network.chain),
             &net.plan,
             &trialnet_chain::ExternalKeys::new(),
             &tx(),
@@ -122,7 +122,7 @@ async fn sealers_produce_blocks_and_commit_transfers() {
         let mut hashes = vec![hash];
         for n in 0..70 {
             hashes.push(
-                trialnet_chain::adapter("ethereum")
+                trialnet_chain::chain_by_name("ethereum")
                     .capabilities()
                     .transactions
                     .unwrap()

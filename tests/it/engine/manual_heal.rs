@@ -42,7 +42,7 @@ async fn run_with_manual_heal(plan: Plan) -> (EndedRun, Vec<Result<(), String>>)
         deployer: Arc::new(memory.clone()),
         records: reports,
         events,
-        adapter: trialnet_chain::adapter("devnode"),
+        chain: trialnet_chain::chain_by_name("devnode"),
         cancel: Cancel::default(),
         heal_requests: requests,
         sink: &mut sink,

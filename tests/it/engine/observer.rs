@@ -142,7 +142,7 @@ where
         deployer: Arc::new(backend),
         records: reports,
         events,
-        adapter: trialnet_chain::adapter("devnode"),
+        chain: trialnet_chain::chain_by_name("devnode"),
         cancel,
         heal_requests: trialnet_engine::heal_channel().1,
         sink: &mut sink,

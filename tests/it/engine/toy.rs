@@ -135,11 +135,11 @@ async fn run_toy(killed: &[&str], expected: Action) -> EndedRun {
     ]);
     plan.network.links = Toy.topology(&plan.network.nodes);
     plan.network.block_time = INFO.default_block_time;
-    run_with_adapter(&Toy, plan, Tamper::None, |_, _, _| {}).await
+    run_with_chain(&Toy, plan, Tamper::None, |_, _, _| {}).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_chain_needs_only_an_adapter() {
+async fn a_new_chain_needs_only_the_chain_trait() {
     let makes_progress = || expect(Condition::Progress { blocks: 3 }, Window::Within(Ms::secs(5)));
     let ended = run_toy(&["validator-1"], makes_progress()).await;
     ended.assert_verdict(Verdict::Passed);
@@ -151,7 +151,7 @@ async fn a_new_chain_needs_only_an_adapter() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn load_is_sent_through_the_adapter_and_must_be_committed() {
+async fn load_is_sent_through_the_chain_and_must_be_committed() {
     let load = Action::Load(Load {
         id: "load".to_owned(),
         rate: 10.0,
@@ -173,7 +173,7 @@ async fn load_is_sent_through_the_adapter_and_must_be_committed() {
 async fn a_node_that_keeps_its_genesis_fails_its_upgrade() {
     let mut plan = upgrade::upgrade_plan(&[&[0], &[1]], trialnet_model::upgrade::OnFailure::Rollback);
     plan.network.links = Toy.topology(&plan.network.nodes);
-    let ended = run_with_adapter(&Toy, plan, Tamper::None, |_, _, _| {}).await;
+    let ended = run_with_chain(&Toy, plan, Tamper::None, |_, _, _| {}).await;
     assert_eq!(ended.codes(), [("upgrade/genesis", Some("validator-0"))]);
     let report = &ended.finished.report;
     assert_eq!(report.findings[0].observed, "it reports: rules of 0.1.0");

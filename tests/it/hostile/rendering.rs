@@ -39,11 +39,11 @@ pub(super) fn render(LoadedScenario { plan, .. }: &LoadedScenario) {
     for object in objects.into_iter().flat_map(|(objects, _)| objects) {
         drop(object.yaml());
     }
-    let adapter = trialnet_chain::adapter(&plan.network.chain);
+    let chain = trialnet_chain::chain_by_name(&plan.network.chain);
     for step in &plan.steps {
         if let Action::Tx(tx) = &step.action {
             drop(trialnet_chain::tx_bytes(
-                adapter,
+                chain,
                 plan,
                 &ExternalKeys::new(),
                 tx,

@@ -50,7 +50,7 @@ pub(super) fn check_plans(plans: &[Plan], runs_host_binaries: bool) -> impl Iter
             })
         });
         for node in plan.network.nodes.iter().cloned().chain(upgraded) {
-            match trialnet_chain::adapter(&plan.network.chain).programs(plan, &node) {
+            match trialnet_chain::chain_by_name(&plan.network.chain).programs(plan, &node) {
                 Ok(programs) => checks.extend(
                     programs
                         .iter()

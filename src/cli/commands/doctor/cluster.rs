@@ -201,7 +201,7 @@ fn plan_requests(plan: &Plan) -> Vec<ResourceAmount> {
         memory: parse(&resources.memory, DEFAULT_REQUESTS.1) * containers as u128,
         pods: 1,
     };
-    let layout = trialnet_chain::adapter(&plan.network.chain).layout(&plan.network);
+    let layout = trialnet_chain::chain_by_name(&plan.network.chain).layout(&plan.network);
     let nodes = plan
         .network
         .nodes
