@@ -26,19 +26,19 @@ pub(crate) const MAX_MEMPOOL_TXS: usize = 5_000;
 /// The reason that a transaction is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TxError {
-    /// The transaction has neither of the two formats.
+    /// The transaction is neither `KEY=VALUE` nor a validator change.
     #[error("expected key=value or val=ed25519!BASE64KEY!POWER")]
     Malformed,
     /// The transaction is longer than [`MAX_TX`] bytes.
     #[error("the transaction is longer than {MAX_TX} bytes")]
     TooLong,
-    /// A malformed validator change.
+    /// The transaction starts with `val=` but is not a valid validator change. Holds the reason.
     #[error("validator change: {0}")]
     InvalidChange(&'static str),
-    /// Power 0 for a key that is not a validator.
+    /// The transaction removes a validator (power 0) whose key is not in the validator set.
     #[error("validator change: no validator has this key")]
     UnknownValidator,
-    /// The change would leave no validator.
+    /// The transaction would remove the last validator.
     #[error("validator change: the last validator cannot be removed")]
     LastValidator,
 }
@@ -73,7 +73,6 @@ impl App {
         }
     }
 
-    /// Returns the application hash.
     pub(crate) fn hash(&self) -> Hash {
         self.hash
     }
@@ -111,7 +110,7 @@ impl App {
         Ok(())
     }
 
-    /// Returns the newest validator set with a change applied.
+    /// Returns the validator set that results from applying `change` to the newest set.
     fn set_with_change(&self, change: &Change) -> Result<ValidatorSet, TxError> {
         let newest = &self.sets.last().expect("there is always a set").1;
         let address = address_of(&change.key);
@@ -167,13 +166,13 @@ fn parse_change(text: &str) -> Result<Change, TxError> {
         .decode(key)
         .ok()
         .and_then(|bytes| bytes.try_into().ok())
-        .ok_or(TxError::InvalidChange("the key is not base64 of 32 bytes"))?;
-    let key = PublicKey::from_bytes(bytes).map_err(|_| TxError::InvalidChange("not an ed25519 key"))?;
+        .ok_or(TxError::InvalidChange("the key must be 32 bytes in base64"))?;
+    let key = PublicKey::from_bytes(bytes).map_err(|_| TxError::InvalidChange("the key is not valid ed25519"))?;
     let power = power
         .parse::<u64>()
         .ok()
         .filter(|power| *power <= MAX_POWER)
-        .ok_or(TxError::InvalidChange("the power is not a number up to 2^40"))?;
+        .ok_or(TxError::InvalidChange("the power must be an integer from 0 to 2^40"))?;
     Ok(Change { key, power })
 }
 
@@ -184,7 +183,6 @@ pub(crate) struct Mempool {
 }
 
 impl Mempool {
-    /// Returns the number of pending transactions.
     pub(crate) fn len(&self) -> usize {
         self.txs.len()
     }
@@ -199,13 +197,13 @@ impl Mempool {
         self.txs.len() < MAX_MEMPOOL_TXS && self.txs.insert(sha256(&tx.0), tx).is_none()
     }
 
-    /// Removes the transactions of a block.
+    /// Removes the transactions that a block has committed.
     pub(crate) fn remove(&mut self, txs: &[Tx]) {
         let committed: HashSet<Hash> = txs.iter().map(|tx| sha256(&tx.0)).collect();
         self.txs.retain(|hash, _| !committed.contains(hash));
     }
 
-    /// Returns as many of the oldest transactions as fit in a block.
+    /// Selects the transactions for a new block: the oldest ones, up to the block size limits.
     pub(crate) fn for_block(&self) -> Vec<Tx> {
         let mut bytes = 0;
         let fitting = self.iter().take(MAX_BLOCK_TXS).take_while(|tx| {

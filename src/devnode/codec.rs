@@ -26,7 +26,7 @@ pub(crate) enum Message {
     WantBlocks(Height, Height),
     /// Blocks in order. An empty list means that the sender has none of the requested blocks.
     Blocks(Vec<StoredBlock>),
-    /// A broadcast, which each node forwards the first time it receives it.
+    /// A broadcast. Each node forwards it to its own peers once, so that it reaches all nodes.
     Flood(Flood),
     /// A consensus message that the receiver must not forward. Only misbehaving nodes send it.
     Aside(Gossip),
@@ -72,7 +72,7 @@ impl Gossip {
         }
     }
 
-    /// Returns the message as an input for the consensus core.
+    /// Converts the message into an input for the consensus state machine.
     pub(crate) fn into_input(self) -> Input<Ctx> {
         let signed = |votes: Vec<Signed<Vote>>| votes.into_iter().map(Signed::into_core).collect();
         match self {
@@ -122,7 +122,7 @@ impl<T> From<SignedMessage<Ctx, T>> for Signed<T> {
     }
 }
 
-/// Votes of one height and round.
+/// A set of votes for one height and round, which proves that enough validators have voted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Certificate {
     height: Height,
@@ -188,14 +188,14 @@ enum WalEntry {
     /// A consensus message that this node sent or received.
     Message(Gossip),
     Timeout(Timeout),
-    /// A block that was validated or built.
+    /// A block that this node built or checked, with the result of the check.
     Value {
         round: Round,
-        /// The round of an earlier quorum of prevotes, or nil.
+        /// The earlier round in which this block got a quorum of prevotes; nil if there is none.
         valid_round: Round,
         proposer: Address,
         valid: bool,
-        /// Whether the block arrived by sync.
+        /// Whether the block was fetched from a peer by block sync, as opposed to proposed in consensus.
         synced: bool,
         block: Block,
     },

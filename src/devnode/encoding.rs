@@ -62,7 +62,7 @@ impl<'de> Deserialize<'de> for PublicKeyText {
 pub(crate) struct Hex<const N: usize>(pub(crate) [u8; N]);
 
 impl<const N: usize> Hex<N> {
-    /// The all-zero value, which marks the absence of a predecessor.
+    /// The all-zero value, which stands for "no hash", for example as the parent of the first block.
     pub(crate) const ZERO: Self = Self([0; N]);
 }
 

@@ -82,12 +82,10 @@ impl Ledger {
         Height(self.offsets.len() as u64 - 1)
     }
 
-    /// Returns the height of the next block.
     pub(crate) fn next_height(&self) -> Height {
         Height(self.offsets.len() as u64)
     }
 
-    /// Returns the last committed block.
     pub(crate) fn last(&self) -> Option<&Block> {
         self.last.as_ref()
     }
@@ -198,11 +196,11 @@ fn open_append(path: &Path) -> io::Result<File> {
 /// The size in bytes above which the write-ahead log is emptied when a height is committed.
 const MAX_WAL_BYTES: u64 = 1024 * 1024;
 
-/// The write-ahead log.
+/// The write-ahead log: the consensus inputs on disk, from which a restarted node resumes its unfinished height.
 pub(crate) struct Wal {
     file: File,
     size: u64,
-    /// The log lines that are being replayed after a restart, and must not be appended again.
+    /// The lines found in the log at startup. Replaying them must not append them a second time.
     replaying: HashSet<Vec<u8>>,
 }
 
@@ -254,12 +252,12 @@ impl Wal {
         Ok(())
     }
 
-    /// Ends the replay of the log after a restart, so that [`Self::append`] stops skipping the replayed lines.
+    /// Records that the startup replay is over, so that [`Self::append`] writes every input again.
     pub(crate) fn finish_replay(&mut self) {
         self.replaying = HashSet::new();
     }
 
-    /// Marks a height as committed, so that its inputs can be discarded.
+    /// Empties the log if it exceeds [`MAX_WAL_BYTES`]. Call it only after a commit, when no logged input is needed.
     ///
     /// # Errors
     /// If the file cannot be truncated.

@@ -87,7 +87,8 @@ pub struct Config {
     /// 200 ms.
     #[serde(default, with = "humantime_serde")]
     pub timeout_prevote: Option<Duration>,
-    /// How long to wait for more precommits once two thirds have arrived but disagree. Same default as for prevotes.
+    /// How long to wait for more precommits once two thirds have arrived but disagree. Default: the block time, at
+    /// least 200 ms.
     #[serde(default, with = "humantime_serde")]
     pub timeout_precommit: Option<Duration>,
     /// The version that the node reports.
@@ -153,7 +154,7 @@ impl KeyFile {
         }
     }
 
-    /// Returns the public key.
+    /// Derives the public key from the private key.
     pub fn public_key(&self) -> PublicKeyText {
         PublicKeyText(PrivateKey::from(self.private_key.0).public_key())
     }
@@ -176,7 +177,7 @@ pub struct Genesis {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GenesisValidator {
-    /// The validator's name.
+    /// The validator's name, which the RPC shows next to its address.
     pub name: String,
     /// The public key that verifies the validator's votes.
     pub public_key: PublicKeyText,
@@ -198,7 +199,7 @@ impl Genesis {
             }
         }
         if seen.is_empty() {
-            return invalid("there is no validator".into());
+            return invalid("no validator is listed; at least one is required".into());
         }
         let validator = |v: &GenesisValidator| Validator::new(&v.name, v.public_key.0, v.power);
         Ok(ValidatorSet::new(self.validators.iter().map(validator).collect()))
@@ -216,7 +217,7 @@ pub enum Error {
     Json {
         /// The path of the invalid file.
         path: PathBuf,
-        /// The parse error and its position.
+        /// The JSON parser's error, which includes the line and column.
         source: serde_json::Error,
     },
     /// `config.json` or `genesis.json` has an invalid value, as the message describes.
@@ -225,7 +226,7 @@ pub enum Error {
     /// Another node did not release the data directory in time.
     #[error("{} is still used by another node after {} s", data.display(), DATA_LOCK_TIMEOUT.as_secs())]
     InUse {
-        /// The data directory.
+        /// The path of the locked data directory.
         data: PathBuf,
     },
     /// A port cannot be opened.
@@ -233,17 +234,17 @@ pub enum Error {
     Listen {
         /// The name of the port: `p2p` or `rpc`.
         what: &'static str,
-        /// The listen address.
+        /// The IP address and port that could not be bound.
         address: String,
         /// The error from binding the port.
         source: io::Error,
     },
-    /// Consensus cannot continue.
+    /// The consensus state machine is inconsistent, for example because the write-ahead log is corrupt.
     #[error("consensus stopped at height {height}: {problem}")]
     Consensus {
         /// The height that was being decided.
         height: u64,
-        /// Why consensus cannot continue.
+        /// The description of the inconsistency.
         problem: String,
     },
     /// A misbehavior made the node crash.
@@ -282,12 +283,14 @@ impl Home {
         let (genesis, bytes): (Genesis, _) = read_json(&home.join("genesis.json"))?;
         if config.chain_id != genesis.chain_id {
             return Err(Error::Invalid(format!(
-                "config.json is for chain '{}', genesis.json for '{}'",
+                "config.json has the chain ID '{}', but genesis.json has '{}'",
                 config.chain_id, genesis.chain_id
             )));
         }
         if config.block_time.is_zero() {
-            return Err(Error::Invalid("config.json: the block time is zero".into()));
+            return Err(Error::Invalid(
+                "config.json: `block_time` must be greater than zero".into(),
+            ));
         }
         let data = home.join("data");
         fs_err::create_dir_all(&data)?;

@@ -24,7 +24,6 @@ impl Misbehaviours {
         self.specs.push(spec);
     }
 
-    /// Clears all misbehaviors.
     pub(crate) fn clear(&mut self) {
         self.specs.clear();
     }
@@ -45,7 +44,7 @@ impl Misbehaviours {
         self.active(kind).is_some()
     }
 
-    /// Returns the number that the active misbehavior of this kind was given, if any.
+    /// Returns the numeric argument of a misbehavior, such as 3 for `height-regression=3`; `None` if it is not active.
     pub(crate) fn count(&self, kind: Misbehaviour) -> Option<u64> {
         match self.active(kind)?.value {
             Value::Count(count) => Some(count),
@@ -53,7 +52,7 @@ impl Misbehaviours {
         }
     }
 
-    /// Returns the duration that the active misbehavior of this kind was given, if any.
+    /// Returns the duration argument of a misbehavior, such as the delay of `slow-disk`; `None` if it is not active.
     pub(crate) fn time(&self, kind: Misbehaviour) -> Option<Duration> {
         match self.active(kind)?.value {
             Value::Time(time) => Some(time),
@@ -61,7 +60,7 @@ impl Misbehaviours {
         }
     }
 
-    /// Returns the text that the active misbehavior of this kind was given, if any.
+    /// Returns the text argument of a misbehavior, such as the chain ID of `wrong-chain`; `None` if it is not active.
     pub(crate) fn text(&self, kind: Misbehaviour) -> Option<&str> {
         match &self.active(kind)?.value {
             Value::Token(word) => Some(word),
@@ -69,7 +68,8 @@ impl Misbehaviours {
         }
     }
 
-    /// Returns whether the node reports a wrong hash or parent for this height.
+    /// Whether the misbehavior `kind` (`wrong-hash` or `wrong-parent`) falsifies the block at `height` in RPC
+    /// responses.
     pub(crate) fn lies_about(&self, kind: Misbehaviour, height: u64) -> bool {
         self.specs.iter().any(|s| s.kind == kind && s.at == Some(height))
     }
@@ -106,7 +106,7 @@ impl Misbehaviours {
         }
     }
 
-    /// Returns the active misbehavior, if any, that replaces RPC responses with invalid ones.
+    /// Returns the active misbehavior that corrupts RPC responses, such as `garbage`; `None` if there is none.
     pub(crate) fn response_fault(&self) -> Option<Misbehaviour> {
         let kinds = [
             Misbehaviour::Garbage,
@@ -119,7 +119,8 @@ impl Misbehaviours {
     }
 }
 
-/// Returns `hash`, or if `condition` holds, a different hash that is the same on all nodes that tell this `lie`.
+/// Returns a false hash if `condition` holds, otherwise `hash`. The false hash is derived from `hash` and the label
+/// `lie`, so all nodes with the same misbehavior agree on it.
 pub(crate) fn falsify_if(condition: bool, lie: &str, hash: Hash) -> Hash {
     if condition { digest(lie, hash) } else { hash }
 }

@@ -48,12 +48,12 @@ const MAX_INBOUND_HANDSHAKES: usize = 64;
 pub(crate) struct Identity {
     /// The key that signs handshakes and consensus messages.
     pub(crate) key: PrivateKey,
-    /// The node ID, derived from the key.
+    /// The node's ID on the network: the first 20 bytes of the SHA-256 of its public key.
     pub(crate) address: Address,
     pub(crate) name: String,
     pub(crate) version: String,
     pub(crate) chain_id: String,
-    /// The hash of the genesis file.
+    /// The hash of `genesis.json`. Peers with a different hash are rejected.
     pub(crate) genesis: Hash,
 }
 
@@ -64,7 +64,7 @@ impl Identity {
     }
 }
 
-/// The identity of a peer.
+/// A peer as it identified itself in the handshake.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerInfo {
     pub(crate) address: Address,
@@ -104,7 +104,7 @@ pub(crate) enum LinkError {
     #[error("the other node has a different genesis ({0})")]
     Genesis(Hash),
     /// The peer has an unexpected key, or failed to prove that it owns its key.
-    #[error("the other node failed to prove the expected identity")]
+    #[error("the other node does not have the expected key")]
     Identity,
 }
 
@@ -119,7 +119,7 @@ impl Frame {
         Self([&length.to_be_bytes(), payload].concat().into())
     }
 
-    /// Builds the frame of a message.
+    /// Serializes a message to JSON and wraps it in a frame.
     pub(crate) fn of(message: &impl Serialize) -> Self {
         Self::new(&to_json(message))
     }
@@ -164,7 +164,8 @@ async fn receive<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> 
     Ok(serde_json::from_slice(&read_frame(stream, MAX_HELLO).await?)?)
 }
 
-/// Returns the bytes to sign: the signer's role and key, and both nonces, which prevents replay.
+/// Returns the digest that a node signs in the handshake to prove that it owns `key`. `own` and `other` are the two
+/// sides' nonces, which prevent replay.
 fn proof_bytes(dialer: bool, genesis: &Hash, key: &PublicKey, own: &Hash, other: &Hash) -> Hash {
     digest("handshake", (dialer, genesis, PublicKeyText(*key), own, other))
 }
@@ -222,7 +223,7 @@ pub(crate) struct Connected {
     /// Whether this node opened the connection, as opposed to accepting it.
     pub(crate) dialed: bool,
     pub(crate) stream: TcpStream,
-    /// Held while the link is in use. The dialer waits for it to be dropped.
+    /// Dropped when the connection closes, which tells [`keep_dialing`] to dial again.
     pub(crate) in_use: oneshot::Sender<()>,
 }
 
@@ -323,7 +324,7 @@ pub(crate) async fn keep_listening(identity: Arc<Identity>, listener: TcpListene
     }
 }
 
-/// A link in use. Dropping it closes the connection.
+/// An established connection to a peer. Dropping the value closes the connection.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) peer: PeerInfo,

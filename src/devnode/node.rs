@@ -144,7 +144,7 @@ async fn listen(what: &'static str, address: &str) -> Result<TcpListener, Error>
     Ok(listener)
 }
 
-/// A running devnode: the state of the Malachite consensus core, and everything that surrounds it.
+/// A running devnode: the Malachite consensus state machine (`core`), and the storage and networking that serve it.
 pub(crate) struct Node {
     core: State<Ctx>,
     host: Host,
@@ -189,11 +189,11 @@ pub(crate) struct Host {
     link_watches: HashMap<Address, watch::Sender<bool>>,
     links_created: u64,
     seen_frames: SeenFrames,
-    /// Messages of heights that are not committed yet.
+    /// The consensus messages of uncommitted heights, kept to process later and to send to peers that missed them.
     recent: BTreeMap<Height, Vec<Gossip>>,
     /// Messages of uncommitted heights that were sent to this node only.
     private_messages: BTreeMap<Height, Vec<Gossip>>,
-    /// A counter that numbers rebroadcasts, so that peers do not drop them as duplicates.
+    /// The number of rebroadcasts so far. Each one carries this number, so that peers do not drop it as a duplicate.
     repeats: u32,
     next_beacon: Instant,
     /// The time at which consensus starts even with few peers. `None` once it has started.
@@ -212,7 +212,7 @@ fn millis(time: SystemTime) -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns the consensus timeouts for a configuration. Each grows by half its base value per round.
+/// Returns the propose, prevote and precommit timeouts. In every further round, they grow by half of their first value.
 fn timeouts(config: &Config) -> LinearTimeouts {
     let block = config.block_time;
     let ms = Duration::from_millis;
@@ -361,7 +361,7 @@ impl Node {
         Ok(!ignored)
     }
 
-    /// Returns the time of the next timer.
+    /// Returns the earliest time at which [`Self::on_timer`] has work to do.
     fn deadline(&self) -> Instant {
         let host = &self.host;
         let suspended = host.is_suspended();

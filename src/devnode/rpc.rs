@@ -41,11 +41,11 @@ pub(crate) enum Reply {
     Result(Result<Value, RpcError>),
     /// No response at all, because of the `hang` misbehavior.
     Never,
-    /// A result that the given misbehavior replaces with an invalid response.
+    /// The real result, and the misbehavior that decides how the server corrupts it before responding.
     Corrupted(Misbehaviour, Value),
 }
 
-/// A JSON-RPC error.
+/// The `error` object of a JSON-RPC response.
 #[derive(Debug, Serialize)]
 pub(crate) struct RpcError {
     code: i32,
@@ -68,11 +68,11 @@ impl RpcError {
     }
 }
 
-/// The arguments of a request.
+/// The named arguments of an RPC request, from the URI's query or the JSON `params`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Arguments {
     values: BTreeMap<String, String>,
-    /// Whether bytes are base64, as in a POST. In a URI they are `"text"` or `0xHEX`.
+    /// Whether binary arguments are base64 (POST requests). Otherwise they are `"text"` or `0xHEX` (GET requests).
     base64: bool,
 }
 
@@ -138,7 +138,7 @@ pub(crate) async fn serve(listener: TcpListener, events: mpsc::Sender<Event>) {
     }
 }
 
-/// The body of a POST.
+/// A JSON-RPC request, as sent in the body of a POST.
 #[derive(Deserialize)]
 struct JsonRequest {
     #[serde(default)]

@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 
 use crate::encoding::{Base64, Hex, to_json};
 
-/// The maximum power of one validator, chosen so that three times the total power fits in 64 bits.
+/// The maximum voting power of one validator. It is low enough that quorum calculations do not overflow 64 bits.
 pub(crate) const MAX_POWER: u64 = 1 << 40;
 
 /// A block height. The first block has height 1, and 0 means that there is no block yet.
@@ -57,7 +57,7 @@ pub(crate) fn address_of(key: &PublicKey) -> Address {
 /// A member of the validator set, with its key and voting power.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Validator {
-    /// The name in the genesis, or the address if the validator joined by a transaction.
+    /// The validator's name in `genesis.json`, or its address as text if a transaction added it later.
     pub(crate) name: String,
     /// The validator's address: the first 20 bytes of the SHA-256 of `key`.
     pub(crate) address: Address,
@@ -92,7 +92,7 @@ struct SetInner {
     turns: Vec<u16>,
 }
 
-/// The maximum length of the proposer schedule. Larger powers are scaled down to fit.
+/// The maximum length of the proposer schedule. If the voting powers add up to more, they are scaled down.
 const MAX_TURNS: u64 = 2_000;
 
 impl ValidatorSet {
@@ -108,7 +108,7 @@ impl ValidatorSet {
         }))
     }
 
-    /// Returns the validators in order.
+    /// Returns the validators by descending power, then by address.
     pub(crate) fn as_slice(&self) -> &[Validator] {
         &self.0.validators
     }
@@ -118,7 +118,7 @@ impl ValidatorSet {
         self.0.total
     }
 
-    /// Returns the hash that block headers carry.
+    /// Returns the hash of the validator set, which block headers carry as `validators_hash`.
     pub(crate) fn hash(&self) -> Hash {
         self.0.hash
     }
@@ -175,9 +175,7 @@ fn gcd(a: u64, b: u64) -> u64 {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Header {
-    /// The chain's id, from the genesis.
     pub(crate) chain_id: String,
-    /// The block's height.
     pub(crate) height: Height,
     /// The proposal time in Unix milliseconds, always later than that of the previous block.
     pub(crate) time_ms: u64,
@@ -193,7 +191,7 @@ pub(crate) struct Header {
     pub(crate) proposer: Address,
 }
 
-/// A block. Cheap to clone.
+/// A header and its transactions, with the cached block hash. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(from = "BlockContents")]
 pub(crate) struct Block {
@@ -256,7 +254,7 @@ impl fmt::Debug for Block {
     }
 }
 
-/// A vote, without its signature.
+/// A validator's prevote or precommit, without the signature.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Vote {
     pub(crate) kind: VoteType,
@@ -267,7 +265,7 @@ pub(crate) struct Vote {
     pub(crate) voter: Address,
 }
 
-/// A proposal, without its signature.
+/// A block proposed for a height and round, without the proposer's signature.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proposal {
     pub(crate) height: Height,

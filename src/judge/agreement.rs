@@ -53,7 +53,7 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// Creates a group without members.
+    /// Creates an empty group for `hash`, in a network of `nodes` nodes. `first` is the node that reported it first.
     fn new(hash: &str, first: usize, nodes: usize) -> Self {
         Self {
             hash: hash.into(),
@@ -90,20 +90,20 @@ pub(crate) enum HashMatch {
     Differs,
     /// The hash differs from the one that the same node reported earlier.
     Changed {
-        /// The earlier hash.
+        /// The hash that the node reported before for the same height.
         previous: String,
     },
 }
 
-/// The reported hashes of all heights.
+/// The block hashes, or the application state hashes, that the nodes reported for each height.
 #[derive(Clone, Debug)]
 pub(crate) struct AgreementTable {
     nodes: usize,
-    /// The first hash reported for each height. Its `members` also include the nodes that reported a different one.
+    /// By height: the first reported hash. Here `members` holds every node that reported the height, with any hash.
     rows: BTreeMap<u64, Group>,
     /// Heights with more than one hash.
     pub(crate) conflicts: BTreeMap<u64, Conflict>,
-    /// The number of conflicting reports dropped because of `KEEP_CONFLICTS`.
+    /// The number of conflicting hashes that were counted but not stored, because [`KEEP_CONFLICTS`] was reached.
     pub(crate) overflow: u64,
     /// The lowest height that must be compared but that fewer than two nodes have reported.
     first_uncompared: u64,
@@ -120,7 +120,7 @@ impl AgreementTable {
         }
     }
 
-    /// Stops requiring two nodes' hashes for heights below `first`. They are still compared if nodes report them.
+    /// Exempts the heights below `first` from the rule that at least two nodes must report each height's hash.
     pub(crate) fn require_from(&mut self, first: u64) {
         self.first_uncompared = self.first_uncompared.max(first);
         self.advance_compared(self.first_uncompared);
@@ -175,7 +175,7 @@ impl AgreementTable {
         previous.map_or(HashMatch::Differs, |previous| HashMatch::Changed { previous })
     }
 
-    /// Marks the height as reported by the node, so that it counts as compared.
+    /// Records that `node` has reported some hash for `height`. A height counts as compared once two nodes have.
     fn mark_reported(&mut self, node: usize, height: u64) {
         if let Some(row) = self.rows.get_mut(&height) {
             row.members.insert(node);
@@ -183,7 +183,7 @@ impl AgreementTable {
         self.advance_compared(height);
     }
 
-    /// If `height` is `first_uncompared`, advances that field past all heights that two nodes have reported.
+    /// Updates `first_uncompared` after a report for `height`, by skipping the heights that two nodes have reported.
     fn advance_compared(&mut self, height: u64) {
         if height == self.first_uncompared {
             while self.first_uncompared < u64::MAX && self.reporter_count(self.first_uncompared) >= 2 {

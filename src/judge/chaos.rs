@@ -1,4 +1,4 @@
-//! Chaos runs: checks the fault budget before each fault, and the recovery of its targets afterwards.
+//! Chaos runs: checks that a scheduled fault may be injected now, and that its targets catch up after the revert.
 
 use std::collections::BTreeSet;
 
@@ -11,9 +11,9 @@ use crate::faults::FaultTrack;
 use crate::findings::DraftFinding;
 
 impl Judge {
-    /// Returns why injecting this chaos fault now would overlap another on a node, exceed `max_targets` or risk a halt;
-    /// `None` if it may be injected. A target counts as affected until it has caught up or its recovery timeout
-    /// expires.
+    /// Returns why the chaos fault `id` must not be injected now; `None` if it may. It must not share a node with
+    /// another fault, exceed `max_targets`, or risk a halt. An earlier fault counts until its targets have caught up or
+    /// timed out.
     #[must_use]
     pub fn budget_conflict(&self, id: &str) -> Option<String> {
         let (chaos, tracked) = (self.plan.chaos.as_ref()?, &self.faults[self.fault_index(id)?]);
@@ -70,8 +70,8 @@ impl Judge {
         !scheduled.any(|tracked| tracked.is_declared() && !tracked.has_failed())
     }
 
-    /// Returns the deadline by which the targets of a reverted chaos fault must catch up; `None` if no deadline
-    /// applies.
+    /// Returns the time by which the targets of the chaos fault at index `at` must have caught up. `None` unless the
+    /// fault is reverted, its recovery is still undecided, and the chain must make progress.
     pub(crate) fn chaos_recovery_due(&self, at: usize) -> Option<Ms> {
         let tracked = &self.faults[at];
         let pending =
@@ -117,7 +117,7 @@ impl Judge {
         }
         let skipped = scheduled().filter(|tracked| tracked.skipped.is_some()).count();
         let (expected, since) = ("at least one verified chaos fault", self.run.ready.unwrap_or(self.now));
-        let observed = format!("0 of {all} verified; {skipped} skipped");
+        let observed = format!("none of the {all} scheduled faults was verified; {skipped} were skipped");
         Some(DraftFinding::new(
             "evidence/no-faults-injected",
             since,

@@ -9,17 +9,17 @@ use crate::Judge;
 use crate::agreement::{AgreementTable, Conflict, Group, HashMatch};
 use crate::findings::{DraftFinding, FindingEntry, FindingLog};
 
-/// How long reporting a hash conflict waits for the remaining reachable nodes. The first two hashes do not show which
-/// node is in the minority.
+/// How long the judge waits for the other nodes' hashes before it reports a conflict. With only two hashes, it cannot
+/// tell which node is wrong.
 const CONFLICT_WAIT: Ms = Ms(2000);
 
-/// How long reporting a hash conflict waits if the largest groups of nodes are tied.
+/// How long the judge waits for more hashes before it reports a conflict in which no hash has the most nodes.
 const TIED_CONFLICT_WAIT: Ms = Ms::secs(20);
 
 /// The maximum number of stored parent hash mismatches.
 const MAX_MISMATCHES: usize = 1000;
 
-/// A header whose parent hash differs from the hash that the same node reported for the previous height.
+/// A broken chain on one node: a header's parent hash is not the hash that the node reported for the previous block.
 #[derive(Clone, Debug)]
 struct ParentMismatch {
     node: usize,
@@ -37,7 +37,7 @@ pub(crate) struct Agreement {
     pub(crate) blocks: AgreementTable,
     pub(crate) states: AgreementTable,
     mismatches: Vec<ParentMismatch>,
-    /// Whether a conflicting hash was reported since [`Judge::feed`] last returned findings about conflicts.
+    /// Whether a new hash conflict, or new evidence for one, is waiting to be returned by [`Judge::feed`].
     changed: bool,
     /// The code and node of each finding that [`Judge::feed`] has already returned.
     announced: BTreeSet<(String, Option<usize>)>,
@@ -56,7 +56,8 @@ impl Agreement {
 }
 
 impl Judge {
-    /// Compares the block hash that node `i` reported for a height with other nodes' hashes and its own earlier ones.
+    /// Checks the block hash that node `i` reported for `height` against the other nodes and the node's earlier
+    /// reports.
     pub(crate) fn compare_hash(&mut self, i: usize, height: u64, hash: &str, header: Option<&Header>) {
         let result = self.compare(|agreement| &mut agreement.blocks, (i, height), hash, header);
         if let HashMatch::Changed { previous } = result
@@ -92,7 +93,7 @@ impl Judge {
         self.compare(|agreement| &mut agreement.states, (i, height), hash, None);
     }
 
-    /// Adds a node's hash to the table of blocks or of application states. A new conflict records the active faults.
+    /// Adds the hash that node `i` reported to the table that `table` selects. A new conflict stores the active faults.
     fn compare(
         &mut self,
         table: fn(&mut Agreement) -> &mut AgreementTable,
@@ -112,7 +113,7 @@ impl Judge {
         result
     }
 
-    /// Returns the findings about conflicts that can be reported and were not returned before.
+    /// Returns the findings about hash conflicts that have not been returned yet, once enough nodes have reported.
     pub(crate) fn take_new_conflicts(&mut self) -> Vec<FindingEntry> {
         if !self.agreement.changed || !self.is_conflict_reportable() {
             return Vec::new();
@@ -124,7 +125,8 @@ impl Judge {
         entries
     }
 
-    /// Whether some conflict can be reported: every reachable node has reported that height, or the wait has expired.
+    /// Whether a hash conflict is ready to be reported: all reachable nodes have reported its height, or its deadline
+    /// has passed.
     fn is_conflict_reportable(&self) -> bool {
         let is_missing = |i: usize, conflict: &Conflict| {
             !self.is_rpc_excused(i) && !conflict.groups.iter().any(|group| group.members.contains(i))
@@ -153,13 +155,13 @@ impl Judge {
         conflicts.filter(|conflict| conflict.is_between_nodes())
     }
 
-    /// Returns the parent hash mismatches, except those whose previous height has a conflict and so has the same cause.
+    /// Returns the parent hash mismatches. One that follows a fork at the previous height is omitted as a consequence.
     fn parent_mismatches(&self) -> impl Iterator<Item = &ParentMismatch> {
         let undisputed = |link: &&ParentMismatch| !self.agreement.blocks.conflicts.contains_key(&(link.height - 1));
         self.agreement.mismatches.iter().filter(undisputed)
     }
 
-    /// Returns the findings about conflicts, based on all reports so far: one for each code and node.
+    /// Derives the findings about forks, diverging application states and wrong parent hashes: one per code and node.
     pub(crate) fn conflict_findings(&self) -> Vec<FindingEntry> {
         let mut log = FindingLog::default();
         if !self.is_disabled(Invariant::Fork) {
@@ -183,8 +185,8 @@ impl Judge {
         log.entries
     }
 
-    /// Adds a finding for each node outside the largest group of a conflict. `item` names what the table's hashes
-    /// cover.
+    /// Adds a finding to `log` for each node that disagrees with the majority. `item` is "block" or "application
+    /// state".
     fn add_conflict_findings(&self, table: &AgreementTable, code: &'static str, item: &str, log: &mut FindingLog) {
         let conflicts = table
             .conflicts
@@ -222,7 +224,7 @@ impl Judge {
     }
 }
 
-/// Returns until when reporting a conflict waits for the remaining nodes.
+/// Returns the time at which a conflict is reported even if some nodes have not reported a hash for its height.
 fn conflict_deadline(conflict: &Conflict) -> Ms {
     match conflict.is_tied() {
         true => conflict.since + TIED_CONFLICT_WAIT,

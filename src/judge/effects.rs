@@ -11,16 +11,16 @@ pub(crate) fn in_flight_blocks(net: &NetworkModel) -> u64 {
         .max_trailing_blocks(net.powers.iter().filter(|power| **power > 0).count())
 }
 
-/// Returns the plan's network with its genesis voting powers. One extra, unlinked entry holds the power of keys that
-/// belong to no node of the plan, so that it counts toward the total.
+/// Returns the plan's network for the quorum analysis. `powers` has one extra entry, for the voting power of validators
+/// that are not nodes of the plan.
 pub(crate) fn net_of(plan: &Plan) -> NetworkModel {
     let mut net = effects::net_of(plan, plan.network.consensus);
     net.powers.push(0);
     net
 }
 
-/// Returns a fault's effects on the quorum. A fault whose leader target is not
-/// resolved yet may take down any one of the candidates.
+/// Returns how a fault affects the quorum analysis. If it targets the leader, and the leader is not known yet, any one
+/// candidate may be down.
 pub(crate) fn effects_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Vec<Effect> {
     let resolve = |effect| match (effect, &fault.targets, targets) {
         (Effect::Down(_), Targets::Leader { among }, []) => Effect::SomeDown {
@@ -35,7 +35,7 @@ pub(crate) fn effects_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Vec<E
         .collect()
 }
 
-/// Returns the required behavior of the chain under these effects. Without any effect it must make progress.
+/// Returns whether the chain must make progress, must halt, or may do either under these fault effects.
 pub(crate) fn required_behavior(net: &NetworkModel, effects: &[Effect]) -> ExpectedLiveness {
     if effects.is_empty() {
         return ExpectedLiveness::MustProgress;

@@ -1,4 +1,4 @@
-//! Checks at the end of a run that there is evidence for a pass.
+//! End-of-run checks that enough was observed to justify a pass. Missing evidence makes the run inconclusive.
 
 use trialnet_model::verdict::{Class, Coverage};
 use trialnet_model::{Action, FaultDuration, Invariant, Ms};
@@ -8,15 +8,14 @@ use crate::nodes::NodeTrack;
 use crate::steps::StepTrack;
 use crate::{Judge, MAX_GAP, StepOutcome, format_duration};
 
-/// The number of blocks after which application states must have been observed. They are polled only once a second.
+/// A run with at least this many blocks must have observed an application state. A shorter one may fall between polls.
 const APP_STATE_MIN_BLOCKS: u64 = 10;
 
-const NEVER_STARTED: &str = "it never started";
-const UNCONFIRMED: &str = "no confirmation was recorded";
+const UNCONFIRMED: &str = "the run ended without the result of the probe";
 
 impl Judge {
-    /// Returns how many heights still need block hashes from two nodes, and the first of them; `None` if none do. Only
-    /// heights count that at least two nodes without a disabling fault have reached.
+    /// Returns (count, lowest) of the heights whose block hash fewer than two nodes have reported; `None` if there are
+    /// none. It ignores heights that fewer than two healthy nodes have reached.
     pub(crate) fn uncompared_heights(&self) -> Option<(u64, u64)> {
         let free = |(i, node): (usize, &NodeTrack)| {
             (node.started && !node.has_infra_error && !self.is_taken_out(i)).then_some(node.max_height)
@@ -28,8 +27,8 @@ impl Judge {
         uncompared.filter(|_| !self.is_disabled(Invariant::Coverage))
     }
 
-    /// Returns the height up to which blocks must be compared: the quorum height at the end of the last step. If the
-    /// run did not get that far, it uses two seconds before the end, because headers are fetched after heights.
+    /// Returns the height up to which block hashes must be compared: the quorum height when the last step ended. For an
+    /// aborted run it is the quorum height two seconds before the end, because headers are fetched with a delay.
     fn coverage_height(&self) -> Option<u64> {
         let q = self.settle.coverage_goal.or_else(|| {
             let end = self.run.closed.unwrap_or(self.now);
@@ -74,8 +73,8 @@ impl Judge {
         };
         let now = self.now;
         if self.nodes.iter().all(|node| node.last.is_none()) {
-            let expected = "status samples from the nodes";
-            let observed = "no node returned a sample";
+            let expected = "responses to the status polls";
+            let observed = "no node responded to any poll";
             self.add_finding(DraftFinding::new("evidence/no-samples", ready, expected, observed));
             return;
         }
@@ -85,8 +84,8 @@ impl Judge {
             }
             let polled_at = self.nodes[i].last_polled.unwrap_or(ready);
             if self.nodes[i].last.is_none() {
-                let expected = "a sample from each started node that has no declared fault";
-                let draft = DraftFinding::new("evidence/unreachable", ready, expected, "no sample");
+                let expected = "a response from each started node that no fault targets";
+                let draft = DraftFinding::new("evidence/unreachable", ready, expected, "the node never responded");
                 self.add_finding(draft.on_node(i));
             } else if now.since(polled_at) > MAX_GAP.max(self.plan.invariants.max_stall) {
                 self.report_gap(i, polled_at, now.since(polled_at));
@@ -95,7 +94,7 @@ impl Judge {
         let met = |track: &StepTrack| matches!(track.decided, Some((_, StepOutcome::Met(_))));
         if self.heights.quorum <= self.run.ready_height && !self.steps.iter().any(met) {
             let heights = self.describe_heights();
-            let expected = "a met expectation, or new blocks";
+            let expected = "at least one expectation is met or one block is committed";
             let observed = format!("no expectation was met and no block was committed; {heights}");
             let draft = DraftFinding::new("evidence/no-progress", ready, expected, observed);
             self.add_finding(draft.at_height(self.heights.quorum));
@@ -110,8 +109,8 @@ impl Judge {
         }
     }
 
-    /// Checks that a long enough run has observed some application state. Common heights cannot be required, because
-    /// some binaries report only their current state.
+    /// Reports a run in which no node returned an application state hash, unless the run was too short. The nodes need
+    /// not report the same heights, because some binaries report only their latest state.
     fn check_app_state_evidence(&mut self, ready: Ms) {
         let responded = self.nodes.iter().filter(|node| node.last.is_some()).count();
         let long =
@@ -141,9 +140,9 @@ impl Judge {
             missing.push(DraftFinding::new(code, since, expected, observed).in_step(step));
         };
         if self.run.ready.is_none() {
-            let awaited = self.waiting_for_ready().unwrap_or("the `ready` record".into());
+            let awaited = self.waiting_for_ready().unwrap_or("all nodes to catch up".into());
             let observed = format!("waiting for {awaited}");
-            add("evidence/not-ready", None, now, "a network that is ready", &observed);
+            add("evidence/not-ready", None, now, "the network becomes ready", &observed);
         }
         for (step, track) in self.plan.steps.iter().zip(&self.steps) {
             let done = match step.action {
@@ -152,7 +151,10 @@ impl Judge {
             };
             if !done {
                 let expected = format!("step {} ({}) completes", step.index + 1, self.step_title(step));
-                let (since, observed) = track.began.map_or((now, NEVER_STARTED), |at| (at, "it did not finish"));
+                let (since, observed) = match track.began {
+                    Some(at) => (at, "the step did not finish"),
+                    None => (now, "the step never started"),
+                };
                 add("evidence/not-evaluated", Some(step.index), since, &expected, observed);
             }
         }
@@ -167,7 +169,13 @@ impl Judge {
             let step_ended = |step: usize| self.steps[step].ended.is_some();
             if tracked.is_pending_repeat() && tracked.planned.is_none() && step.is_some_and(step_ended) {
                 let expected = format!("\"{id}\" starts at its scheduled time");
-                add("evidence/not-evaluated", step, now, &expected, NEVER_STARTED);
+                add(
+                    "evidence/not-evaluated",
+                    step,
+                    now,
+                    &expected,
+                    "the fault was never injected",
+                );
             }
             let ended = tracked.reverted.or(tracked.verified.filter(|_| !tracked.may_persist()));
             if let (Some(reverted), None) = (ended, tracked.revert_verified) {

@@ -13,16 +13,17 @@ use trialnet_model::verdict::Class;
 use crate::Judge;
 use crate::findings::DraftFinding;
 
-/// A failure detected at most this long before an exhaustion is attributed to it, because resources and logs are only
-/// polled.
+/// How late the judge may learn that a resource ran out, because resources and logs are polled. A failure up to this
+/// long before that is still blamed on the resource.
 const DETECTION_DELAY: Ms = Ms::secs(5);
 
-/// The evidence of exhausted resources so far.
+/// The signs so far that a host resource, such as memory or disk space, has run out.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Exhaustion {
     /// When a resource first ran out without a fault consuming it, and the message that showed this.
     first: Option<(Ms, String)>,
-    /// The latest error message of each node and resource, until a failure makes it a finding or the node recovers.
+    /// The latest out-of-resource error of each node and resource. It becomes a finding if the run then fails, and is
+    /// discarded if the node recovers.
     reported: Vec<DraftFinding>,
 }
 
@@ -74,7 +75,7 @@ impl Judge {
         self.exhaustion.reported.push(draft.on_node(node));
     }
 
-    /// Whether a fault has consumed this resource on the node, or on any node if it is `None`.
+    /// Whether a fault has deliberately used up `resource` on `node`, or on any node if `node` is `None`.
     fn is_injected(&self, resource: Resource, node: Option<usize>) -> bool {
         self.faults.iter().any(|tracked| {
             let consumes = resource == Resource::Disk && tracked.impact.consumes_disk
@@ -105,7 +106,7 @@ impl Judge {
         }
     }
 
-    /// Whether the node that printed an error message has a block that was committed well after it.
+    /// Whether the node that logged this out-of-resource error has since received a new block, and so still works.
     fn has_recovered_from(&self, error: &DraftFinding) -> bool {
         let later = error.since + DETECTION_DELAY;
         let last = error.node.and_then(|node| self.nodes[node].sample_since(later));

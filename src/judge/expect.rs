@@ -21,7 +21,7 @@ use crate::{Judge, MAX_GAP, StepOutcome, format_duration};
 /// How long an expectation without a time window waits for a complete observation.
 const NOW_TIMEOUT: Ms = Ms(5000);
 
-/// The duration of a few polls. A node observed this shortly before a deadline counts as observed at the deadline.
+/// A node's state at most this long before a deadline counts as its state at the deadline. It spans a few polls.
 const POLL_TOLERANCE: Ms = Ms(600);
 
 impl Judge {
@@ -65,7 +65,11 @@ impl Judge {
                 self.mark_failed(step, expect, node, "now");
             }
             Check::Unobserved if self.now > began + NOW_TIMEOUT => {
-                self.mark_unobserved(step, expect, &format!("no complete observation within {NOW_TIMEOUT}"));
+                self.mark_unobserved(
+                    step,
+                    expect,
+                    &format!("not every checked node was observed within {NOW_TIMEOUT}"),
+                );
             }
             Check::Unobserved => {}
         }
@@ -105,7 +109,7 @@ impl Judge {
             nodes.iter().any(|i| self.nodes[*i].was_polled_since(began))
         };
         if check != Check::Impossible && !observed {
-            return self.mark_unobserved(step, expect, "no status sample during the wait");
+            return self.mark_unobserved(step, expect, "no node was observed before the deadline");
         }
         if matches!(expect.condition, Condition::Progress { .. })
             && let Some(late) = self.starvation_delay(began, within)
@@ -117,7 +121,7 @@ impl Judge {
             _ => check == Check::Holds && !self.is_in_scope(step),
         };
         if unattributed {
-            let reason = format!("met within {within}, but not verifiably while the faults were active");
+            let reason = format!("the condition was met within {within}, but possibly only after a fault had ended");
             return self.mark_unobserved(step, expect, &reason);
         }
         let node = self.failing_node(expect, step, &nodes);
@@ -134,7 +138,11 @@ impl Judge {
                 return self.mark_failed(step, expect, node, &format!("for {time}"));
             }
             Check::Unobserved if self.now > end + MAX_GAP => {
-                return self.mark_unobserved(step, expect, "no observation at the end of the window");
+                return self.mark_unobserved(
+                    step,
+                    expect,
+                    "the nodes were not observed at the end of the `for` period",
+                );
             }
             Check::Unobserved => return,
         }
@@ -180,7 +188,7 @@ impl Judge {
         self.decide(step, StepOutcome::Failed(observed));
     }
 
-    /// Reports why the expectation cannot be decided.
+    /// Marks the expectation as inconclusive, and adds `draft` as the finding that gives the reason.
     fn mark_inconclusive(&mut self, step: usize, draft: DraftFinding) {
         let outcome = StepOutcome::Inconclusive(draft.observed.clone());
         self.add_finding(draft.in_step(step));
@@ -189,13 +197,16 @@ impl Judge {
 
     /// Marks the expectation as inconclusive because observations are missing.
     fn mark_unobserved(&mut self, step: usize, expect: &Expect, reason: &str) {
-        let expected = format!("observations to evaluate: {}", describe_condition(expect));
+        let expected = format!(
+            "enough observations to check the expectation ({})",
+            describe_condition(expect)
+        );
         let observed = format!("{reason}; {}", self.describe(expect, step));
         let draft = DraftFinding::new("evidence/not-evaluated", self.began(step), expected, observed);
         self.mark_inconclusive(step, draft);
     }
 
-    /// Returns a node that trialnet has no connection to, if that leaves the expectation undecided.
+    /// Returns a node whose port-forward is down, unless the other nodes suffice to prove that the expectation failed.
     fn disconnected_node(&self, expect: &Expect, step: usize, nodes: &[usize], deadline: Ms) -> Option<usize> {
         let is_disconnected = |i: &usize| self.nodes[*i].is_disconnected();
         match expect.condition {
@@ -217,16 +228,19 @@ impl Judge {
     /// Marks the expectation as inconclusive because trialnet's port-forward to `node` is down.
     fn mark_disconnected(&mut self, step: usize, expect: &Expect, node: usize) {
         let condition = describe_condition(expect);
-        let expected = format!("a connection from trialnet to the node, to evaluate: {condition}");
+        let expected = format!("a connection from trialnet to the node, to check the expectation ({condition})");
         let observed = self.describe(expect, step);
         let draft = DraftFinding::new("infra/port-forward", self.began(step), expected, observed);
         self.mark_inconclusive(step, draft.on_node(node));
     }
 
     fn mark_starved(&mut self, step: usize, expect: &Expect, late: Ms, since: Ms) {
-        let expected = format!("timely polls, to evaluate: {}", describe_condition(expect));
+        let expected = format!(
+            "polls on schedule, to check the expectation ({})",
+            describe_condition(expect)
+        );
         let (late, observed) = (format_duration(late), self.describe(expect, step));
-        let observed = format!("polls up to {late} late, and {observed}");
+        let observed = format!("trialnet polled up to {late} late; {observed}");
         self.mark_inconclusive(step, DraftFinding::new("evidence/starved", since, expected, observed));
     }
 
@@ -250,7 +264,7 @@ impl Judge {
                 LogStatus::Incomplete(reason) => self.mark_unobserved(step, &expect, &reason),
                 LogStatus::Pending => self.mark_unobserved(step, &expect, "the logs were not read to their end"),
                 _ if self.has_sample_since(self.began(step)) => self.mark_met(step, &expect),
-                _ => self.mark_unobserved(step, &expect, "no sample since the step started"),
+                _ => self.mark_unobserved(step, &expect, "no node has responded since the step started"),
             }
         }
     }

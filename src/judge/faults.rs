@@ -26,7 +26,7 @@ pub(crate) struct FaultTrack {
     pub(crate) auto_restarts: bool,
     /// The index of the step that injects the fault; `None` for a chaos fault.
     pub(crate) step: Option<usize>,
-    /// The ID of the fault that this one repeats.
+    /// For a repetition of a repeated fault: the ID of the first injection.
     pub(crate) repeat_of: Option<String>,
     /// The indices of the target nodes. Empty for a fault on the leader until the leader is known.
     pub(crate) targets: Vec<usize>,
@@ -37,11 +37,12 @@ pub(crate) struct FaultTrack {
     pub(crate) revert_verified: Option<Ms>,
     /// When a probe found that the fault had no effect, had lost it, or affected more than it declares.
     pub(crate) no_effect: Option<Ms>,
-    /// Whether the fault affected more than it declares, such as nodes that it does not target.
+    /// Whether the fault had side effects, for example on nodes that it does not target.
     pub(crate) exceeded_scope: bool,
     /// When reverting the fault failed.
     pub(crate) revert_failed: Option<Ms>,
-    /// Each target's height before the fault, if the fault may prevent later blocks from being persisted.
+    /// For a fault that blocks disk writes: each target's height before the fault, by node index. Later blocks may be
+    /// lost.
     pub(crate) persisted_heights: BTreeMap<usize, u64>,
     /// When a target's pod or process was first replaced, which ends the fault for that target.
     pub(crate) dropped: Option<Ms>,
@@ -49,7 +50,7 @@ pub(crate) struct FaultTrack {
     pub(crate) dropped_targets: BTreeMap<usize, Ms>,
     /// Targets that a `start` step has restarted while the fault still holds others down.
     started: BTreeSet<usize>,
-    /// When reverting the fault began.
+    /// When the revert began. From then on, the fault is no longer certainly in effect.
     pub(crate) ending: Option<Ms>,
     /// For an upgrade batch: whether its nodes halted at the upgrade height before the step stopped them.
     pub(crate) halted_early: bool,
@@ -61,15 +62,15 @@ pub(crate) struct FaultTrack {
     pub(crate) failed: Option<Ms>,
     /// How long the targets may take to catch up after the revert: the `expect.recovery` timeout, or `timeouts.settle`.
     pub(crate) recovery_timeout: Ms,
-    /// The highest height on any node when the revert was verified, and each node's consecutive caught-up samples
-    /// since.
+    /// Set when the revert is verified: the height that the targets must pass to count as recovered, and by node index,
+    /// the number of consecutive polls in which the node was caught up.
     pub(crate) recovery: Option<(u64, BTreeMap<usize, u32>)>,
     pub(crate) recovered: Option<Ms>,
     /// Why the fault was skipped instead of injected; `None` if it was not.
     pub(crate) skipped: Option<String>,
     /// For a chaos fault: whether its recovery deadline has been checked.
     pub(crate) recovery_judged: bool,
-    /// The highest height on any node when the fault was verified, and any growth beyond it.
+    /// The height that the chain must not exceed if this fault halts it; `None` until the fault is verified.
     pub(crate) cut: Option<CutBaseline>,
     /// The blocks committed while the fault was active; `None` until its effect is verified.
     pub(crate) commits: Option<Commits>,
@@ -78,7 +79,7 @@ pub(crate) struct FaultTrack {
 }
 
 impl FaultTrack {
-    /// Returns the initial state of every fault in the plan.
+    /// Creates a tracker for every fault in the plan: of steps, repetitions, upgrade batches and the chaos schedule.
     pub(crate) fn all(plan: &Plan) -> Vec<Self> {
         let of_steps = plan
             .faults()
@@ -158,7 +159,7 @@ impl FaultTrack {
         }
     }
 
-    /// Whether `id` names this fault or the fault that it repeats.
+    /// Whether `id` is the ID of this fault or, for a repetition, the ID of its first injection.
     pub(crate) fn matches_id(&self, id: &str) -> bool {
         self.fault.id == id || self.repeat_of.as_deref() == Some(id)
     }
@@ -173,26 +174,26 @@ impl FaultTrack {
         self.targets.contains(&node) && !self.dropped_targets.contains_key(&node) && !self.started.contains(&node)
     }
 
-    /// Whether a `start` step has restarted this target while others are still down.
+    /// Whether a `start` step has restarted `node`, which ends the fault for that node only.
     pub(crate) fn has_released(&self, node: usize) -> bool {
         self.started.contains(&node)
     }
 
-    /// Whether the fault explains the node's behavior. After the node was replaced, it still does for the recovery
-    /// timeout, because the replacement has to start up.
+    /// Whether the fault accounts for failures of `node`. If the node's pod or process was replaced during the fault,
+    /// it does so only for `recovery_timeout`, which gives the replacement time to start.
     fn explains(&self, node: usize, now: Ms) -> bool {
         let left = self.dropped_targets.get(&node);
         let targeted = self.targets.contains(&node) && !self.started.contains(&node);
         targeted && left.is_none_or(|at| now <= *at + self.recovery_timeout)
     }
 
-    /// Whether the fault is *declared*: its injection has begun and its revert is not verified yet.
+    /// Whether the fault's injection has begun and its revert is not verified yet. Such a fault is called *declared*.
     pub(crate) const fn is_declared(&self) -> bool {
         self.is_upgrading() || self.planned.is_some() && self.revert_verified.is_none() && self.skipped.is_none()
     }
 
-    /// Whether the fault may still affect its targets: it is declared, or it is reverted and they have not caught up
-    /// yet.
+    /// Whether the fault may affect its targets: from the start of its injection until they have caught up after the
+    /// revert, or `recovery_timeout` has expired.
     pub(crate) fn may_be_in_effect(&self, now: Ms) -> bool {
         match self.revert_verified {
             _ if self.is_upgrading() => true,
@@ -202,8 +203,8 @@ impl FaultTrack {
         }
     }
 
-    /// Returns when the fault stops being certainly in effect, by its revert, expiry or failure; `None` if not known
-    /// yet.
+    /// Returns the earliest time at which the fault may have ended, by revert, expiry or failure; `None` if unknown so
+    /// far.
     pub(crate) fn certain_until(&self) -> Option<Ms> {
         let timed = match (self.fault.duration, self.verified) {
             (FaultDuration::For(time), Some(verified)) => Some(verified + time),
@@ -233,8 +234,8 @@ impl FaultTrack {
             && self.certain_until().is_none_or(|until| now < until)
     }
 
-    /// Whether the fault may last until the end of the run: a scenario need not restart a stopped process, or supply
-    /// the binary for an upgrade plan.
+    /// Whether the fault need not be reverted before the run ends. This holds for a process that was stopped and never
+    /// restarted, and for a halt at an upgrade height.
     pub(crate) fn may_persist(&self) -> bool {
         let dead = self.impact.keeps_dead || self.impact.halts_for_upgrade;
         let held = matches!(
@@ -244,14 +245,14 @@ impl FaultTrack {
         dead && held && self.reverted.is_none()
     }
 
-    /// Whether the fault has no effect on a process started after its injection. If it targets one component, the
-    /// others may exit later as a result.
+    /// Whether the fault acts only once on a whole node, like a kill, so that it cannot explain an exit after the
+    /// restart.
     const fn is_one_shot(&self) -> bool {
         self.impact.one_shot && self.fault.component.is_none()
     }
 
-    /// Whether the fault explains that trialnet stops or starts a target's process. A misbehaving node is restarted if
-    /// its misbehavior cannot be cleared.
+    /// Whether trialnet may stop or start a target's process for this fault. That includes a misbehavior, which may
+    /// need a restart to clear.
     pub(crate) const fn restarts_processes(&self) -> bool {
         self.impact.explains_exit || self.impact.misbehaves
     }
@@ -273,12 +274,12 @@ impl FaultTrack {
         }
     }
 
-    /// Returns when the fault's revert was verified, or else when it was reverted; 0 if it has not been reverted.
+    /// Returns when the targets could begin to recover: the time of the verified revert, else of the revert, else 0.
     pub(crate) fn recovery_start(&self) -> Ms {
         self.revert_verified.or(self.reverted).unwrap_or_default()
     }
 
-    /// Returns why results under this fault prove nothing, if its effect was not as declared.
+    /// Describes how the fault failed to work as declared, which invalidates results under it; `None` if it worked.
     pub(crate) fn invalid_reason(&self) -> Option<String> {
         let id = &self.fault.id;
         self.no_effect?;
@@ -289,14 +290,14 @@ impl FaultTrack {
         })
     }
 
-    /// Whether the fault was ineffective, its revert failed, or it is an upgrade batch that failed.
+    /// Whether the fault did not work as declared, could not be reverted, or belongs to a failed upgrade batch.
     pub(crate) const fn has_failed(&self) -> bool {
         self.no_effect.is_some() || self.revert_failed.is_some() || self.failed.is_some()
     }
 }
 
 impl Judge {
-    /// Processes a fault's state change.
+    /// Records that the fault `id` has reached a new state, such as injected or reverted, and reports failed probes.
     pub(crate) fn on_fault_state(&mut self, id: &str, state: FaultState, targets: &[String], detail: &str) {
         let Some(at) = self.fault_index(id) else { return };
         let now = self.now;
@@ -405,7 +406,7 @@ impl Judge {
         self.add_finding(draft.on_node(node).at_height(height).in_step(step));
     }
 
-    /// Ends the faults that held these nodes down, for these nodes only, after a `start` step has restarted them.
+    /// Records that a `start` step, begun at `began`, has restarted `nodes`. Earlier faults no longer apply to them.
     pub(crate) fn release_nodes(&mut self, nodes: &[NodeName], began: Ms) {
         let nodes = self.node_indices(nodes);
         for tracked in &mut self.faults {
@@ -418,8 +419,8 @@ impl Judge {
         self.views_stale = true;
     }
 
-    /// Whether a finding about one of the step's faults, or an infrastructure error on their targets, already explains
-    /// this step failure.
+    /// Whether the step's failure with this `code` only repeats an existing finding about its fault or the fault's
+    /// targets.
     pub(crate) fn is_explained_by_fault(&self, code: &str, step: usize) -> bool {
         let action = &self.plan.steps[step].action;
         let healed =
@@ -443,7 +444,7 @@ impl Judge {
         }
     }
 
-    /// Records that the revert has begun for each active fault for which `selects` returns `true`.
+    /// Records that the revert begins now, for each active fault that `selects` accepts.
     pub(crate) fn mark_ending(&mut self, selects: impl Fn(&FaultTrack) -> bool) {
         let now = self.now;
         for tracked in &mut self.faults {

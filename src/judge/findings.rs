@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use trialnet_model::Ms;
 use trialnet_model::verdict::Class;
 
-/// A finding before node names and relative times are filled in.
+/// A finding in the judge's internal form, with node indices and absolute times. The report converts it to a `Finding`.
 #[derive(Clone, Debug)]
 pub(crate) struct DraftFinding {
     pub(crate) code: Cow<'static, str>,
@@ -19,8 +19,7 @@ pub(crate) struct DraftFinding {
     /// When the judge detected the problem, which may be later than its start (`since`).
     pub(crate) detected: Ms,
     pub(crate) step: Option<usize>,
-    /// The faults whose effect this finding assumes. If one of them turns out to be ineffective, the finding proves
-    /// nothing.
+    /// The indices of the faults that the finding assumes to have worked. If one did not, the finding is invalid.
     pub(crate) depends_on: Vec<usize>,
 }
 
@@ -88,16 +87,16 @@ pub(crate) struct FindingEntry {
     pub(crate) last_height: Option<u64>,
 }
 
-/// The key that identifies repetitions of a finding: its code, node index and step index.
+/// The (code, node index, step index) of a finding. Findings with equal values count as repetitions of one problem.
 type Cause = (Cow<'static, str>, Option<usize>, Option<usize>);
 
-/// All findings, in order of detection.
+/// The findings of a run in order of detection, with repetitions merged into one entry.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FindingLog {
     pub(crate) entries: Vec<FindingEntry>,
     /// The index of the entry for each cause.
     keys: BTreeMap<Cause, usize>,
-    /// The number of entries that [`Judge::feed`](crate::Judge::feed) has already returned.
+    /// How many of `entries` have already been returned by [`Judge::feed`](crate::Judge::feed) as new findings.
     pub(crate) announced: usize,
 }
 
@@ -122,7 +121,7 @@ impl FindingLog {
         self.entries.iter().map(|entry| &entry.draft)
     }
 
-    /// Counts a repetition of the last finding with this code, whichever node it names.
+    /// Adds one to the repetition count of the most recent finding with this code, on any node.
     pub(crate) fn repeat_last(&mut self, code: &str, height: u64) {
         if let Some(entry) = self.entries.iter_mut().rev().find(|entry| entry.draft.code == code) {
             entry.repeat(Some(height));

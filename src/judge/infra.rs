@@ -1,5 +1,5 @@
-//! Infrastructure errors. Once a pod or the namespace is deleted externally, the consequences are not reported as
-//! separate findings.
+//! Turns infrastructure errors into findings, and suppresses the failures that follow from the external deletion of a
+//! pod or the namespace.
 
 use trialnet_model::Invariant;
 use trialnet_model::error::{InfraCode, InfraError};
@@ -19,7 +19,7 @@ const CONSEQUENCES: [&str; 4] = [
 /// The codes of errors that report an external deletion or eviction of a pod or the namespace.
 const DELETIONS: [InfraCode; 3] = [InfraCode::PodDeleted, InfraCode::PodEvicted, InfraCode::NamespaceGone];
 
-/// Infrastructure errors after which liveness cannot be judged, because the infrastructure that ran the nodes is gone.
+/// The errors that mean that trialnet has lost control of the nodes, so that liveness can no longer be judged.
 const INFRA_LOST_CODES: [InfraCode; 2] = [InfraCode::SupervisorExited, InfraCode::LeaseLost];
 
 impl Judge {
@@ -57,13 +57,13 @@ impl Judge {
         DELETIONS.contains(&code) && !self.accepts_deletion(code)
     }
 
-    /// Whether the scenario accepts this error: it attaches to pods whose operator may replace them, and declares that
-    /// by disabling the `restarts` invariant.
+    /// Whether the error is a pod deletion that the scenario tolerates. A scenario that attaches to existing pods
+    /// declares this by disabling the `restarts` invariant.
     fn accepts_deletion(&self, code: InfraCode) -> bool {
         code == InfraCode::PodDeleted && self.plan.network.attach.is_some() && self.is_disabled(Invariant::Restarts)
     }
 
-    /// Whether an earlier external deletion explains this finding. Forks are detected elsewhere and are never excused.
+    /// Whether the finding is a consequence of the external deletion or eviction of a pod, and so is not reported.
     pub(crate) fn follows_from_deletion(&self, draft: &DraftFinding) -> bool {
         if CONSEQUENCES.contains(&&*draft.code) {
             // Failures of the chain after an eviction by the kubelet are attributed in `exhaustion`.

@@ -1,4 +1,4 @@
-//! Requests that nodes failed, kept so that a finding can quote the response.
+//! Keeps the nodes' invalid RPC responses, so that a finding about missing data can quote them.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +47,8 @@ impl Judge {
         (!failures.is_empty()).then(|| failures.join("; "))
     }
 
-    /// Returns the invalid response that left a finding without the data it needed, as a suffix for its text.
+    /// Returns `; invalid response from NODE: …` if an invalid RPC response is why the finding lacks data, otherwise
+    /// `None`.
     pub(crate) fn invalid_response_for(&self, draft: &DraftFinding) -> Option<String> {
         let source = || Some(Comparison::of(&self.expectation(draft.step?)?.condition)?.metric.source);
         let query = match (&*draft.code, source()) {

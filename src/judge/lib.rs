@@ -62,8 +62,8 @@ use crate::txs::TxTrack;
 use crate::upgrade::Upgrades;
 pub use crate::upgrade::{GateStatus, HaltStatus};
 
-/// The longest time between two polls of a node that still counts as continuous observation: three heartbeats of one
-/// second. A longer time is an observation gap, not a stall.
+/// The longest time between two polls of a node that counts as continuous observation. The observer records each node
+/// at least once a second.
 const MAX_GAP: Ms = Ms(3000);
 
 /// Processes a run's records in order, and derives the findings and the verdict from them.
@@ -84,7 +84,8 @@ pub struct Judge {
     logs: Logs,
     exhaustion: Exhaustion,
     txs: BTreeMap<String, TxTrack>,
-    /// The recent times at which the observer polled later than scheduled, as (time, delay).
+    /// The observer's recent late polls, as (when it was recorded, how late the poll was). They indicate CPU
+    /// starvation.
     poll_delays: VecDeque<(Ms, Ms)>,
     // Actions.
     faults: Vec<FaultTrack>,
@@ -94,14 +95,14 @@ pub struct Judge {
     steps: Vec<StepTrack>,
     /// The indices of the `expect` steps that have started and are undecided.
     open: Vec<usize>,
-    /// Validator set changes, by step.
+    /// The progress of each step that changes the validator set, by step index.
     memberships: BTreeMap<usize, MembershipTrack>,
     upgrades: Upgrades,
     settle: Settle,
     findings: FindingLog,
 }
 
-/// The progress of the run as a whole.
+/// When each phase of the run began, and the conditions that affect the whole run.
 #[derive(Clone, Debug, Default)]
 struct RunTrack {
     begun: Option<Ms>,
@@ -111,11 +112,11 @@ struct RunTrack {
     ready_height: u64,
     running: Option<Ms>,
     settling: Option<Ms>,
-    /// When the teardown began. Later observations are not judged.
+    /// When the teardown began. The judge ignores observations of nodes after this time.
     closed: Option<Ms>,
     ended: Option<Ms>,
     interrupted: bool,
-    /// The chain ID that the first node reported.
+    /// The first chain ID that any node reported. All other nodes must report the same one.
     chain_id: Option<String>,
     /// Whether the infrastructure that ran the nodes is gone, so that liveness is no longer judged.
     infra_lost: bool,
@@ -218,8 +219,7 @@ impl Judge {
         self.nodes[self.node_index(node)?].height()
     }
 
-    /// Whether the quorum height is at least 1 and every auto-started node responds. The engine records `Ready` once
-    /// the nodes [have also caught up](Self::is_caught_up), or after waiting `timeouts.settle` for that.
+    /// Whether a quorum has committed a block, and every node that starts automatically responds to RPC.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.waiting_for_ready().is_none()
@@ -258,7 +258,8 @@ impl Judge {
         (self.heights.quorum == 0).then(|| format!("the first block; {}", self.describe_heights()))
     }
 
-    /// Processes a record that holds an observation.
+    /// Updates the state from a record of something observed, such as a poll result or a log line. Ignores other
+    /// records.
     fn observe(&mut self, record: &Record) {
         if let Some(i) = observed_node(record).and_then(|node| self.node_index(node)) {
             self.observe_node(i, record);
@@ -282,7 +283,7 @@ impl Judge {
         }
     }
 
-    /// Processes an observation of the node `i`.
+    /// Updates the state of node `i` from a record about it, such as a poll result, a log line or a process exit.
     fn observe_node(&mut self, i: usize, record: &Record) {
         self.nodes[i].track_invalid_responses(record);
         match record {
@@ -440,7 +441,7 @@ fn observed_node(record: &Record) -> Option<&str> {
     }
 }
 
-/// Returns when the request behind a record was sent.
+/// Returns when the poll that produced this record was sent; `None` for other kinds of records.
 const fn sent_at(record: &Record) -> Option<Ms> {
     match record {
         Record::Sample(sample) => Some(sample.sent),

@@ -10,11 +10,11 @@ use crate::findings::DraftFinding;
 use crate::nodes::{FailureStreak, Reported, describe_cause, is_forward_failure};
 use crate::{Judge, format_duration};
 
-/// The number of consecutive lagging samples that make a finding.
+/// A node is reported as lagging once it exceeds `max_lag` in this many consecutive polls.
 const LAG_SAMPLES: u32 = 3;
 
-/// How long RPC requests to a node without a fault may fail. It is independent of the chain, because a node must
-/// respond during a halt too. A single request timeout (two seconds) is not enough.
+/// How long a node that no fault targets may fail RPC requests before it is reported. It exceeds the timeout of one
+/// request (two seconds).
 const RPC_FAILURE_TIMEOUT: Ms = Ms(3000);
 /// How long a port-forward may be down while trialnet reopens it. An unreachable API server is detected sooner
 /// (`infra/cluster-unreachable`).
@@ -22,8 +22,8 @@ const FORWARD_LOST_TIMEOUT: Ms = Ms(15_000);
 /// How long a busy but responsive cluster may take to open a port-forward while trialnet retries.
 const FORWARD_OPEN_TIMEOUT: Ms = Ms(30_000);
 
-/// The longest stall across several faults, as a multiple of `max_stall`. Injecting or reverting a fault resets the
-/// `max_stall` timer, but not this limit, as long as the chain must make progress throughout.
+/// The longest allowed stall across several faults, as a multiple of `max_stall`. Every injection or revert restarts
+/// the `max_stall` timer, so without this limit frequent faults could hide a stall.
 const MAX_STALL_FACTOR: u64 = 3;
 
 impl Judge {
@@ -32,8 +32,8 @@ impl Judge {
         self.plan.invariants.max_stall + self.liveness_view.delay_allowance
     }
 
-    /// Returns the stall timers as (start, timeout), if progress is required: one since the last change of the faults,
-    /// and one across all changes since progress became required.
+    /// Returns the running stall timers as (start, timeout); none if the chain need not make progress. The first
+    /// restarts whenever the faults change. The second does not, and is [`MAX_STALL_FACTOR`] times longer.
     fn stall_spans(&self) -> impl Iterator<Item = (Ms, Ms)> {
         let judged = self.heights.stalled != Reported::Yes
             && !self.run.infra_lost
@@ -55,13 +55,13 @@ impl Judge {
         spans.into_iter().flatten().map(judged_from)
     }
 
-    /// Returns the deadlines by which the quorum height must grow.
+    /// Returns the times at which a stall is reported unless the quorum height grows before.
     pub(crate) fn stalls_due(&self) -> impl Iterator<Item = Ms> {
         self.stall_spans().map(|(from, timeout)| from + timeout)
     }
 
-    /// Reports a stall of the quorum height. An ongoing stall counts only up to its last observation: without
-    /// observations there is an RPC failure or a gap, not a stall.
+    /// Reports a stall if the quorum height has not grown within `max_stall`. Only time in which nodes were observed
+    /// counts.
     pub(crate) fn check_stall(&mut self) {
         let now = self.now;
         // This runs for every record, so the cheap check comes first.
@@ -185,15 +185,15 @@ impl Judge {
         streak.is_some_and(|streak| streak.reported == Reported::Yes) || self.has_crashed(i)
     }
 
-    /// Whether a request that the node failed at `since` is accounted for: a finding reports the failure, or the node
-    /// has responded since.
+    /// Whether the engine can stop waiting after `node` failed a request at `since`: the node has responded again, or a
+    /// finding reports that it is down.
     #[must_use]
     pub fn is_failure_resolved(&self, node: &str, since: Ms) -> bool {
         let is_resolved = |i: usize| self.is_reported_down(i) || self.nodes[i].sample_since(since).is_some();
         self.node_index(node).is_none_or(is_resolved)
     }
 
-    /// Whether this step failure results from an unresponsive node that already has a finding.
+    /// Whether the step is a `tx` step that failed only because its node is down, which a finding already reports.
     pub(crate) fn is_explained_by_node(&self, code: &str, step: usize) -> bool {
         let Action::Tx(tx) = &self.plan.steps[step].action else {
             return false;
@@ -219,14 +219,13 @@ impl Judge {
         *reported = true;
         let duration = format_duration(duration);
         let expected = "a validator set with voting power, as no fault targets this node";
-        let observed = format!("a validator set without any voting power for {duration}; it is ignored");
+        let observed = format!("the node reported a validator set without any voting power for {duration}");
         let draft = DraftFinding::new("liveness/invalid-response", since, expected, observed);
         let height = node.max_height;
         self.add_finding(draft.on_node(i).at_height(height));
     }
 
-    /// Checks a status sample against `max_lag`, and reports node `i` after [`LAG_SAMPLES`] consecutive lagging
-    /// samples.
+    /// Reports node `i` once it is more than `max_lag` blocks behind in [`LAG_SAMPLES`] consecutive polls.
     pub(crate) fn check_lag(&mut self, i: usize, sample: &Sample) {
         let (height, sent, behind) = (sample.height, sample.sent, self.lag(sample));
         let max = self.plan.invariants.max_lag;
@@ -260,7 +259,7 @@ impl Judge {
         }
     }
 
-    /// Returns the longest poll delay since `since`.
+    /// Returns the longest time by which a poll was behind schedule after `since`.
     fn max_poll_delay(&self, since: Ms) -> Ms {
         let late = self.poll_delays.iter().rev().take_while(|(at, _)| *at >= since);
         late.map(|(_, by)| *by).max().unwrap_or_default()
@@ -273,15 +272,15 @@ impl Judge {
         }
     }
 
-    /// Returns the longest poll delay since `since` if it exceeds a fifth of `timeout`. Trialnet was then too short of
-    /// CPU for an expired timeout to prove anything about the chain.
+    /// Returns how late polls were after `since`, if by more than a fifth of `timeout`. The host was then too
+    /// overloaded for an expired timeout to prove anything about the chain.
     pub(crate) fn starvation_delay(&self, since: Ms, timeout: Ms) -> Option<Ms> {
         let late = self.max_poll_delay(since);
         (late > tolerable_delay(timeout)).then_some(late)
     }
 
-    /// Returns when a timer starts: at `from`, or after the last excessive poll delay if the earlier result was
-    /// inconclusive.
+    /// Returns the start of a failure's timeout, normally `from`. If the failure was already reported as inconclusive
+    /// because polls were late, the timeout restarts after the last late poll.
     fn timer_start(&self, reported: Reported, from: Ms, timeout: Ms) -> Ms {
         let is_excessive = |(_, by): &&(Ms, Ms)| *by > tolerable_delay(timeout);
         let last = self.poll_delays.iter().rev().find(is_excessive);
@@ -289,14 +288,14 @@ impl Judge {
         last.map_or(from, |(at, _)| from.max(*at + Ms(1)))
     }
 
-    /// Reports a liveness failure, or `evidence/starved` if polls were too late to judge it.
+    /// Reports a liveness failure. If an overloaded host delayed the polls, it reports `evidence/starved` instead.
     pub(crate) fn report_unless_starved(&mut self, draft: DraftFinding, timeout: Ms) -> Reported {
         let since = draft.since;
         self.report_unless_starved_since(draft, since, timeout)
     }
 
-    /// Reports a liveness failure, or `evidence/starved` if polls were too late since `since`, which may precede the
-    /// failure.
+    /// Like [`Self::report_unless_starved`], but considers the late polls from `since` on, even before the failure
+    /// began.
     fn report_unless_starved_since(&mut self, draft: DraftFinding, since: Ms, timeout: Ms) -> Reported {
         let liveness = draft.class == Class::LivenessFailed;
         let Some(late) = self.starvation_delay(since, timeout).filter(|_| liveness) else {
@@ -304,8 +303,8 @@ impl Judge {
             return Reported::Yes;
         };
         let (tolerable, late) = (format_duration(tolerable_delay(timeout)), format_duration(late));
-        let expected = format!("polls at most {tolerable} late, to evaluate: {}", draft.expected);
-        let observed = format!("polls up to {late} late, and {}", draft.observed);
+        let expected = format!("polls at most {tolerable} late, to check liveness ({})", draft.expected);
+        let observed = format!("trialnet polled up to {late} late; {}", draft.observed);
         let starved = DraftFinding::new("evidence/starved", draft.since, expected, observed);
         self.add_finding(starved.on_node(draft.node).at_height(draft.height));
         Reported::Inconclusive

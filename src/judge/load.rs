@@ -46,7 +46,7 @@ impl LoadTrack {
 }
 
 impl Judge {
-    /// Processes a record about the load `id`.
+    /// Updates the transaction counts or the commit latencies of the `load` step with this `id`.
     pub(crate) fn on_load(&mut self, id: &str, record: &Record) {
         let has_id = |step: &Step| matches!(&step.action, Action::Load(load) if load.id == id);
         let Some(step) = self.plan.steps.iter().position(has_id) else {

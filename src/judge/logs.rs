@@ -12,22 +12,22 @@ use crate::findings::DraftFinding;
 /// The maximum number of stored log lines that match a fatal pattern.
 const MAX_FATAL_LINES: usize = 10_000;
 
-/// The state of the nodes' logs.
+/// The log lines that matched a pattern, and how completely each log was searched.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Logs {
     /// The last matching line and its time, by pattern and node.
     matches: BTreeMap<(String, usize), (Ms, String)>,
     /// The lines that match a fatal pattern, as (time, node, line).
     fatal_lines: Vec<(Ms, usize, String)>,
-    /// For each finished log search, the nodes whose logs were incomplete and why. The key is the step, or `None` for
-    /// the end of the run. The field is `None` if the run does not record how far its logs were read.
+    /// The finished log searches, by step (`None` for the search at the end of the run). Each maps the nodes with
+    /// incomplete logs to the reason. The field is `None` if the run does not record its searches.
     pub(crate) reads: Option<BTreeMap<Option<usize>, BTreeMap<NodeName, String>>>,
 }
 
-/// How far the logs of an expectation have been read.
+/// Whether the nodes' logs have been searched completely for an `expect.log`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LogStatus {
-    /// The expectation is not about logs, or the run does not record how far they were read.
+    /// Completeness does not apply: the expectation is not an `expect.log`, or the run does not record log searches.
     Untracked,
     /// The logs have not been searched to their end yet, so a matching line may still be found.
     Pending,
@@ -38,7 +38,8 @@ pub(crate) enum LogStatus {
 }
 
 impl Judge {
-    /// Processes a line that was written at `at`. A pattern that no expectation searches for is a fatal pattern.
+    /// Stores a log line of node `i` that matched `pattern`. Unless an `expect.log` searches for the pattern, it is one
+    /// of the chain's patterns for fatal errors.
     pub(crate) fn on_log_line(&mut self, i: usize, pattern: &str, line: &str, at: Ms) {
         let mut expectations = (0..self.steps.len()).filter_map(|step| self.expectation(step));
         let is_expected =
@@ -70,8 +71,8 @@ impl Judge {
         found.join("; ")
     }
 
-    /// Returns a finding's observation with a fatal log line of its node, which is more informative than the log's
-    /// tail: the first line since the upgrade began, or the last line for a liveness finding.
+    /// Returns the finding's "observed" text, with a fatal error from the node's log in place of the log tail if there
+    /// is one. An upgrade finding quotes the first such line, and a liveness finding the last.
     pub(crate) fn with_fatal_line(&self, draft: &DraftFinding) -> String {
         let observed = draft.observed.as_str();
         let mut matching = self.logs.fatal_lines.iter().filter(|(_, i, _)| Some(*i) == draft.node);
@@ -92,8 +93,8 @@ impl Judge {
         format!("{head}; log: {line}")
     }
 
-    /// Returns how far the logs of `nodes` have been read for the deadline of `step`, or for the end of the run if it
-    /// is `None`.
+    /// Returns whether the logs of `nodes` were searched completely. `step` is `None` for the search at the end of the
+    /// run.
     pub(crate) fn log_status(&self, expect: &Expect, step: Option<usize>, nodes: &[usize]) -> LogStatus {
         let (Condition::Log { .. }, Some(reads)) = (&expect.condition, &self.logs.reads) else {
             return LogStatus::Untracked;

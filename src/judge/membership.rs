@@ -16,16 +16,15 @@ use crate::{Judge, join_list};
 pub(crate) struct MembershipTrack {
     /// The applied changes, as (node, new power, height of the first validator set with that power).
     applied: Vec<(usize, u64, u64)>,
-    /// The highest height on any node when the step's last change took effect, and any growth beyond it.
+    /// The height that the chain must not exceed if the step's changes halt it; `None` until a change takes effect.
     pub(crate) cut: Option<CutBaseline>,
-    /// When a later step began to change the validator set or the set of running nodes.
+    /// When a later step began that may let a halted chain resume, such as a `start` or another validator set change.
     pub(crate) until: Option<Ms>,
 }
 
 impl Judge {
-    /// Processes a reported validator set. The effective set is the one that most nodes last reported, with ties going
-    /// to the greater height; before any report it is the genesis set. A set without voting power is ignored, because
-    /// it would freeze the quorum height; [`Judge::check_zero_power`] reports it.
+    /// Stores the validator set that node `i` reported, and updates the voting powers. A set without any voting power
+    /// is not stored, because it would freeze the quorum height; [`Judge::check_zero_power`] reports it.
     pub(crate) fn on_validator_set(&mut self, i: usize, sent: Ms, height: u64, powers: &BTreeMap<String, u64>) {
         if powers.values().all(|power| *power == 0) {
             self.nodes[i].zero_power.get_or_insert((sent, false));
@@ -94,8 +93,8 @@ impl Judge {
         self.report_infra_error(DraftFinding::new("infra/jailed", self.now, expected, observed).on_node(node));
     }
 
-    /// Checks that the voting powers that attached nodes report match the scenario, on which the quorum analysis
-    /// relies: the same number of validators, with shares that differ by at most 1% of the total.
+    /// Reports an attached network whose voting powers differ from the scenario's, which invalidates the quorum
+    /// analysis. The number of validators must be equal, and each share of the total may differ by 1%.
     fn check_attached_powers(&mut self, i: usize, reported: &BTreeMap<String, u64>) {
         if self.plan.network.attach.is_none() || self.run.power_mismatch {
             return;
@@ -123,7 +122,7 @@ impl Judge {
         self.report_infra_error(DraftFinding::new("infra/attach-powers", self.now, expected, observed).on_node(i));
     }
 
-    /// Processes the progress of a voting power change.
+    /// Records the height at which the step `id` changed the voting power of `node`, once the change is in effect.
     pub(crate) fn on_membership(&mut self, id: &str, node: &str, power: u64, state: &MembershipState) {
         let (Some(step), Some(i)) = (self.membership_step(id), self.node_index(node)) else {
             return;
@@ -142,7 +141,7 @@ impl Judge {
         self.plan.memberships().find(has_id).map(|(step, _)| step.index)
     }
 
-    /// If `action` may let the chain resume, records that earlier validator set changes no longer certainly halt it.
+    /// Ends the period in which earlier validator set changes must halt the chain, if `action` may let it resume.
     pub(crate) fn end_membership_halts(&mut self, action: &Action) {
         let changes = match action {
             Action::Start { .. } | Action::Heal { .. } | Action::Membership(_) => true,
@@ -156,8 +155,8 @@ impl Judge {
         }
     }
 
-    /// Returns the chain's height when the fault or validator set change `id` took effect, and the time until which
-    /// `id` is certainly in effect. `None` if it has not taken effect yet.
+    /// For the fault or validator set change `id`, returns the height at which it may have halted the chain, and when
+    /// it ends if that is known. `None` if it has not taken effect.
     pub(crate) fn cut_of(&self, id: &str) -> Option<(&CutBaseline, Option<Ms>)> {
         if let Some(tracked) = self.faults.iter().find(|tracked| tracked.fault.id == id) {
             return Some((tracked.cut.as_ref()?, tracked.certain_until()));
@@ -166,7 +165,8 @@ impl Judge {
         Some((changed.cut.as_ref()?, changed.until))
     }
 
-    /// Re-keys a validator set by the current holder of each key. The observer names keys after their original nodes.
+    /// Renames the entries of a validator set after the nodes that hold the keys now. The observer names each key after
+    /// its original node, even after a step has moved it.
     pub(crate) fn by_key_holder(&self, powers: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
         let holder = |name: &String| match self.node_index(name) {
             Some(i) => self.nodes[self.nodes[i].key_holder].name.clone(),
@@ -195,15 +195,15 @@ impl Judge {
         self.update_powers();
     }
 
-    /// Returns the height and the validator set that a node last reported, keyed by the current key holders.
+    /// Returns the validator set that `node` last reported, as (height, voting power by node name).
     #[must_use]
     pub fn validators_of(&self, node: &str) -> Option<(u64, &BTreeMap<String, u64>)> {
         let reported = self.nodes[self.node_index(node)?].validators.as_ref()?;
         Some((reported.0, &reported.1))
     }
 
-    /// Returns the greatest height at which a reported validator set gives the node this power; `None` unless the set
-    /// that most nodes report does too.
+    /// Returns the latest height at which `node` was reported with this voting power; `None` unless most nodes report
+    /// it.
     #[must_use]
     pub fn power_applied_at(&self, node: &str, power: u64) -> Option<u64> {
         let counts = self.net.powers.get(self.node_index(node)?) == Some(&power);

@@ -23,7 +23,7 @@ pub(crate) struct NodeTrack {
     pub(crate) started: bool,
     /// Whether the node's process is running; `None` until the backend reports it.
     pub(crate) alive: Option<bool>,
-    /// When the node's process last exited, if it had not responded for `MAX_GAP` by then, so its final height is
+    /// When the node's process last exited, if no poll had succeeded in the `MAX_GAP` before. Its last height is then
     /// unknown.
     pub(crate) exited_unobserved: Option<Ms>,
     /// Whether the node exited unexpectedly. Its RPC failures are then not a separate finding.
@@ -41,7 +41,7 @@ pub(crate) struct NodeTrack {
     /// When the node's data was last removed or corrupted; 0 if never.
     pub(crate) wiped: Ms,
     pub(crate) corruption: Corruption,
-    /// Whether the node's process has restarted, and no termination was requested or planned since.
+    /// Whether the node's process has restarted since trialnet last began to kill or stop it.
     pub(crate) restarted: bool,
     /// The node's consecutive failed status requests; `None` if the last request succeeded.
     pub(crate) rpc_failure: Option<FailureStreak>,
@@ -49,12 +49,13 @@ pub(crate) struct NodeTrack {
     pub(crate) last_polled: Option<Ms>,
     /// When polling of the node last resumed after a break of more than `MAX_GAP`.
     pub(crate) gap: Option<Ms>,
-    /// The last interval longer than `MAX_GAP` without a response, and the last such interval that no fault explains.
+    /// The last period (from, to) longer than `MAX_GAP` in which the node did not respond. `unexplained_outage` is the
+    /// last one that no fault caused.
     outage: Option<(Ms, Ms)>,
     unexplained_outage: Option<(Ms, Ms)>,
-    /// The number of consecutive lagging samples, and the time of the first.
+    /// The number of consecutive polls in which the node exceeded `max_lag`, and when the first of them was sent.
     pub(crate) behind: (u32, Ms),
-    /// The number of consecutive samples after the last step in which the node was caught up with the quorum.
+    /// The number of consecutive polls after the last step in which the node had a new block and was within `max_lag`.
     pub(crate) settled: u32,
     pub(crate) peers: Option<u64>,
     /// The highest peer count so far.
@@ -62,9 +63,10 @@ pub(crate) struct NodeTrack {
     pub(crate) validators: Option<(u64, BTreeMap<String, u64>)>,
     /// Since when the node has reported a validator set without voting power, and whether a finding reports this.
     pub(crate) zero_power: Option<(Ms, bool)>,
-    /// The number of the node's exits and restarts that no step or fault caused.
+    /// How often the node's process exited or restarted unexpectedly, that is, without a step or a fault causing it.
     pub(crate) restarts: u64,
-    /// The deadline by which a node that started late must catch up. Its lag and RPC failures are ignored until then.
+    /// For a node that a step started: the time by which it must catch up. Until then, lag and RPC failures are
+    /// ignored.
     pub(crate) join_by: Option<Ms>,
     /// Whether an infrastructure error occurred on this node.
     pub(crate) has_infra_error: bool,
@@ -75,16 +77,16 @@ pub(crate) struct NodeTrack {
 pub(crate) enum Corruption {
     #[default]
     No,
-    /// The node has not been started since its files were corrupted.
+    /// A step corrupted the node's files, and the node has not been started since.
     Down,
-    /// The node has been started but has not reported a block.
+    /// The node was started on corrupted files, and has not reported a block yet.
     Started,
 }
 
-/// A streak of failed requests.
+/// Consecutive failed status requests to one node.
 #[derive(Clone, Debug)]
 pub(crate) struct FailureStreak {
-    /// When the first failed request that no fault explains was sent.
+    /// When the first failed request was sent, or the last one that a fault accounts for.
     pub(crate) since: Ms,
     /// When the last failed request was sent.
     pub(crate) last: Ms,
@@ -98,7 +100,7 @@ pub(crate) struct FailureStreak {
 pub(crate) enum Reported {
     #[default]
     No,
-    /// Polls were too late to judge. The failure is reported if it persists once polls are on time.
+    /// The failure was reported as inconclusive because polls were late. It is reported again if it persists.
     Inconclusive,
     Yes,
 }
@@ -130,8 +132,8 @@ impl NodeTrack {
         last.filter(|sample| sample.sent > since && self.rpc_failure.is_none())
     }
 
-    /// Whether the node gave no response for longer than `MAX_GAP` after `since`. With `explained`, outages that a
-    /// fault explains count too.
+    /// Whether the node failed to respond for longer than `MAX_GAP` after `since`. Outages that a fault caused count
+    /// only if `explained` is `true`.
     pub(crate) fn had_outage(&self, since: Ms, explained: bool) -> bool {
         let outage = if explained {
             self.outage
@@ -147,7 +149,7 @@ impl NodeTrack {
         streak.is_some_and(|streak| is_forward_failure(streak.cause))
     }
 
-    /// Describes the node's state briefly.
+    /// Describes the node for a message: its name, and its height or why it does not respond.
     pub(crate) fn describe(&self) -> String {
         match (&self.last, &self.rpc_failure) {
             (_, Some(streak)) if streak.cause == RpcFailure::InvalidResponse => {
@@ -165,7 +167,7 @@ pub(crate) const fn is_forward_failure(cause: RpcFailure) -> bool {
     matches!(cause, RpcFailure::PortForward | RpcFailure::Opening)
 }
 
-/// Describes the cause of an RPC failure.
+/// Returns a short phrase for the cause of an RPC failure, such as "connection refused".
 pub(crate) const fn describe_cause(cause: RpcFailure) -> &'static str {
     match cause {
         RpcFailure::Refused => "connection refused",
@@ -186,9 +188,10 @@ pub(crate) struct Heights {
     first_quorum: u64,
     /// When the quorum height last grew.
     pub(crate) quorum_grew: Ms,
-    /// Recent quorum heights as (time, height), for judging slow responses.
+    /// The recent increases of the quorum height, as (time, height), to compare a late response with the height back
+    /// then.
     pub(crate) recent: VecDeque<(Ms, u64)>,
-    /// The highest height on any node.
+    /// The highest height that any node has reported.
     pub(crate) max: u64,
     /// When the highest height on any node last grew.
     pub(crate) max_grew: Ms,
@@ -197,7 +200,7 @@ pub(crate) struct Heights {
 }
 
 impl Heights {
-    /// Returns the quorum height at an earlier time, limited by the stored history.
+    /// Returns the quorum height at the time `moment`, or the oldest stored one if `moment` is earlier than that.
     pub(crate) fn quorum_at(&self, moment: Ms) -> u64 {
         let before = self.recent.iter().rev().find(|(at, _)| *at <= moment);
         before.or(self.recent.front()).map_or(self.quorum, |(_, q)| *q)
@@ -205,7 +208,7 @@ impl Heights {
 }
 
 impl Judge {
-    /// Processes a status sample.
+    /// Records a successful status poll of node `i`, and runs the checks that depend on its height and block hash.
     pub(crate) fn on_sample(&mut self, i: usize, sample: &Sample) {
         self.record_poll(i, sample.sent);
         // Without instant finality, the tip's hash may still change.
@@ -242,7 +245,7 @@ impl Judge {
         self.check_zero_power(i, sample.sent);
     }
 
-    /// Whether any node has responded to a poll that was sent after `since`, and has not failed one since.
+    /// Whether some node has answered a poll sent after `since`, and is still responding.
     pub(crate) fn has_sample_since(&self, since: Ms) -> bool {
         self.nodes.iter().any(|node| node.sample_since(since).is_some())
     }
@@ -322,7 +325,7 @@ impl Judge {
         }
     }
 
-    /// Recomputes the quorum height. A node's height still counts after it is killed, so the result never decreases.
+    /// Raises the quorum height if enough voting power has reached a greater height. Nodes that are down count too.
     pub(crate) fn update_quorum_height(&mut self, at: Ms) {
         let consensus = self.net.consensus;
         let total = self.net.powers.iter().map(|power| weight(consensus, *power)).sum();

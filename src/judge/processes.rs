@@ -8,7 +8,7 @@ use crate::nodes::Corruption;
 use crate::{Judge, MAX_GAP};
 
 impl Judge {
-    /// Processes an event of a node's process.
+    /// Records that a process of node `i` started or exited, or that the node's data was deleted or corrupted.
     pub(crate) fn on_node_event(&mut self, i: usize, event: &NodeEvent) {
         let (now, node) = (self.now, &mut self.nodes[i]);
         match event {
@@ -94,7 +94,7 @@ impl Judge {
         if self.is_disabled(Invariant::Restarts) || self.run.infra_lost {
             return;
         }
-        let observed = format!("a process was restarted (start number {generation})");
+        let observed = format!("a process was restarted and has now started {generation} times");
         self.report_process_event(i, "liveness/restart", "no unexpected restart", &observed);
     }
 
@@ -109,7 +109,8 @@ impl Judge {
         self.report_process_event(i, "infra/fault-exceeded-scope", expected, observed);
     }
 
-    /// Whether the node has exited unexpectedly and has a finding for it, so that the judge no longer waits for it.
+    /// Whether a finding already reports an unexpected exit of node `i`, so that the judge no longer waits for the
+    /// node.
     pub(crate) fn has_crashed(&self, i: usize) -> bool {
         self.nodes[i].crashed && !self.is_disabled(Invariant::Restarts)
     }
@@ -121,7 +122,7 @@ impl Judge {
     }
 }
 
-/// Describes how a process exited.
+/// Describes a process exit by its signal or its exit code.
 fn describe_exit(component: &str, code: Option<i32>, signal: Option<i32>) -> String {
     match (code, signal) {
         (_, Some(signal)) => format!("{component} was terminated by signal {signal}"),

@@ -12,7 +12,7 @@ use crate::faults::FaultTrack;
 use crate::findings::FindingEntry;
 use crate::{Judge, StepOutcome, format_duration, join_list};
 
-/// The codes of findings about a lack of progress, which a fault that affected more than it declares may have caused.
+/// The codes of liveness findings that count as infrastructure errors if an active fault had undeclared side effects.
 const NO_PROGRESS_CODES: [&str; 5] = [
     "liveness/stall",
     "liveness/lag",
@@ -119,7 +119,8 @@ impl Judge {
         signed(at) - signed(self.run.ready.unwrap_or(self.now))
     }
 
-    /// Returns why this step's result proves nothing: a fault in its window was ineffective or could not be reverted.
+    /// Returns why an `expect` step's result is invalid: a fault active during it did not work or could not be
+    /// reverted.
     pub(crate) fn taint_reason(&self, step: usize) -> Option<String> {
         let track = self.steps.get(step)?;
         let began = track.began.filter(|_| self.is_expect(step))?;

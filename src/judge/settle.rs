@@ -10,17 +10,17 @@ use crate::{Judge, join_list};
 /// The state of the final recovery: the phase after the last step, in which all nodes must catch up.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Settle {
-    /// The height that every node must pass, and when the wait for that began; `None` until the last step has ended.
+    /// The height that every node must pass after the last step, and when the wait began; `None` during the steps.
     pub(crate) mark: Option<(u64, Ms)>,
-    /// Whether `timeouts.settle` has expired.
+    /// Whether `timeouts.settle`, the time that nodes get to catch up after the last step, has expired.
     pub(crate) judged: bool,
-    /// The quorum height up to which blocks must be compared.
+    /// The quorum height when the last step ended. Every block up to it needs hashes from two nodes.
     pub(crate) coverage_goal: Option<u64>,
 }
 
 impl Judge {
-    /// Whether the final recovery is complete. It is measured from the start of the settling phase, or from the last
-    /// revert verified after that.
+    /// Whether the network has recovered after the last step: faults are reverted, nodes have caught up, and block
+    /// hashes are compared.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.unmet_recovery().is_empty()
@@ -44,7 +44,7 @@ impl Judge {
         self.restart_settle();
     }
 
-    /// Returns the unmet conditions of the final recovery, each with its node if it has one.
+    /// Describes what the recovery after the last step still waits for, each item with the node concerned, if any.
     pub(crate) fn unmet_recovery(&self) -> Vec<(Option<usize>, String)> {
         let Some((mark, _)) = self.settle.mark else {
             return vec![(None, "the end of the last step".to_owned())];
@@ -73,13 +73,13 @@ impl Judge {
             }
         }
         if let Some((count, first)) = self.uncompared_heights() {
-            let text = format!("{count} heights from {first} on to be compared between two nodes");
+            let text = format!("block hashes from two nodes for {count} heights, starting at {first}");
             missing.push((None, text));
         }
         missing
     }
 
-    /// Restarts the wait for all nodes to catch up, because the chain may have grown while a fault was being reverted.
+    /// Restarts the wait for the nodes to catch up after the last step. Called when a fault's revert is verified.
     pub(crate) fn restart_settle(&mut self) {
         if self.settle.mark.is_none() || self.settle.judged {
             return;

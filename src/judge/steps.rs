@@ -14,14 +14,14 @@ use crate::load::LoadTrack;
 /// The current outcome of a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepOutcome {
-    /// Undecided, with the latest observation. A `never` expectation stays pending until the teardown, and blocks no
-    /// other step.
+    /// The step is not decided yet. Holds the latest observation. A `never` expectation stays pending until the
+    /// teardown.
     Pending(String),
     /// The step succeeded. Holds what was observed.
     Met(String),
     /// The step failed, and a finding refers to it. Holds what was observed.
     Failed(String),
-    /// Impossible to decide, with the reason.
+    /// The step can be judged neither a success nor a failure. Holds the reason.
     Inconclusive(String),
 }
 
@@ -36,10 +36,11 @@ pub(crate) struct StepTrack {
     pub(crate) decided: Option<(Ms, StepOutcome)>,
     /// The quorum height when the step started.
     pub(crate) start_height: u64,
-    /// The faults that were active when the step's expectation started, if it must be met before they end.
+    /// The faults during which the step's expectation must be met, and the blocks committed during them; `None` if
+    /// none.
     pub(crate) scope: Option<FaultScope>,
-    /// The time from which log lines count: the start of the last preceding action step, or the start of the run for
-    /// `never`.
+    /// The earliest time of a log line that an `expect.log` accepts: the start of the last step before it that is not
+    /// an `expect`. For a `never` expectation it is the start of the run.
     pub(crate) logs_since: Ms,
     pub(crate) load: LoadTrack,
     /// The height and the balance totals that each node reported.
@@ -53,8 +54,8 @@ impl StepTrack {
 }
 
 impl Judge {
-    /// Returns the outcome of an `expect` step that has started. For other steps it reflects whether they have
-    /// finished, and for a `load` it includes the counts.
+    /// Returns the current outcome of the step with this index. A step other than `expect` is `Met` once it has
+    /// finished without an error.
     #[must_use]
     pub fn step_outcome(&self, step: usize) -> StepOutcome {
         let Some(track) = self.steps.get(step) else {
@@ -135,7 +136,7 @@ impl Judge {
         }
     }
 
-    /// Returns when a step began, or the current time if that was not recorded.
+    /// Returns when a step began, or the current time if it has not begun.
     pub(crate) fn began(&self, step: usize) -> Ms {
         self.steps[step].began.unwrap_or(self.now)
     }

@@ -9,7 +9,7 @@ use crate::expect::conditions::Check;
 use crate::findings::DraftFinding;
 use crate::{Judge, join_list};
 
-/// The state of a transaction.
+/// What the nodes reported about the transaction of one `tx` step.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TxTrack {
     hash: String,
@@ -18,14 +18,15 @@ pub(crate) struct TxTrack {
     committed: BTreeMap<usize, (u64, u64)>,
     /// The nodes that have restarted since they reported the commit.
     stale: BTreeSet<usize>,
-    /// A contradiction between the nodes' reports.
+    /// A description of two nodes that reported different heights or result codes for the transaction.
     conflict: Option<String>,
-    /// The nodes that had not started when the transaction was accepted, or whose data was deleted since.
+    /// The nodes that may lack the transaction after a state sync: they started after it, or their data was deleted
+    /// since.
     pub(crate) late_nodes: Vec<usize>,
 }
 
 impl Judge {
-    /// Processes a transaction event.
+    /// Records that the transaction of the step `id` was accepted, rejected, committed or lost by a node.
     pub(crate) fn on_tx(&mut self, id: &str, event: &TxEvent) {
         let tx = self.txs.entry(id.to_owned()).or_default();
         match event {
@@ -66,16 +67,14 @@ impl Judge {
         }
     }
 
-    /// Marks a restarted node's transaction reports as stale: they came from another process, possibly of another
-    /// version.
+    /// Records that node `i` has restarted, so that it must confirm each transaction that it had reported as committed.
     pub(crate) fn mark_txs_stale(&mut self, i: usize) {
         for tx in self.txs.values_mut().filter(|tx| tx.committed.contains_key(&i)) {
             tx.stale.insert(i);
         }
     }
 
-    /// Records that a fault deleted the data of node `i`, so that it may lack all transactions so far. Does nothing if
-    /// a snapshot was restored instead.
+    /// Adds node `i` to the `late_nodes` of every transaction so far, if a fault has deleted its data.
     pub(crate) fn mark_wiped_after_txs(&mut self, i: usize) {
         if (self.faults.iter()).any(|tracked| tracked.fault.wipe && tracked.is_declared() && tracked.applies_to(i)) {
             self.txs.values_mut().for_each(|tx| tx.late_nodes.push(i));

@@ -1,4 +1,4 @@
-//! Upgrades: the progress of each node, the periods of mixed versions, and the gate between batches.
+//! Upgrades: the progress of each node, the periods of mixed versions, and the health check between batches.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ const MIN_HALT_TIME: Ms = Ms::secs(3);
 /// The status of the health check (gate) that a batch of upgraded nodes must pass before the upgrade continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GateStatus {
-    /// The batch's nodes have caught up and the chain has grown. Holds the quorum height.
+    /// The upgraded nodes have caught up and the chain has grown. Holds the current quorum height.
     Passed(u64),
     /// This node's process has exited, so its batch can no longer pass the health check.
     Exited(NodeName),
@@ -30,7 +30,7 @@ pub enum GateStatus {
 /// Whether a node has halted as an upgrade requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HaltStatus {
-    /// Not known yet, for example because another fault holds the node down.
+    /// The node has not halted yet, or a fault keeps it down so that its halt cannot be observed.
     Waiting,
     /// The node has halted at the required height.
     Halted,
@@ -38,7 +38,7 @@ pub enum HaltStatus {
     Deviated(String),
 }
 
-/// The state of all upgrades.
+/// The progress of the run's `upgrade` steps.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Upgrades {
     /// Passed upgrade proposals whose height has not been reached, as (step ID, height).
@@ -73,8 +73,7 @@ struct MixedPeriod {
 }
 
 impl FaultTrack {
-    /// Whether this is an upgrade batch that has begun and not yet passed its health check. Until it does, the upgrade
-    /// explains any behavior of its nodes.
+    /// Whether this fault stands for a batch of nodes that is being upgraded and has not passed its health check yet.
     pub(crate) const fn is_upgrading(&self) -> bool {
         self.impact.upgrades && self.planned.is_some() && self.gated.is_none()
     }
@@ -166,8 +165,8 @@ impl Judge {
         }
     }
 
-    /// Records that a node passed the health check after its upgrade. The last node of a batch completes the batch, and
-    /// also any failed batch on these nodes, which a rollback or a later step has thus repaired.
+    /// Records that node `i` passed its health check after an upgrade or rollback. Once all nodes of its batch have,
+    /// the batch ends, and so does any earlier failed batch of these nodes.
     fn on_gate_passed(&mut self, step: usize, i: usize, rollback: bool) {
         let now = self.now;
         let done = |entry: &NodeUpgrade| entry.gated.is_some();
@@ -210,7 +209,8 @@ impl Judge {
         (0..self.faults.len()).filter(matching).collect()
     }
 
-    /// Updates the periods of mixed versions, once an upgrade has started.
+    /// Starts or ends a period of mixed versions if the set of running versions has changed. Does nothing before an
+    /// upgrade.
     pub(crate) fn update_mixed_periods(&mut self) {
         if self.upgrades.nodes.is_empty() {
             return;
@@ -233,8 +233,8 @@ impl Judge {
         }
     }
 
-    /// Returns the status of an upgrade batch's health check. `id` is its fault ID, and `goal` the required quorum
-    /// height.
+    /// Returns whether the upgrade batch with the fault ID `id` is healthy: its nodes have caught up, and the quorum
+    /// height has reached `goal`.
     #[must_use]
     pub fn gate_status(&self, id: &str, goal: u64) -> GateStatus {
         let Some(at) = self.fault_index(id) else {
@@ -267,14 +267,14 @@ impl Judge {
         }
     }
 
-    /// Whether a fault other than an upgrade holds the node down. Its exit is then not evidence about the upgrade.
+    /// Whether a fault other than an upgrade keeps node `i` stopped or paused.
     fn is_held_down(&self, i: usize) -> bool {
         let other = |tracked: &&FaultTrack| !tracked.impact.upgrades;
         self.faults.iter().filter(other).any(|tracked| tracked.holds_down(i))
     }
 
-    /// Attributes a node's exit to an upgrade that requires it to halt at this height, even if the step has not
-    /// started.
+    /// If node `i` exited cleanly at an upgrade's halt height, marks its upgrade batch as begun, so that the exit is
+    /// expected. A node may reach that height before the `upgrade` step starts.
     pub(crate) fn attribute_halt_exit(&mut self, i: usize) {
         let name = &self.nodes[i].name;
         let upgrades = self.plan.upgrades().map(|(_, upgrade)| upgrade);
@@ -286,7 +286,7 @@ impl Judge {
         self.mark_started(&ids);
     }
 
-    /// Marks these faults as started, possibly before their steps.
+    /// Marks the faults with these IDs as begun, because their nodes have halted for an upgrade on their own.
     fn mark_started(&mut self, ids: &[String]) {
         for tracked in self.faults.iter_mut().filter(|tracked| ids.contains(&tracked.fault.id)) {
             tracked.halted_early |= tracked.planned.is_none();
@@ -295,8 +295,8 @@ impl Judge {
         }
     }
 
-    /// Checks that a node exited cleanly with `height` as its last block, allowing for final blocks that were not
-    /// observed.
+    /// Checks that `node` exited with code 0 at the halt height `height`. Its last observed height may be up to
+    /// `max_lag` lower, because polls can miss the last blocks.
     #[must_use]
     pub fn check_halt_exit(&self, node: &str, height: u64) -> HaltStatus {
         let Some(i) = self.node_index(node).filter(|i| self.nodes[*i].alive == Some(false)) else {
@@ -309,7 +309,7 @@ impl Judge {
         self.exit_status(i)
     }
 
-    /// Returns the status of a node that exited instead of halting.
+    /// Returns `Deviated` for a node that exited unexpectedly during an upgrade, or `Waiting` if a fault stopped it.
     fn exit_status(&self, i: usize) -> HaltStatus {
         if self.is_held_down(i) {
             return HaltStatus::Waiting;
@@ -318,8 +318,8 @@ impl Judge {
         HaltStatus::Deviated(format!("{exit}; last height {}", self.nodes[i].max_height))
     }
 
-    /// Treats an upgrade's faults as started once the chain reaches the height of its passed proposal, where nodes
-    /// halt.
+    /// Marks an upgrade as begun once the chain reaches the height in its governance proposal, so that the halt is
+    /// expected.
     pub(crate) fn attribute_plan_halts(&mut self) {
         let m = self.heights.max;
         let reached: Vec<_> = self
@@ -336,8 +336,8 @@ impl Judge {
         }
     }
 
-    /// Checks that a node is halted at an upgrade plan's height: it runs and responds, and no node has advanced for a
-    /// while.
+    /// Checks that `node` has halted at `height`, as an on-chain upgrade plan requires: it still responds, and the
+    /// chain has not grown for `MIN_HALT_TIME`.
     #[must_use]
     pub fn check_plan_halt(&self, node: &str, height: u64) -> HaltStatus {
         let Some(i) = self.node_index(node) else {
@@ -365,7 +365,7 @@ impl Judge {
         self.upgrades.nodes.iter().filter(passed).count()
     }
 
-    /// Whether no fault keeps any of these nodes stopped or paused. A failed upgrade does not count.
+    /// Whether no fault keeps any of `nodes` stopped or paused. Failed faults and failed upgrade batches are ignored.
     #[must_use]
     pub fn are_free(&self, nodes: &[NodeName]) -> bool {
         let nodes = self.node_indices(nodes);
@@ -398,7 +398,7 @@ impl Judge {
         if let Some(KeyMove { from, to, .. }) = &upgrade.keys {
             return match moved {
                 2 => format!("{to} validates with the key of {from}"),
-                _ => format!("{to} did not take over from {from}"),
+                _ => format!("{to} did not take over the validator key of {from}"),
             };
         }
         let total = upgrade.nodes().count();

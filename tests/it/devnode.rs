@@ -767,7 +767,7 @@ fn a_node_with_a_mismatched_chain_id_exits_with_an_error() {
     assert_eq!(child.wait().unwrap().code(), Some(1));
     let log = net.nodes[0].log();
     assert!(
-        log.contains(" ERROR stopped error=config.json is for chain 'other'"),
+        log.contains(" ERROR stopped error=config.json has the chain ID 'other'"),
         "{log}"
     );
 }

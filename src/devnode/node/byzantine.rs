@@ -14,13 +14,14 @@ use super::{Host, RECENT_LIMITS};
 use crate::codec::{Flood, Gossip, Message, Signed};
 use crate::types::{Address, Block, Hash, Header, Height, Proposal, Vote, address_of};
 
-/// For the `fork` misbehavior: how long votes to other peers are held back while the victims commit a different block.
+/// How long the `fork` misbehavior delays its votes to the other peers, so that its victims (the peers that it names)
+/// commit a different block first.
 const VICTIM_COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The number of blocks that a node with the `fork` misbehavior claims to be ahead. A lagging peer then requests blocks
-/// from it, in vain, instead of from a node that has the conflicting block.
+/// By how many blocks the `fork` misbehavior overstates the node's height. Lagging peers then sync from this node,
+/// which ignores them, and so do not learn of the other branch.
 const CLAIMED_LEAD: u64 = 3;
 
-/// The state that misbehaviors accumulate.
+/// The run-time state of the node's misbehaviors, such as delayed messages and leaked memory.
 #[derive(Default)]
 pub(super) struct Byzantine {
     /// The time at which the link to each peer was last lost. Tracked only for `deadlock`.
@@ -38,7 +39,7 @@ pub(super) struct Byzantine {
 
 struct DelayedMessage {
     due: Instant,
-    /// Releases the message early once the victims of a fork have committed this height.
+    /// For the `fork` misbehavior: the message is sent before `due` once the deceived peers have committed this height.
     release_height: Option<Height>,
     to: Address,
     message: Message,
@@ -96,8 +97,8 @@ impl Host {
         }
     }
 
-    /// Sends one of this node's own messages as the active misbehavior requires. Returns `false` if no misbehavior
-    /// applies.
+    /// Withholds, delays or falsifies an outgoing consensus message if a misbehavior requires it. Returns `false` if
+    /// none does, and the caller must broadcast the message normally.
     pub(super) fn send_misbehaving(&mut self, number: u32, gossip: &Gossip) -> bool {
         if self.misbehaves(Misbehaviour::Fork) && self.collude(gossip) {
             return true;
@@ -176,7 +177,7 @@ impl Host {
         }
     }
 
-    /// Returns the height that this node announces to its peers.
+    /// Returns the height to announce to peers: the committed height, which the `fork` misbehavior overstates.
     pub(super) fn announced_tip(&self) -> Height {
         let height = self.ledger.height();
         if self.byzantine.forged.is_empty() {
@@ -186,9 +187,9 @@ impl Host {
         }
     }
 
-    /// Sends a message for the `fork` misbehavior. The victims first receive a different block, and then precommits
-    /// together with the prevotes, so that they need no other votes. Votes to the other peers are delayed until the
-    /// victims have committed. Returns `false` if no colluding node proposed the block.
+    /// Sends a consensus message as the `fork` misbehavior requires. The victims (the peers that the misbehavior names)
+    /// get a different block and votes for it. The other peers get the real votes, but only after the victims have
+    /// committed. Returns `false`, and sends nothing, if the message is not about a block that a forking node proposed.
     fn collude(&mut self, gossip: &Gossip) -> bool {
         let forged = &self.byzantine.forged;
         let (for_victims, delay) = match gossip {
@@ -269,8 +270,8 @@ impl Host {
         }
     }
 
-    /// Queues a message that was sent to this node only. Under the `fork` misbehavior, a proposal sent this way comes
-    /// from another forking node, so this node joins in.
+    /// Queues a consensus message that was sent only to this node. If it is a proposal and this node has the `fork`
+    /// misbehavior, the sender is forking too, so this node also starts to deceive its victims about that block.
     pub(super) fn feed_private_message(&mut self, gossip: Gossip) {
         if let Gossip::Proposal(proposal) = &gossip
             && proposal.message.height == self.current_height
@@ -280,7 +281,7 @@ impl Host {
         self.feed(gossip);
     }
 
-    /// Returns whether to ignore a peer's request for blocks from this height on.
+    /// Whether the `fork` misbehavior ignores the request of peer `to` for the blocks from height `first` on.
     pub(super) fn denies_blocks(&self, to: &Address, first: Height) -> bool {
         let name = self.peers.get(to).map(|peer| peer.link.peer.name.as_str());
         let colludes = self.misbehaves(Misbehaviour::Fork);
@@ -308,7 +309,7 @@ impl Host {
     }
 }
 
-/// Returns an equally valid block with a time one millisecond later.
+/// Returns a valid copy of `block` with a different hash, by adding one millisecond to its time.
 fn alternative_block(block: &Block) -> Block {
     let header = Header {
         time_ms: block.header().time_ms + 1,

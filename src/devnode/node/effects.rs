@@ -102,8 +102,8 @@ impl Host {
         }
     }
 
-    /// Signs a vote that the `silent` misbehavior left unsigned, once the misbehavior is cleared. The core considers
-    /// the vote cast, and peers may be waiting for it.
+    /// Signs a vote that was cast unsigned under the `silent` misbehavior, if that misbehavior has been cleared since.
+    /// Consensus does not vote twice, and peers may be waiting for this vote.
     pub(super) fn sign_withheld_vote(&mut self, vote: SignedVote<Ctx>) -> SignedVote<Ctx> {
         if vote.signature != unsigned() || self.misbehaves(Misbehaviour::Silent) {
             return vote;
@@ -159,7 +159,7 @@ impl Host {
         }
     }
 
-    /// Returns the error for a crash misbehavior.
+    /// Returns the error with which the node exits when a misbehavior makes it crash.
     pub(super) fn crash_error(&self) -> Error {
         let height = self.ledger.height().0;
         Error::Crash { height }
@@ -173,8 +173,7 @@ impl Host {
     }
 }
 
-/// Returns a placeholder for a signature that a misbehaving node withholds. The core finds it invalid and drops the
-/// message.
+/// Returns an all-zero signature. Consensus drops a message that carries it, which is how a misbehavior stays silent.
 fn unsigned() -> Signature {
     Signature::from_bytes([0; 64])
 }

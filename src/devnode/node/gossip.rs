@@ -62,7 +62,8 @@ impl Host {
         }
     }
 
-    /// Recovers from `freeze`: sends all peers the withheld messages and requests the ignored ones.
+    /// Catches up after the `freeze` misbehavior: sends peers the messages that were withheld, and asks them to resend
+    /// the messages that this node ignored.
     pub(super) fn thaw(&mut self) {
         for peer in self.peers.keys().copied().collect::<Vec<_>>() {
             self.greet(&peer);
@@ -113,7 +114,7 @@ impl Host {
         }
     }
 
-    /// Broadcasts one of this node's own messages.
+    /// Sends a broadcast that originates at this node to all peers, unless the `freeze` misbehavior is active.
     pub(super) fn flood(&mut self, flood: Flood) {
         if !self.misbehaves(Misbehaviour::Freeze) {
             let frame = Frame::of(&Message::Flood(flood));
@@ -168,7 +169,8 @@ impl Host {
         }
     }
 
-    /// Forwards and processes a consensus message. `payload` is `None` if the message was sent directly to this node.
+    /// Forwards a consensus message to the other peers and processes it. `payload` holds its encoded bytes if it
+    /// arrived as a broadcast, and is `None` if a peer resent it to this node only.
     pub(super) fn on_gossip(&mut self, from: Address, gossip: Gossip, payload: Option<&[u8]>) {
         if !self.is_plausible(&gossip) {
             return;
@@ -193,13 +195,13 @@ impl Host {
         height > committed && (height.0 > committed.0 + 2 || gossip.is_from(self.ledger.app().validators(height)))
     }
 
-    /// Returns whether a message is for a height that is near enough to keep the message.
+    /// Whether the message is at most `RECENT_LIMITS.0` heights above the committed height, and so worth storing.
     pub(super) fn is_near(&self, gossip: &Gossip) -> bool {
         gossip.height().0 <= self.ledger.height().0 + RECENT_LIMITS.0
     }
 }
 
-/// The frames that were already forwarded. Two generations bound its size.
+/// The hashes of recently forwarded broadcasts, to drop duplicates. When `current` is full, it replaces `previous`.
 #[derive(Default)]
 pub(super) struct SeenFrames {
     hasher: RandomState,

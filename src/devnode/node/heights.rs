@@ -23,7 +23,7 @@ impl Host {
     pub(super) fn check_halt_height(&mut self) {
         let height = self.ledger.height();
         if self.exit_at.is_none() && self.config.halt_height.is_some_and(|last| height.0 >= last) {
-            tracing::info!(%height, "halting, as configured");
+            tracing::info!(%height, "halting at the configured halt_height");
             self.exit_at = Some(Instant::now() + LINGER);
         }
     }
@@ -78,7 +78,8 @@ impl Host {
         }
     }
 
-    /// Restarts the current height after a change of the validator set, unless the height is already decided.
+    /// Restarts consensus on the current height unless it is decided. Needed when the `commit-alone` misbehavior starts
+    /// or ends, because that changes the validator set.
     pub(super) fn restart_height(&mut self) {
         if self.start_at.is_none() && self.current_height > self.ledger.height() {
             self.begin_height(self.current_height);
@@ -131,7 +132,8 @@ impl Host {
             && txs.iter().map(|tx| tx.0.len()).sum::<usize>() <= MAX_BLOCK_BYTES
     }
 
-    /// Broadcasts one of this node's own messages and keeps it for future peers.
+    /// Broadcasts a consensus message of this node and stores it for peers that connect later. `again` marks a
+    /// rebroadcast.
     pub(super) fn publish(&mut self, gossip: Gossip, again: bool) {
         let suppressed = match &gossip {
             Gossip::Proposal(proposal) => {
@@ -190,7 +192,7 @@ impl Host {
         let set = self.ledger.app().validators(proposal.height);
         let proposer = set.proposer(proposal.height, proposal.round);
         if proposer.address != proposal.proposer || !self.verifier.verify(proposal, &signed.signature, &proposer.key) {
-            tracing::warn!(height = %proposal.height, from = %proposal.proposer, "wrong proposer or signature");
+            tracing::warn!(height = %proposal.height, from = %proposal.proposer, "ignored a proposal with a wrong proposer or signature");
             return;
         }
         let valid = self.is_valid_successor(&proposal.block);

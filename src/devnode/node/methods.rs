@@ -19,16 +19,16 @@ const MAX_METAS: u64 = 20;
 
 type RpcResult<T = Value> = Result<T, RpcError>;
 
-/// The handler of an RPC method.
+/// The function that answers an RPC method, by kind of method.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Method {
     /// One of CometBFT's methods.
     Comet(fn(&mut Node, &Arguments) -> RpcResult),
-    /// A method that controls the misbehaviors. They do not affect it, and it returns their list.
+    /// A method that lists, enables or clears misbehaviors. It works even under `hang`, and returns the enabled ones.
     Control(fn(&mut Host, &Arguments) -> RpcResult<()>),
 }
 
-/// The methods by name.
+/// Every RPC method: its name and its handler.
 pub(crate) const METHODS: &[(&str, Method)] = {
     use Method::{Comet, Control};
     &[

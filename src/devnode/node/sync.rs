@@ -21,19 +21,19 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of blocks per request, and the maximum number of bytes per response.
 const SYNC_BATCH: (u64, u64) = (100, 1024 * 1024);
 
-/// The state of block sync.
+/// The progress of block sync, by which a lagging node fetches committed blocks from its peers.
 #[derive(Default)]
 pub(super) struct SyncState {
     pending_request: Option<(Address, Instant)>,
     pub(super) blocks: VecDeque<(Address, StoredBlock)>,
     behind_since: Option<Instant>,
-    /// Peers that sent no blocks or invalid ones, with the time until which they are avoided.
+    /// The peers that failed to send valid blocks, each with the time until which other peers are asked first.
     avoided: HashMap<Address, Instant>,
     /// When to check again whether blocks must be requested from a peer; `None` if no check is scheduled.
     pub(super) next_check: Option<Instant>,
     /// The time until which sync is paused because every peer sent blocks that this node rejects.
     paused_until: Option<Instant>,
-    /// Whether blocks were synced since the node was last at the tip.
+    /// Whether the node has fetched blocks by sync and has not yet asked for the consensus messages that it missed.
     pub(super) caught_up: bool,
 }
 
@@ -162,7 +162,7 @@ impl Host {
             tracing::error!(
                 height = %response.certificate.height,
                 hash = %block.hash(),
-                "a certified block does not follow from this node's state"
+                "a block that the validators committed is invalid in this node's state"
             );
             self.drop_synced();
         }

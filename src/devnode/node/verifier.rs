@@ -45,7 +45,7 @@ impl Verifier {
         }
     }
 
-    /// Checks that all votes are valid, come from distinct validators and have enough power.
+    /// Checks that the votes have valid signatures, come from distinct validators, and together reach `threshold`.
     pub(super) fn verify_certificate(
         &mut self,
         set: &ValidatorSet,

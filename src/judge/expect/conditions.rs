@@ -7,11 +7,11 @@ use crate::expect::metrics::{Comparison, SLOW_READ, in_bounds};
 use crate::nodes::NodeTrack;
 use crate::{Judge, join_list};
 
-/// Whether a condition holds in the observations since the step started. Ordered from best to worst.
+/// The result of checking an expectation's condition against the observations so far. Ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Check {
     Holds,
-    /// The observations are incomplete.
+    /// There are not enough observations to tell whether the condition holds.
     Unobserved,
     Fails,
     /// The condition can no longer become true.
@@ -103,7 +103,8 @@ impl Judge {
         }
     }
 
-    /// Returns the node to name for an unmet condition, preferring one on which it can no longer become true.
+    /// Returns the node that a failed expectation's finding names. A node that can never meet the condition comes
+    /// first.
     pub(crate) fn failing_node(&self, expect: &Expect, step: usize, nodes: &[usize]) -> Option<usize> {
         let check = |i: &usize| self.check_node(expect, step, *i);
         // Every node is wrong, or no sum has a majority, so no single node can be named.
@@ -114,8 +115,8 @@ impl Judge {
         impossible.or_else(|| nodes.iter().copied().find(|i| check(i) != Check::Holds))
     }
 
-    /// Returns `Some` if a forbidden condition has occurred. The inner value is the node, or `None` for the whole
-    /// network.
+    /// Checks a `never` expectation: `None` if the condition has not occurred, `Some(Some(node))` if it has on a node,
+    /// and `Some(None)` if it has on the network as a whole.
     pub(crate) fn violator(&self, expect: &Expect, step: usize, nodes: &[usize]) -> Option<Option<usize>> {
         if expect.scope() == ExpectScope::Network {
             return (self.check_network(expect, step) == Check::Holds).then_some(None);

@@ -1,4 +1,4 @@
-//! Expectations that start under a fault.
+//! Expectations that start while a fault is active.
 //!
 //! Once a fault is reverted, even a chain that tolerates no fault grows again, catches up and reconnects. So an
 //! expectation that starts while a fault is active has to be met before that fault ends.
@@ -18,13 +18,13 @@ use crate::{Judge, format_duration, join_list};
 /// The growth of the quorum height while one fault was active.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Commits {
-    /// One poll interval after the fault was verified. A poll sent until then may return a block from before the fault.
+    /// The time one poll interval after the fault was verified. Earlier polls may return blocks from before the fault.
     from: Ms,
-    /// The highest height that any poll sent until `from` returned.
+    /// The height at the start of the fault: the highest that any poll sent up to the time `from` returned.
     base: u64,
-    /// The last quorum height while the fault was active.
+    /// The highest quorum height that was observed while the fault was active.
     last: u64,
-    /// When the quorum height last grew while the fault was active; before that, when the fault was verified.
+    /// When the quorum height last grew while the fault was active. Initially the time when the fault was verified.
     grew: Ms,
 }
 
@@ -49,7 +49,7 @@ impl Commits {
 pub(crate) struct FaultScope {
     /// The IDs of the faults. The ID of a repeated fault stands for whichever repetition is active.
     faults: Vec<String>,
-    /// The height up to which blocks have already been added to `blocks` or ruled out.
+    /// The quorum height at the last update of `blocks`, so that no block is counted twice.
     cursor: u64,
     /// The number of blocks committed while all of the faults were active.
     pub(crate) blocks: u64,
@@ -68,7 +68,7 @@ impl FaultTrack {
 }
 
 impl Judge {
-    /// Returns the active faults during which an expectation that starts now must be met, or `None` if there are none.
+    /// Returns the active faults that must not end before `expect`, which starts now, is met; `None` if there are none.
     pub(crate) fn fault_scope(&self, expect: &Expect) -> Option<FaultScope> {
         // The other conditions do not become true merely because a fault ends.
         let restored_by_revert = match Comparison::of(&expect.condition) {
@@ -109,25 +109,26 @@ impl Judge {
         })
     }
 
-    /// Returns the repetition of a fault that is active now.
+    /// Returns the fault `id`, or its repetition, that is active now; `None` if none is.
     fn active_repetition(&self, id: &str) -> Option<&FaultTrack> {
         self.repetitions(id).find(|tracked| tracked.is_active(self.now))
     }
 
-    /// Whether the fault `id` has ended, so that `condition` can no longer be met during it. Only progress may add up
-    /// over repetitions of the fault: any other condition could become true between two of them.
+    /// Whether it is too late to meet `condition` during the fault `id`. An `expect.progress` may still count blocks
+    /// during later repetitions of the fault; other conditions may not.
     fn has_ended(&self, id: &str, condition: &Condition) -> bool {
         let repeats = || self.repetitions(id).any(FaultTrack::is_pending_repeat);
         self.active_repetition(id).is_none() && !(matches!(condition, Condition::Progress { .. }) && repeats())
     }
 
-    /// Whether all faults that the step started under are active; true for a step without any.
+    /// Whether every fault that was active when the `expect` step started is still active. `true` if none was.
     pub(crate) fn is_in_scope(&self, step: usize) -> bool {
         let mut faults = self.steps[step].scope.iter().flat_map(|scope| &scope.faults);
         faults.all(|id| self.active_repetition(id).is_some())
     }
 
-    /// Attributes the blocks that a sample shows to the active faults, and to the expectations that started under them.
+    /// Updates the number of blocks committed during each active fault, and during the faults of each pending
+    /// expectation.
     pub(crate) fn count_blocks_under_faults(&mut self, sample: &Sample) {
         let (now, q) = (self.now, self.heights.quorum);
         for tracked in &mut self.faults {
@@ -165,13 +166,14 @@ impl Judge {
         }
     }
 
-    /// Returns the highest height that a chain may reach although this fault has halted it.
+    /// Returns the highest height that a chain halted by this fault may still reach, with blocks that were in progress.
     fn in_flight_limit(&self, tracked: &FaultTrack) -> u64 {
         let base = tracked.cut.as_ref().map_or(0, |cut| cut.base);
         base.saturating_add(in_flight_blocks(&self.net))
     }
 
-    /// Decides an unmet expectation if one of the faults that it started under has ended. Returns whether it did.
+    /// Marks a pending expectation as failed or inconclusive if a fault that it had to be met under has ended. Returns
+    /// `true` if it marked the expectation.
     pub(crate) fn decide_if_fault_ended(&mut self, step: usize, expect: &Expect) -> bool {
         let mut faults = self.steps[step].scope.iter().flat_map(|scope| &scope.faults);
         let Some(id) = faults.find(|id| self.has_ended(id, &expect.condition)).cloned() else {
@@ -190,7 +192,10 @@ impl Judge {
             self.mark_failed(step, expect, None, &when);
             return true;
         }
-        let observed = format!("\"{id}\" ended first; {}", self.describe(expect, step));
+        let observed = format!(
+            "\"{id}\" ended before the expectation was met; {}",
+            self.describe(expect, step)
+        );
         let help = "hold the fault until a `heal` step, or wait for its `expect.recovery` first";
         let expected = format!("{} {when}; {help}", describe_condition(expect));
         let draft = DraftFinding::new("evidence/fault-ended", self.now, expected, observed);
@@ -198,7 +203,7 @@ impl Judge {
         true
     }
 
-    /// Whether the chain had to grow under a fault, and was observed not to for longer than `max_stall`.
+    /// Whether the chain stalled for longer than `max_stall` during the fault `id`, although it had a quorum.
     fn stalled_under(&self, id: &str) -> bool {
         let limit = self.stall_limit();
         let stalled = |tracked: &FaultTrack| {
@@ -211,7 +216,8 @@ impl Judge {
         !self.is_disabled(Invariant::MaxStall) && repetitions.any(|tracked| stalled(tracked) == Some(true))
     }
 
-    /// Whether a progress expectation lacks only blocks that were committed but cannot be attributed to its faults.
+    /// Whether the chain has grown by `blocks` since the step began, but not provably while the step's faults were
+    /// active.
     pub(crate) fn has_unattributed_progress(&self, step: usize, blocks: u64) -> bool {
         let track = &self.steps[step];
         let stalled = |scope: &FaultScope| scope.faults.iter().any(|id| self.stalled_under(id));
@@ -240,7 +246,7 @@ impl Judge {
         let duration = format_duration(until.since(from.unwrap_or(self.now)));
         let mut text = format!("no block was committed during {names} ({duration})");
         if repetitions().all(|tracked| tracked.commits.is_some_and(|commits| commits.blocks() > 0)) {
-            text += ", apart from blocks before this step or in flight";
+            text += ", except blocks that preceded this step or were already in progress";
         }
         let analysis = quorum::evaluate(&self.net, &self.effects(&set, &self.absent()));
         if analysis.liveness == ExpectedLiveness::MustProgress {

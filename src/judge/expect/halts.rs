@@ -38,7 +38,7 @@ impl Judge {
         if !responsive.is_empty() && responsive.iter().all(observed) {
             self.mark_met(step, expect);
         } else if self.now > end + MAX_GAP {
-            self.mark_unobserved(step, expect, "not every node was observed at the end");
+            self.mark_unobserved(step, expect, "not every node responded at the end of the expected halt");
         }
     }
 
@@ -98,7 +98,7 @@ impl Judge {
         }
         let observed = |i: &usize| self.nodes[*i].was_polled_since(from);
         if !returning.iter().any(observed) && recovered.is_none() {
-            return self.mark_unobserved(step, expect, "no status sample during the wait");
+            return self.mark_unobserved(step, expect, "no recovering node was polled before the deadline");
         }
         if let Some(late) = self.starvation_delay(from, within) {
             return self.mark_starved(step, expect, late, from);
@@ -108,11 +108,11 @@ impl Judge {
 
     pub(crate) fn describe_halt(&self, of: &str) -> String {
         let Some((CutBaseline { from, base, .. }, _)) = self.cut_of(of) else {
-            return format!("\"{of}\" is not verified");
+            return format!("the effect of \"{of}\" is not verified yet");
         };
         let unchanged = format_duration(self.now.since(self.heights.max_grew.max(*from)));
         let (max, heights) = (self.heights.max, self.describe_heights());
-        format!("max height {max} ({base} when the halt was due), unchanged for {unchanged}; {heights}")
+        format!("max height is {max} and unchanged for {unchanged}; the chain had to halt at {base}; {heights}")
     }
 
     pub(crate) fn describe_recovery(&self, of: &str) -> String {
@@ -130,7 +130,7 @@ impl Judge {
             (Some(_), None, Some((mark, _))) => {
                 let returning = join_list(self.unrecovered_nodes(at).into_iter().map(|i| self.nodes[i].describe()));
                 let quorum = self.heights.quorum;
-                format!("must pass height {mark} and stay caught up: {returning}; quorum height is {quorum}")
+                format!("waiting for {returning} to pass height {mark} and stay caught up; quorum height is {quorum}")
             }
             _ => format!("the revert of \"{of}\" is not verified"),
         }
@@ -143,7 +143,7 @@ impl Judge {
         [end, end + MAX_GAP].into_iter().chain(until).collect()
     }
 
-    /// Returns the deadline of a recovery expectation, as far as it is known.
+    /// Returns the deadline of an `expect.recovery`. It moves later when the fault `of` is reverted.
     pub(crate) fn recovery_due(&self, expect: &Expect, of: &str, began: Ms) -> Ms {
         let start = self.series(of).last().map(|at| self.faults[*at].recovery_start());
         began.max(start.unwrap_or_default()) + window_length(expect).unwrap_or_default()

@@ -8,47 +8,49 @@ use trialnet_model::{Bounds, Condition, Ms};
 use crate::nodes::NodeTrack;
 use crate::{Judge, join_list};
 
-/// How long a value that is polled once a second, and recorded only on change, takes to be up to date.
+/// How long after a step starts a slowly polled value, such as the peer count, counts as current. Such a value is
+/// polled once a second and recorded only when it changes.
 pub(crate) const SLOW_READ: Ms = Ms(1500);
 
-/// A value that the judge knows about each node.
+/// A per-node value that an expectation can test, such as the height or the peer count.
 pub(crate) struct Metric {
     /// The finding code of a failed expectation on this metric, such as `expect/lag`.
     pub(crate) code: &'static str,
-    /// The message template for the expected value, which replaces `{}`.
+    /// The template of a finding's "expected" text, such as `{} peers`. `{}` stands for the required value.
     expected: &'static str,
-    /// The message template for a node's observed value, which replaces `{}`.
+    /// The template of a finding's "observed" text, such as `{} behind`. `{}` stands for the node's value.
     observed: &'static str,
     pub(crate) source: Source,
-    /// Whether the value returns to normal when a fault ends, so that an expectation must be met before that.
+    /// Whether reverting a fault restores the value. An expectation on it must then be met while the fault is active.
     pub(crate) restored_by_revert: bool,
     /// Returns the node's latest value.
     read: for<'a> fn(&Judge, &'a NodeTrack) -> Option<Value<'a>>,
 }
 
-/// The records that a metric comes from. They determine when its value is current.
+/// Where a metric's value comes from, which decides when the value counts as up to date.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
     /// The node's responses to status polls.
     Status,
-    /// A query that is sent once a second, and recorded only if its result changes.
+    /// An RPC query that the observer sends once a second, and records only when the result changes.
     Query(Query),
-    /// The backend's events of the node's process.
+    /// The starts and exits of the node's process, as reported by the backend.
     Process,
 }
 
 enum Value<'a> {
     Number(u64),
     Text(&'a str),
-    /// A height and the voting powers at it.
+    /// A validator set, as (the height at which it was read, voting power by node name).
     Validators(&'a (u64, BTreeMap<String, u64>)),
 }
 
 enum Predicate<'a> {
     InRange(Bounds),
-    /// The text is this version's name, or what the version reports.
+    /// The node reports this version, either by its name in the scenario or by its `reported_version`.
     IsVersion(&'a str),
-    /// The validator set has this size, if given, and these powers.
+    /// The validator set has this number of members (`None` for any number), and the named validators have these
+    /// powers.
     HasValidators(Option<u64>, &'a BTreeMap<String, u64>),
 }
 
@@ -132,7 +134,8 @@ impl<'a> Comparison<'a> {
         Some(Self { metric, predicate })
     }
 
-    /// Returns whether the predicate holds on the node, or `None` without a value that is current as of `since`.
+    /// Tests the node's value against the predicate. `None` if the node has not reported the value after the time
+    /// `since`.
     pub(crate) fn holds(&self, judge: &Judge, node: &NodeTrack, since: Ms) -> Option<bool> {
         let responds = node.sample_since(since).is_some();
         let is_current = match self.metric.source {

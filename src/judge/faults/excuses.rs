@@ -1,4 +1,4 @@
-//! Decides which behavior of a node the declared faults explain.
+//! Decides whether a fault accounts for ("excuses") a node's exit, lag or RPC failure, so that no finding is reported.
 
 use trialnet_model::{Action, Ms};
 
@@ -6,8 +6,8 @@ use crate::Judge;
 use crate::faults::FaultTrack;
 
 impl Judge {
-    /// Whether an active fault explains an exit of node `i` that trialnet did not request. A kill, stop or restart
-    /// fault no longer does once the process has restarted, even before the revert is verified.
+    /// Whether a fault accounts for an exit of node `i` that trialnet did not request. A kill, stop or restart fault
+    /// accounts only for exits before the process has restarted.
     pub(crate) fn is_exit_excused(&self, i: usize) -> bool {
         let over = |tracked: &FaultTrack| self.nodes[i].restarted && tracked.is_one_shot();
         let applies = |tracked: &FaultTrack| {
@@ -24,8 +24,8 @@ impl Judge {
         self.faults.iter().any(applies) || self.may_be_evicted(i) || self.may_fail_liveness_probe(i)
     }
 
-    /// Whether the kubelet may have killed an attached pod because a pause made it fail a liveness probe. The early end
-    /// of the pause is reported separately.
+    /// Whether node `i` is an attached pod under a pause fault, which the kubelet may kill for failing its liveness
+    /// probe.
     fn may_fail_liveness_probe(&self, i: usize) -> bool {
         let applies = |tracked: &FaultTrack| {
             tracked.impact.pauses && tracked.may_be_in_effect(self.now) && tracked.explains(i, self.now)
@@ -33,7 +33,7 @@ impl Judge {
         self.plan.network.attach.is_some() && self.faults.iter().any(applies)
     }
 
-    /// Whether a step that expects Kubernetes to block an eviction of node `i` may have evicted the node after all.
+    /// Whether Kubernetes may have evicted node `i` in a step with `expect_blocked` that is running or has failed.
     fn may_be_evicted(&self, i: usize) -> bool {
         self.plan.steps.iter().any(|step| {
             let track = &self.steps[step.index];
@@ -43,8 +43,8 @@ impl Judge {
         })
     }
 
-    /// Returns the lowest height that declared faults allow the node to fall back to: 0 if its data is deleted, or its
-    /// height before it lost write access. `None` if no fault allows a regression.
+    /// Returns the lowest height to which a fault may set node `i` back: 0 if the fault deletes its data, or the
+    /// earlier height if the fault blocks disk writes. `None` if no fault may lower its height.
     pub(crate) fn regression_floor(&self, i: usize) -> Option<u64> {
         let of = |tracked: &FaultTrack| {
             if !tracked.explains(i, self.now) {
@@ -94,7 +94,8 @@ impl Judge {
         self.is_targeted_now(i, |_| true)
     }
 
-    /// Whether an active fault does more than slow node `i` down, so that the node need not respond or keep up.
+    /// Whether an active fault disables node `i`, for example by killing or isolating it, as opposed to slowing it
+    /// down.
     pub(crate) fn is_taken_out(&self, i: usize) -> bool {
         self.is_targeted_now(i, |tracked| !tracked.impact.only_degrades())
     }

@@ -1,4 +1,5 @@
-//! The two views of the combined effect of the faults, and the check that a side without a quorum does not grow.
+//! Combines the faults into a [`LivenessView`] (all that may be in effect) and a [`SafetyView`] (all that certainly
+//! are), and checks that nodes without a quorum commit no blocks.
 
 use std::collections::BTreeSet;
 
@@ -9,15 +10,14 @@ use crate::Judge;
 use crate::effects::{Side, effects_of, in_flight_blocks, required_behavior, sides};
 use crate::findings::DraftFinding;
 
-/// The chain's height when a fault or a validator set change took effect, and any growth after it.
+/// The height at which a fault or a validator set change may have halted the chain, and the first block beyond it.
 #[derive(Clone, Debug)]
 pub(crate) struct CutBaseline {
-    /// When blocks that were in progress at the fault's start have had time to commit. Only later samples count as
-    /// growth.
+    /// The end of the grace period in which blocks that were already in progress may still be committed.
     pub(crate) from: Ms,
-    /// The highest height in any sample sent until `from`.
+    /// The highest height that any node reported up to the end of the grace period (`from`).
     pub(crate) base: u64,
-    /// The first sample that exceeds `base` by more than the blocks that were in progress, as (node, height, time).
+    /// The first observation of a block that a halted chain could not have committed, as (node index, height, time).
     pub(crate) growth: Option<(usize, u64, Ms)>,
 }
 
@@ -31,11 +31,11 @@ impl CutBaseline {
     }
 }
 
-/// The combined effect of the faults that may be in effect. Liveness is judged against this pessimistic view.
+/// The combined effect of all faults that may be in effect. The chain must make progress only if it can under them all.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LivenessView {
     pub(crate) set: Vec<usize>,
-    /// Nodes that are not part of the network yet.
+    /// The indices of the nodes that have not started, or that started late and are still catching up.
     absent: Vec<usize>,
     pub(crate) since: Ms,
     pub(crate) required: Option<ExpectedLiveness>,
@@ -43,18 +43,18 @@ pub(crate) struct LivenessView {
     pub(crate) live_since: Option<Ms>,
     /// For each node, whether it is in a connected group of nodes that holds a quorum.
     pub(crate) quorum_side: Vec<bool>,
-    /// The time that link delays add to `max_stall`.
+    /// The extra time by which `max_stall` is extended while a fault delays network traffic.
     pub(crate) delay_allowance: Ms,
-    /// The largest `delay_allowance` since the quorum height last grew.
+    /// The largest extension of `max_stall` (`delay_allowance`) since the quorum height last grew.
     pub(crate) peak_delay_allowance: Ms,
 }
 
-/// The combined effect of the faults that are certainly active. Nodes cut off from a quorum must not commit blocks.
+/// The combined effect of the faults that are certainly active. Nodes that they cut off from a quorum must not commit.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SafetyView {
     pub(crate) set: Vec<usize>,
     absent: Vec<usize>,
-    /// The voting powers that the view was computed with.
+    /// The voting powers at the last rebuild. A change triggers another rebuild.
     powers: Vec<u64>,
     cut: Option<CutBaseline>,
     /// For each node, whether it is running in a connected group of nodes that has no quorum.
@@ -64,8 +64,8 @@ pub(crate) struct SafetyView {
 }
 
 impl Judge {
-    /// Returns the height baseline for a fault that takes effect now. Blocks in progress may still commit for one block
-    /// time plus a round trip over the slowest delayed link.
+    /// Returns the height at which a fault that takes effect now may halt the chain. Its grace period is one block time
+    /// plus a round trip over the most delayed link.
     pub(crate) fn cut_baseline(&self) -> CutBaseline {
         let delay = self.max_link_delay();
         CutBaseline {
@@ -114,22 +114,22 @@ impl Judge {
         (required, quorum_side)
     }
 
-    /// Returns, for each node, whether it belongs to one of the `sides` whose `has_quorum` equals `with_quorum`.
+    /// Returns, by node index, whether the node is in a connected group with a quorum, or without one if `with_quorum`
+    /// is `false`.
     fn members(&self, sides: &[Side], with_quorum: bool) -> Vec<bool> {
         let sides = sides.iter().filter(|side| side.has_quorum == with_quorum);
         let members: BTreeSet<&usize> = sides.flat_map(|side| &side.nodes).collect();
         (0..self.nodes.len()).map(|i| members.contains(&i)).collect()
     }
 
-    /// Whether the network may have fewer links than the quorum analysis assumes. Attached nodes count as a full mesh
-    /// unless one has too few peers; a network behind sentries, for example, may split when a full mesh would not.
+    /// Whether an attached network may not be the full mesh that the quorum analysis assumes, because some node has
+    /// never been connected to all others. Such a network may split under a fault that a full mesh tolerates.
     fn may_lack_links(&self) -> bool {
         let others = self.nodes.len() as u64 - 1;
         self.plan.network.attach.is_some() && self.nodes.iter().any(|node| node.max_peers < Some(others))
     }
 
-    /// Recomputes `liveness_view` and `safety_view` from the faults' current states. This is cheap if nothing has
-    /// changed.
+    /// Recomputes which faults may be in effect (`liveness_view`) and which certainly are (`safety_view`), if needed.
     pub(crate) fn refresh_views(&mut self) {
         let now = self.now;
         // Nodes that are still catching up are among the absent ones.
@@ -200,7 +200,7 @@ impl Judge {
         };
     }
 
-    /// Checks whether a sample shows that a node's height rose while its side of a partition had no quorum.
+    /// Records that node `i` reported `height`, and reports a safety violation if it grew while cut off from a quorum.
     pub(crate) fn check_cut_growth(&mut self, i: usize, height: u64, sent: Ms) {
         let slack = in_flight_blocks(&self.net);
         let now = self.now;
