@@ -16,15 +16,12 @@ const KEEP_HEADERS: u64 = 1000;
 const KEEP_CONFLICTS: usize = 64;
 
 /// A bit set of node indices.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct NodeSet(Box<[u64]>);
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NodeSet(Vec<u64>);
 
 impl NodeSet {
-    fn new(nodes: usize) -> Self {
-        Self(vec![0; nodes.div_ceil(64).max(1)].into())
-    }
-
     fn insert(&mut self, node: usize) {
+        self.0.resize(self.0.len().max(node / 64 + 1), 0);
         self.0[node / 64] |= 1 << (node % 64);
     }
 
@@ -53,11 +50,11 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// Creates an empty group for `hash`, in a network of `nodes` nodes. `first` is the node that reported it first.
-    fn new(hash: &str, first: usize, nodes: usize) -> Self {
+    /// Creates an empty group for `hash`. `first` is the node that reported the hash first.
+    fn new(hash: &str, first: usize) -> Self {
         Self {
             hash: hash.into(),
-            members: NodeSet::new(nodes),
+            members: NodeSet::default(),
             first,
             header: None,
         }
@@ -75,7 +72,8 @@ impl Group {
 #[derive(Clone, Debug)]
 pub(crate) struct Conflict {
     pub(crate) since: Ms,
-    pub(crate) faults: Vec<String>,
+    /// The IDs of the faults that were active when the conflict arose; `None` until the judge has filled them in.
+    pub(crate) faults: Option<Vec<String>>,
     /// The nodes grouped by the hash that they reported, in order of first observation.
     pub(crate) groups: Vec<Group>,
     last: BTreeMap<usize, usize>,
@@ -96,34 +94,23 @@ pub(crate) enum HashMatch {
 }
 
 /// The block hashes, or the application state hashes, that the nodes reported for each height.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct AgreementTable {
-    nodes: usize,
     /// By height: the first reported hash. Here `members` holds every node that reported the height, with any hash.
     rows: BTreeMap<u64, Group>,
     /// Heights with more than one hash.
     pub(crate) conflicts: BTreeMap<u64, Conflict>,
     /// The number of conflicting hashes that were counted but not stored, because [`KEEP_CONFLICTS`] was reached.
     pub(crate) overflow: u64,
-    /// The lowest height that must be compared but that fewer than two nodes have reported.
-    first_uncompared: u64,
+    /// Every height up to this one has hashes from two nodes, or does not need them.
+    compared: u64,
 }
 
 impl AgreementTable {
-    pub(crate) fn new(nodes: usize) -> Self {
-        Self {
-            nodes,
-            rows: BTreeMap::new(),
-            conflicts: BTreeMap::new(),
-            overflow: 0,
-            first_uncompared: 1,
-        }
-    }
-
     /// Exempts the heights below `first` from the rule that at least two nodes must report each height's hash.
     pub(crate) fn require_from(&mut self, first: u64) {
-        self.first_uncompared = self.first_uncompared.max(first);
-        self.advance_compared(self.first_uncompared);
+        self.compared = self.compared.max(first.saturating_sub(1));
+        self.advance_compared();
     }
 
     /// Returns the lowest height that any node has reported.
@@ -141,7 +128,7 @@ impl AgreementTable {
         at: Ms,
     ) -> HashMatch {
         if let Some(conflict) = self.conflicts.get_mut(&height) {
-            let comparison = conflict.insert(node, hash, header, self.nodes);
+            let comparison = conflict.insert(node, hash, header);
             self.mark_reported(node, height);
             return comparison;
         }
@@ -150,22 +137,21 @@ impl AgreementTable {
         {
             old.header = None;
         }
-        let row = self.rows.entry(height);
-        let row = row.or_insert_with(|| Group::new(hash, node, self.nodes));
+        let row = self.rows.entry(height).or_insert_with(|| Group::new(hash, node));
         if *row.hash == *hash {
             row.add(node, header);
-            self.advance_compared(height);
+            self.advance_compared();
             return HashMatch::Agrees;
         }
         let previous = row.members.contains(node).then(|| row.hash.to_string());
         if self.conflicts.len() < KEEP_CONFLICTS {
             let mut conflict = Conflict {
                 since: at,
-                faults: Vec::new(),
+                faults: None,
                 groups: vec![row.clone()],
                 last: row.members.iter().map(|member| (member, 0)).collect(),
             };
-            conflict.insert(node, hash, header, self.nodes);
+            conflict.insert(node, hash, header);
             self.conflicts.insert(height, conflict);
             self.mark_reported(node, height);
         } else {
@@ -180,15 +166,13 @@ impl AgreementTable {
         if let Some(row) = self.rows.get_mut(&height) {
             row.members.insert(node);
         }
-        self.advance_compared(height);
+        self.advance_compared();
     }
 
-    /// Updates `first_uncompared` after a report for `height`, by skipping the heights that two nodes have reported.
-    fn advance_compared(&mut self, height: u64) {
-        if height == self.first_uncompared {
-            while self.first_uncompared < u64::MAX && self.reporter_count(self.first_uncompared) >= 2 {
-                self.first_uncompared += 1;
-            }
+    /// Advances `compared` over the following heights that two nodes have reported.
+    fn advance_compared(&mut self) {
+        while self.compared + 1 < u64::MAX && self.reporter_count(self.compared + 1) >= 2 {
+            self.compared += 1;
         }
     }
 
@@ -219,22 +203,22 @@ impl AgreementTable {
 
     /// Returns how many heights up to `to` still need hashes from two nodes, and the first of them; `None` if none do.
     pub(crate) fn uncompared(&self, to: u64) -> Option<(u64, u64)> {
-        if self.first_uncompared > to {
+        let first = self.compared + 1;
+        if first > to {
             // Even if no height is required, agreement needs evidence.
             let none_compared = to > 0 && self.rows.values().all(|row| row.members.len() < 2);
             return none_compared.then_some((1, to));
         }
-        let first = self.first_uncompared;
         let required = (to - first).saturating_add(1);
         Some((required.saturating_sub(self.count_compared(first..=to)), first))
     }
 }
 
 impl Conflict {
-    fn insert(&mut self, node: usize, hash: &str, header: Option<&Header>, nodes: usize) -> HashMatch {
+    fn insert(&mut self, node: usize, hash: &str, header: Option<&Header>) -> HashMatch {
         let at = self.groups.iter().position(|group| *group.hash == *hash);
         let at = at.unwrap_or_else(|| {
-            self.groups.push(Group::new(hash, node, nodes));
+            self.groups.push(Group::new(hash, node));
             self.groups.len() - 1
         });
         self.groups[at].add(node, header);
@@ -267,8 +251,8 @@ impl Conflict {
             let is_trusted = !members.iter().any(|node| suspects.contains(&node));
             (members.len(), is_trusted, Reverse(*at))
         };
-        let most = (0..self.groups.len()).max_by_key(rank).unwrap_or(0);
-        let others = self.groups.iter().enumerate().filter(|(at, _)| *at != most);
-        (&self.groups[most], others.map(|(_, group)| group).collect())
+        let largest = (0..self.groups.len()).max_by_key(rank).unwrap_or(0);
+        let others = self.groups.iter().enumerate().filter(|(at, _)| *at != largest);
+        (&self.groups[largest], others.map(|(_, group)| group).collect())
     }
 }

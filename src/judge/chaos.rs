@@ -6,7 +6,7 @@ use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::{Ms, Targets, quorum};
 
 use crate::Judge;
-use crate::effects::{effects_of, required_behavior};
+use crate::effects::effects_of;
 use crate::faults::FaultTrack;
 use crate::findings::DraftFinding;
 
@@ -46,11 +46,9 @@ impl Judge {
         }
         let mut effects = self.effects(&in_effect, &self.absent());
         effects.extend(effects_of(&self.plan, &tracked.fault, &tracked.targets));
-        if required_behavior(&self.net, &effects) == ExpectedLiveness::MustProgress {
-            return None;
-        }
-        let reason = quorum::evaluate(&self.net, &effects).explanation;
-        Some(format!("the chain could halt: {reason}"))
+        let analysis = quorum::evaluate(&self.net, &effects);
+        let may_halt = !effects.is_empty() && analysis.liveness != ExpectedLiveness::MustProgress;
+        may_halt.then(|| format!("the chain could halt: {}", analysis.explanation))
     }
 
     /// Returns the nodes that a fault affects, except those that a `start` step restarted and that have caught up.
@@ -59,7 +57,7 @@ impl Judge {
             Targets::Nodes(_) => self.plan.affected_nodes(&tracked.fault),
             Targets::Leader { .. } => tracked.targets.iter().copied().collect(),
         };
-        affected.retain(|i| !tracked.has_released(*i) || self.nodes[*i].join_by.is_some());
+        affected.retain(|i| !tracked.released.contains(i) || self.nodes[*i].join_by.is_some());
         affected
     }
 
@@ -103,7 +101,7 @@ impl Judge {
                 let expected = format!("the node catches up within {timeout} after {fault}");
                 let observed = format!("{}; quorum height is {}", node.describe(), self.heights.quorum);
                 let draft = DraftFinding::new("liveness/not-recovered", since, expected, observed);
-                self.report_unless_starved(draft.on_node(i).at_height(node.height()), timeout);
+                self.report_unless_starved(draft.on_node(i).at_height(node.height()), since, timeout);
             }
         }
     }
@@ -118,11 +116,7 @@ impl Judge {
         let skipped = scheduled().filter(|tracked| tracked.skipped.is_some()).count();
         let (expected, since) = ("at least one verified chaos fault", self.run.ready.unwrap_or(self.now));
         let observed = format!("none of the {all} scheduled faults was verified; {skipped} were skipped");
-        Some(DraftFinding::new(
-            "evidence/no-faults-injected",
-            since,
-            expected,
-            observed,
-        ))
+        let draft = DraftFinding::new("evidence/no-faults-injected", since, expected, observed);
+        Some(draft)
     }
 }

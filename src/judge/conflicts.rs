@@ -32,7 +32,7 @@ struct ParentMismatch {
 }
 
 /// The block and application state hashes that the nodes reported, and the conflicts between them.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Agreement {
     pub(crate) blocks: AgreementTable,
     pub(crate) states: AgreementTable,
@@ -43,23 +43,12 @@ pub(crate) struct Agreement {
     announced: BTreeSet<(String, Option<usize>)>,
 }
 
-impl Agreement {
-    pub(crate) fn new(nodes: usize) -> Self {
-        Self {
-            blocks: AgreementTable::new(nodes),
-            states: AgreementTable::new(nodes),
-            mismatches: Vec::new(),
-            changed: false,
-            announced: BTreeSet::new(),
-        }
-    }
-}
-
 impl Judge {
     /// Checks the block hash that node `i` reported for `height` against the other nodes and the node's earlier
     /// reports.
     pub(crate) fn compare_hash(&mut self, i: usize, height: u64, hash: &str, header: Option<&Header>) {
-        let result = self.compare(|agreement| &mut agreement.blocks, (i, height), hash, header);
+        let result = self.agreement.blocks.insert(i, height, hash, header, self.now);
+        self.track_conflict(&result);
         if let HashMatch::Changed { previous } = result
             && !self.is_disabled(Invariant::HashChange)
         {
@@ -90,27 +79,21 @@ impl Judge {
 
     /// Compares the application hash that node `i` reported after a height with those of the other nodes.
     pub(crate) fn compare_state(&mut self, i: usize, height: u64, hash: &str) {
-        self.compare(|agreement| &mut agreement.states, (i, height), hash, None);
+        let result = self.agreement.states.insert(i, height, hash, None, self.now);
+        self.track_conflict(&result);
     }
 
-    /// Adds the hash that node `i` reported to the table that `table` selects. A new conflict stores the active faults.
-    fn compare(
-        &mut self,
-        table: fn(&mut Agreement) -> &mut AgreementTable,
-        (i, height): (usize, u64),
-        hash: &str,
-        header: Option<&Header>,
-    ) -> HashMatch {
-        let was_agreed = !table(&mut self.agreement).conflicts.contains_key(&height);
-        let result = table(&mut self.agreement).insert(i, height, hash, header, self.now);
-        if result != HashMatch::Agrees {
-            self.agreement.changed = true;
-            let faults = self.active_fault_ids();
-            if was_agreed && let Some(conflict) = table(&mut self.agreement).conflicts.get_mut(&height) {
-                conflict.faults = faults;
-            }
+    /// If a reported hash did not match, schedules its finding and stores the active faults in the new conflict.
+    fn track_conflict(&mut self, result: &HashMatch) {
+        if *result == HashMatch::Agrees {
+            return;
         }
-        result
+        self.agreement.changed = true;
+        let faults = self.active_fault_ids();
+        let Agreement { blocks, states, .. } = &mut self.agreement;
+        for conflict in blocks.conflicts.values_mut().chain(states.conflicts.values_mut()) {
+            conflict.faults.get_or_insert_with(|| faults.clone());
+        }
     }
 
     /// Returns the findings about hash conflicts that have not been returned yet, once enough nodes have reported.
@@ -164,16 +147,12 @@ impl Judge {
     /// Derives the findings about forks, diverging application states and wrong parent hashes: one per code and node.
     pub(crate) fn conflict_findings(&self) -> Vec<FindingEntry> {
         let mut log = FindingLog::default();
+        let Agreement { blocks, states, .. } = &self.agreement;
         if !self.is_disabled(Invariant::Fork) {
-            self.add_conflict_findings(&self.agreement.blocks, "safety/fork", "block", &mut log);
+            self.add_conflict_findings(blocks, "safety/fork", "block", &mut log);
         }
         if !self.is_disabled(Invariant::AppState) {
-            self.add_conflict_findings(
-                &self.agreement.states,
-                "safety/app-state",
-                "application state",
-                &mut log,
-            );
+            self.add_conflict_findings(states, "safety/app-state", "application state", &mut log);
         }
         for link in self.parent_mismatches() {
             let (below, previous) = (&link.below, link.height - 1);
@@ -198,12 +177,13 @@ impl Judge {
         let mut suspects: BTreeSet<usize> = minorities.flat_map(|group| group.members.iter()).collect();
         suspects.extend(self.parent_mismatches().map(|link| link.node));
         for (height, conflict) in conflicts {
-            let (most, others) = conflict.split_majority(&suspects);
-            let expected = format!("one {item} per height: {}", self.describe_group(most));
+            let (majority, others) = conflict.split_majority(&suspects);
+            let expected = format!("one {item} per height: {}", self.describe_group(majority));
             for group in others {
                 let draft = DraftFinding::new(code, conflict.since, &expected, self.describe_group(group));
                 for node in group.members.iter() {
-                    log.add(draft.clone().on_node(node).at_height(*height), conflict.faults.clone());
+                    let faults = conflict.faults.clone().unwrap_or_default();
+                    log.add(draft.clone().on_node(node).at_height(*height), faults);
                 }
             }
         }

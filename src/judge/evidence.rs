@@ -6,7 +6,7 @@ use trialnet_model::{Action, FaultDuration, Invariant, Ms};
 use crate::findings::DraftFinding;
 use crate::nodes::NodeTrack;
 use crate::steps::StepTrack;
-use crate::{Judge, MAX_GAP, StepOutcome, format_duration};
+use crate::{Judge, MAX_GAP, StepOutcome, format_duration, join_list};
 
 /// A run with at least this many blocks must have observed an application state. A shorter one may fall between polls.
 const APP_STATE_MIN_BLOCKS: u64 = 10;
@@ -22,7 +22,7 @@ impl Judge {
         };
         let mut best: Vec<u64> = self.nodes.iter().enumerate().filter_map(free).collect();
         best.sort_unstable_by(|a, b| b.cmp(a));
-        let second = self.pending.final_height(best.get(1).copied().unwrap_or(0));
+        let second = self.final_height(best.get(1).copied().unwrap_or(0));
         let uncompared = self.agreement.blocks.uncompared(self.coverage_height()?.min(second));
         uncompared.filter(|_| !self.is_disabled(Invariant::Coverage))
     }
@@ -35,7 +35,7 @@ impl Judge {
             self.run.ready?;
             Some(self.heights.quorum_at(Ms(end.0.saturating_sub(2000))))
         });
-        q.map(|q| self.pending.final_height(q))
+        q.map(|q| self.final_height(q))
     }
 
     pub(crate) fn coverage(&self) -> Coverage {
@@ -64,7 +64,8 @@ impl Judge {
         let awaits_node = || self.unmet_recovery().iter().any(|(i, _)| i.is_some());
         if is_settling && self.worst_class() >= Class::Inconclusive && awaits_node() {
             let expected = "the run waits until recovery after the last step completes or times out";
-            let observed = format!("still waiting for {}", self.describe_unsettled());
+            let unmet = join_list(self.unmet_recovery().into_iter().map(|(_, text)| text));
+            let observed = format!("still waiting for {unmet}");
             let draft = DraftFinding::new("evidence/not-evaluated", self.now, expected, observed);
             self.add_finding(draft);
         }
@@ -185,10 +186,8 @@ impl Judge {
         }
         missing.extend(self.missing_chaos_evidence());
         if missing.is_empty() && worst == Class::Passed && self.run.running.is_some() && self.settle.mark.is_none() {
-            let (expected, observed) = (
-                "recovery after the last step",
-                "the run ended before the recovery was checked",
-            );
+            let expected = "recovery after the last step";
+            let observed = "the run ended before the recovery was checked";
             missing.push(DraftFinding::new("evidence/not-evaluated", now, expected, observed));
         }
         missing

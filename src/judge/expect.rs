@@ -58,20 +58,16 @@ impl Judge {
 
     fn evaluate_now(&mut self, step: usize, expect: &Expect, began: Ms) {
         let nodes = self.checked_nodes(expect);
-        match self.check_all_observed(expect, step, &nodes) {
+        let unobserved = |i: &usize| self.check_node(expect, step, *i) == Check::Unobserved;
+        match self.check_all(expect, step, &nodes) {
+            check if check == Check::Unobserved || nodes.iter().any(unobserved) => {
+                if self.now > began + NOW_TIMEOUT {
+                    let reason = format!("not every checked node was observed within {NOW_TIMEOUT}");
+                    self.mark_unobserved(step, expect, &reason);
+                }
+            }
             Check::Holds => self.mark_met(step, expect),
-            Check::Fails | Check::Impossible => {
-                let node = self.failing_node(expect, step, &nodes);
-                self.mark_failed(step, expect, node, "now");
-            }
-            Check::Unobserved if self.now > began + NOW_TIMEOUT => {
-                self.mark_unobserved(
-                    step,
-                    expect,
-                    &format!("not every checked node was observed within {NOW_TIMEOUT}"),
-                );
-            }
-            Check::Unobserved => {}
+            _ => self.mark_failed(step, expect, self.failing_node(expect, step, &nodes), "now"),
         }
     }
 
@@ -84,7 +80,7 @@ impl Judge {
             LogStatus::Pending if check == Check::Holds => return self.mark_met(step, expect),
             LogStatus::Pending => return,
             LogStatus::Incomplete(reason) => return self.mark_unobserved(step, expect, &reason),
-            LogStatus::Complete | LogStatus::Untracked => {}
+            LogStatus::Complete => {}
         }
         if check == Check::Holds && moment <= deadline && self.is_in_scope(step) {
             return self.mark_met(step, expect);
@@ -263,18 +259,16 @@ impl Judge {
             match self.log_status(&expect, None, &self.checked_nodes(&expect)) {
                 LogStatus::Incomplete(reason) => self.mark_unobserved(step, &expect, &reason),
                 LogStatus::Pending => self.mark_unobserved(step, &expect, "the logs were not read to their end"),
-                _ if self.has_sample_since(self.began(step)) => self.mark_met(step, &expect),
-                _ => self.mark_unobserved(step, &expect, "no node has responded since the step started"),
+                LogStatus::Complete if self.has_sample_since(self.began(step)) => self.mark_met(step, &expect),
+                LogStatus::Complete => self.mark_unobserved(step, &expect, "no node responded during the step"),
             }
         }
     }
 
     /// Returns the deadlines at which pending expectations can be decided without a new record.
     pub(crate) fn expectations_due(&self) -> impl Iterator<Item = Ms> + '_ {
-        let open = self
-            .open
-            .iter()
-            .filter_map(|step| Some((self.began(*step), self.expectation(*step)?)));
+        let expectation = |step: &usize| Some((self.began(*step), self.expectation(*step)?));
+        let open = self.open.iter().filter_map(expectation);
         let dues = open.flat_map(|(began, expect)| match (&expect.condition, expect.window) {
             (Condition::Recovery { of }, _) => vec![self.recovery_due(expect, of, began)],
             (Condition::Halt { of }, _) => self.halt_dues(expect, of, began),

@@ -49,7 +49,7 @@ pub(crate) struct FaultTrack {
     /// The targets whose pod or process was replaced during the fault, and when.
     pub(crate) dropped_targets: BTreeMap<usize, Ms>,
     /// Targets that a `start` step has restarted while the fault still holds others down.
-    started: BTreeSet<usize>,
+    pub(crate) released: BTreeSet<usize>,
     /// When the revert began. From then on, the fault is no longer certainly in effect.
     pub(crate) ending: Option<Ms>,
     /// For an upgrade batch: whether its nodes halted at the upgrade height before the step stopped them.
@@ -142,7 +142,7 @@ impl FaultTrack {
             persisted_heights: BTreeMap::new(),
             dropped: None,
             dropped_targets: BTreeMap::new(),
-            started: BTreeSet::new(),
+            released: BTreeSet::new(),
             ending: None,
             halted_early: false,
             manual_heal: None,
@@ -171,19 +171,14 @@ impl FaultTrack {
 
     /// Whether the fault, while active, still applies to this node.
     pub(crate) fn applies_to(&self, node: usize) -> bool {
-        self.targets.contains(&node) && !self.dropped_targets.contains_key(&node) && !self.started.contains(&node)
-    }
-
-    /// Whether a `start` step has restarted `node`, which ends the fault for that node only.
-    pub(crate) fn has_released(&self, node: usize) -> bool {
-        self.started.contains(&node)
+        self.targets.contains(&node) && !self.dropped_targets.contains_key(&node) && !self.released.contains(&node)
     }
 
     /// Whether the fault accounts for failures of `node`. If the node's pod or process was replaced during the fault,
     /// it does so only for `recovery_timeout`, which gives the replacement time to start.
     fn explains(&self, node: usize, now: Ms) -> bool {
         let left = self.dropped_targets.get(&node);
-        let targeted = self.targets.contains(&node) && !self.started.contains(&node);
+        let targeted = self.targets.contains(&node) && !self.released.contains(&node);
         targeted && left.is_none_or(|at| now <= *at + self.recovery_timeout)
     }
 
@@ -365,10 +360,8 @@ impl Judge {
     fn report_fault_failure(&mut self, at: usize, state: FaultState, collateral: &[usize], detail: &str) {
         let now = self.now;
         let tracked = &mut self.faults[at];
-        let (step, fault) = (
-            tracked.step,
-            format!("{} \"{}\"", tracked.fault.keyword(), tracked.fault.id),
-        );
+        let step = tracked.step;
+        let fault = format!("{} \"{}\"", tracked.fault.keyword(), tracked.fault.id);
         let (code, expected) = match state {
             FaultState::RevertFailed => ("infra/revert-failed", format!("a probe confirms the revert of {fault}")),
             FaultState::ExceededScope => (
@@ -413,7 +406,7 @@ impl Judge {
             let before = tracked.is_declared() && tracked.planned.is_some_and(|planned| planned <= began);
             if before && tracked.ends_by_start() && tracked.impact.explains_exit {
                 let restarted = tracked.targets.iter().filter(|i| nodes.contains(i));
-                tracked.started.extend(restarted);
+                tracked.released.extend(restarted);
             }
         }
         self.views_stale = true;

@@ -67,11 +67,8 @@ impl Judge {
     pub(crate) fn follows_from_deletion(&self, draft: &DraftFinding) -> bool {
         if CONSEQUENCES.contains(&&*draft.code) {
             // Failures of the chain after an eviction by the kubelet are attributed in `exhaustion`.
-            return self.run.deleted_externally
-                || self
-                    .findings
-                    .drafts()
-                    .any(|draft| draft.code == InfraCode::Evicted.as_str());
+            let is_eviction = |draft: &DraftFinding| draft.code == InfraCode::Evicted.as_str();
+            return self.run.deleted_externally || self.findings.drafts().any(is_eviction);
         }
         self.run.deleted_externally && draft.class != Class::Infrastructure
     }

@@ -50,7 +50,6 @@ use crate::effects::net_of;
 use crate::exhaustion::Exhaustion;
 use crate::faults::FaultTrack;
 use crate::faults::views::{LivenessView, SafetyView};
-use crate::finality::PendingBlocks;
 use crate::findings::{DraftFinding, FindingLog};
 use crate::logs::Logs;
 use crate::membership::MembershipTrack;
@@ -79,8 +78,8 @@ pub struct Judge {
     nodes: Vec<NodeTrack>,
     heights: Heights,
     agreement: Agreement,
-    /// Blocks and application states that are not final yet.
-    pending: PendingBlocks,
+    /// The number of confirmations after which a block counts as final; 0 with instant finality.
+    finality_depth: u64,
     logs: Logs,
     exhaustion: Exhaustion,
     txs: BTreeMap<String, TxTrack>,
@@ -139,8 +138,8 @@ impl Judge {
             run: RunTrack::default(),
             nodes: (0..nodes.len()).map(|i| NodeTrack::new(plan, i)).collect(),
             heights: Heights::default(),
-            agreement: Agreement::new(nodes.len()),
-            pending: PendingBlocks::new(plan),
+            agreement: Agreement::default(),
+            finality_depth: trialnet_model::effects::finality_depth(plan),
             logs: Logs::default(),
             exhaustion: Exhaustion::default(),
             txs: BTreeMap::new(),

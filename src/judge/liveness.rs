@@ -5,9 +5,9 @@ use trialnet_model::record::{RpcFailure, Sample};
 use trialnet_model::verdict::Class;
 use trialnet_model::{Action, Invariant, Ms};
 
-use crate::effects::{is_quorum, weight};
+use crate::effects::holds_quorum;
 use crate::findings::DraftFinding;
-use crate::nodes::{FailureStreak, Reported, describe_cause, is_forward_failure};
+use crate::nodes::{FailureStreak, NodeTrack, Reported, describe_cause, is_forward_failure};
 use crate::{Judge, format_duration};
 
 /// A node is reported as lagging once it exceeds `max_lag` in this many consecutive polls.
@@ -37,11 +37,9 @@ impl Judge {
     fn stall_spans(&self) -> impl Iterator<Item = (Ms, Ms)> {
         let judged = self.heights.stalled != Reported::Yes
             && !self.run.infra_lost
+            && !self.is_disabled(Invariant::MaxStall)
             && self.liveness_view.required == Some(ExpectedLiveness::MustProgress);
-        let ready = self
-            .run
-            .ready
-            .filter(|_| judged && !self.is_disabled(Invariant::MaxStall));
+        let ready = self.run.ready.filter(|_| judged);
         let spans = ready.map(|ready| {
             let grew = ready.max(self.heights.quorum_grew);
             let through = self.plan.invariants.max_stall + self.liveness_view.peak_delay_allowance;
@@ -78,35 +76,27 @@ impl Judge {
         let observed = format!("quorum height stayed at {q} for {duration}; {heights}");
         let expected = format!("the quorum height grows within {timeout}");
         let draft = DraftFinding::new("liveness/stall", from, expected, observed);
-        self.heights.stalled = self.report_unless_starved(draft.at_height(q), timeout);
+        self.heights.stalled = self.report_unless_starved(draft.at_height(q), from, timeout);
     }
 
     /// Returns the time until which the quorum height certainly did not grow: when enough nodes to block a quorum were
     /// last seen at or below it. A dead process counts as seen now. `None` if too few nodes were seen.
     #[must_use]
     pub fn stall_confirmed_until(&self) -> Option<Ms> {
-        let consensus = self.net.consensus;
-        let weigh = |power: &u64| weight(consensus, *power);
-        let total: u128 = self.net.powers.iter().map(weigh).sum();
-        let mut unchanged: Vec<(Ms, u128)> = Vec::new();
-        for (node, power) in self.nodes.iter().zip(&self.net.powers) {
-            if *power == 0 || node.max_height > self.heights.quorum {
-                continue;
-            }
+        let unchanged_until = |(node, power): (&NodeTrack, &u64)| {
             let last = node.last.as_ref().map(|observed| observed.sent);
             // A node that exited unobserved may have followed the chain until then.
             let is_recent = |at| self.now.since(at) <= self.stall_limit();
             let is_dead = node.alive == Some(false) && !node.exited_unobserved.is_some_and(is_recent);
             let until = if is_dead { Some(self.now) } else { last };
-            unchanged.extend(until.map(|until| (until, weigh(power))));
-        }
-        unchanged.sort_unstable_by(|a, b| b.cmp(a));
+            until.filter(|_| *power > 0 && node.max_height <= self.heights.quorum)
+        };
+        let by_node: Vec<Option<Ms>> = self.nodes.iter().zip(&self.net.powers).map(unchanged_until).collect();
         // Keys that belong to no node are not observed, so their votes cannot be relied on.
-        let mut blocking = self.net.powers.last().map_or(0, weigh);
-        unchanged.into_iter().find_map(|(until, weight)| {
-            blocking += weight;
-            (!is_quorum(consensus, total.saturating_sub(blocking), total)).then_some(until)
-        })
+        let is_blocked = |until: &Ms| !holds_quorum(&self.net, &self.nodes_where(|i| by_node[i] < Some(*until)));
+        let mut times: Vec<Ms> = by_node.iter().flatten().copied().collect();
+        times.sort_unstable();
+        times[..times.partition_point(is_blocked)].last().copied()
     }
 
     /// Processes a failed status request.
@@ -173,7 +163,7 @@ impl Judge {
         };
         let expected = format!("{expected} at least every {timeout}, as no fault targets this node");
         let draft = DraftFinding::new(code, since, expected, observed);
-        let reported = self.report_unless_starved(draft.on_node(i).at_height(node.max_height), timeout);
+        let reported = self.report_unless_starved(draft.on_node(i).at_height(node.max_height), since, timeout);
         if let Some(streak) = &mut self.nodes[i].rpc_failure {
             streak.reported = reported;
         }
@@ -233,16 +223,12 @@ impl Judge {
             && !self.run.infra_lost
             && !self.is_disabled(Invariant::MaxLag);
         let excused = !judged || behind <= max || self.is_lag_excused(i);
-        let run = &mut self.nodes[i].behind;
-        if excused {
-            *run = (0, sent);
-            return;
-        }
-        if run.0 == 0 {
-            run.1 = sent;
-        }
-        run.0 += 1;
-        let (count, since) = *run;
+        let (count, since) = match self.nodes[i].behind {
+            _ if excused => (0, sent),
+            (0, _) => (1, sent),
+            (count, since) => (count + 1, since),
+        };
+        self.nodes[i].behind = (count, since);
         if count != LAG_SAMPLES {
             return;
         }
@@ -253,30 +239,22 @@ impl Judge {
         let draft = draft.on_node(i).at_height(height);
         // The node fell behind before that was observed, possibly while it was starved of CPU.
         let timeout = self.plan.invariants.max_stall;
-        if self.report_unless_starved_since(draft, since.since(timeout), timeout) == Reported::Inconclusive {
+        if self.report_unless_starved(draft, since.since(timeout), timeout) == Reported::Inconclusive {
             // Restart the count with the next sample.
             self.nodes[i].behind = (0, sent);
         }
     }
 
-    /// Returns the longest time by which a poll was behind schedule after `since`.
-    fn max_poll_delay(&self, since: Ms) -> Ms {
+    /// Returns the longest time by which a poll was behind schedule after `since`, if it exceeds `tolerance`.
+    pub(crate) fn late_polls(&self, since: Ms, tolerance: Ms) -> Option<Ms> {
         let late = self.poll_delays.iter().rev().take_while(|(at, _)| *at >= since);
-        late.map(|(_, by)| *by).max().unwrap_or_default()
-    }
-
-    pub(crate) fn describe_poll_delay(&self, since: Ms) -> String {
-        match self.max_poll_delay(since) {
-            Ms(0) => String::new(),
-            by => format!("; polls were up to {} late", format_duration(by)),
-        }
+        late.map(|(_, by)| *by).max().filter(|by| *by > tolerance)
     }
 
     /// Returns how late polls were after `since`, if by more than a fifth of `timeout`. The host was then too
     /// overloaded for an expired timeout to prove anything about the chain.
     pub(crate) fn starvation_delay(&self, since: Ms, timeout: Ms) -> Option<Ms> {
-        let late = self.max_poll_delay(since);
-        (late > tolerable_delay(timeout)).then_some(late)
+        self.late_polls(since, tolerable_delay(timeout))
     }
 
     /// Returns the start of a failure's timeout, normally `from`. If the failure was already reported as inconclusive
@@ -288,15 +266,8 @@ impl Judge {
         last.map_or(from, |(at, _)| from.max(*at + Ms(1)))
     }
 
-    /// Reports a liveness failure. If an overloaded host delayed the polls, it reports `evidence/starved` instead.
-    pub(crate) fn report_unless_starved(&mut self, draft: DraftFinding, timeout: Ms) -> Reported {
-        let since = draft.since;
-        self.report_unless_starved_since(draft, since, timeout)
-    }
-
-    /// Like [`Self::report_unless_starved`], but considers the late polls from `since` on, even before the failure
-    /// began.
-    fn report_unless_starved_since(&mut self, draft: DraftFinding, since: Ms, timeout: Ms) -> Reported {
+    /// Reports a liveness failure. If an overloaded host delayed polls after `since`, reports `evidence/starved`.
+    pub(crate) fn report_unless_starved(&mut self, draft: DraftFinding, since: Ms, timeout: Ms) -> Reported {
         let liveness = draft.class == Class::LivenessFailed;
         let Some(late) = self.starvation_delay(since, timeout).filter(|_| liveness) else {
             self.add_finding(draft);

@@ -27,11 +27,9 @@ pub(crate) struct Logs {
 /// Whether the nodes' logs have been searched completely for an `expect.log`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LogStatus {
-    /// Completeness does not apply: the expectation is not an `expect.log`, or the run does not record log searches.
-    Untracked,
     /// The logs have not been searched to their end yet, so a matching line may still be found.
     Pending,
-    /// Every line has been searched.
+    /// Every line has been searched, there is no `expect.log`, or the run does not record log searches.
     Complete,
     /// Lines may have been missed, for this reason.
     Incomplete(String),
@@ -58,11 +56,8 @@ impl Judge {
 
     pub(crate) fn describe_log(&self, contains: &str, step: usize, nodes: &[usize]) -> String {
         let describe = |i: &usize| {
-            Some(format!(
-                "{}: {}",
-                self.nodes[*i].name,
-                self.log_line(contains, step, *i)?
-            ))
+            let line = self.log_line(contains, step, *i)?;
+            Some(format!("{}: {line}", self.nodes[*i].name))
         };
         let found: Vec<String> = nodes.iter().filter_map(describe).take(3).collect();
         if found.is_empty() {
@@ -97,7 +92,7 @@ impl Judge {
     /// run.
     pub(crate) fn log_status(&self, expect: &Expect, step: Option<usize>, nodes: &[usize]) -> LogStatus {
         let (Condition::Log { .. }, Some(reads)) = (&expect.condition, &self.logs.reads) else {
-            return LogStatus::Untracked;
+            return LogStatus::Complete;
         };
         let Some(gaps) = reads.get(&step) else {
             return LogStatus::Pending;

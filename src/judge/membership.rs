@@ -41,7 +41,7 @@ impl Judge {
     }
 
     /// Updates the voting powers from the validator set that most nodes last reported.
-    pub(crate) fn update_powers(&mut self) {
+    fn update_powers(&mut self) {
         let mut sets: Vec<(usize, u64, &BTreeMap<String, u64>)> = Vec::new();
         for (height, set) in self.nodes.iter().filter_map(|node| node.validators.as_ref()) {
             match sets.iter_mut().find(|(_, _, known)| *known == set) {
@@ -158,7 +158,7 @@ impl Judge {
     /// For the fault or validator set change `id`, returns the height at which it may have halted the chain, and when
     /// it ends if that is known. `None` if it has not taken effect.
     pub(crate) fn cut_of(&self, id: &str) -> Option<(&CutBaseline, Option<Ms>)> {
-        if let Some(tracked) = self.faults.iter().find(|tracked| tracked.fault.id == id) {
+        if let Some(tracked) = self.fault_index(id).map(|at| &self.faults[at]) {
             return Some((tracked.cut.as_ref()?, tracked.certain_until()));
         }
         let changed = self.memberships.get(&self.membership_step(id)?)?;

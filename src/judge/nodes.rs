@@ -1,11 +1,11 @@
 //! Tracks the state of each node, the quorum height and the max height.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use trialnet_model::record::{Query, RpcFailure, Sample};
+use trialnet_model::record::{Header, Query, RpcFailure, Sample};
 use trialnet_model::{Invariant, Ms, Plan, Start};
 
-use crate::effects::{is_quorum, weight};
+use crate::effects::holds_quorum;
 use crate::findings::DraftFinding;
 use crate::{Judge, MAX_GAP, format_duration};
 
@@ -70,6 +70,10 @@ pub(crate) struct NodeTrack {
     pub(crate) join_by: Option<Ms>,
     /// Whether an infrastructure error occurred on this node.
     pub(crate) has_infra_error: bool,
+    /// The last reported header of each height that is not final yet.
+    pub(crate) pending_headers: BTreeMap<u64, Header>,
+    /// The last reported application state hash of each height that is not final yet.
+    pub(crate) pending_states: BTreeMap<u64, String>,
 }
 
 /// The state of a node whose files were deliberately corrupted, until it shows that it can recover.
@@ -212,7 +216,7 @@ impl Judge {
     pub(crate) fn on_sample(&mut self, i: usize, sample: &Sample) {
         self.record_poll(i, sample.sent);
         // Without instant finality, the tip's hash may still change.
-        if sample.height > 0 && !sample.hash.is_empty() && self.pending.depth == 0 {
+        if sample.height > 0 && !sample.hash.is_empty() && self.finality_depth == 0 {
             self.compare_hash(i, sample.height, &sample.hash, None);
         }
         self.check_chain_id(i, &sample.chain);
@@ -261,11 +265,8 @@ impl Judge {
         if height > 0 {
             return target.saturating_sub(height);
         }
-        let first = self
-            .plan
-            .network
-            .initial_height
-            .or_else(|| self.agreement.blocks.lowest());
+        let lowest = || self.agreement.blocks.lowest();
+        let first = self.plan.network.initial_height.or_else(lowest);
         target.saturating_sub(first.unwrap_or(self.heights.first_quorum).saturating_sub(1))
     }
 
@@ -296,7 +297,7 @@ impl Judge {
         }
         let floor = node.floor;
         node.floor = floor.max(sample.height);
-        let least = floor.saturating_sub(self.pending.depth.saturating_sub(1));
+        let least = floor.saturating_sub(self.finality_depth.saturating_sub(1));
         if sample.height < least && !self.is_disabled(Invariant::HeightRegression) {
             let before = if least == floor {
                 "as this node reported before".to_owned()
@@ -327,39 +328,26 @@ impl Judge {
 
     /// Raises the quorum height if enough voting power has reached a greater height. Nodes that are down count too.
     pub(crate) fn update_quorum_height(&mut self, at: Ms) {
-        let consensus = self.net.consensus;
-        let total = self.net.powers.iter().map(|power| weight(consensus, *power)).sum();
-        // Only nodes above the quorum height can raise it.
-        let above = || {
-            let votes = self.nodes.iter().zip(&self.net.powers);
-            let above = votes.filter(|(node, _)| node.max_height > self.heights.quorum);
-            above.map(|(node, power)| (node.max_height, weight(consensus, *power)))
-        };
-        if !is_quorum(consensus, above().map(|(_, power)| power).sum(), total) {
+        let heights = self.nodes.iter().map(|node| node.max_height);
+        let above: BTreeSet<u64> = heights.filter(|height| *height > self.heights.quorum).collect();
+        let has_quorum =
+            |height: &u64| holds_quorum(&self.net, &self.nodes_where(|i| self.nodes[i].max_height >= *height));
+        let Some(best) = above.into_iter().take_while(has_quorum).last() else {
             return;
+        };
+        if self.heights.quorum == 0 {
+            self.heights.first_quorum = best;
+            // Without a known initial height, the history before the run may be long, pruned or absent.
+            let first = self.plan.network.initial_height.unwrap_or(best.saturating_add(1));
+            self.agreement.blocks.require_from(first);
         }
-        let mut reached: Vec<(u64, u128)> = above().collect();
-        reached.sort_unstable_by(|a, b| b.cmp(a));
-        let mut part = 0;
-        for (best, power) in reached {
-            part += power;
-            if is_quorum(consensus, part, total) {
-                if self.heights.quorum == 0 {
-                    self.heights.first_quorum = best;
-                    // Without a known initial height, the history before the run may be long, pruned or absent.
-                    let first = self.plan.network.initial_height.unwrap_or(best.saturating_add(1));
-                    self.agreement.blocks.require_from(first);
-                }
-                self.heights.quorum = best;
-                self.heights.quorum_grew = at;
-                self.heights.recent.push_back((at, best));
-                if self.heights.recent.len() > 256 {
-                    self.heights.recent.pop_front();
-                }
-                self.heights.stalled = Reported::No;
-                return;
-            }
+        self.heights.quorum = best;
+        self.heights.quorum_grew = at;
+        self.heights.recent.push_back((at, best));
+        if self.heights.recent.len() > 256 {
+            self.heights.recent.pop_front();
         }
+        self.heights.stalled = Reported::No;
     }
 
     /// Records that a node was polled, and checks for an observation gap before this poll.
@@ -382,11 +370,9 @@ impl Judge {
 
     pub(crate) fn report_gap(&mut self, i: usize, since: Ms, gap: Ms) {
         let expected = format!("an observation at least every {MAX_GAP}");
-        let observed = format!(
-            "no observation for {}{}",
-            format_duration(gap),
-            self.describe_poll_delay(since)
-        );
+        let mut observed = format!("no observation for {}", format_duration(gap));
+        let late = self.late_polls(since, Ms(0));
+        observed.extend(late.map(|by| format!("; polls were up to {} late", format_duration(by))));
         let draft = DraftFinding::new("evidence/gap", since, expected, observed);
         self.add_finding(draft.on_node(i).at_height(self.nodes[i].max_height));
     }

@@ -55,7 +55,7 @@ impl Judge {
                 .map(|tracked| self.fault_report(tracked))
                 .collect(),
             upgrades: self.upgrade_reports(),
-            mixed_versions: self.mixed_reports(),
+            mixed_versions: self.upgrades.mixed_periods.clone(),
             versions: self.current_versions(),
             timings: self.timings(),
             disabled_invariants: self.plan.invariants.disabled.iter().copied().collect(),

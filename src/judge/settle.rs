@@ -3,9 +3,9 @@
 use trialnet_model::Ms;
 use trialnet_model::quorum::ExpectedLiveness;
 
+use crate::Judge;
 use crate::faults::recovery::RECOVERY_SAMPLES;
 use crate::findings::DraftFinding;
-use crate::{Judge, join_list};
 
 /// The state of the final recovery: the phase after the last step, in which all nodes must catch up.
 #[derive(Clone, Debug, Default)]
@@ -24,11 +24,6 @@ impl Judge {
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.unmet_recovery().is_empty()
-    }
-
-    /// Describes what is missing before the network [is settled](Self::is_settled); empty if nothing is.
-    pub(crate) fn describe_unsettled(&self) -> String {
-        join_list(self.unmet_recovery().into_iter().map(|(_, text)| text))
     }
 
     /// Whether `timeouts.settle` has expired, so that any unmet recovery condition is in the report.
@@ -104,15 +99,13 @@ impl Judge {
             return;
         }
         let since = self.settle.mark.map_or(self.now, |(_, from)| from);
+        let timeout = self.plan.timeouts.settle;
         for (i, text) in self.unmet_recovery() {
             let Some(i) = i else { continue };
-            let expected = format!("recovery within {} after the last step", self.plan.timeouts.settle);
+            let expected = format!("recovery within {timeout} after the last step");
             let observed = format!("waiting for {text}; quorum height is {}", self.heights.quorum);
             let draft = DraftFinding::new("liveness/not-recovered", since, expected, observed);
-            self.report_unless_starved(
-                draft.on_node(i).at_height(self.nodes[i].height()),
-                self.plan.timeouts.settle,
-            );
+            self.report_unless_starved(draft.on_node(i).at_height(self.nodes[i].height()), since, timeout);
         }
     }
 }

@@ -44,32 +44,17 @@ pub(crate) struct Upgrades {
     /// Passed upgrade proposals whose height has not been reached, as (step ID, height).
     pub(crate) proposals: Vec<(String, u64)>,
     nodes: Vec<NodeUpgrade>,
-    mixed_periods: Vec<MixedPeriod>,
+    /// The periods in which the nodes ran different versions.
+    pub(crate) mixed_periods: Vec<MixedReport>,
 }
 
 /// The upgrade or rollback of one node.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 struct NodeUpgrade {
     step: usize,
     node: usize,
-    from: String,
-    to: String,
-    rollback: bool,
     begun: Ms,
-    replaced: Option<Ms>,
-    verified: Option<Ms>,
-    reported_version: Option<String>,
-    genesis: Option<String>,
-    gated: Option<Ms>,
-    failed: Option<Ms>,
-}
-
-/// A period in which the nodes ran different versions.
-#[derive(Clone, Debug)]
-struct MixedPeriod {
-    from: Ms,
-    to: Option<Ms>,
-    versions: BTreeSet<String>,
+    report: MoveReport,
 }
 
 impl FaultTrack {
@@ -96,31 +81,34 @@ impl Judge {
         state: &UpgradeState,
     ) {
         let now = self.now;
-        let matching = |step: &&Step| matches!(&step.action, Action::Upgrade(upgrade) if upgrade.id == id);
-        let Some(step) = self.plan.steps.iter().find(matching).map(|step| step.index) else {
+        let (Some(step), Some(i)) = (self.upgrade_step(id), self.node_index(node)) else {
             return;
         };
-        let Some(i) = self.node_index(node) else { return };
+        let now_ms = self.since_ready(now);
         if *state == UpgradeState::Begun {
-            self.upgrades.nodes.push(NodeUpgrade {
-                step,
-                node: i,
+            let report = MoveReport {
+                node: node.to_owned(),
                 from: from.to_owned(),
                 to: to.to_owned(),
                 rollback,
+                begun_ms: now_ms,
+                ..MoveReport::default()
+            };
+            self.upgrades.nodes.push(NodeUpgrade {
+                step,
+                node: i,
                 begun: now,
-                ..NodeUpgrade::default()
+                report,
             });
-            return;
         }
-        let known = |entry: &&mut NodeUpgrade| (entry.step, entry.node, entry.rollback) == (step, i, rollback);
-        let Some(entry) = self.upgrades.nodes.iter_mut().rev().find(known) else {
+        let Some(at) = self.last_upgrade(step, i, rollback) else {
             return;
         };
+        let NodeUpgrade { begun, report, .. } = &mut self.upgrades.nodes[at];
         match state {
             UpgradeState::Begun => {}
             UpgradeState::Replaced => {
-                entry.replaced = Some(now);
+                report.replaced_ms = Some(now_ms);
                 to.clone_into(&mut self.nodes[i].version);
                 self.update_mixed_periods();
                 let plan = Arc::clone(&self.plan);
@@ -131,12 +119,12 @@ impl Judge {
                 }
             }
             UpgradeState::Verified { reported_version } => {
-                entry.verified = Some(now);
-                entry.reported_version = Some(reported_version.clone());
+                report.verified_ms = Some(now_ms);
+                report.reported_version = Some(reported_version.clone());
             }
-            UpgradeState::Genesis { reported_genesis } => entry.genesis = Some(reported_genesis.clone()),
+            UpgradeState::Genesis { reported_genesis } => report.genesis = Some(reported_genesis.clone()),
             UpgradeState::Gated { .. } => {
-                entry.gated = Some(now);
+                report.gated_ms = Some(now_ms);
                 self.on_gate_passed(step, i, rollback);
             }
             UpgradeState::Failed {
@@ -144,42 +132,44 @@ impl Judge {
                 expected,
                 observed,
             } => {
-                entry.failed = Some(now);
-                let (begun, text) = (entry.begun, self.with_exit(i, observed));
+                report.failed_ms = Some(now_ms);
+                let node = &self.nodes[i];
+                let observed = match node.exit.as_ref().filter(|_| node.alive == Some(false)) {
+                    Some(exit) => format!("{observed}: {exit}"),
+                    None => observed.clone(),
+                };
+                let draft = DraftFinding::new(code.clone(), *begun, expected, observed);
+                let draft = draft.with_class(Class::ExpectationFailed).at_height(node.height());
                 for at in self.batches_of(step, i, rollback) {
                     self.faults[at].failed = Some(now);
                 }
                 self.views_stale = true;
-                let draft = DraftFinding::new(code.clone(), begun, expected, text).with_class(Class::ExpectationFailed);
-                self.add_finding(draft.on_node(i).at_height(self.nodes[i].height()).in_step(step));
+                self.add_finding(draft.on_node(i).in_step(step));
             }
         }
     }
 
-    /// Appends the node's exit description to an observation, if its process has exited.
-    fn with_exit(&self, i: usize, observed: &str) -> String {
-        let node = &self.nodes[i];
-        match node.exit.as_ref().filter(|_| node.alive == Some(false)) {
-            Some(exit) => format!("{observed}: {exit}"),
-            None => observed.to_owned(),
-        }
+    fn upgrade_step(&self, id: &str) -> Option<usize> {
+        let (step, _) = self.plan.upgrades().find(|(_, upgrade)| upgrade.id == id)?;
+        Some(step.index)
+    }
+
+    /// Returns the index in `upgrades.nodes` of the latest upgrade, or rollback, of node `i` in this step.
+    fn last_upgrade(&self, step: usize, i: usize, rollback: bool) -> Option<usize> {
+        let matches = |entry: &NodeUpgrade| (entry.step, entry.node, entry.report.rollback) == (step, i, rollback);
+        self.upgrades.nodes.iter().rposition(matches)
     }
 
     /// Records that node `i` passed its health check after an upgrade or rollback. Once all nodes of its batch have,
     /// the batch ends, and so does any earlier failed batch of these nodes.
     fn on_gate_passed(&mut self, step: usize, i: usize, rollback: bool) {
         let now = self.now;
-        let done = |entry: &NodeUpgrade| entry.gated.is_some();
         for at in self.batches_of(step, i, rollback) {
-            let tracked = &self.faults[at];
-            let passed = tracked.targets.iter().all(|node| {
-                let last = |entry: &&NodeUpgrade| (entry.step, entry.node, entry.rollback) == (step, *node, rollback);
-                self.upgrades.nodes.iter().rev().find(last).is_some_and(done)
-            });
-            if !passed {
+            let targets = self.faults[at].targets.clone();
+            let mut upgrades = targets.iter().map(|node| self.last_upgrade(step, *node, rollback));
+            if !upgrades.all(|last| last.is_some_and(|last| self.upgrades.nodes[last].report.gated_ms.is_some())) {
                 continue;
             }
-            let targets = tracked.targets.clone();
             for (other, tracked) in self.faults.iter_mut().enumerate() {
                 let repaired = tracked.failed.is_some() && tracked.targets.iter().all(|node| targets.contains(node));
                 if other == at || repaired {
@@ -196,17 +186,11 @@ impl Judge {
 
     /// Returns the fault indices of the step's upgrade or rollback batches that contain the node.
     fn batches_of(&self, step: usize, i: usize, rollback: bool) -> Vec<usize> {
-        let Some(Action::Upgrade(upgrade)) = self.plan.steps.get(step).map(|step| &step.action) else {
-            return Vec::new();
-        };
-        let batches = upgrade.batches.iter();
-        let ids = batches.map(|batch| if rollback { &batch.rollback } else { &batch.forward });
-        let ids: Vec<&str> = ids.map(|fault| fault.id.as_str()).collect();
-        let matching = |at: &usize| {
-            let tracked = &self.faults[*at];
-            ids.contains(&tracked.fault.id.as_str()) && tracked.targets.contains(&i)
-        };
-        (0..self.faults.len()).filter(matching).collect()
+        let upgrades = self.plan.upgrades().filter(|(of, _)| of.index == step);
+        let batches = upgrades.flat_map(|(_, upgrade)| &upgrade.batches);
+        let faults = batches.map(|batch| if rollback { &batch.rollback } else { &batch.forward });
+        let indices = faults.filter_map(|fault| self.fault_index(&fault.id));
+        indices.filter(|at| self.faults[*at].targets.contains(&i)).collect()
     }
 
     /// Starts or ends a period of mixed versions if the set of running versions has changed. Does nothing before an
@@ -215,20 +199,21 @@ impl Judge {
         if self.upgrades.nodes.is_empty() {
             return;
         }
-        let from = self.now;
+        let from_ms = self.since_ready(self.now);
         let started = self.nodes.iter().filter(|node| node.started);
         let versions: BTreeSet<String> = started.map(|node| node.version.clone()).collect();
+        let versions = Vec::from_iter(versions);
         let periods = &mut self.upgrades.mixed_periods;
-        match periods.last_mut().filter(|mixed| mixed.to.is_none()) {
+        match periods.last_mut().filter(|mixed| mixed.to_ms.is_none()) {
             Some(open) if open.versions == versions => return,
-            Some(open) => open.to = Some(from),
+            Some(open) => open.to_ms = Some(from_ms),
             None => {}
         }
         if versions.len() > 1 {
-            periods.push(MixedPeriod {
-                from,
-                to: None,
+            periods.push(MixedReport {
                 versions,
+                from_ms,
+                to_ms: None,
             });
         }
     }
@@ -321,12 +306,8 @@ impl Judge {
     /// Marks an upgrade as begun once the chain reaches the height in its governance proposal, so that the halt is
     /// expected.
     pub(crate) fn attribute_plan_halts(&mut self) {
-        let m = self.heights.max;
-        let reached: Vec<_> = self
-            .upgrades
-            .proposals
-            .extract_if(.., |(_, height)| *height <= m)
-            .collect();
+        let is_reached = |(_, height): &mut (String, u64)| *height <= self.heights.max;
+        let reached: Vec<_> = self.upgrades.proposals.extract_if(.., is_reached).collect();
         for (id, _) in reached {
             let upgrades = self.plan.upgrades().filter(|(_, upgrade)| upgrade.id == id);
             let batches = upgrades.flat_map(|(_, upgrade)| &upgrade.batches);
@@ -359,10 +340,9 @@ impl Judge {
     /// Returns the number of nodes that the upgrade `id` has upgraded and that have passed their health check.
     #[must_use]
     pub fn upgraded_count(&self, id: &str) -> usize {
-        let matching = |(_, upgrade): &(&Step, &Upgrade)| upgrade.id == id;
-        let step = self.plan.upgrades().find(matching).map(|(step, _)| step.index);
-        let passed = |entry: &&NodeUpgrade| Some(entry.step) == step && !entry.rollback && entry.gated.is_some();
-        self.upgrades.nodes.iter().filter(passed).count()
+        let Some(step) = self.upgrade_step(id) else { return 0 };
+        let passed = |report: &&MoveReport| !report.rollback && report.gated_ms.is_some();
+        self.move_reports(step).filter(passed).count()
     }
 
     /// Whether no fault keeps any of `nodes` stopped or paused. Failed faults and failed upgrade batches are ignored.
@@ -392,9 +372,9 @@ impl Judge {
     /// Describes the result of an upgrade briefly.
     pub(crate) fn describe_upgrade(&self, step: usize, upgrade: &Upgrade) -> String {
         let moved = self.upgraded_count(&upgrade.id);
-        let is_rollback = |entry: &&NodeUpgrade| entry.step == step && entry.rollback && entry.gated.is_some();
-        let rolled_back = self.upgrades.nodes.iter().filter(is_rollback);
-        let rolled_back = Vec::from_iter(rolled_back.map(|entry| self.nodes[entry.node].name.clone()));
+        let is_rolled_back = |report: &&MoveReport| report.rollback && report.gated_ms.is_some();
+        let rolled_back = self.move_reports(step).filter(is_rolled_back);
+        let rolled_back = Vec::from_iter(rolled_back.map(|report| report.node.clone()));
         if let Some(KeyMove { from, to, .. }) = &upgrade.keys {
             return match moved {
                 2 => format!("{to} validates with the key of {from}"),
@@ -409,40 +389,20 @@ impl Judge {
         format!("{text}; rolled back: {}", join_list(rolled_back))
     }
 
+    /// Returns the progress of each node's upgrade or rollback in this step.
+    fn move_reports(&self, step: usize) -> impl Iterator<Item = &MoveReport> {
+        let entries = self.upgrades.nodes.iter().filter(move |entry| entry.step == step);
+        entries.map(|entry| &entry.report)
+    }
+
     pub(crate) fn upgrade_reports(&self) -> Vec<UpgradeReport> {
-        let ms = |at: Ms| self.since_ready(at);
         let report = |(step, upgrade): (&Step, &Upgrade)| UpgradeReport {
             id: upgrade.id.clone(),
             step: step.index,
             to: upgrade.to.clone(),
-            nodes: (self.upgrades.nodes.iter())
-                .filter(|entry| entry.step == step.index)
-                .map(|entry| MoveReport {
-                    node: self.nodes[entry.node].name.clone(),
-                    from: entry.from.clone(),
-                    to: entry.to.clone(),
-                    rollback: entry.rollback,
-                    begun_ms: ms(entry.begun),
-                    replaced_ms: entry.replaced.map(ms),
-                    verified_ms: entry.verified.map(ms),
-                    reported_version: entry.reported_version.clone(),
-                    genesis: entry.genesis.clone(),
-                    gated_ms: entry.gated.map(ms),
-                    failed_ms: entry.failed.map(ms),
-                })
-                .collect(),
+            nodes: self.move_reports(step.index).cloned().collect(),
         };
         self.plan.upgrades().map(report).collect()
-    }
-
-    pub(crate) fn mixed_reports(&self) -> Vec<MixedReport> {
-        let ms = |at: Ms| self.since_ready(at);
-        let report = |mixed: &MixedPeriod| MixedReport {
-            versions: mixed.versions.iter().cloned().collect(),
-            from_ms: ms(mixed.from),
-            to_ms: mixed.to.map(ms),
-        };
-        self.upgrades.mixed_periods.iter().map(report).collect()
     }
 
     /// Returns the version that each node runs now; empty if no node was upgraded.

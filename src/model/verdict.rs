@@ -185,7 +185,7 @@ pub struct UpgradeReport {
 }
 
 /// The timeline of one node's version change, in milliseconds since the network became ready.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveReport {
     /// The node that changed its version.
     pub node: NodeName,

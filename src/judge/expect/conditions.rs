@@ -93,16 +93,6 @@ impl Judge {
         }
     }
 
-    /// Checks the condition on all `nodes`, but returns `Unobserved` until every one of them has been observed.
-    pub(crate) fn check_all_observed(&self, expect: &Expect, step: usize, nodes: &[usize]) -> Check {
-        let unobserved = |i: &usize| self.check_node(expect, step, *i) == Check::Unobserved;
-        if nodes.iter().any(unobserved) {
-            Check::Unobserved
-        } else {
-            self.check_all(expect, step, nodes)
-        }
-    }
-
     /// Returns the node that a failed expectation's finding names. A node that can never meet the condition comes
     /// first.
     pub(crate) fn failing_node(&self, expect: &Expect, step: usize, nodes: &[usize]) -> Option<usize> {
@@ -139,7 +129,7 @@ impl Judge {
         self.has_sample_since(self.began(step)).then_some(holds).into()
     }
 
-    fn check_node(&self, expect: &Expect, step: usize, i: usize) -> Check {
+    pub(crate) fn check_node(&self, expect: &Expect, step: usize, i: usize) -> Check {
         let began = self.began(step);
         match &expect.condition {
             Condition::Log { contains } => {
@@ -149,10 +139,8 @@ impl Judge {
             Condition::Tx { of } => self.check_tx(of, i),
             Condition::Balances => self.check_balances(expect, step, i),
             other => {
-                let comparison = Comparison::of(other);
-                comparison
-                    .and_then(|comparison| comparison.holds(self, &self.nodes[i], began))
-                    .into()
+                let holds = |comparison: Comparison<'_>| comparison.holds(self, &self.nodes[i], began);
+                Comparison::of(other).and_then(holds).into()
             }
         }
     }

@@ -66,14 +66,11 @@ impl Judge {
 
     /// Returns the nodes that have not recovered from a fault yet.
     pub(crate) fn unrecovered_nodes(&self, at: usize) -> Vec<usize> {
-        let Some((_, counts)) = &self.faults[at].recovery else {
-            return self.must_recover(at);
-        };
-        let has_recovered = |node: &usize| counts.get(node).is_some_and(|count| *count >= RECOVERY_SAMPLES);
-        self.must_recover(at)
-            .into_iter()
-            .filter(|node| !has_recovered(node))
-            .collect()
+        let mut nodes = self.must_recover(at);
+        if let Some((_, counts)) = &self.faults[at].recovery {
+            nodes.retain(|node| counts.get(node).is_none_or(|count| *count < RECOVERY_SAMPLES));
+        }
+        nodes
     }
 
     /// Whether the fault's revert is under way or will start automatically: by expiry, by Kubernetes, or by a running

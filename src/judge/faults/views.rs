@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use trialnet_model::quorum::{Effect, ExpectedLiveness};
-use trialnet_model::{Invariant, Ms};
+use trialnet_model::{Invariant, Ms, quorum};
 
 use crate::Judge;
-use crate::effects::{Side, effects_of, in_flight_blocks, required_behavior, sides};
+use crate::effects::{Side, effects_of, in_flight_blocks, sides};
 use crate::findings::DraftFinding;
 
 /// The height at which a fault or a validator set change may have halted the chain, and the first block beyond it.
@@ -88,7 +88,11 @@ impl Judge {
     pub(crate) fn effects(&self, set: &[usize], absent: &[usize]) -> Vec<Effect> {
         let of = |&at: &usize| {
             let tracked = &self.faults[at];
-            let targets = tracked.targets.iter().copied().filter(|i| !tracked.started.contains(i));
+            let targets = tracked
+                .targets
+                .iter()
+                .copied()
+                .filter(|i| !tracked.released.contains(i));
             effects_of(&self.plan, &tracked.fault, &targets.collect::<Vec<_>>())
         };
         let mut effects: Vec<Effect> = set.iter().flat_map(of).collect();
@@ -107,7 +111,7 @@ impl Judge {
             return (ExpectedLiveness::MustProgress, vec![true; self.nodes.len()]);
         }
         let quorum_side = self.members(&sides(&self.net, &effects), true);
-        let required = match required_behavior(&self.net, &effects) {
+        let required = match quorum::evaluate(&self.net, &effects).liveness {
             ExpectedLiveness::MustProgress if self.may_lack_links() => ExpectedLiveness::Undetermined,
             required => required,
         };

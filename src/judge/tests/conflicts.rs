@@ -161,7 +161,7 @@ fn two_nodes_are_enough_to_compare() {
     sim.run(1000);
     assert_passed(&sim.finish());
 
-    let mut table = AgreementTable::new(3);
+    let mut table = AgreementTable::default();
     for (node, height) in [(0, 1), (1, 1), (0, 2), (0, 3), (2, 3)] {
         table.insert(node, height, "A", None, Ms(0));
     }
