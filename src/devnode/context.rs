@@ -195,10 +195,7 @@ impl core::Context for Ctx {
     fn new_precommit(&self, height: Height, round: Round, value: NilOrVal<Hash>, voter: Address) -> Vote {
         Vote {
             kind: VoteType::Precommit,
-            height,
-            round,
-            value,
-            voter,
+            ..self.new_prevote(height, round, value, voter)
         }
     }
 }

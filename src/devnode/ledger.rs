@@ -199,7 +199,6 @@ const MAX_WAL_BYTES: u64 = 1024 * 1024;
 /// The write-ahead log: the consensus inputs on disk, from which a restarted node resumes its unfinished height.
 pub(crate) struct Wal {
     file: File,
-    size: u64,
     /// The lines found in the log at startup. Replaying them must not append them a second time.
     replaying: HashSet<Vec<u8>>,
 }
@@ -227,12 +226,7 @@ impl Wal {
                 replaying.insert(line.to_vec());
             }
         }
-        let wal = Self {
-            file,
-            size: complete as u64,
-            replaying,
-        };
-        Ok((wal, inputs))
+        Ok((Self { file, replaying }, inputs))
     }
 
     /// Appends an input, unless inputs of its kind are not logged or it is being replayed.
@@ -247,7 +241,6 @@ impl Wal {
         line.push(b'\n');
         if !self.replaying.contains(&line) {
             self.file.write_all(&line)?;
-            self.size += line.len() as u64;
         }
         Ok(())
     }
@@ -262,9 +255,8 @@ impl Wal {
     /// # Errors
     /// If the file cannot be truncated.
     pub(crate) fn finish_height(&mut self) -> io::Result<()> {
-        if self.size > MAX_WAL_BYTES {
+        if self.file.metadata()?.len() > MAX_WAL_BYTES {
             self.file.set_len(0)?;
-            self.size = 0;
         }
         Ok(())
     }

@@ -45,7 +45,7 @@ use trialnet_model::misbehave::Spec;
 use types::{Hash, Validator, ValidatorSet, address_of, sha256};
 
 /// The exit code of a node with the [crash](trialnet_model::misbehave::Misbehaviour::Crash) misbehavior.
-pub const CRASH_EXIT_CODE: u8 = 13;
+const CRASH_EXIT_CODE: u8 = 13;
 
 /// How long a node waits for another process to release its data directory.
 const DATA_LOCK_TIMEOUT: Duration = Duration::from_secs(120);
@@ -103,27 +103,6 @@ pub struct Config {
     /// The height at which the node stops participating in consensus. It briefly serves blocks to its peers and then
     /// exits.
     pub halt_height: Option<u64>,
-}
-
-impl Config {
-    /// Creates a configuration with default values and no peers.
-    pub fn new(name: &str, chain_id: &str, p2p_listen: &str, rpc_listen: &str) -> Self {
-        Self {
-            name: name.to_owned(),
-            chain_id: chain_id.to_owned(),
-            p2p_listen: p2p_listen.to_owned(),
-            rpc_listen: rpc_listen.to_owned(),
-            peers: Vec::new(),
-            block_time: default_block_time(),
-            timeout_propose: None,
-            timeout_prevote: None,
-            timeout_precommit: None,
-            version: default_version(),
-            misbehave: Vec::new(),
-            start_delay: Duration::ZERO,
-            halt_height: None,
-        }
-    }
 }
 
 /// A node to dial.
@@ -187,7 +166,7 @@ pub struct GenesisValidator {
 
 impl Genesis {
     fn validators(&self) -> Result<ValidatorSet, Error> {
-        let invalid = |problem: String| Err(Error::Invalid(format!("genesis.json: {problem}")));
+        let invalid = |problem: String| Err(Error::Startup(format!("genesis.json: {problem}")));
         let mut seen = HashSet::new();
         for validator in &self.validators {
             let (name, power) = (&validator.name, validator.power);
@@ -212,33 +191,9 @@ pub enum Error {
     /// A file cannot be read or written.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// A file is not valid JSON of the expected shape.
-    #[error("{path}: {source}")]
-    Json {
-        /// The path of the invalid file.
-        path: PathBuf,
-        /// The JSON parser's error, which includes the line and column.
-        source: serde_json::Error,
-    },
-    /// `config.json` or `genesis.json` has an invalid value, as the message describes.
+    /// The node cannot start: a file in its home directory is invalid, or its data directory or a port is in use.
     #[error("{0}")]
-    Invalid(String),
-    /// Another node did not release the data directory in time.
-    #[error("{} is still used by another node after {} s", data.display(), DATA_LOCK_TIMEOUT.as_secs())]
-    InUse {
-        /// The path of the locked data directory.
-        data: PathBuf,
-    },
-    /// A port cannot be opened.
-    #[error("cannot listen on {address} ({what}): {source}")]
-    Listen {
-        /// The name of the port: `p2p` or `rpc`.
-        what: &'static str,
-        /// The IP address and port that could not be bound.
-        address: String,
-        /// The error from binding the port.
-        source: io::Error,
-    },
+    Startup(String),
     /// The consensus state machine is inconsistent, for example because the write-ahead log is corrupt.
     #[error("consensus stopped at height {height}: {problem}")]
     Consensus {
@@ -282,13 +237,13 @@ impl Home {
         let (key, _): (KeyFile, _) = read_json(&home.join("key.json"))?;
         let (genesis, bytes): (Genesis, _) = read_json(&home.join("genesis.json"))?;
         if config.chain_id != genesis.chain_id {
-            return Err(Error::Invalid(format!(
+            return Err(Error::Startup(format!(
                 "config.json has the chain ID '{}', but genesis.json has '{}'",
                 config.chain_id, genesis.chain_id
             )));
         }
         if config.block_time.is_zero() {
-            return Err(Error::Invalid(
+            return Err(Error::Startup(
                 "config.json: `block_time` must be greater than zero".into(),
             ));
         }
@@ -307,10 +262,8 @@ impl Home {
 
 fn read_json<T: DeserializeOwned>(path: &Path) -> Result<(T, Vec<u8>), Error> {
     let bytes = fs_err::read(path)?;
-    let value = serde_json::from_slice(&bytes).map_err(|source| Error::Json {
-        path: path.to_owned(),
-        source,
-    })?;
+    let invalid = |error| Error::Startup(format!("{}: {error}", path.display()));
+    let value = serde_json::from_slice(&bytes).map_err(invalid)?;
     Ok((value, bytes))
 }
 
@@ -344,7 +297,10 @@ async fn lock_data_dir(data: &Path) -> Result<File, Error> {
             Ok(()) => return Ok(directory),
             Err(TryLockError::Error(error)) => return Err(error.into()),
             Err(TryLockError::WouldBlock) if Instant::now() > deadline => {
-                return Err(Error::InUse { data: data.to_owned() });
+                let (data, seconds) = (data.display(), DATA_LOCK_TIMEOUT.as_secs());
+                return Err(Error::Startup(format!(
+                    "{data} is still used by another node after {seconds} s"
+                )));
             }
             Err(TryLockError::WouldBlock) if !warned => {
                 tracing::warn!(data = %data.display(), "the data directory is locked by another node; waiting for it \
@@ -386,6 +342,11 @@ fn default_version() -> String {
 mod tests {
     use super::*;
 
+    pub(crate) fn default_config() -> Config {
+        let required = r#"{"name":"a","chain_id":"c","p2p_listen":"127.0.0.1:1","rpc_listen":"127.0.0.1:2"}"#;
+        serde_json::from_str(required).unwrap()
+    }
+
     fn genesis(powers: &[(u8, u64)]) -> Genesis {
         let validator = |(seed, power): &(u8, u64)| GenesisValidator {
             name: format!("v{seed}"),
@@ -401,7 +362,7 @@ mod tests {
 
     #[test]
     fn files_round_trip() {
-        let mut config = Config::new("a", "c", "127.0.0.1:1", "127.0.0.1:2");
+        let mut config = default_config();
         config.timeout_propose = Some(Duration::from_millis(1500));
         config.misbehave = vec!["crash@3".parse().unwrap()];
         let text = serde_json::to_string(&config).unwrap();
@@ -423,7 +384,7 @@ mod tests {
         let write = |name: &str, text: &str| fs_err::write(dir.path().join(name), text).unwrap();
         let problem = || Home::read(&options).err().unwrap().to_string();
         assert!(problem().contains("config.json"));
-        let config = Config::new("a", "c", "127.0.0.1:1", "127.0.0.1:2");
+        let config = default_config();
         let text = serde_json::to_string(&config).unwrap();
         write("config.json", &text.replacen('{', "{\"colour\":1,", 1));
         assert!(problem().contains("unknown field `colour`"));

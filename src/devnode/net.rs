@@ -72,6 +72,8 @@ pub(crate) struct PeerInfo {
     pub(crate) version: String,
     /// The remote address of the link, which is the peer's or a proxy's.
     pub(crate) remote: IpAddr,
+    /// Whether this node opened the connection, as opposed to accepting it.
+    pub(crate) dialed: bool,
 }
 
 /// The handshake message that each peer sends first on a new connection.
@@ -170,12 +172,11 @@ fn proof_bytes(dialer: bool, genesis: &Hash, key: &PublicKey, own: &Hash, other:
     digest("handshake", (dialer, genesis, PublicKeyText(*key), own, other))
 }
 
-/// Runs the handshake. `expected` is the address of the dialed peer.
+/// Authenticates both ends of a connection. `dialed` is the ID of the dialed peer; `None` for an inbound connection.
 async fn handshake(
     stream: &mut TcpStream,
     identity: &Identity,
-    dialer: bool,
-    expected: Option<Address>,
+    dialed: Option<Address>,
 ) -> Result<PeerInfo, LinkError> {
     stream.set_nodelay(true)?;
     let own_key = identity.key.public_key();
@@ -198,14 +199,14 @@ async fn handshake(
     }
     let key = theirs.key.0;
     let address = address_of(&key);
-    if address == identity.address || expected.is_some_and(|expected| expected != address) {
+    if address == identity.address || dialed.is_some_and(|dialed| dialed != address) {
         return Err(LinkError::Identity);
     }
     let genesis = &identity.genesis;
-    let bytes = proof_bytes(dialer, genesis, &own_key, &nonce, &theirs.nonce);
+    let bytes = proof_bytes(dialed.is_some(), genesis, &own_key, &nonce, &theirs.nonce);
     send(stream, &Base64(identity.key.sign(&bytes.0).to_bytes())).await?;
     let Base64(proof) = receive(stream).await?;
-    let bytes = proof_bytes(!dialer, genesis, &key, &theirs.nonce, &nonce);
+    let bytes = proof_bytes(dialed.is_none(), genesis, &key, &theirs.nonce, &nonce);
     key.verify(&bytes.0, &Signature::from_bytes(proof))
         .map_err(|_| LinkError::Identity)?;
     Ok(PeerInfo {
@@ -213,6 +214,7 @@ async fn handshake(
         name: theirs.name,
         version: theirs.version,
         remote: stream.peer_addr()?.ip(),
+        dialed: dialed.is_some(),
     })
 }
 
@@ -220,8 +222,6 @@ async fn handshake(
 #[derive(Debug)]
 pub(crate) struct Connected {
     pub(crate) peer: PeerInfo,
-    /// Whether this node opened the connection, as opposed to accepting it.
-    pub(crate) dialed: bool,
     pub(crate) stream: TcpStream,
     /// Dropped when the connection closes, which tells [`keep_dialing`] to dial again.
     pub(crate) in_use: oneshot::Sender<()>,
@@ -241,14 +241,9 @@ pub(crate) async fn keep_dialing(
     while linked.wait_for(|linked| !linked).await.is_ok() {
         let started = Instant::now();
         match dial(&identity, &peer).await {
-            Ok((info, stream)) => {
+            Ok((peer, stream)) => {
                 let (in_use, ended) = oneshot::channel();
-                let connected = Connected {
-                    peer: info,
-                    dialed: true,
-                    stream,
-                    in_use,
-                };
+                let connected = Connected { peer, stream, in_use };
                 if events.send(Event::Connected(connected)).await.is_err() {
                     return;
                 }
@@ -276,7 +271,7 @@ async fn dial(identity: &Identity, peer: &PeerConfig) -> Result<(PeerInfo, TcpSt
     let attempt = async {
         let mut stream = TcpStream::connect(&peer.address).await?;
         let expected = Some(address_of(&peer.public_key.0));
-        let info = handshake(&mut stream, identity, true, expected).await?;
+        let info = handshake(&mut stream, identity, expected).await?;
         Ok((info, stream))
     };
     timeout(HANDSHAKE_TIMEOUT, attempt)
@@ -302,17 +297,12 @@ pub(crate) async fn keep_listening(identity: Arc<Identity>, listener: TcpListene
         };
         let (identity, events) = (Arc::clone(&identity), events.clone());
         tokio::spawn(async move {
-            let result = timeout(HANDSHAKE_TIMEOUT, handshake(&mut stream, &identity, false, None)).await;
+            let result = timeout(HANDSHAKE_TIMEOUT, handshake(&mut stream, &identity, None)).await;
             drop(permit);
             match result.unwrap_or(Err(LinkError::Timeout)) {
                 Ok(peer) => {
                     let (in_use, _) = oneshot::channel();
-                    let connected = Connected {
-                        peer,
-                        dialed: false,
-                        stream,
-                        in_use,
-                    };
+                    let connected = Connected { peer, stream, in_use };
                     let _closing = events.send(Event::Connected(connected)).await;
                 }
                 Err(error @ (LinkError::Chain(_) | LinkError::Genesis(_))) => {
@@ -328,8 +318,6 @@ pub(crate) async fn keep_listening(identity: Arc<Identity>, listener: TcpListene
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) peer: PeerInfo,
-    /// Whether this node opened the connection, as opposed to accepting it.
-    pub(crate) dialed: bool,
     /// Distinguishes this link from earlier links to the same peer.
     pub(crate) number: u64,
     pub(crate) established_at: Instant,
@@ -350,7 +338,6 @@ impl Link {
         let writer = tokio::spawn(write_all(write_half, frames, Arc::clone(&queued)));
         Self {
             peer: connected.peer,
-            dialed: connected.dialed,
             number,
             established_at: Instant::now(),
             queue,
@@ -423,11 +410,11 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let listening = async {
             let (mut stream, _) = listener.accept().await.unwrap();
-            handshake(&mut stream, &two, false, None).await
+            handshake(&mut stream, &two, None).await
         };
         let dialing = async {
             let mut stream = TcpStream::connect(address).await.unwrap();
-            handshake(&mut stream, &one, true, expected).await
+            handshake(&mut stream, &one, expected).await
         };
         tokio::join!(dialing, listening)
     }
@@ -486,7 +473,7 @@ mod tests {
         let one = identity(1, "c", 1);
         let dialing = async {
             let mut stream = TcpStream::connect(address).await.unwrap();
-            handshake(&mut stream, &one, true, Some(victim.address)).await
+            handshake(&mut stream, &one, Some(victim.address)).await
         };
         let (_stream, dialed) = tokio::join!(stealing, dialing);
         assert!(matches!(dialed, Err(LinkError::Identity)));

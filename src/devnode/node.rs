@@ -101,9 +101,8 @@ pub(super) async fn run(home: Home, mut stop: StopSignals) -> Result<(), Error> 
     tasks.spawn(net::keep_listening(identity, p2p, events.clone()));
     for peer in &node.host.config.peers {
         let (link_watch, linked) = watch::channel(false);
-        node.host
-            .link_watches
-            .insert(address_of(&peer.public_key.0), link_watch);
+        let address = address_of(&peer.public_key.0);
+        node.host.link_watches.insert(address, link_watch);
         let identity = Arc::clone(&node.host.identity);
         tasks.spawn(net::keep_dialing(identity, peer.clone(), events.clone(), linked));
     }
@@ -133,13 +132,9 @@ pub(super) async fn run(home: Home, mut stop: StopSignals) -> Result<(), Error> 
     }
 }
 
-async fn listen(what: &'static str, address: &str) -> Result<TcpListener, Error> {
-    let listener = TcpListener::bind(address).await;
-    let listener = listener.map_err(|source| Error::Listen {
-        what,
-        address: address.to_owned(),
-        source,
-    })?;
+async fn listen(what: &str, address: &str) -> Result<TcpListener, Error> {
+    let failed = |error| Error::Startup(format!("cannot listen on {address} ({what}): {error}"));
+    let listener = TcpListener::bind(address).await.map_err(failed)?;
     tracing::info!(what, address = %listener.local_addr()?, "listening");
     Ok(listener)
 }
@@ -236,25 +231,18 @@ fn timeouts(config: &Config) -> LinearTimeouts {
 impl Node {
     /// Restores the node's state from disk.
     fn open(home: Home, events: mpsc::Sender<Event>) -> Result<Self, Error> {
-        let Home {
-            data,
-            config,
-            key,
-            genesis,
-            genesis_hash,
-            validators,
-        } = home;
-        let ledger = Ledger::open(&data, genesis_hash, validators)?;
+        let Home { config, genesis, .. } = home;
+        let ledger = Ledger::open(&home.data, home.genesis_hash, home.validators)?;
         let height = ledger.next_height();
-        let (wal, replay) = Wal::open(&data, height)?;
-        let address = address_of(&key.public_key());
+        let (wal, replay) = Wal::open(&home.data, height)?;
+        let address = address_of(&home.key.public_key());
         let identity = Identity {
             address,
-            key,
+            key: home.key,
             name: config.name.clone(),
             version: config.version.clone(),
             chain_id: genesis.chain_id.clone(),
-            genesis: genesis_hash,
+            genesis: home.genesis_hash,
         };
         let mut misbehaviours = Misbehaviours::default();
         misbehaviours.committed = ledger.height().0;
@@ -490,7 +478,7 @@ mod tests {
 
     #[test]
     fn a_dead_proposer_costs_less_than_a_second() {
-        let config = Config::new("a", "c", "127.0.0.1:1", "127.0.0.1:2");
+        let config = crate::tests::default_config();
         let timeouts = timeouts(&config);
         let cost = timeouts.propose + timeouts.precommit;
         assert!(

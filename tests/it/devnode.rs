@@ -234,7 +234,13 @@ impl Net {
                 .collect(),
         };
         for (index, node) in nodes.iter().enumerate() {
-            let mut config = Config::new(&node.name, "test", &node.p2p.to_string(), &node.rpc.to_string());
+            let required = serde_json::json!({
+                "name": node.name,
+                "chain_id": "test",
+                "p2p_listen": node.p2p.to_string(),
+                "rpc_listen": node.rpc.to_string(),
+            });
+            let mut config: Config = serde_json::from_value(required).unwrap();
             config.block_time = Duration::from_millis(100);
             for (_, to) in links.iter().filter(|(from, _)| *from == index) {
                 config.peers.push(PeerConfig {

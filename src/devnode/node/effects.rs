@@ -78,7 +78,8 @@ impl Host {
                 return r.resume_with(self.verifier.verify_commit(&certificate, &set, thresholds));
             }
             Effect::VerifyPolkaCertificate(certificate, set, thresholds, r) => {
-                return r.resume_with(self.verifier.verify_polka(&certificate, &set, thresholds));
+                let votes = certificate.votes(&Ctx);
+                return r.resume_with(self.verifier.verify_certificate(&set, thresholds.quorum, votes));
             }
             Effect::VerifyRoundCertificate(certificate, set, thresholds, r) => {
                 return r.resume_with(self.verifier.verify_round(&certificate, &set, thresholds));

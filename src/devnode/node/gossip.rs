@@ -25,8 +25,8 @@ impl Host {
             // other side had none.
             let old = &peer.link;
             let ours_is_smaller = self.identity.address < address;
-            let both_dialed = old.dialed != connected.dialed && old.established_at.elapsed() < SIMULTANEOUS;
-            if both_dialed && connected.dialed != ours_is_smaller {
+            let both_dialed = old.peer.dialed != connected.peer.dialed && old.established_at.elapsed() < SIMULTANEOUS;
+            if both_dialed && connected.peer.dialed != ours_is_smaller {
                 return;
             }
         } else if self.peers.len() >= MAX_LINKS {
@@ -103,14 +103,9 @@ impl Host {
     }
 
     pub(super) fn send_all_frame(&mut self, frame: &Frame, except: Option<&Address>) {
-        let mut slow = Vec::new();
-        for (address, peer) in &self.peers {
-            if Some(address) != except && !peer.link.send(frame) {
-                slow.push(*address);
-            }
-        }
-        for address in slow {
-            self.drop_link(&address, "the peer cannot keep up");
+        let others = self.peers.keys().filter(|address| Some(*address) != except);
+        for address in others.copied().collect::<Vec<_>>() {
+            self.send_frame(&address, frame);
         }
     }
 

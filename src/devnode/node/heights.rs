@@ -69,9 +69,9 @@ impl Host {
         self.feed_recent(height);
         self.feed_sync();
         self.sync_if_behind();
-        if self.sync.caught_up && self.sync.blocks.is_empty() && self.best_tip() < height {
+        if self.sync.missed_messages && self.sync.blocks.is_empty() && self.best_tip() < height {
             // This node missed the messages of this height while it was behind.
-            self.sync.caught_up = false;
+            self.sync.missed_messages = false;
             if self.is_validator {
                 self.send_all(&Message::WantRecent(height));
             }
@@ -144,12 +144,8 @@ impl Host {
         if suppressed || self.fatal.is_some() {
             return;
         }
-        let number = if again {
-            self.repeats += 1;
-            self.repeats
-        } else {
-            0
-        };
+        self.repeats += u32::from(again);
+        let number = if again { self.repeats } else { 0 };
         if self.send_misbehaving(number, &gossip) {
             return;
         }
@@ -192,7 +188,8 @@ impl Host {
         let set = self.ledger.app().validators(proposal.height);
         let proposer = set.proposer(proposal.height, proposal.round);
         if proposer.address != proposal.proposer || !self.verifier.verify(proposal, &signed.signature, &proposer.key) {
-            tracing::warn!(height = %proposal.height, from = %proposal.proposer, "ignored a proposal with a wrong proposer or signature");
+            let (height, from) = (proposal.height, proposal.proposer);
+            tracing::warn!(%height, %from, "ignored a proposal with a wrong proposer or signature");
             return;
         }
         let valid = self.is_valid_successor(&proposal.block);

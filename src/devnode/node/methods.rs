@@ -189,7 +189,7 @@ impl Host {
             let peer = &link.peer;
             json!({
                 "node_info": node_info(&peer.address, &self.identity.chain_id, &peer.version, &peer.name),
-                "is_outbound": link.dialed,
+                "is_outbound": peer.dialed,
                 "remote_ip": peer.remote,
             })
         });

@@ -34,7 +34,7 @@ pub(super) struct SyncState {
     /// The time until which sync is paused because every peer sent blocks that this node rejects.
     paused_until: Option<Instant>,
     /// Whether the node has fetched blocks by sync and has not yet asked for the consensus messages that it missed.
-    pub(super) caught_up: bool,
+    pub(super) missed_messages: bool,
 }
 
 impl SyncState {
@@ -147,7 +147,7 @@ impl Host {
         let block = stored.block.clone();
         self.blocks.insert(block.hash(), block.clone());
         self.syncing = Some(block);
-        self.sync.caught_up = true;
+        self.sync.missed_messages = true;
         let response = ValueResponse::new(core_peer(), axum::body::Bytes::new(), certificate);
         self.queue.push_back(Input::SyncValueResponse(response));
     }

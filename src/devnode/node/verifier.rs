@@ -1,7 +1,7 @@
 //! Verification of signatures and certificates.
 
 use core::{
-    CertificateError, CommitCertificate, CommitSignature, NilOrVal, RoundCertificateType, SignedMessage,
+    CertificateError, CommitCertificate, CommitSignature, Context as _, NilOrVal, RoundCertificateType, SignedMessage,
     ThresholdParam, ThresholdParams, VoteType,
 };
 use std::collections::HashSet;
@@ -50,11 +50,15 @@ impl Verifier {
         &mut self,
         set: &ValidatorSet,
         threshold: ThresholdParam,
-        votes: impl Iterator<Item = (Vote, Signature)>,
+        votes: impl Iterator<Item = SignedMessage<Ctx, Vote>>,
     ) -> Result<(), CertificateError<Ctx>> {
         let mut voters = HashSet::new();
         let mut signed = 0;
-        for (vote, signature) in votes {
+        for SignedMessage {
+            message: vote,
+            signature,
+        } in votes
+        {
             let voter = vote.voter;
             let validator = set.get(&voter).ok_or(CertificateError::UnknownValidator(voter))?;
             if !voters.insert(voter) {
@@ -84,26 +88,10 @@ impl Verifier {
         set: &ValidatorSet,
         thresholds: ThresholdParams,
     ) -> Result<(), CertificateError<Ctx>> {
-        let votes = certificate.commit_signatures.iter().map(|s| {
-            let vote = Vote {
-                kind: VoteType::Precommit,
-                height: certificate.height,
-                round: certificate.round,
-                value: NilOrVal::Val(certificate.value_id),
-                voter: s.address,
-            };
-            (vote, s.signature)
-        });
-        self.verify_certificate(set, thresholds.quorum, votes)
-    }
-
-    pub(super) fn verify_polka(
-        &mut self,
-        certificate: &core::PolkaCertificate<Ctx>,
-        set: &ValidatorSet,
-        thresholds: ThresholdParams,
-    ) -> Result<(), CertificateError<Ctx>> {
-        let votes = certificate.votes(&Ctx).map(|vote| (vote.message, vote.signature));
+        let (height, round, value) = (certificate.height, certificate.round, certificate.value_id);
+        let precommit = |voter| Ctx.new_precommit(height, round, NilOrVal::Val(value), voter);
+        let signatures = certificate.commit_signatures.iter();
+        let votes = signatures.map(|s| SignedMessage::new(precommit(s.address), s.signature));
         self.verify_certificate(set, thresholds.quorum, votes)
     }
 
@@ -113,21 +101,14 @@ impl Verifier {
         set: &ValidatorSet,
         thresholds: ThresholdParams,
     ) -> Result<(), CertificateError<Ctx>> {
-        let precommits = certificate.cert_type == RoundCertificateType::Precommit;
-        if let Some(wrong) = certificate
-            .round_signatures
-            .iter()
-            .find(|s| precommits && s.vote_type != VoteType::Precommit)
-        {
+        if certificate.cert_type != RoundCertificateType::Precommit {
+            return self.verify_certificate(set, thresholds.honest, certificate.votes(&Ctx));
+        }
+        let mut signatures = certificate.round_signatures.iter();
+        if let Some(wrong) = signatures.find(|s| s.vote_type != VoteType::Precommit) {
             return Err(CertificateError::InvalidVoteType(wrong.address));
         }
-        let threshold = if precommits {
-            thresholds.quorum
-        } else {
-            thresholds.honest
-        };
-        let votes = certificate.votes(&Ctx).map(|vote| (vote.message, vote.signature));
-        self.verify_certificate(set, threshold, votes)
+        self.verify_certificate(set, thresholds.quorum, certificate.votes(&Ctx))
     }
 }
 
