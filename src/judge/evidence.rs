@@ -6,7 +6,7 @@ use trialnet_model::{Action, FaultDuration, Invariant, Ms};
 use crate::findings::DraftFinding;
 use crate::nodes::NodeTrack;
 use crate::steps::StepTrack;
-use crate::{Judge, MAX_GAP, StepOutcome, format_duration, join_list};
+use crate::{Judge, MAX_GAP, StepOutcome, format_duration};
 
 /// A run with at least this many blocks must have observed an application state. A shorter one may fall between polls.
 const APP_STATE_MIN_BLOCKS: u64 = 10;
@@ -64,8 +64,7 @@ impl Judge {
         let awaits_node = || self.unmet_recovery().iter().any(|(i, _)| i.is_some());
         if is_settling && self.worst_class() >= Class::Inconclusive && awaits_node() {
             let expected = "the run waits until recovery after the last step completes or times out";
-            let unmet = join_list(self.unmet_recovery().into_iter().map(|(_, text)| text));
-            let observed = format!("still waiting for {unmet}");
+            let observed = format!("still waiting for {}", self.describe_unsettled());
             let draft = DraftFinding::new("evidence/not-evaluated", self.now, expected, observed);
             self.add_finding(draft);
         }

@@ -3,9 +3,9 @@
 use trialnet_model::Ms;
 use trialnet_model::quorum::ExpectedLiveness;
 
-use crate::Judge;
 use crate::faults::recovery::RECOVERY_SAMPLES;
 use crate::findings::DraftFinding;
+use crate::{Judge, join_list};
 
 /// The state of the final recovery: the phase after the last step, in which all nodes must catch up.
 #[derive(Clone, Debug, Default)]
@@ -24,6 +24,11 @@ impl Judge {
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.unmet_recovery().is_empty()
+    }
+
+    /// Describes what the recovery after the last step still waits for; empty if it is complete.
+    pub(crate) fn describe_unsettled(&self) -> String {
+        join_list(self.unmet_recovery().into_iter().map(|(_, text)| text))
     }
 
     /// Whether `timeouts.settle` has expired, so that any unmet recovery condition is in the report.
