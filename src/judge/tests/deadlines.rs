@@ -458,7 +458,7 @@ fn settling_does_not_wait_for_headers_of_a_lost_node() {
         sim.push(Record::Phase(Phase::Settling));
         sim.run(1000);
         let missing = sim.judge.describe_unsettled();
-        assert_eq!(missing.contains("compared between two nodes"), awaited, "{missing}");
+        assert_eq!(missing.contains("block hashes from two nodes"), awaited, "{missing}");
     }
 }
 
