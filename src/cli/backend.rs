@@ -19,10 +19,10 @@ pub(crate) struct BackendOptions<'a> {
     pub(crate) plan: &'a Plan,
     pub(crate) run_id: &'a str,
     pub(crate) run_dir: &'a Path,
-    /// The executable that trialnet starts for its helper processes, such as the supervisor.
+    /// The executable from which trialnet starts its helper processes.
     pub(crate) exe: &'a Path,
     pub(crate) cluster: Flags,
-    /// How long faults in a cluster stay active after trialnet stops renewing their lease.
+    /// How long faults in a cluster stay active after trialnet stops renewing them, for example because it crashed.
     pub(crate) lease: Ms,
 }
 
@@ -83,10 +83,11 @@ impl Backend {
     }
 }
 
-/// Returns the validators that the disruption budget covers, and how many of them must stay available. The number
-/// preserves a quorum even if the most powerful validators are evicted, for every validator set that the steps produce.
-/// Validators that start only in a step count as unavailable. `None` if there are no validators or the consensus model
-/// is unknown.
+/// Returns the validators that the PodDisruptionBudget covers, and its `minAvailable`; `None` if there are no
+/// validators or the consensus model is unknown.
+///
+/// `minAvailable` preserves a quorum even if the validators with the most voting power are evicted, in every validator
+/// set that the steps produce. A validator that only a later step starts counts as unavailable.
 pub(crate) fn min_available(plan: &Plan) -> Option<(Vec<NodeName>, u32)> {
     let nodes = &plan.network.nodes;
     // The quorum size is unknown.

@@ -51,7 +51,6 @@ pub struct Cli {
     #[arg(long, global = true, value_enum, value_name = "WHEN", default_value_t)]
     pub(crate) color: Color,
 
-    /// The command to run.
     #[command(subcommand)]
     pub(crate) command: Command,
 }
@@ -60,7 +59,7 @@ pub struct Cli {
 #[derive(Clone, Copy)]
 pub(crate) struct Context<'a> {
     pub(crate) ui: &'a Ui,
-    /// The executable that trialnet starts for its helper processes, such as the supervisor.
+    /// The executable from which trialnet starts its helper processes.
     pub(crate) exe: &'a Path,
     /// Tells the command to stop when trialnet receives SIGINT, SIGTERM or SIGHUP.
     pub(crate) cancel: &'a Cancel,
@@ -79,7 +78,7 @@ impl Context<'_> {
     }
 }
 
-/// Runs a command, prints its error if it fails, and returns an exit code from [`crate::exit`].
+/// Runs a command, prints its error if it fails, and returns one of the exit codes in [`crate::exit`].
 pub(crate) async fn run(cli: Cli, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
     let context = Context { ui, exe, cancel };
     let result = match &cli.command {
@@ -114,7 +113,7 @@ pub(crate) async fn run(cli: Cli, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
 
 /// Prints a value as indented JSON.
 fn print_json(ui: &Ui, value: &impl serde::Serialize) {
-    ui.out(&serde_json::to_string_pretty(value).expect("the value has only text keys"));
+    ui.out(&serde_json::to_string_pretty(value).expect("all map keys in the value are strings"));
 }
 
 /// A subcommand of `trialnet`, with its arguments.
@@ -167,7 +166,7 @@ pub(crate) enum Command {
     Rbac(rbac::RbacArgs),
     /// Build a container image of trialnet or another binary, and write it as an archive.
     Image(image::ImageArgs),
-    /// Remove resources left over from dead runs on this host and in the cluster.
+    /// Remove the resources that crashed or expired runs left on this host and in the cluster.
     Gc(gc::GcArgs),
     /// Write a commented starter scenario.
     Init(reference::InitArgs),
@@ -185,7 +184,7 @@ impl Command {
                 Some("finishing this command; interrupt twice more to exit immediately")
             }
             Self::Run(_) | Self::Up(_) | Self::Shrink(_) | Self::Ps(_) | Self::Doctor(_) | Self::Gc(_) => {
-                Some("reverting faults and cleaning up; interrupt again to kill")
+                Some("reverting faults and cleaning up; interrupt again to kill the nodes")
             }
             _ => None,
         }

@@ -22,7 +22,7 @@ pub(crate) struct CommandError {
 }
 
 impl CommandError {
-    /// Creates an error with a code from [`exit`].
+    /// Creates an error that ends the command with `exit_code`, one of the constants in [`exit`].
     pub(crate) fn new(exit_code: u8, message: impl Into<String>) -> Self {
         let (message, help) = (message.into(), None);
         Self {
@@ -91,7 +91,7 @@ impl From<RunDirError> for CommandError {
     }
 }
 
-/// Turns a failure on a path or port that the user named into a usage error (exit code 2).
+/// Turns an error that a user-supplied argument caused, such as an unreadable path, into a usage error (exit code 2).
 pub(crate) trait UsageContext<T> {
     /// Converts the error to a usage error, with `help` as the advice on how to fix it.
     fn usage_error(self, help: &str) -> Result<T>;

@@ -1,6 +1,6 @@
 //! Exit codes, which are a stable interface for scripts.
 //!
-//! 4, 96 and 100 have the same meaning as in nextest.
+//! The codes 4, 96 and 100 have the same meaning as in cargo-nextest.
 
 use trialnet_model::error::InfraCode;
 use trialnet_model::verdict::{Report, Verdict};
@@ -24,22 +24,26 @@ pub const SCENARIO_FAILED: u8 = 100;
 /// The run neither passed nor failed, because evidence such as samples or logs is missing.
 pub const INCONCLUSIVE: u8 = 102;
 
-/// All exit codes with their meanings, in order of precedence when several files give different codes. The order
-/// follows [`Verdict`]: a proven chain failure is never masked by a later error. A bug in trialnet comes next, because
-/// it makes the other results unreliable.
+/// All exit codes with their meanings. If several scenarios give different codes, the earliest entry wins.
+///
+/// A proven failure of the chain is first, so that no other error masks it. A bug in trialnet is second, because it
+/// makes the other results unreliable. The remaining verdicts are in the order of [`Verdict`].
 pub const TABLE: [(u8, &str); 9] = [
     (SCENARIO_FAILED, "a scenario failed: safety, liveness or an expectation"),
     (INTERNAL_ERROR, "internal error"),
-    (USAGE, "bad command line"),
+    (USAGE, "invalid command line"),
     (SCENARIO_INVALID, "a scenario file is invalid; nothing was started"),
-    (INFRASTRUCTURE, "infrastructure: something outside the chain failed"),
+    (
+        INFRASTRUCTURE,
+        "infrastructure error: something outside the chain failed",
+    ),
     (INTERRUPTED, "interrupted, after a clean teardown"),
     (INCONCLUSIVE, "inconclusive: evidence is missing"),
-    (NOTHING_SELECTED, "nothing selected"),
+    (NOTHING_SELECTED, "no scenario was selected"),
     (PASSED, "passed"),
 ];
 
-/// Returns a run's exit code: that of its verdict, unless a bug in trialnet prevented judging it.
+/// Returns the exit code of a run's verdict, or [`INTERNAL_ERROR`] if a bug in trialnet prevented judging the chain.
 #[must_use]
 pub fn for_report(report: &Report) -> u8 {
     let bug = report
@@ -52,8 +56,8 @@ pub fn for_report(report: &Report) -> u8 {
     }
 }
 
-/// Returns the exit code of a verdict. The verdict already ranks a violation above an interruption, so an interrupted
-/// run with a violation gives 100.
+/// Returns the exit code of a verdict. An interrupted run that found a violation has the violation's verdict, so its
+/// code is [`SCENARIO_FAILED`].
 #[must_use]
 pub const fn code(verdict: Verdict) -> u8 {
     match verdict {
@@ -65,8 +69,8 @@ pub const fn code(verdict: Verdict) -> u8 {
     }
 }
 
-/// Returns the exit code for several files: the first in [`TABLE`] that occurs, or [`NOTHING_SELECTED`] if there are
-/// none. An unknown code counts as an internal error.
+/// Returns the most severe of `codes` according to [`TABLE`], or [`NOTHING_SELECTED`] if `codes` is empty. An unknown
+/// code counts as an internal error.
 #[must_use]
 pub fn worst(codes: impl IntoIterator<Item = u8>) -> u8 {
     codes

@@ -17,18 +17,18 @@ use crate::commands::files;
 use crate::process;
 use crate::run::{self, RunOptions};
 
-/// The `main` of a test target that runs each scenario under these files and directories as a test. Paths are relative
-/// to the working directory, which under cargo is the package root. A file with a `[matrix]` gives one test per run,
-/// named `FILE::RUN`.
+/// Runs each scenario in `paths` (files and directories) as a test. Call it as the `main` of a test target. Paths are
+/// relative to the working directory, which under cargo is the package root. A file with a `[matrix]` gives one test
+/// per run, named `FILE::RUN`.
 ///
 /// With `TRIALNET_BACKEND=kubernetes`, the tests run on the cluster of the current context and are named
 /// `kubernetes::FILE`. They are ignored if the kubeconfig has no local cluster, unless `TRIALNET_REQUIRE` lists
-/// `cluster`. Tests that target cluster nodes are ignored unless it lists `multi-node`.
+/// `cluster`. Tests that target cluster nodes are ignored unless `TRIALNET_REQUIRE` lists `multi-node`.
 ///
 /// A test passes if the verdict is `passed`, or matches the file's `outcome`. A scenario whose chain binary is not
 /// installed is ignored, unless `TRIALNET_REQUIRE` lists `chains`. Run directories are created under `target/trialnet`.
 ///
-/// The test binary also runs the supervisors, reapers, shims and devnodes, so this must be the first call in `main`.
+/// Trialnet starts its helper processes from the test binary, so this must be the first call in `main`.
 #[must_use]
 pub fn libtest_main(paths: &[&str]) -> ExitCode {
     if let Some(code) = process::run_subcommand() {
@@ -44,7 +44,7 @@ pub fn libtest_main(paths: &[&str]) -> ExitCode {
         Ok(files.iter().flat_map(|file| trials(file, backend, seed)).collect())
     };
     // A run with zero tests would pass, so report a listing error as a failing test.
-    let trials = list().unwrap_or_else(|error| vec![Trial::test("scenarios are found", move || Err(error))]);
+    let trials = list().unwrap_or_else(|error| vec![Trial::test("list the scenario files", move || Err(error))]);
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
@@ -76,14 +76,14 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
         BackendKind::Kubernetes => (BackendKind::Local, "needs local"),
         BackendKind::Local | BackendKind::Memory => (BackendKind::Kubernetes, "needs kubernetes"),
     };
-    let elsewhere = run::load_all(file, other, seed).is_ok();
-    let kind = if elsewhere { needs } else { "" };
-    let wrong = Trial::test(path, move || Err(Failed::from(diagnostics)));
-    vec![wrong.with_kind(kind).with_ignored_flag(elsewhere)]
+    let valid_on_other = run::load_all(file, other, seed).is_ok();
+    let kind = if valid_on_other { needs } else { "" };
+    let invalid = Trial::test(path, move || Err(Failed::from(diagnostics)));
+    vec![invalid.with_kind(kind).with_ignored_flag(valid_on_other)]
 }
 
-/// Returns whether a test is ignored for lack of a prerequisite, and that prerequisite as `needs …` (empty if there is
-/// none).
+/// Returns whether to ignore a test, and its missing prerequisite as a label such as `needs a cluster`. The label is
+/// empty if nothing is missing.
 fn prerequisite(plan: &Plan, backend: BackendKind) -> (bool, String) {
     if let Some(binary) = missing_binary(plan) {
         return (!env::requires("chains"), format!("needs {binary}"));
@@ -140,17 +140,17 @@ fn check(file: &Path, loaded: LoadedScenario) -> Result<(), Failed> {
 /// A difference between a report and the scenario's `outcome`.
 #[derive(Debug, thiserror::Error)]
 pub enum OutcomeMismatch {
-    /// The actual verdict is not the expected one.
+    /// The verdict (the first field) is not the expected one (the second field).
     #[error("unexpected verdict: {0} (expected {1})")]
     Verdict(Verdict, Verdict),
     /// The report lacks the finding that the scenario's `outcome` expects. The text describes that finding.
-    #[error("outcome: no finding with {0}")]
+    #[error("the report lacks the finding that `outcome` expects: {0}")]
     MissingFinding(String),
     /// The report has a finding, with this code and on this node, that the scenario's `outcome` does not allow.
-    #[error("outcome: unexpected additional finding {0} on {1}")]
+    #[error("the report has a finding that `outcome` does not allow: {0} on {1}")]
     AdditionalFinding(String, String),
-    /// The step with this number and title did not succeed, and no finding explains that.
-    #[error("outcome: step {0} ({1}) did not succeed")]
+    /// The step with this number (counted from 1) and title did not succeed, and no finding refers to that step.
+    #[error("step {0} ({1}) did not succeed, and no finding explains why")]
     Step(usize, String),
 }
 

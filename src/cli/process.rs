@@ -1,7 +1,8 @@
 //! Process setup: the internal subcommands with which trialnet re-executes itself, signal handling and the runtime.
 //!
-//! The supervisors, reaper, shim and devnode all run from the trialnet binary. A binary that embeds trialnet takes over
-//! that role, so it must call [`run_subcommand`] before anything else, as [`crate::libtest_main`] does.
+//! Trialnet starts its helper processes, such as the supervisor that owns the local nodes, by running its own
+//! executable again. A binary that embeds trialnet must therefore call [`run_subcommand`] before anything else, as
+//! [`crate::libtest_main`] does.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -20,12 +21,13 @@ use trialnet_report::ui::Ui;
 use crate::commands::Cli;
 use crate::exit;
 
-/// The default for `TRIALNET_LOG`. kube logs expected responses (a 404, an unreachable server) as errors.
+/// The default for `TRIALNET_LOG`. It silences the kube client, which logs expected failures such as a 404 as errors.
 const DEFAULT_LOG: &str = "warn,kube_client=off";
 
-/// The subcommands with which trialnet re-executes itself.
+/// The hidden subcommands with which trialnet starts its helper processes from its own executable.
 ///
-/// A test binary also accepts test filters, so each subcommand needs a required argument or a name with a hyphen.
+/// A test binary must not mistake a test name filter for one of these subcommands, so each one needs a required
+/// argument or a hyphen in its name.
 #[derive(Debug, Parser)]
 #[command(name = "trialnet", disable_help_subcommand = true)]
 enum Internal {
@@ -49,8 +51,8 @@ pub fn run_subcommand() -> Option<ExitCode> {
     })
 }
 
-/// Parses a command line as an internal subcommand. Returns `None` if it is meant for the CLI or a test harness: it
-/// does not parse, and does not start with a subcommand and one of that subcommand's flags.
+/// Parses a command line as an internal subcommand. Returns `None` if the line is meant for the CLI or a test harness.
+/// A parse error is returned only if the line starts with an internal subcommand and one of its flags.
 fn parse_internal(args: &[OsString]) -> Option<Result<Internal, clap::Error>> {
     let parsed = Internal::try_parse_from(args);
     if parsed.is_ok() {
@@ -82,9 +84,9 @@ pub fn run_cli(cli: Cli) -> ExitCode {
         }
     };
     let cancel = Cancel::default();
-    let ending = cli.command.interrupt_message();
+    let message = cli.command.interrupt_message();
     let code = runtime.block_on(async {
-        let Some(ending) = ending else {
+        let Some(message) = message else {
             return Box::pin(crate::commands::run(cli, &ui, &exe, &cancel)).await;
         };
         // Install the handlers before starting any work that needs cleanup.
@@ -92,7 +94,7 @@ pub fn run_cli(cli: Cli) -> ExitCode {
         tokio::select! {
             code = Box::pin(crate::commands::run(cli, &ui, &exe, &cancel)) => code,
             // Only the third signal gets here. The local supervisors and reapers continue the cleanup.
-            code = handle_signals(streams, &ui, &cancel, ending) => code,
+            code = handle_signals(streams, &ui, &cancel, message) => code,
         }
     });
     runtime.shutdown_background();
@@ -121,8 +123,8 @@ pub(crate) fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
         .build()
 }
 
-/// Installs handlers for the termination signals and returns their names and streams. These signals then no longer
-/// terminate the process.
+/// Installs handlers for SIGINT, SIGTERM and SIGHUP, so that they no longer terminate the process. Returns the name of
+/// each signal with a listener for it.
 fn install_signal_handlers() -> Vec<(&'static str, Signals)> {
     let kinds = [
         ("SIGINT", SignalKind::interrupt()),
@@ -139,8 +141,9 @@ fn install_signal_handlers() -> Vec<(&'static str, Signals)> {
     streams
 }
 
-/// Handles termination signals: the first starts a clean teardown, the second kills the nodes, the third exits.
-async fn handle_signals(mut streams: Vec<(&'static str, Signals)>, ui: &Ui, cancel: &Cancel, ending: &str) -> u8 {
+/// Handles termination signals: the first prints `message` and starts a clean teardown, and the second kills the nodes.
+/// On the third, returns the code with which to exit immediately.
+async fn handle_signals(mut streams: Vec<(&'static str, Signals)>, ui: &Ui, cancel: &Cancel, message: &str) -> u8 {
     for count in 1.. {
         let received = streams.iter_mut().map(|(name, stream)| {
             Box::pin(async move {
@@ -151,12 +154,12 @@ async fn handle_signals(mut streams: Vec<(&'static str, Signals)>, ui: &Ui, canc
         let (name, _, _) = futures::future::select_all(received).await;
         match count {
             1 => {
-                ui.err(&format!("{name}: {ending}"));
+                ui.err(&format!("{name}: {message}"));
                 cancel.stop(name);
             }
             2 => {
                 ui.err(&format!(
-                    "{name} again: killing everything; another signal exits immediately"
+                    "{name} again: killing all nodes; another signal exits immediately"
                 ));
                 cancel.kill.cancel();
             }
@@ -167,7 +170,7 @@ async fn handle_signals(mut streams: Vec<(&'static str, Signals)>, ui: &Ui, canc
     exit::INTERRUPTED
 }
 
-/// Returns the message for a forced exit, which lists the possible leftovers of this process's runs.
+/// Returns the message for an immediate exit on the third signal. It lists the resources that may be left behind.
 fn forced_exit_message() -> String {
     let me = std::process::id();
     let ours = (trialnet_agent::registry::list_runs().into_iter()).filter(|entry| entry.owner.pid == me);

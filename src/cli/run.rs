@@ -28,16 +28,17 @@ pub struct RunOptions {
     pub run_dir: Option<PathBuf>,
     /// When to keep the nodes' home directories.
     pub keep: Keep,
-    /// The binary that implements the internal subcommands, such as the supervisor; usually the current executable.
+    /// The binary from which trialnet starts its helper processes; usually the current executable. It must call
+    /// [`run_subcommand`](crate::process::run_subcommand).
     pub exe: PathBuf,
-    /// Cluster selection; used only by the Kubernetes backend.
+    /// The options that select the cluster. Only the Kubernetes backend uses them.
     pub cluster: Flags,
     /// The handle with which the caller can interrupt the run.
     pub cancel: Cancel,
 }
 
 impl RunOptions {
-    /// Returns the default options, with the running binary as [`exe`](Self::exe).
+    /// Returns the default options, in which [`exe`](Self::exe) is the path of the current executable.
     ///
     /// # Errors
     /// If the path of the running binary cannot be determined.
@@ -52,7 +53,7 @@ impl RunOptions {
     }
 }
 
-/// How long faults stay active by default after trialnet stops renewing their lease.
+/// The default for how long faults stay active after trialnet stops renewing them, for example because it crashed.
 const LEASE: Ms = Ms::secs(10);
 
 fn lease() -> Ms {
@@ -70,7 +71,7 @@ pub struct RunOutcome {
     pub report: Report,
     /// Descriptions of the resources that teardown could not remove.
     pub leftovers: Vec<String>,
-    /// The run directory.
+    /// The directory with the run's plan, records, logs and reports.
     pub run_dir: PathBuf,
 }
 
@@ -99,7 +100,6 @@ pub(crate) fn options(backend: BackendKind, seed: Option<u64>) -> trialnet_scena
     }
 }
 
-/// Returns a backend's capabilities.
 pub(crate) fn capabilities(backend: BackendKind) -> &'static Capabilities {
     match backend {
         BackendKind::Kubernetes => trialnet_kubernetes::capabilities(),
@@ -107,8 +107,8 @@ pub(crate) fn capabilities(backend: BackendKind) -> &'static Capabilities {
     }
 }
 
-/// Runs a scenario on its plan's backend. `watch` is called with the run directory and each event, after the event is
-/// stored.
+/// Runs a scenario on the backend for which it was loaded. Each event is first stored in the run directory, and then
+/// passed to `watch` together with that directory's path.
 ///
 /// # Errors
 /// If the run directory cannot be created. All other failures, including later write errors, are in the report.
@@ -133,10 +133,11 @@ pub async fn run(
     })
 }
 
-/// A run or a session that has a run directory and a backend, but has not started.
+/// A run or session that is ready to start: its run directory and backend exist, but no node runs yet.
 pub(crate) struct Launch {
     pub(crate) run_id: String,
-    /// An absolute path, because nodes start in their home directories.
+    /// The absolute path of the run directory. A relative path would not work for nodes, which run in other
+    /// directories.
     pub(crate) run_dir: PathBuf,
     pub(crate) backend: Backend,
     plan: Plan,
@@ -145,7 +146,8 @@ pub(crate) struct Launch {
 }
 
 impl Launch {
-    /// Creates the run directory and the backend. `lease` is how long faults stay active without a renewal.
+    /// Creates the run directory and the backend. Faults in a cluster are reverted if trialnet does not renew them
+    /// within `lease`.
     pub(crate) fn prepare(
         LoadedScenario { plan, text, .. }: LoadedScenario,
         options: RunOptions,
@@ -178,7 +180,7 @@ impl Launch {
         Ok((launch, store))
     }
 
-    /// Converts this into the `Setup` with which the engine starts the run. `sink` receives every event of the run.
+    /// Returns the input with which the engine starts the run. The engine passes every event of the run to `sink`.
     pub(crate) fn into_setup(self, heal_requests: HealRequests, sink: &mut (dyn FnMut(Event) + Send)) -> Setup<'_> {
         Setup {
             chain: trialnet_chain::chain_by_name(&self.plan.network.chain),
@@ -200,9 +202,9 @@ pub(crate) struct EventStore {
     run_dir: RunDir,
     /// The first error in writing to the run directory; `None` if all writes succeeded.
     pub(crate) write_error: Option<RunDirError>,
-    /// The disk-full error behind `write_error`; `None` if no write failed for lack of space.
+    /// The error to report if the first failed write found the disk full; `None` otherwise.
     disk_full: Option<InfraError>,
-    /// The channel that sends records to the engine, used to report a full disk.
+    /// The engine's record channel, through which the store reports a full disk.
     records: mpsc::UnboundedSender<Record>,
 }
 
@@ -216,7 +218,8 @@ impl EventStore {
         }
     }
 
-    /// Writes an event to the run directory and returns it. If a write has failed, adds a finding to the final report.
+    /// Writes an event to the run directory and returns it. If any write has failed, the report in [`Event::Done`] gets
+    /// a finding about that failure.
     pub(crate) fn store(&mut self, event: Event) -> Event {
         // Include an earlier write error in the stored report, in case that can still be written.
         let event = match event {
@@ -241,8 +244,8 @@ impl EventStore {
         }
     }
 
-    /// Adds an infrastructure finding to `report` if a write to the run directory failed, because the verdict can then
-    /// not be recomputed. A more severe verdict is kept.
+    /// Adds an infrastructure finding to `report` if a write to the run directory failed, because `trialnet judge`
+    /// cannot recompute the verdict from incomplete files. A more severe verdict is kept.
     pub(crate) fn with_write_error(&self, mut report: Report) -> Report {
         let Some(error) = &self.write_error else { return report };
         // The judge has not heard of a disk that filled up only during teardown.
@@ -269,7 +272,7 @@ impl EventStore {
     }
 }
 
-/// Returns a random run ID, long enough to avoid collisions and short enough to read.
+/// Returns a random run ID of eight hexadecimal digits.
 pub(crate) fn run_id() -> String {
     format!("{:08x}", rand::random::<u32>())
 }

@@ -1,9 +1,9 @@
-//! Sessions: networks that keep running between commands.
+//! Sessions: networks that `trialnet up` leaves running for later commands.
 //!
-//! There is no daemon apart from the local supervisor. Each command attaches to the network ([`SessionClient`]), acts
-//! and exits. Commands share the [`SessionState`], which is stored in the run directory or in a Secret, so any computer
-//! with access to the cluster can take over a session. A command locks the state before changing it, so the effects on
-//! each node and link always derive from a single set of active faults.
+//! No daemon manages a session. Each command connects to the network ([`SessionClient`]), acts and exits. The commands
+//! share a [`SessionState`], stored in the run directory or in a Secret, so any computer with access to the cluster can
+//! take over a session. A command locks the state before changing it, so that concurrent commands agree on the set of
+//! active faults.
 
 mod faults;
 mod state;
@@ -39,14 +39,15 @@ const LOCK_FILE: &str = "session.lock";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between attempts to acquire the session lock.
 const LOCK_INTERVAL: Duration = Duration::from_millis(100);
-/// The shorter API server timeout for listing a cluster's sessions, used if this host already has a session.
+/// The API server timeout for listing a cluster's sessions if this host has a local session, which is the likely target
+/// of the command.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for deleting a namespace.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time that local nodes get to exit between SIGTERM and SIGKILL in `trialnet down`.
 const GRACE: Ms = Ms::secs(2);
 
-/// A running session and its location.
+/// A network that `trialnet up` left running, on this host or in a cluster.
 #[derive(Clone, Debug)]
 pub(crate) enum Session {
     /// A session whose nodes are processes on this host.
@@ -56,7 +57,6 @@ pub(crate) enum Session {
 }
 
 impl Session {
-    /// Returns the scenario name.
     pub(crate) fn scenario(&self) -> &str {
         match self {
             Self::Local(entry) => &entry.scenario,
@@ -64,7 +64,6 @@ impl Session {
         }
     }
 
-    /// Returns the run ID.
     pub(crate) fn run(&self) -> &str {
         match self {
             Self::Local(entry) => &entry.run,
@@ -72,7 +71,7 @@ impl Session {
         }
     }
 
-    /// Describes the location: the run directory, or the namespace and context.
+    /// Describes where the session is: its run directory, or its namespace and kubeconfig context.
     fn location(&self) -> String {
         match self {
             Self::Local(entry) => entry.run_dir.display().to_string(),
@@ -100,7 +99,7 @@ impl Session {
 
     /// Runs `action` while holding the exclusive lock on the session's state.
     async fn with_lock<T>(&self, action: impl Future<Output = T>) -> Result<T, InfraError> {
-        let busy = "cannot lock the network";
+        let busy = "cannot lock the session state";
         match self {
             Self::Local(entry) => {
                 let path = entry.run_dir.join(LOCK_FILE);
@@ -124,7 +123,7 @@ impl Session {
         }
     }
 
-    /// Attaches to the network described by `state`. Its records are sent to `records`.
+    /// Connects to the running network that `state` describes. The client sends the events that it causes to `records`.
     async fn attach(
         &self,
         exe: &Path,
@@ -166,14 +165,14 @@ impl Session {
     }
 }
 
-/// Repeats an attempt to acquire a lock until it succeeds or [`LOCK_TIMEOUT`] has passed.
+/// Calls `attempt` until it acquires its lock or [`LOCK_TIMEOUT`] has passed.
 async fn retry_lock<T, E, F: Future<Output = Result<T, E>>>(attempt: impl FnMut() -> F) -> Result<T, E> {
     let start = Instant::now();
     let backoff = ConstantBuilder::new().with_delay(LOCK_INTERVAL).without_max_times();
     attempt.retry(backoff).when(|_| start.elapsed() < LOCK_TIMEOUT).await
 }
 
-/// Returns the options for removing a session's network. Node data is never kept.
+/// Returns teardown options that delete the node data and give each node `grace` to exit before it is killed.
 const fn teardown(grace: Ms) -> Teardown {
     Teardown {
         grace,
@@ -181,7 +180,7 @@ const fn teardown(grace: Ms) -> Teardown {
     }
 }
 
-/// The sessions on this host and in a cluster.
+/// The sessions (networks started by `trialnet up`) on this host and in the selected cluster.
 pub(crate) struct Sessions(pub(crate) Vec<Session>);
 
 impl Sessions {
@@ -201,7 +200,8 @@ impl Sessions {
         Ok(Self(local.chain(in_cluster).collect()))
     }
 
-    /// Returns the sessions with this scenario name or run ID, or else those whose run ID starts with it.
+    /// Returns the sessions whose scenario name or run ID is `name`, or else the sessions whose run ID starts with
+    /// `name`.
     pub(crate) fn matching(&self, name: &str) -> Vec<&Session> {
         let is_exact = |session: &&Session| session.run() == name || session.scenario() == name;
         match self.0.iter().filter(is_exact).collect_vec() {
@@ -242,7 +242,8 @@ impl Sessions {
         }
     }
 
-    /// Resolves the command-line arguments `[NAME] VALUE` to the session `NAME` (default: the only one) and `VALUE`.
+    /// Parses the command-line arguments `[NAME] VALUE`. Returns the session called `NAME`, or the only session if
+    /// `NAME` is omitted, together with `VALUE`.
     pub(crate) fn find_with_value<'a>(&self, args: &'a [String]) -> Result<(&Session, &'a str), InfraError> {
         let mut args = args.iter().rev().map(String::as_str);
         let value = args.next().unwrap_or_default();

@@ -1,8 +1,8 @@
 //! Shrinks a failed chaos run to an ordinary scenario that reproduces the failure with fewer and shorter faults.
 //!
-//! [`minimize`] generates the candidates. Each is run up to a few times, since a failure may be flaky, and is kept only if
-//! it produces a finding with the same code. A run stops as soon as it has that finding. The final schedule is written
-//! as steps and run again, so that a file is reported as failing only if it was observed to fail.
+//! [`minimize`] generates reduced fault schedules. Each one is run up to `--repeat` times, because a failure may be
+//! flaky, and is kept only if a run produces a finding with the original code. Such a run stops as soon as it has the
+//! finding. The final schedule is written as a scenario, which is run again to confirm that it fails.
 
 mod minimize;
 mod render;
@@ -26,7 +26,7 @@ use crate::error::{CommandError, Result};
 use crate::exit;
 use crate::run::{self, RunOptions};
 
-/// The maximum length of a scenario name.
+/// The maximum length of a scenario name, in characters.
 const MAX_NAME_LEN: usize = 40;
 /// The suffix that is appended to the original scenario's name.
 const SUFFIX: &str = "-smallest";
@@ -39,7 +39,7 @@ pub(crate) struct Failure {
     /// The code of the finding to reproduce.
     pub(crate) code: String,
     class: Class,
-    /// The faults that were injected, with their actual times.
+    /// The faults that the run injected, each with the time at which it actually started.
     pub(crate) schedule: Vec<ScheduledFault>,
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct ShrinkOptions {
     pub(crate) jobs: usize,
     /// The parent of the temporary run directories.
     pub(crate) dir: PathBuf,
-    /// The options that all runs share.
+    /// The options for each run of the search.
     pub(crate) run: RunOptions,
 }
 
@@ -63,9 +63,9 @@ pub(crate) struct ShrinkResult {
     pub(crate) schedule: Vec<ScheduledFault>,
     /// The TOML text of the generated scenario.
     pub(crate) text: String,
-    /// Whether the scenario uses only steps; otherwise it needs `[[chaos.schedule]]`.
+    /// Whether the generated scenario injects the faults in `[[steps]]` (`true`) or in `[[chaos.schedule]]` (`false`).
     pub(crate) steps_only: bool,
-    /// Whether the scenario was run and reproduced the finding.
+    /// Whether the generated scenario was run and failed with the same finding as the original run.
     pub(crate) confirmed: bool,
     /// The number of runs that the search took.
     pub(crate) runs: usize,
@@ -77,14 +77,14 @@ impl Failure {
         let mut run = StoredRun::open(path)?;
         let (report, text, plan) = (run.judge()?, run.scenario_text()?, run.plan);
         let chaos = plan.chaos.as_ref().ok_or_else(|| {
-            CommandError::usage("the scenario of this run has no [chaos]")
+            CommandError::usage("the scenario of this run has no [chaos] table")
                 .with_help("only chaos runs can be shrunk; add [chaos] and run the scenario until it fails")
         })?;
         let is_selected =
             |finding: &&Finding| blames_chain(finding.class) && code.is_none_or(|code| finding.code == code);
         let finding = report.findings.iter().find(is_selected).ok_or_else(|| {
             let verdict = report.verdict;
-            let message = format!("this run's verdict is {verdict}, and it has no matching finding about the chain");
+            let message = format!("this run has no matching chain failure to reproduce (its verdict is {verdict})");
             let help =
                 "shrink a run with a safety, liveness or expectation finding; --code selects a different finding";
             CommandError::usage(message).with_help(help)
@@ -145,8 +145,8 @@ impl Failure {
         ScenarioHeader {
             name: format!("{}{SUFFIX}", stem.trim_end_matches('-')),
             description: format!(
-                "The smallest chaos schedule with which `{scenario}` produces {}: {left} of the {all} injected with \
-                 seed {seed}, found by `trialnet shrink`.",
+                "The smallest chaos schedule with which `{scenario}` produces {}. `trialnet shrink` kept {left} of \
+                 the {all} that the run with seed {seed} injected.",
                 self.code
             ),
             seed: *seed,
@@ -156,7 +156,7 @@ impl Failure {
     }
 }
 
-/// Reruns a failed chaos run with ever smaller fault schedules, and returns the smallest that fails as a scenario.
+/// Reruns a failed chaos run with ever smaller fault schedules, and turns the smallest failing one into a scenario.
 pub(crate) async fn shrink(failure: &Failure, options: &ShrinkOptions, ui: &Ui) -> Result<ShrinkResult> {
     let mut trials = Trials {
         failure,
@@ -202,7 +202,7 @@ struct Trials<'a> {
 impl Trials<'_> {
     fn check_interrupted(&self) -> Result<()> {
         if self.options.run.cancel.stop.is_cancelled() {
-            let error = CommandError::new(exit::INTERRUPTED, "interrupted");
+            let error = CommandError::new(exit::INTERRUPTED, "the search was interrupted");
             return Err(error.with_help("run the command again; nothing was written"));
         }
         Ok(())
@@ -212,29 +212,31 @@ impl Trials<'_> {
         self.ui.err(&format!("run {}: {text}", self.runs));
     }
 
-    /// Runs the reduced schedules `cases` and returns the index of one that fails, if any. Skips those that passed.
+    /// Runs the reduced schedules `cases`, except those that have passed before. Returns the index of one that fails.
     async fn find_failing_case(&mut self, cases: Vec<Case>) -> Option<usize> {
         let failure = self.failure;
         let untested = cases.iter().enumerate().filter(|(_, case)| !self.passed.contains(case));
         let plans = untested.map(|(index, case)| (index, failure.plan_of(case))).collect();
         let found = self.find_failing_plan(plans, &failure.text).await;
         let describe = |case: &Case| {
-            let steps = if case.with_steps { ", with the steps" } else { "" };
+            let steps = if case.with_steps { " and the original steps" } else { "" };
             count(case.schedule.len(), "fault") + steps
         };
         if let Some(index) = found {
             self.print_progress(&format!("still fails with {}", describe(&cases[index])));
         } else {
             let smallest = cases.iter().min_by_key(|case| case.schedule.len()).map(describe);
-            let (number, smallest) = (count(cases.len(), "candidate"), smallest.unwrap_or_default());
-            self.print_progress(&format!("no failure in {number} (smallest: {smallest})"));
+            let (number, smallest) = (count(cases.len(), "schedule"), smallest.unwrap_or_default());
+            self.print_progress(&format!(
+                "tried {number} without a failure (the smallest has {smallest})"
+            ));
             self.passed.extend(cases);
         }
         found
     }
 
-    /// Runs each plan up to `repeat` times until one reproduces the failure, and returns its index; `None` if none
-    /// does.
+    /// Runs each plan up to `repeat` times, and stops when one reproduces the failure. Returns the index that is paired
+    /// with that plan; `None` if no plan fails.
     async fn find_failing_plan(&mut self, plans: Vec<(usize, Plan)>, text: &str) -> Option<usize> {
         let options = self.options;
         let cancel = options.run.cancel.child();
@@ -262,7 +264,7 @@ impl Trials<'_> {
                     let time = |fault: FaultReport| Some((fault.id, Ms(elapsed(fault.planned_ms, fault.verified_ms)?)));
                     self.verification_times = report.faults.into_iter().filter_map(time).collect();
                     found = Some(index);
-                    cancel.stop("another candidate failed first");
+                    cancel.stop("another schedule reproduced the failure first");
                 }
                 Some(_) => {}
             }
@@ -299,7 +301,8 @@ impl Trials<'_> {
         })
     }
 
-    /// Returns whether a scenario is valid and reproduces the failure.
+    /// Runs the scenario `text` and returns whether it reproduces the failure; `false` if it is invalid. `form`
+    /// describes the scenario in progress messages, such as "as steps".
     async fn confirm(&mut self, text: &str, form: &str) -> bool {
         let options = run::options(self.failure.plan.backend, None);
         let plans = match trialnet_scenario::load_all_text("the smallest scenario", text, &options) {
@@ -322,7 +325,7 @@ impl Trials<'_> {
     }
 }
 
-/// Runs a plan and returns its report if it has a finding with this code and class. Removes the run directory.
+/// Runs a scenario, and returns the report if it has a finding with `code` and `class`. Deletes the run directory.
 async fn try_reproduce(loaded: LoadedScenario, options: RunOptions, code: String, class: Class) -> Option<Report> {
     let is_failure = |finding: &Finding| finding.code == code && finding.class == class;
     let cancel = options.cancel.clone();

@@ -76,7 +76,7 @@ fn an_unexpected_outcome_fails_the_test() {
     for fragment in [
         "unexpected verdict: passed (expected liveness failed)",
         "expect/height",
-        "outcome: no finding with expect/peers on any node",
+        "the report lacks the finding that `outcome` expects: expect/peers on any node",
     ] {
         assert!(text.contains(fragment), "{fragment}:\n{text}");
     }

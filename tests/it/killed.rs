@@ -580,7 +580,7 @@ fn a_third_signal_exits_and_leaves_cleanup_to_the_supervisor() {
     // While paused, the local supervisor cannot tear down. The kernel resumes it when trialnet exits (see _exit(2) on
     // orphaned process groups).
     send_signal(supervisor_pid, Signal::SIGSTOP);
-    for message in ["SIGTERM: ", "SIGTERM again: killing everything", "exiting immediately"] {
+    for message in ["SIGTERM: ", "SIGTERM again: killing all nodes", "exiting immediately"] {
         assert!(
             trial.child.try_wait().unwrap().is_none(),
             "trialnet exited before printing: {message}"

@@ -17,7 +17,6 @@ use super::options::{Backend, ClusterArgs};
 use crate::error::Result;
 use crate::exit;
 
-/// The arguments of `trialnet doctor`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DoctorArgs {
     /// A scenario file: also check the capacity and binaries that it needs.
@@ -56,7 +55,6 @@ pub(super) async fn run(args: &DoctorArgs, ui: &Ui) -> Result {
     Ok(exit_code(&checks))
 }
 
-/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Check {
     name: String,
@@ -70,7 +68,7 @@ struct Check {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum State {
     Passed,
-    /// An optional check failed.
+    /// An optional check failed, which does not affect the exit code.
     Absent,
     Failed,
 }

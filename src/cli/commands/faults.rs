@@ -1,5 +1,5 @@
-//! `trialnet faults`: the faults that a backend supports, and how each is injected and verified. If a cluster is
-//! reachable, also its support for each.
+//! `trialnet faults`: lists the faults that a backend supports, and how each is injected and verified. If a cluster is
+//! reachable, the list also shows which faults that cluster supports.
 
 use std::sync::LazyLock;
 
@@ -16,27 +16,27 @@ use super::options::{Backend, ReadClusterArgs};
 use crate::error::CommandError;
 use crate::{exit, run};
 
-/// The arguments of `trialnet faults`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct FaultsArgs {
-    /// The backend to describe. If a cluster is reachable, show which faults it supports.
+    /// The backend whose faults to list. With `kubernetes` and a reachable cluster, also show which faults that cluster
+    /// supports.
     #[arg(long, value_enum, value_name = "BACKEND", default_value_t)]
     backend: Backend,
 
     #[command(flatten)]
     cluster: ReadClusterArgs,
 
-    /// Print a JSON array. Each entry has `step`, and either `mechanism`, `verification` and optionally `cluster`
-    /// (cluster details), or `unsupported`.
+    /// Print a JSON array with one object per fault. Each object has the key `step`. A supported fault also has
+    /// `mechanism`, `verification` and optionally `cluster`; an unsupported fault has the reason in `unsupported`.
     #[arg(long)]
     json: bool,
 }
 
 /// One entry of the `trialnet faults` listing: a fault, and how it is injected and verified.
 struct FaultEntry {
-    /// The fault as written in a step.
+    /// The keys that select the fault in a scenario step, such as `corrupt_files`.
     step: &'static str,
-    /// The key to look up in a backend's list of unsupported features; `None` if every backend supports the fault.
+    /// The name under which a backend may list the fault as unsupported; `None` if every backend supports the fault.
     capability: Option<&'static str>,
     /// The cluster feature that the fault requires.
     requires: ClusterFeature,
@@ -68,25 +68,25 @@ impl ClusterFeature {
     }
 }
 
-/// How link proxies inject faults, as shown for the local and for the Kubernetes backend.
+/// The `mechanism` text of link faults that TCP proxies inject, for the local and for the Kubernetes backend.
 const PROXIES: [&str; 2] = [
-    "link proxies in the local supervisor",
-    "link proxies in the supervisors of the dialing pods; needs no privileges",
+    "a TCP proxy on each link, run by the local supervisor (the process that owns the nodes)",
+    "a TCP proxy on each link, run by the supervisor of the pod that opens the connection; needs no privileges",
 ];
 const AGENTS: [&str; 2] = [
     "",
-    "nf_tables rules in the pods' network namespaces, set by a privileged node agent that tests them before the run; \
-     the kernel expires rules that are not renewed",
+    "nf_tables rules in the pods' network namespaces, set by the node agent (a privileged DaemonSet), which tests \
+     them before the run; the kernel removes rules that trialnet stops renewing",
 ];
 const RATE_LIMIT: [&str; 2] = [PROXIES[0], AGENTS[1]];
 const SUPERVISOR: [&str; 2] = [
-    "signals from the local supervisor, which owns the processes",
-    "signals from the supervisor, PID 1 of each container",
+    "the local supervisor (the process that owns the nodes) sends signals to the node",
+    "the supervisor (PID 1 of each container) sends signals to the node",
 ];
 const STRESSOR: [&str; 2] = [
     "",
-    "a stressor process that the supervisor starts in each container, under the container's limits; it \
-     exits with the supervisor",
+    "the supervisor starts a process in each container that consumes CPU or memory within the container's limits; \
+     that process exits with the supervisor",
 ];
 const FILLER: [&str; 2] = [
     "",
@@ -95,33 +95,37 @@ const FILLER: [&str; 2] = [
 ];
 const REMOUNT: [&str; 2] = [
     "",
-    "a privileged node agent remounts the first volume in the node's containers while the node is stopped; \
-     the supervisor terminates its container if the lease expires",
+    "the node agent (a privileged DaemonSet) remounts the stopped node's first volume read-only; if trialnet stops \
+     renewing the fault, the supervisor terminates the container",
 ];
 const DRAIN: [&str; 2] = [
     "",
     "the API server cordons the cluster node and evicts pods as the disruption budget allows; a process on \
-     this host uncordons it if the lease expires",
+     this host uncordons the node if trialnet stops renewing the fault",
 ];
 const CORDON: [&str; 2] = [
     "",
-    "the API server cordons the cluster node; a process on this host uncordons it if the lease expires",
+    "the API server cordons the cluster node; a process on this host uncordons it if trialnet stops renewing the \
+     fault",
 ];
 const OUTAGE: [&str; 2] = [
     "",
     "docker kills or pauses the container of a kind cluster node; a process on this host restores it if \
-     the lease expires",
+     trialnet stops renewing the fault",
 ];
 const REPEATED: [&str; 2] = ["the fault is injected again at fixed intervals after it first takes effect"; 2];
 
-/// Returns one entry for each basic action (`Disruption`) of each fault's examples, followed by [`OTHER_ENTRIES`].
+/// Returns all entries of the `trialnet faults` listing: one per [`Disruption`] of each example fault, then
+/// [`OTHER_ENTRIES`].
 fn catalog() -> Vec<FaultEntry> {
     static EXAMPLES: LazyLock<Vec<(String, Vec<Disruption>)>> = LazyLock::new(fault_text::examples);
-    let faults = (EXAMPLES.iter()).flat_map(|(step, disruptions)| disruptions.iter().map(|one| entry_for(step, one)));
+    let faults = (EXAMPLES.iter())
+        .flat_map(|(step, disruptions)| disruptions.iter().map(|disruption| entry_for(step, disruption)));
     faults.chain(OTHER_ENTRIES).collect()
 }
 
-/// Describes how `disruption`, a basic action of the fault written as `step`, is injected and verified.
+/// Returns the listing entry for `disruption`, which is one of the actions of the fault that a scenario writes as
+/// `step`.
 #[warn(clippy::wildcard_enum_match_arm)]
 fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
     let (requires, mechanism, verification) = match disruption {
@@ -132,7 +136,7 @@ fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
         ),
         Disruption::Process(ProcessAction::RemovePod(_)) => (
             ClusterFeature::Nothing,
-            ["", "the API server; the StatefulSet creates a new pod"],
+            ["", "the API server removes the pod; the StatefulSet creates a new one"],
             "the pod UID changes",
         ),
         Disruption::Process(ProcessAction::Pause) => (
@@ -173,12 +177,12 @@ fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
         Disruption::Stress { .. } => (
             ClusterFeature::Nothing,
             STRESSOR,
-            "the stressor's thread states, CPU time and memory use",
+            "the thread states, CPU time and memory use of the process that causes the stress",
         ),
         Disruption::Volume(VolumeCondition::Fill(_)) => (
             ClusterFeature::Nothing,
             FILLER,
-            "file system usage, read by a separate process",
+            "a separate process reads the file system usage",
         ),
         Disruption::Volume(VolumeCondition::ReadOnly) => (
             ClusterFeature::Agents,
@@ -198,12 +202,12 @@ fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
         Disruption::KubeNode(KubeNodeAction::Fail(_)) => (
             ClusterFeature::Outages,
             OUTAGE,
-            "the container's state, and RPC does not respond",
+            "docker reports the container as stopped or paused, and RPC does not respond",
         ),
         Disruption::Misbehave { .. } => (
             ClusterFeature::Nothing,
-            ["the devnode itself, on an RPC request"; 2],
-            "a crash or a hang; the judge has to detect other misbehavior",
+            ["an RPC request tells the devnode to misbehave"; 2],
+            "a crash or a hang is verified directly; other misbehavior is visible only as a finding",
         ),
         Disruption::Halt(_) => (
             ClusterFeature::Nothing,
@@ -223,7 +227,7 @@ fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
 /// The `trialnet faults` entries for fault options, such as `wipe`, and for disruptive steps that are not faults.
 const OTHER_ENTRIES: [FaultEntry; 6] = [
     FaultEntry {
-        step: "most of the above, with every = \"6s\", times = 4: a flapping link, a crash loop",
+        step: "most faults above can repeat, such as with every = \"6s\", times = 4 for a flapping link or a crash loop",
         capability: None,
         requires: ClusterFeature::Nothing,
         mechanism: REPEATED,
@@ -234,20 +238,21 @@ const OTHER_ENTRIES: [FaultEntry; 6] = [
         capability: None,
         requires: ClusterFeature::Nothing,
         mechanism: [
-            "the local supervisor, in the home directory of a stopped node",
-            "the supervisor, in the pod's volume while the node is stopped",
+            "the local supervisor modifies files in the home directory of a stopped node",
+            "the supervisor modifies files in the pod's volume while the node is stopped",
         ],
-        verification: "the file's digest changes, read by a separate process; never reverted",
+        verification: "a separate process confirms that the file's digest changed; the change is never reverted",
     },
     FaultEntry {
         step: "wipe = true, with kill, stop or restart",
         capability: None,
         requires: ClusterFeature::Nothing,
         mechanism: [
-            "the local supervisor, in the home directory of a stopped node",
-            "the supervisor, in the pod's volume while the node is stopped; or the data is deleted with the pod",
+            "the local supervisor deletes the data in the home directory of a stopped node",
+            "the supervisor deletes the stopped node's data from the pod's volume, or the data is deleted with the pod",
         ],
-        verification: "the process is gone or replaced; a lower height is not a finding; the data is never restored",
+        verification: "the process is gone or replaced; the node may then report a lower height, and its data is \
+                       never restored",
     },
     FaultEntry {
         step: "snapshot, restore",
@@ -293,7 +298,7 @@ enum Support {
     Supported {
         mechanism: &'static str,
         verification: &'static str,
-        /// How the selected cluster supports the fault; `None` without a cluster, or if the fault needs no feature.
+        /// Details of the cluster feature that the fault needs; `None` if it needs none, or no cluster is reachable.
         #[serde(skip_serializing_if = "Option::is_none")]
         cluster: Option<String>,
     },
@@ -318,7 +323,8 @@ pub(super) async fn run(args: &FaultsArgs, ui: &Ui) -> Result<u8, CommandError> 
     Ok(exit::PASSED)
 }
 
-/// Returns the backend's support for each fault, refined by `cluster` if given.
+/// Returns whether and how the backend supports each fault. With `cluster`, a fault for which that cluster lacks a
+/// feature is unsupported.
 fn fault_support(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> impl Iterator<Item = FaultSupport> {
     let capabilities = run::capabilities(backend);
     catalog().into_iter().map(move |entry| {
@@ -381,8 +387,8 @@ fn render(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> String
         text.push_str(&entry);
     }
     text.push_str(
-        "\nFaults on processes, links, disks and cluster nodes are held under a lease, and revert automatically if \
-         trialnet stops renewing it. A devnode misbehaves until it is healed or exits. Faults from `inject` stay \
+        "\nFaults on processes, links, disks and cluster nodes revert automatically if trialnet stops renewing \
+         them, for example after a crash. A devnode misbehaves until it is healed or exits. Faults from `inject` stay \
          active until `heal`. Changes to data are never reverted.",
     );
     text

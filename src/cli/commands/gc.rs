@@ -13,19 +13,19 @@ use super::options::WriteClusterArgs;
 use crate::error::{CommandError, Result};
 use crate::exit;
 
-/// The arguments of `trialnet gc`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct GcArgs {
     /// Only print what would be removed.
     #[arg(long)]
     dry_run: bool,
 
-    /// In clusters, remove only resources that expired at least this long ago, even those of runs started from this
-    /// host.
+    /// In clusters, remove only resources that expired at least this long ago. This limit also applies to runs that
+    /// were started from this host.
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = trialnet_model::duration::parse)]
     older_than: Duration,
 
-    /// Only remove this left-over run from the registry; use it when the run's cluster no longer exists.
+    /// Remove this left-over run from this host's run registry, and clean up nothing. Use it when the run's cluster no
+    /// longer exists.
     #[arg(long, value_name = "RUN", conflicts_with_all = ["dry_run", "older_than"])]
     forget: Option<String>,
 
@@ -34,7 +34,8 @@ pub(crate) struct GcArgs {
     cluster: WriteClusterArgs,
 }
 
-/// Removes and prints the resources left over from dead runs. An unreachable cluster does not stop other cleanup.
+/// Removes and lists the leftovers of runs that ended without cleaning up. An unreachable cluster does not stop the
+/// other cleanup.
 pub(super) async fn run(args: &GcArgs, ui: &Ui) -> Result {
     if let Some(run) = &args.forget {
         return forget_run(run, ui);

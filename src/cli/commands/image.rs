@@ -13,18 +13,18 @@ use trialnet_report::ui::Ui;
 use crate::error::CommandError;
 use crate::exit;
 
-/// The arguments of `trialnet image`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ImageArgs {
-    /// The binary to package with its shared libraries: a path, or a name on PATH [default: trialnet's agent].
+    /// The binary to package with its shared libraries: a path, or a name on PATH [default: the trialnet agent, which
+    /// runs in every pod].
     #[arg(value_hint = ValueHint::AnyPath)]
     binary: Option<PathBuf>,
 
-    /// The binary's name in the image [default: its file name].
+    /// The file name of the binary inside the image [default: its file name on this host].
     #[arg(long = "as", value_name = "NAME", requires = "binary")]
-    called: Option<String>,
+    binary_name: Option<String>,
 
-    /// The architecture of the agent [default: the host's].
+    /// The CPU architecture of the trialnet agent to package [default: that of this host].
     #[arg(long, value_parser = ["amd64", "arm64"], conflicts_with = "binary")]
     arch: Option<String>,
 
@@ -37,10 +37,10 @@ pub(crate) struct ImageArgs {
     output: PathBuf,
 }
 
-/// Writes the image of a binary, by default that of the agent. `exe` is the running executable.
+/// Writes the image archive of the given binary, or else of the trialnet agent. `exe` is the running executable.
 pub(super) fn run(args: &ImageArgs, ui: &Ui, exe: &Path) -> Result<u8, CommandError> {
     let mut built = match &args.binary {
-        Some(binary) => image::from_binary_named(binary, args.called.as_deref())?,
+        Some(binary) => image::from_binary_named(binary, args.binary_name.as_deref())?,
         None => {
             let arch = args.arch.clone().unwrap_or(Platform::assume(Provider::Existing).arch);
             image::from_agent(&image::find_agent(exe, &arch)?)?
@@ -137,7 +137,7 @@ mod tests {
         let args = ImageArgs {
             arch: None,
             binary: Some("/bin/sh".into()),
-            called: Some("shell".into()),
+            binary_name: Some("shell".into()),
             name: Some("here/shell:1".into()),
             output: dir.path().join("shell.tar"),
         };

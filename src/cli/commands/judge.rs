@@ -12,10 +12,9 @@ use trialnet_report::ui::{Ui, paint};
 use crate::error::Result;
 use crate::exit;
 
-/// The arguments of `trialnet judge`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct JudgeArgs {
-    /// The run directory.
+    /// The directory of the run to judge.
     #[arg(value_name = "RUN_DIR", value_hint = ValueHint::DirPath)]
     run_dir: PathBuf,
 

@@ -14,7 +14,6 @@ use crate::exit;
 /// Maximum width of a scenario's description, in characters.
 const DESCRIPTION_WIDTH: usize = 96;
 
-/// The arguments of `trialnet list`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ListArgs {
     /// Files and directories to search.

@@ -1,4 +1,4 @@
-//! Loads the runs of the scenario files on the command line, filtered by `--only`.
+//! Loads the scenario files named on the command line, and selects among their runs with `--only`.
 
 use std::path::{Path, PathBuf};
 
@@ -13,13 +13,12 @@ use super::files::expand;
 use crate::error::{CommandError, Result, UsageContext};
 use crate::exit;
 
-/// Maximum number of run names in a message.
+/// The maximum number of run names that an error message lists.
 const MAX_NAMES: usize = 20;
 
 /// The path of a scenario file, and one validated run of it. A file with a `[matrix]` has several runs.
 pub(super) type FileRun = (PathBuf, LoadedScenario);
 
-/// Options for loading scenario files.
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct LoadArgs {
     /// Select the run with this name, or else the runs whose names contain it. A file with a `[matrix]` has several

@@ -19,10 +19,10 @@ use crate::session::{Session, Sessions};
 /// Poll interval of `--follow` for a local log.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The arguments of `trialnet logs`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LogsArgs {
-    /// The network (if several are running), then a node or one of its components: `validator-0`, `validator-0.app`.
+    /// The scenario name or run ID (needed only if several networks are running), then a node or one of its components:
+    /// `validator-0`, `validator-0.app`.
     #[arg(value_name = "[NAME] NODE[.COMPONENT]", required = true, num_args = 1..=2)]
     args: Vec<String>,
 
@@ -56,7 +56,7 @@ pub(super) async fn run(args: &LogsArgs, Context { ui, cancel, .. }: Context<'_>
     Ok(exit_codes.map_or(exit::PASSED, exit::worst))
 }
 
-/// Resolves `NODE[.COMPONENT]` to the node and its selected components.
+/// Parses `target`, written as `NODE[.COMPONENT]`. Returns the node's name and the components whose logs to print.
 async fn select_components<'a>(session: &Session, target: &'a str) -> Result<(&'a str, Vec<&'a str>), InfraError> {
     let not_found = |message, help| InfraError::new(InfraCode::SessionNotFound, message).with_help(help);
     let state = session.load_state().await?;

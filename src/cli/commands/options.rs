@@ -45,7 +45,7 @@ pub(super) struct ClusterArgs {
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     kubeconfig: Option<PathBuf>,
 
-    /// Allow --context to name a remote cluster.
+    /// Allow --context to name a remote cluster; by default, trialnet modifies only local clusters.
     #[arg(long, requires = "context")]
     allow_remote: bool,
 }
@@ -78,7 +78,7 @@ pub(super) enum ProviderName {
     Existing,
 }
 
-/// Selects the cluster for a read-only command that also works without one.
+/// The cluster options of commands that only read a cluster and also work without one, such as `ps` and `status`.
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct ReadClusterArgs {
     /// The kubeconfig context [default: the current context if it is local and reachable].
@@ -102,13 +102,13 @@ impl ReadClusterArgs {
     }
 }
 
-/// Selects the cluster for a command that modifies it and also works without one.
+/// The cluster options of commands that may modify a cluster but also work without one, such as `gc` and `down`.
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct WriteClusterArgs {
     #[command(flatten)]
     pub(super) read_only: ReadClusterArgs,
 
-    /// Allow --context to name a remote cluster.
+    /// Allow --context to name a remote cluster; by default, trialnet modifies only local clusters.
     #[arg(long, requires = "context")]
     allow_remote: bool,
 }

@@ -17,7 +17,6 @@ use super::options::Backend;
 use crate::error::Result;
 use crate::exit;
 
-/// The arguments of `trialnet plan`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PlanArgs {
     /// The scenario file.
@@ -70,7 +69,7 @@ pub fn render_plan(plan: &Plan) -> String {
     sections.join("\n\n")
 }
 
-/// Returns the name and value of each setting. Omits the settings that the scenario does not use.
+/// Returns the `[name, value]` rows of a plan's overview table. Omits the settings that the scenario does not use.
 fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
     let (network, limits, invariants) = (&plan.network, &plan.timeouts, &plan.invariants);
     let persistence = match network.persistence {
@@ -82,7 +81,10 @@ fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
         "{} {}, block time {}",
         network.chain, network.version, network.block_time
     );
-    let timeouts = format!("start {}, run {}, settle {}", limits.start, limits.run, limits.settle);
+    let timeouts = format!(
+        "start {}, whole run {}, recovery (settle) {}",
+        limits.start, limits.run, limits.settle
+    );
     let (max_stall, max_lag) = (invariants.max_stall, count(invariants.max_lag, "block"));
     let mut rows = vec![
         ("matrix", format_settings(&plan.matrix)),
@@ -92,7 +94,7 @@ fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
         ("timeouts", timeouts),
         (
             "invariants",
-            format!("stall at most {max_stall}, lag at most {max_lag}"),
+            format!("the chain stalls for at most {max_stall}; a node lags by at most {max_lag}"),
         ),
         ("disabled", invariants.disabled.iter().map(keyword).join(", ")),
     ];
@@ -123,7 +125,7 @@ fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
     }
     rows.extend(network.custom.as_ref().map(|custom| ("args", custom.args.join(" "))));
     if network.keys == Keys::InPlace {
-        rows.push(("keys", "generated where the nodes run".to_owned()));
+        rows.push(("keys", "each node generates its own".to_owned()));
     }
     rows.push(("config", format_settings(&network.config)));
     rows.retain(|(_, value)| !value.is_empty());
@@ -202,8 +204,9 @@ fn step_details(plan: &Plan, step: &Step) -> impl Iterator<Item = String> {
         action,
         step.when.as_ref().map(describe_when),
         repetitions,
-        step.background.then(|| "in the background".to_owned()),
-        step.continue_on_failure.then(|| "continues on failure".to_owned()),
+        step.background.then(|| "runs in the background".to_owned()),
+        step.continue_on_failure
+            .then(|| "the run continues if this step fails".to_owned()),
     ];
     details.into_iter().flatten()
 }
@@ -216,7 +219,8 @@ fn render_chaos(chaos: &Chaos) -> String {
     };
     let heading = paint::bold(&format!("chaos schedule ({})", count(chaos.schedule.len(), "fault")));
     let rules = format!(
-        "runs alongside the steps, timed from ready; affects at most {budget}; nodes must recover within {}",
+        "runs alongside the steps, with times measured from when the network is ready; affects at most {budget}; \
+         nodes must recover within {}",
         chaos.recovery
     );
     [heading, indent(&rules, 2), schedule_table(&chaos.schedule)].join("\n")
@@ -240,7 +244,7 @@ fn render_outcome(outcome: &Outcome) -> String {
     };
     let verdict = outcome.verdict;
     indent(
-        &format!("Test runners expect: {verdict}{code}{node}{message}{others}."),
+        &format!("Expected outcome when run as a test: {verdict}{code}{node}{message}{others}."),
         2,
     )
 }

@@ -18,7 +18,6 @@ use crate::exit;
 /// API server timeout for a cluster that was not named explicitly.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The arguments of `trialnet ps`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PsArgs {
     /// For CI: exit with 96 if this host has an active or left-over run, or the cluster has a left-over run.
@@ -60,13 +59,13 @@ pub(super) async fn run(args: &PsArgs, ui: &Ui) -> Result {
     })
 }
 
-/// A run in this host's registry.
+/// A run that was started from this host, as the run registry records it.
 struct HostRun {
     run: String,
     scenario: String,
-    /// Whether the trialnet process is gone, although some of its resources remain.
+    /// Whether the run's processes are gone although some of its resources remain.
     is_left_over: bool,
-    /// The trialnet process that started the run.
+    /// The PID of the trialnet process that started the run.
     pid: u32,
     started: SystemTime,
     run_dir: PathBuf,
@@ -96,7 +95,8 @@ impl Listing {
         self.host.is_empty() && !self.cluster.iter().any(|run| self.is_left_over(run))
     }
 
-    /// Returns whether a run in the cluster has expired, or was started from this host and its processes are gone.
+    /// Returns whether a run in the cluster is left over: it has expired, or it was started from this host and its
+    /// processes are gone.
     fn is_left_over(&self, run: &ClusterRun) -> bool {
         let is_expired = run.expires.is_some_and(|expires| time_until(expires, self.now).1);
         let is_orphaned = self.host.iter().any(|own| own.run == run.run && own.is_left_over);

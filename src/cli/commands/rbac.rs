@@ -9,7 +9,6 @@ use trialnet_report::ui::Ui;
 use crate::error::CommandError;
 use crate::exit;
 
-/// The arguments of `trialnet rbac`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RbacArgs {
     /// The name of the role and of its binding.

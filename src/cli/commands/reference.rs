@@ -12,14 +12,12 @@ use trialnet_report::ui::{Ui, paint};
 use crate::error::{CommandError, Result, UsageContext};
 use crate::exit;
 
-/// The arguments of `trialnet explain`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ExplainArgs {
     /// The error or finding code to explain, for example safety/fork.
     code: Option<String>,
 }
 
-/// The arguments of `trialnet init`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct InitArgs {
     /// The file to write; must not exist.
@@ -39,7 +37,6 @@ fn template_parser() -> impl TypedValueParser<Value = &'static str> {
         .map(|name| trialnet_chain::chain_by_name(&name).info().template.unwrap_or_default())
 }
 
-/// The arguments of `trialnet completions`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CompletionsArgs {
     /// The shell to generate completions for.

@@ -20,7 +20,6 @@ use super::load::LoadArgs;
 use crate::error::CommandError;
 use crate::{backend, exit};
 
-/// The arguments of `trialnet render`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RenderArgs {
     /// The scenario file.
@@ -42,7 +41,8 @@ pub(crate) struct RenderArgs {
     #[arg(long)]
     show_secrets: bool,
 
-    /// Print only the node agents, which all runs in a cluster share; prints nothing if the scenario needs none.
+    /// Print only the node agents (a privileged DaemonSet that all runs share); prints nothing if the scenario needs
+    /// none.
     #[arg(long, conflicts_with_all = ["namespace", "show_secrets"])]
     agents: bool,
 }
@@ -80,14 +80,14 @@ pub(super) fn run(args: &RenderArgs, ui: &Ui, exe: &Path) -> Result<u8, CommandE
 /// The images that the pods of a network use.
 #[derive(Clone, Debug)]
 pub struct PodImages {
-    /// Trialnet's own image.
+    /// The image that contains trialnet's own binary.
     pub own: Image,
-    /// The images of the components that do not run trialnet's own binary, by node and component name.
+    /// The image of each container that runs a chain binary, by node name and component name.
     pub components: BTreeMap<(NodeName, String), Image>,
 }
 
-/// Renders the objects of a plan with the images that `images` chooses for its nodes. Does no I/O of its own. Unlike in
-/// a run, the namespace has no owner and never expires.
+/// Renders the Kubernetes objects of a plan, and returns them with the options that they were rendered from. The
+/// callback `images` chooses the container images. Unlike in a run, the namespace has no owner and never expires.
 ///
 /// # Errors
 /// If a node, an upgrade of a node or an object cannot be rendered, or if `images` fails.

@@ -11,7 +11,6 @@ use trialnet_report::ui::Ui;
 use crate::error::{Result, UsageContext};
 use crate::exit;
 
-/// The arguments of `trialnet report`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ReportArgs {
     /// Run directories. With one, write its HTML report, even if the run is incomplete. With several, print a Markdown

@@ -24,7 +24,6 @@ use crate::error::{CommandError, Result};
 use crate::exit;
 use crate::run::{self, RunOptions, RunOutcome};
 
-/// The arguments of `trialnet run`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RunArgs {
     /// Scenario files, or directories to search recursively for *.toml.
@@ -38,8 +37,8 @@ pub(crate) struct RunArgs {
     #[arg(long, short, value_name = "N", default_value = "1")]
     jobs: NonZeroUsize,
 
-    /// Run each scenario N times, then report the pass rate and the spread of timings. Unless a seed is set, each
-    /// repetition gets a new one.
+    /// Run each scenario N times, then report the pass rate and the spread of timings. Each repetition gets a new
+    /// random seed, unless --seed or the file sets one.
     #[arg(long, value_name = "N")]
     repeat: Option<NonZeroUsize>,
 
@@ -66,7 +65,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_enum, value_name = "WHEN", default_value_t)]
     keep: Keep,
 
-    /// Start no more scenarios after one does not pass.
+    /// Do not start further scenarios once a scenario has not passed.
     #[arg(long)]
     fail_fast: bool,
 
@@ -167,7 +166,7 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
     Ok(worst)
 }
 
-/// Returns the options that all runs share.
+/// Returns the options that all runs of this `trialnet run` command share. Fails if `--keep` is used with Kubernetes.
 fn run_options(args: &RunArgs, context: Context<'_>) -> Result<RunOptions> {
     if args.backend == Backend::Kubernetes && args.keep != Keep::Never {
         let message = "--keep works only on the local backend: in a cluster, node data is deleted with the namespace";

@@ -17,7 +17,6 @@ use crate::error::{CommandError, Result};
 use crate::exit;
 use crate::session::{self, Session, Sessions, UpOutcome};
 
-/// The arguments of `trialnet up`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct UpArgs {
     /// The scenario file; only its network is used, not its steps.
@@ -39,7 +38,8 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     run_dir: Option<PathBuf>,
 
-    /// Lifetime of the network. A local network then stops; one in a cluster expires and is removed by the next `gc`
+    /// How long the network runs. After that, a local network stops, and the next `trialnet gc` removes a network in a
+    /// cluster.
     #[arg(long = "for", value_name = "DURATION", default_value = "24h", value_parser = parse_lifetime)]
     lifetime: Ms,
 
@@ -54,7 +54,6 @@ fn parse_lifetime(text: &str) -> std::result::Result<Ms, BoxError> {
     }
 }
 
-/// The arguments of `trialnet status`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct StatusArgs {
     /// Scenario name or run ID [default: the only running network].
@@ -68,7 +67,6 @@ pub(crate) struct StatusArgs {
     cluster: ReadClusterArgs,
 }
 
-/// The output format of `trialnet status`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum Output {
     /// Human-readable text.
@@ -78,10 +76,10 @@ enum Output {
     Json,
 }
 
-/// The arguments of `trialnet inject`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct InjectArgs {
-    /// The network (if several are running), then one step in scenario syntax: `kill = { nodes = ["validator-0"] }`.
+    /// The scenario name or run ID (needed only if several networks are running), then one step in scenario syntax:
+    /// `kill = { nodes = ["validator-0"] }`.
     #[arg(value_name = "[NAME] STEP", required = true, num_args = 1..=2)]
     args: Vec<String>,
 
@@ -93,10 +91,9 @@ pub(crate) struct InjectArgs {
     cluster: WriteClusterArgs,
 }
 
-/// The arguments of `trialnet heal`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct HealArgs {
-    /// The network (if several are running), then fault IDs.
+    /// The scenario name or run ID (needed only if several networks are running), then the IDs of the faults to heal.
     #[arg(value_name = "[NAME] [ID]")]
     args: Vec<String>,
 
@@ -108,7 +105,6 @@ pub(crate) struct HealArgs {
     cluster: WriteClusterArgs,
 }
 
-/// The arguments of `trialnet down`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DownArgs {
     /// Scenario name or run ID [default: the only running network].

@@ -1,4 +1,4 @@
-//! `trialnet shrink`: finds the smallest chaos schedule that still fails.
+//! `trialnet shrink`: reduces the faults of a failed chaos run to the smallest schedule that still fails.
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,6 @@ use crate::error::{CommandError, Result, UsageContext};
 use crate::exit;
 use crate::shrink::{self, Failure, ShrinkOptions};
 
-/// The arguments of `trialnet shrink`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ShrinkArgs {
     /// The directory of a failed chaos run (a scenario with `[chaos]`).
@@ -46,7 +45,8 @@ pub(crate) struct ShrinkArgs {
     cluster: ClusterArgs,
 }
 
-/// Reduces the faults of a failed chaos run and writes them as a scenario. Returns 0 if that scenario fails too.
+/// Reduces the faults of a failed chaos run and writes them as a scenario. The exit code is 0 only if that scenario
+/// reproduced the failure.
 pub(super) async fn run(args: &ShrinkArgs, context: Context<'_>) -> Result {
     let (ui, help) = (context.ui, "choose another file with -o");
     let failure = Failure::read(&args.run_dir, args.code.as_deref())?;
@@ -68,7 +68,7 @@ pub(super) async fn run(args: &ShrinkArgs, context: Context<'_>) -> Result {
         run: context.run_options(None, args.cluster.flags()),
     };
     ui.err(&format!(
-        "shrinking {} of {scenario}, which failed with {code}",
+        "shrinking the chaos schedule ({}) of {scenario}, which failed with {code}",
         count(injected, "fault")
     ));
     let smallest = Box::pin(shrink::shrink(&failure, &options, ui)).await;

@@ -13,7 +13,6 @@ use super::options::Backend;
 use crate::error::Result;
 use crate::exit;
 
-/// The arguments of `trialnet validate`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ValidateArgs {
     /// Scenario files, or directories to search recursively for *.toml.
@@ -41,7 +40,7 @@ pub(super) fn run(args: &ValidateArgs, ui: &Ui) -> Result {
     Ok(exit_code)
 }
 
-/// Formats `(4 nodes, 5 steps)`; for a `[matrix]`, the number of runs and then one line per run.
+/// Formats the size of a scenario, such as `(4 nodes, 5 steps)`. A `[matrix]` gets one line for each of its runs.
 fn format_sizes(runs: &[LoadedScenario]) -> String {
     let size = |run: &LoadedScenario| {
         let (nodes, steps) = (run.plan.network.nodes.len(), run.plan.steps.len());

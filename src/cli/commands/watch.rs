@@ -12,7 +12,6 @@ use super::Context;
 use crate::error::{CommandError, Result};
 use crate::exit;
 
-/// The arguments of `trialnet watch`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct WatchArgs {
     /// The directory of a run in progress.

@@ -20,7 +20,7 @@ use crate::commands::load::print_diagnostics;
 use crate::error::CommandError;
 use crate::{exit, run};
 
-/// Timeout for a transaction to be committed.
+/// How long `trialnet inject` waits for a transaction to be committed.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long `inject` and `heal` wait for their remaining progress lines to be printed before they continue.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,8 +33,8 @@ pub(crate) struct Injected {
 }
 
 impl Session {
-    /// Runs one scenario step and waits until its effect is verified. Returns the fault that stays active, if any. On
-    /// failure, any partial effect is reverted.
+    /// Runs the scenario step `text` and waits until its effect is verified. Returns the injected fault if it stays
+    /// active. If the step fails, any partial effect is reverted.
     pub(crate) async fn inject(
         &self,
         context: Context<'_>,
@@ -103,7 +103,7 @@ impl Session {
         Ok(active.map(|fault| Injected { id: fault.id, duration }))
     }
 
-    /// Reverts the faults in `ids`, or all if it is empty, and waits until the reverts are verified. Returns their IDs.
+    /// Reverts the faults in `ids` (all faults if `ids` is empty), verifies the reverts and returns the healed IDs.
     pub(crate) async fn heal(&self, context: Context<'_>, ids: &[String]) -> Result<Vec<String>, InfraError> {
         self.modify(context.ui, async |mut state, printer| {
             let mut active = state.faults.iter().map(|fault| fault.id().to_owned()).collect_vec();
@@ -130,7 +130,8 @@ impl Session {
         .await
     }
 
-    /// Runs `action` on the current state under the session's lock, and prints the records that it causes.
+    /// Locks the session, runs `action` on the stored state, and meanwhile prints the progress of faults and
+    /// transactions.
     async fn modify<T, E: From<InfraError>>(
         &self,
         ui: &Ui,
@@ -163,7 +164,7 @@ async fn wait_for_commit(mut committed: watch::Receiver<bool>) -> bool {
     matches!(tokio::time::timeout(COMMIT_TIMEOUT, commit).await, Ok(Ok(_)))
 }
 
-/// The channels of a task that prints fault and transaction records.
+/// The handle of a background task that prints the progress of faults and transactions.
 struct RecordPrinter {
     records: mpsc::UnboundedSender<Record>,
     /// Becomes `true` when a transaction that the command sent is committed.
@@ -171,7 +172,7 @@ struct RecordPrinter {
 }
 
 impl RecordPrinter {
-    /// Starts the task, which ends when all senders of records are dropped.
+    /// Starts the task that prints records. The task ends when all senders of records are dropped.
     fn spawn(ui: Ui) -> (Self, tokio::task::JoinHandle<()>) {
         let (records, mut receiver) = mpsc::unbounded_channel();
         let (on_commit, committed) = watch::channel(false);
@@ -193,7 +194,7 @@ impl RecordPrinter {
     }
 }
 
-/// Formats a record for the session commands; `None` if it is not shown.
+/// Formats a record as a progress line of `inject` or `heal`; `None` for a record that these commands do not print.
 fn format_record(record: &Record) -> Option<String> {
     match record {
         Record::Fault {

@@ -1,4 +1,4 @@
-//! The state that the commands of a session share.
+//! The stored state of a session, which each `trialnet` command on that session reads or updates.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -16,15 +16,14 @@ use trialnet_report::run_dir::write_atomically;
 pub(crate) struct SessionState {
     /// The version of the stored format, which must equal [`FORMAT`].
     pub(super) format: u32,
-    /// The run ID.
     pub(super) run: String,
     /// The network's plan, without steps.
     pub(crate) plan: Plan,
-    /// The addresses and setup results from which later commands render the nodes' specs again.
+    /// The node addresses and setup job outputs, from which later commands recompute each node's files and command
+    /// line.
     pub(super) resources: RenderInputs,
-    /// The active faults.
     pub(super) faults: Vec<SessionFault>,
-    /// The nodes that were started.
+    /// The nodes that have been started at least once, with the network or by a later step.
     pub(super) present: BTreeSet<NodeName>,
     /// When the session expires, as Unix time in milliseconds.
     pub(super) until: u64,
@@ -42,13 +41,13 @@ pub(super) struct SessionFault {
     pub(super) ends: Option<u64>,
 }
 
-/// The reason why a stored state cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StateError {
     #[error(transparent)]
     Json(#[from] serde_json::Error),
     #[error(
-        "the state has format {0}, but this trialnet reads format {FORMAT}; remove the network with `trialnet down`"
+        "the stored state has format {0}, but this version of trialnet reads format {FORMAT}; remove the network \
+         with `trialnet down`"
     )]
     Format(u32),
     #[error("this build of trialnet does not include the chain `{0}`")]
@@ -75,7 +74,7 @@ impl SessionState {
     }
 
     pub(super) fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("the state has only text keys")
+        serde_json::to_string(self).expect("all map keys in the session state are strings")
     }
 
     pub(super) fn save_file(&self, run_dir: &Path) -> Result<(), InfraError> {
@@ -94,7 +93,7 @@ impl SessionState {
         }
     }
 
-    /// Replaces the active faults and started nodes. A fault that is new starts now and lasts for `duration`.
+    /// Replaces the stored active faults and started nodes. A newly added fault starts now and lasts for `duration`.
     pub(super) fn update(&mut self, FaultSet { on, present }: FaultSet, duration: Option<Ms>) {
         let with_timing = |stored: StoredFault| match self.faults.iter().find(|known| known.id() == stored.fault.id) {
             Some(known) => SessionFault { stored, ..*known },
@@ -116,7 +115,7 @@ impl SessionFault {
         &self.stored.fault.id
     }
 
-    /// Returns the targets that the fault still affects, because no step has started them again.
+    /// Returns the fault's targets, except those that a later step has started again.
     pub(super) fn remaining_targets(&self) -> Vec<NodeName> {
         let targets = self.stored.targets.iter();
         targets

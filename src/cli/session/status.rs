@@ -17,17 +17,13 @@ use super::state::unix_now;
 
 /// Timeout for the RPC requests to a node.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time after a fault's end at which its revert counts as overdue.
+/// How long a fault may stay active beyond its duration before `trialnet status` reports it as overdue.
 const REVERT_GRACE: Ms = Ms::secs(5);
 
-/// The current status of a session.
 #[derive(Serialize)]
 pub(crate) struct Status {
-    /// The scenario's name.
     scenario: String,
-    /// The run ID.
     run: String,
-    /// The backend that runs the session's nodes.
     backend: BackendKind,
     /// The run directory or, in a cluster, the namespace.
     location: String,
@@ -39,14 +35,13 @@ pub(crate) struct Status {
     faults: Vec<FaultStatus>,
 }
 
-/// The current status of a node.
 #[derive(Default, Serialize)]
 struct NodeStatus {
-    /// The node name.
     name: NodeName,
-    /// `running`, `paused`, `down`, `not started` or `unknown`; with several components, the worst state.
+    /// `running`, `paused`, `down`, `not started` or `unknown`. A node is `down` or `paused` if any of its processes
+    /// is.
     state: &'static str,
-    /// The PID of the node's first component; `None` if it is not running or unknown.
+    /// The PID of the node's first process; `None` if that process is not running or its PID is unknown.
     pid: Option<u32>,
     /// The UID of the node's pod; `None` for a local node, or if unknown.
     pod: Option<String>,
@@ -56,26 +51,25 @@ struct NodeStatus {
     peers: Option<u64>,
     /// The software version that the node reports over RPC; `None` if it did not respond.
     version: Option<String>,
-    /// The RPC URL from this host. A port-forward is valid only while this process runs.
+    /// The URL at which this host reaches the node's RPC. For a pod, the URL is a port-forward that ends with this
+    /// command.
     rpc: Option<String>,
     /// Why the node's state or RPC status could not be read; `None` if there was no error.
     reason: Option<String>,
 }
 
-/// The status of an active fault.
 #[derive(Serialize)]
 struct FaultStatus {
-    /// The fault ID.
     id: String,
-    /// A description of the fault.
     description: String,
-    /// The nodes that are still affected.
+    /// The nodes that the fault still affects.
     targets: Vec<NodeName>,
     /// Time since injection, in milliseconds.
     since: Ms,
     /// The time until `trialnet inject` reverts the fault; `None` if the fault has no duration.
     ends_in: Option<Ms>,
-    /// Whether the revert is overdue: the injecting command is gone, so only `heal` will revert the fault.
+    /// Whether the fault has outlasted its duration, as when `trialnet inject` was killed. It then needs `trialnet
+    /// heal`.
     overdue: bool,
 }
 
@@ -139,7 +133,7 @@ async fn query_node(client: &SessionClient, name: &str, was_started: bool) -> No
     match reported {
         Ok(Ok(reported)) => (status.height, status.version) = (Some(reported.height), Some(reported.version)),
         Ok(Err(error)) => status.reason = Some(error.to_string()),
-        Err(_) => status.reason = Some(format!("no response within {RPC_TIMEOUT:?}")),
+        Err(_) => status.reason = Some(format!("no RPC response within {RPC_TIMEOUT:?}")),
     }
     status.peers = peers.ok().and_then(Result::ok).map(|peers| peers.count);
     status

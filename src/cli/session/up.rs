@@ -1,4 +1,4 @@
-//! Starts a session.
+//! Starts a session: a network that keeps running after `trialnet up` exits.
 
 use std::path::Path;
 
@@ -16,7 +16,6 @@ use crate::backend::Backend;
 use crate::error::CommandError;
 use crate::run::{Launch, RunOptions};
 
-/// The result of starting a session.
 pub(crate) enum UpOutcome {
     /// The network is ready and keeps running.
     Running(Session),
@@ -83,14 +82,14 @@ pub(crate) async fn up(
     session.map(UpOutcome::Running)
 }
 
-/// Saves the state and detaches, leaving the network running for `lifetime`.
+/// Saves the session state and tells the backend to keep the network running for `lifetime` after this process exits.
 async fn detach(backend: &Backend, state: &SessionState, run_dir: &Path, lifetime: Ms) -> Result<Session, InfraError> {
     match backend {
         Backend::Local(local) => {
             state.save_file(run_dir)?;
             local.detach(lifetime).await?;
             let entry = registry::list_runs().into_iter().find(|entry| entry.run == state.run);
-            let message = format!("cannot find run {} in the registry", state.run);
+            let message = format!("cannot find run {} in this host's run registry", state.run);
             let entry = entry.ok_or_else(|| InfraError::new(InfraCode::SessionState, message))?;
             Ok(Session::Local(Box::new(entry)))
         }

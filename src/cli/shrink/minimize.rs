@@ -1,12 +1,12 @@
-//! Generates progressively smaller schedules: fewer faults, then shorter faults, then fewer targets. Pure, except for
-//! the callback that tests whether a candidate fails.
+//! Reduces a fault schedule in stages: fewer faults, then shorter faults, then fewer targets. This module does no I/O:
+//! a callback runs each reduced schedule.
 
 use trialnet_model::{FaultDuration, Ms, Plan, ScheduledFault};
 use trialnet_scenario::fault_text::smaller_faults;
 
-/// The minimum duration of a fault, so that its effect can still be verified.
+/// The shortest duration to which a fault is reduced. A shorter fault could end before its effect is verified.
 const MIN_DURATION: Ms = Ms(200);
-/// The offset in the chaos schedule to which the first fault is moved, if the failure still occurs then.
+/// The start time to which [`shift_earlier`] moves the first fault, measured from when the network is ready.
 const EARLIEST_START: Ms = Ms(500);
 
 /// A chaos schedule to try while searching for the smallest one that reproduces a failure.
@@ -17,8 +17,8 @@ pub(super) struct Case {
     pub(super) with_steps: bool,
 }
 
-/// Reduces a failing fault schedule while it still fails. `fails` runs candidate schedules and returns the index of one
-/// that fails; `None` may also mean that a flaky failure did not occur.
+/// Reduces `case` as far as it still fails. `fails` runs the given candidates and returns the index of one that failed,
+/// or `None` if all passed.
 pub(super) async fn minimize(plan: &Plan, case: Case, fails: &mut impl AsyncFnMut(Vec<Case>) -> Option<usize>) -> Case {
     let mut case = case;
     let without_steps = Case {
@@ -85,7 +85,7 @@ async fn shorten_faults(case: &Case, fails: &mut impl AsyncFnMut(Vec<Case>) -> O
     loop {
         let all: Vec<ScheduledFault> = list
             .iter()
-            .map(|timed| halved(timed).unwrap_or_else(|| timed.clone()))
+            .map(|scheduled| halve_duration(scheduled).unwrap_or_else(|| scheduled.clone()))
             .collect();
         let tried = Case {
             schedule: all.clone(),
@@ -98,7 +98,7 @@ async fn shorten_faults(case: &Case, fails: &mut impl AsyncFnMut(Vec<Case>) -> O
     }
     for at in 0..list.len() {
         // A single fault may still be halved when all together cannot, but rarely more than once or twice.
-        while let Some(half) = halved(&list[at]) {
+        while let Some(half) = halve_duration(&list[at]) {
             let mut schedule = list.clone();
             schedule[at] = half;
             let tried = Case {
@@ -149,16 +149,16 @@ async fn remove_targets(
 }
 
 /// Returns the fault with half its duration; `None` if it cannot be shortened.
-fn halved(timed: &ScheduledFault) -> Option<ScheduledFault> {
-    let FaultDuration::For(duration) = timed.fault.duration else {
+fn halve_duration(scheduled: &ScheduledFault) -> Option<ScheduledFault> {
+    let FaultDuration::For(duration) = scheduled.fault.duration else {
         return None;
     };
     // Round to 10 ms for readability.
     let half = Ms(duration.0 / 2 / 10 * 10);
     (half >= MIN_DURATION).then(|| {
-        let mut timed = timed.clone();
-        timed.fault.duration = FaultDuration::For(half);
-        timed
+        let mut scheduled = scheduled.clone();
+        scheduled.fault.duration = FaultDuration::For(half);
+        scheduled
     })
 }
 
@@ -166,9 +166,9 @@ fn halved(timed: &ScheduledFault) -> Option<ScheduledFault> {
 fn shift_earlier(schedule: &[ScheduledFault]) -> Option<Vec<ScheduledFault>> {
     let by = schedule.first()?.at.since(EARLIEST_START);
     (by > Ms(0)).then(|| {
-        let earlier = |timed: &ScheduledFault| ScheduledFault {
-            at: timed.at.since(by),
-            fault: timed.fault.clone(),
+        let earlier = |scheduled: &ScheduledFault| ScheduledFault {
+            at: scheduled.at.since(by),
+            fault: scheduled.fault.clone(),
         };
         schedule.iter().map(earlier).collect()
     })
@@ -214,7 +214,8 @@ mod tests {
     /// Returns whether both nodes of a fixed pair are targeted, regardless of any others.
     fn targets_pair(case: &Case) -> bool {
         let is_targeted = |node: &str| {
-            let is_targeted = |timed: &ScheduledFault| timed.fault.targets.nodes().iter().any(|name| name == node);
+            let is_targeted =
+                |scheduled: &ScheduledFault| scheduled.fault.targets.nodes().iter().any(|name| name == node);
             case.schedule.iter().any(is_targeted)
         };
         is_targeted("validator-1") && is_targeted("validator-4")
@@ -229,7 +230,7 @@ mod tests {
         assert!(
             case.schedule
                 .iter()
-                .all(|timed| timed.fault.duration == FaultDuration::For(MIN_DURATION))
+                .all(|scheduled| scheduled.fault.duration == FaultDuration::For(MIN_DURATION))
         );
         assert_eq!(case.schedule[0].at, EARLIEST_START);
         assert!(runs < 100, "{runs} runs");

@@ -6,12 +6,11 @@ use trialnet_model::verdict::Class;
 use trialnet_model::{FaultDuration, Ms, Plan, ScheduledFault};
 use trialnet_scenario::fault_text::{write_duration, write_fault};
 
-/// The reason why a shrunk scenario cannot be written.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RenderError {
-    #[error("the links of a fault cannot be expressed in a scenario")]
+    #[error("a fault targets a set of links that no scenario step can select")]
     Fault,
-    #[error("the scenario has no [chaos]")]
+    #[error("the scenario has no [chaos] table")]
     NoChaos,
     #[error(transparent)]
     Parse(#[from] toml::de::Error),
@@ -19,7 +18,6 @@ pub(crate) enum RenderError {
     Write(#[from] toml::ser::Error),
 }
 
-/// The metadata of the generated scenario.
 #[derive(Clone, Debug)]
 pub(super) struct ScenarioHeader<'a> {
     pub(super) name: String,
@@ -29,13 +27,13 @@ pub(super) struct ScenarioHeader<'a> {
     pub(super) code: &'a str,
 }
 
-/// Renders a scenario with the faults as ordinary steps. `verified` is how long each fault took to be verified, by
-/// fault ID; the wait before the next step is shortened by that time.
+/// Renders a scenario with the faults as ordinary steps. `verified` holds the time that each fault took to be verified,
+/// by fault ID. A step lasts that long, so the delay before the next step is reduced by the same amount.
 ///
 /// # Errors
 /// If the original is not valid TOML, or a fault cannot be expressed as a step.
 pub(super) fn as_steps(
-    head: &ScenarioHeader<'_>,
+    header: &ScenarioHeader<'_>,
     original: &str,
     plan: &Plan,
     schedule: &[ScheduledFault],
@@ -65,19 +63,20 @@ pub(super) fn as_steps(
     // All faults are reverted after the last step, so wait until the last one has expired.
     let wait = Ms(end.since(now).0 + 1_000);
     steps.push(format!("[[steps]]\nwait = {}", duration(wait)));
-    Ok(format!("{}\n{}\n", preamble(head, original)?, steps.join("\n\n")))
+    Ok(format!("{}\n{}\n", preamble(header, original)?, steps.join("\n\n")))
 }
 
-/// Renders the faults as a chaos schedule, with the original steps if `steps` is set.
+/// Renders a scenario with the faults in `[[chaos.schedule]]`. It keeps the steps of the scenario `original` if
+/// `with_steps` is set.
 ///
 /// # Errors
 /// If the original is not valid TOML, or a fault cannot be expressed in a schedule.
 pub(super) fn as_schedule(
-    head: &ScenarioHeader<'_>,
+    header: &ScenarioHeader<'_>,
     original: &str,
     plan: &Plan,
     schedule: &[ScheduledFault],
-    steps: bool,
+    with_steps: bool,
 ) -> Result<String, RenderError> {
     let chaos = plan.chaos.as_ref().ok_or(RenderError::NoChaos)?;
     let mut lines = vec!["[chaos]".to_owned(), format!("recovery = {}", duration(chaos.recovery))];
@@ -93,25 +92,25 @@ pub(super) fn as_schedule(
         let (at, id) = (duration(*at), quoted(&fault.id));
         parts.push(format!("[[chaos.schedule]]\nat = {at}\nid = {id}\n{action}"));
     }
-    if steps {
+    if with_steps {
         let mut table = original.parse::<toml::Table>()?;
         table.retain(|key, _| key == "steps");
         parts.push(toml::to_string(&table)?);
     } else {
         parts.push("[[steps]]\nwait = \"1s\"\n".to_owned());
     }
-    Ok(format!("{}\n{}", preamble(head, original)?, parts.join("\n\n")))
+    Ok(format!("{}\n{}", preamble(header, original)?, parts.join("\n\n")))
 }
 
-/// Renders everything before the steps: the header and the unchanged tables of the original.
-fn preamble(head: &ScenarioHeader<'_>, original: &str) -> Result<String, RenderError> {
+/// Renders the start of the generated scenario: `header`, then the tables of `original` except its chaos and steps.
+fn preamble(header: &ScenarioHeader<'_>, original: &str) -> Result<String, RenderError> {
     let ScenarioHeader {
         name,
         description,
         seed,
         class,
         code,
-    } = head;
+    } = header;
     let mut table = original.parse::<toml::Table>()?;
     for key in ["format", "name", "description", "seed", "outcome", "chaos", "steps"] {
         table.remove(key);

@@ -33,13 +33,14 @@ pub(super) fn check_known_binaries() -> impl Iterator<Item = Check> {
             "simd" => format!("go build ./simapp/simd in github.com/cosmos/cosmos-sdk at v{version}"),
             _ => format!("go install github.com/cometbft/cometbft/cmd/cometbft@v{version}"),
         };
-        let help = format!("{install}, and name the binary {binary}; only scenarios with this version need it");
+        let help =
+            format!("run {install}, and rename the binary to {binary}; only scenarios with this version need it");
         Check::fail(binary, "not on PATH", help).optional()
     })
 }
 
-/// Returns one check per binary that the plans run, at the start or after an upgrade. `runs_host_binaries` is whether
-/// the backend can run a binary from this host.
+/// Returns one check per binary that the plans run, at the start or after an upgrade. `runs_host_binaries` is `false`
+/// for a cluster into which trialnet cannot load a binary from this host.
 pub(super) fn check_plans(plans: &[Plan], runs_host_binaries: bool) -> impl Iterator<Item = Check> {
     let mut checks = Vec::new();
     for plan in plans.iter().filter(|plan| plan.network.attach.is_none()) {
@@ -98,13 +99,13 @@ fn check_program(name: &str, program: &Program, backend: BackendKind, runs_host_
         ),
         (None, None) if runs_host_binaries => {
             let help = format!("{hint}; or set `image` in {table}");
-            Check::fail(name, format!("{missing}, and there is no image"), help)
+            Check::fail(name, format!("{missing}, and the scenario sets no image"), help)
         }
         (None, None) => {
-            let help = format!("build one with `trialnet image`, push it, and set `image` in {table}");
+            let help = format!("build an image with `trialnet image`, push it, and set `image` in {table}");
             Check::fail(
                 name,
-                "there is no image, and a binary cannot be loaded into this cluster",
+                "the scenario sets no image, and trialnet cannot load a binary into this cluster",
                 help,
             )
         }

@@ -23,8 +23,8 @@ const MIN_MINOR_VERSION: u32 = 27;
 /// Permissions, grouped by the namespace that they are needed in; `None` stands for the whole cluster.
 type Requirements<'a> = [(Option<&'a str>, &'static [Permission])];
 
-/// Checks the cluster that a run would use and, given a plan, whether the plan fits. Also returns the cluster's
-/// provider, or `None` if no cluster could be selected.
+/// Checks the cluster that a run would use, and that it has the capacity for `plan` if one is given. Returns the checks
+/// and the type of the cluster, which is `None` if no cluster could be selected.
 pub(super) async fn checks(flags: &Flags, plan: Option<&Plan>) -> (Vec<Check>, Option<Provider>) {
     let settings = plan.map_or_else(Kubernetes::default, |plan| plan.kubernetes.clone());
     let connection = async {
@@ -99,7 +99,7 @@ async fn check_version(client: &Client) -> Result<Check, InfraError> {
     let info = provider::server_version(client, API_SERVER_TIMEOUT).await?;
     let minor = info.minor.trim_end_matches(|c: char| !c.is_ascii_digit());
     let is_supported = info.major == "1" && minor.parse().is_ok_and(|minor: u32| minor >= MIN_MINOR_VERSION);
-    let help = format!("trialnet needs 1.{MIN_MINOR_VERSION} or newer");
+    let help = format!("trialnet needs Kubernetes 1.{MIN_MINOR_VERSION} or newer");
     Ok(Check::new("Kubernetes version", is_supported, info.git_version, help))
 }
 
@@ -119,7 +119,7 @@ fn check_permissions(missing: Result<Vec<MissingPermission>, InfraError>, requir
     let (optional, essential): (Vec<_>, Vec<_>) = match missing {
         Ok(missing) => missing
             .into_iter()
-            .partition(|one| one.permission.scope == Scope::Optional),
+            .partition(|missing| missing.permission.scope == Scope::Optional),
         Err(error) => return vec![Check::error("permissions", &error)],
     };
     let fail = |name, missing: &[MissingPermission]| {
@@ -151,7 +151,7 @@ fn check_kube_nodes(
         let mut reasons = unusable.iter().map(|node| format!("{} is {}", node.name, state(node)));
         detail = format!("{detail} ({})", reasons.join(", "));
     }
-    let help = "see `kubectl describe nodes`";
+    let help = "run `kubectl describe nodes` to see why no cluster node is schedulable";
     let mut checks = vec![Check::new("cluster nodes", !usable.is_empty(), detail, help)];
     let host_architecture = Platform::assume(Provider::Existing).arch;
     if usable.iter().any(|node| node.architecture != host_architecture) {
@@ -160,7 +160,7 @@ fn check_kube_nodes(
         checks.push(
             Check::fail(
                 "CPU architecture",
-                format!("differs from this host's: {architectures}"),
+                format!("cluster nodes use {architectures}, but this host is {host_architecture}"),
                 help,
             )
             .optional(),
@@ -183,12 +183,12 @@ fn check_capacity(kube_nodes: &[KubeNode], plan: Option<&Plan>) -> Check {
     let requested = pods.iter().copied().fold(zero, ResourceAmount::plus);
     let fits_on_one_node = |pod: &ResourceAmount| kube_nodes.iter().any(|node| node.free.covers(*pod));
     let fits = free.covers(requested) && pods.iter().all(fits_on_one_node);
-    let help = "lower the groups' `resources`, or free up capacity: `trialnet ps` lists other runs";
+    let help = "lower `resources` in the scenario's node groups, or free up capacity: `trialnet ps` lists other runs";
     Check::new("capacity", fits, format!("requested: {requested}; free: {free}"), help)
 }
 
-/// Returns the resource requests of each pod: one per node, summed over its components, and one for an in-cluster
-/// observer.
+/// Returns the resource requests of each pod of the plan: one pod per node, and one for the observer (the process that
+/// polls the nodes) if it runs in the cluster.
 fn plan_requests(plan: &Plan) -> Vec<ResourceAmount> {
     // Attached pods are already scheduled.
     if plan.network.attach.is_some() {
@@ -232,7 +232,8 @@ fn check_storage_class(classes: Result<Vec<(String, bool)>, InfraError>, plan: O
     Check::new("storage class", found, detail, help).required_if(uses_volumes)
 }
 
-/// Reports a storage class that restricts all pods to one cluster node. A warning, unless the plan needs several.
+/// Reports that the storage class restricts all pods to one cluster node (`pin`). This is only a warning, unless the
+/// plan needs several cluster nodes.
 fn check_placement(pin: Result<Pin, InfraError>, plan: Option<&Plan>) -> Check {
     let name = "multi-node volumes";
     let help =
@@ -244,7 +245,8 @@ fn check_placement(pin: Result<Pin, InfraError>, plan: Option<&Plan>) -> Check {
     }
 }
 
-/// Checks that Pod Security is enforced. `rejection` is why a privileged pod was rejected; `None` if it was admitted.
+/// Checks that Pod Security is enforced. `rejection` is the API server's reason for rejecting a privileged test pod, or
+/// `None` if the API server admitted that pod.
 fn check_pod_security(rejection: Result<Option<String>, InfraError>) -> Check {
     let name = "Pod Security";
     match rejection {

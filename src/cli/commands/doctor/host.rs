@@ -5,7 +5,7 @@ use trialnet_agent::registry::{self, GcReport};
 
 use super::{Backend, Check};
 
-/// Approximate number of files that the local supervisor keeps open for 100 nodes.
+/// The approximate number of open files that a local network of 100 nodes needs.
 const MIN_OPEN_FILES: rlim_t = 4096;
 
 pub(super) fn checks(backend: Backend) -> Vec<Check> {
@@ -14,7 +14,7 @@ pub(super) fn checks(backend: Backend) -> Vec<Check> {
     loopback.into_iter().chain(others).collect()
 }
 
-/// Checks loopback addresses: on Linux, each node and link gets its own.
+/// Checks that this host can listen on loopback addresses other than 127.0.0.1, which local nodes use on Linux.
 fn check_loopback() -> Check {
     let (name, help) = (
         "loopback addresses",
