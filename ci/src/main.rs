@@ -30,7 +30,7 @@ Test tiers (see CONTRIBUTING.md). FILTER is a part of a test's name.
 Other tasks:
   agent [DIR…]           build the static trialnet-agent for x86-64 and arm64, and copy it beside trialnet
   record [FILTER…]       run the real-chain scenarios and replace their recordings
-  liars                  print the finding for each misbehavior of a devnode
+  byzantine              print the finding for each misbehavior of a devnode
   bench [--quick] [--write] [NAME…]
                          local-start, cometbft-start, observe, devnode, logs, judge, report, kubernetes-start, faults
 ";
@@ -51,7 +51,7 @@ fn main() -> ExitCode {
         ["full", parts @ ..] => full::run_parts(parts),
         ["agent", dirs @ ..] => agent::build(dirs),
         ["record", filters @ ..] => record(filters),
-        ["liars"] => print_liars(),
+        ["byzantine"] => print_byzantine(),
         ["bench", rest @ ..] => bench::run(rest),
         _ => {
             eprintln!("{USAGE}\n{}", full::list_parts());
@@ -77,6 +77,6 @@ fn record(filters: &[&str]) -> Result<(), String> {
     nextest::require_success(&tests.run()?)
 }
 
-fn print_liars() -> Result<(), String> {
-    run(cargo(&["test", "--workspace", "--test=it", "--"]).args(["liars::", "--nocapture", "--include-ignored"]))
+fn print_byzantine() -> Result<(), String> {
+    run(cargo(&["test", "--workspace", "--test=it", "--"]).args(["byzantine::", "--nocapture", "--include-ignored"]))
 }

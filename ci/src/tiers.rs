@@ -8,10 +8,11 @@ use crate::nextest::{self, Nextest};
 /// Names the kubeconfig context that tests may use. Without it, nothing here contacts a cluster.
 pub(crate) const CONTEXT: &str = "TRIALNET_TEST_CONTEXT";
 
-/// Checks formatting, lints, documentation, licences, and that other platforms compile.
+/// Checks formatting, lints, documentation, licences, the features of a release, and that other platforms compile.
 pub(crate) fn run_static() -> Result<(), String> {
     command::require_subcommand("deny")?;
     run(&mut cargo(&["fmt", "--all", "--check"]))?;
+    check_release_features()?;
     // `--all-targets` leaves out the test targets that have `test = false`.
     for targets in ["--all-targets", "--test=*"] {
         run(cargo(&["clippy", "--workspace", targets, "--quiet"]).args(["--", "-D", "warnings"]))?;
@@ -20,6 +21,26 @@ pub(crate) fn run_static() -> Result<(), String> {
     crate::agent::check_other_platforms()?;
     // Advisories are left out: they need the network and change without a commit.
     run(cargo(&["deny", "--all-features", "check"]).args(["bans", "licenses", "sources"]))
+}
+
+/// Checks that no released binary has the `test-support` feature, which can disable fault injection.
+fn check_release_features() -> Result<(), String> {
+    let output = cargo(&["tree", "--package=trialnet", "--package=trialnet-pod"])
+        .args(["--edges=normal", "--prefix=none", "--format={lib} {f}"])
+        .output()
+        .map_err(|error| format!("could not start `cargo tree`: {error}"))?;
+    if !output.status.success() {
+        let reason = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("`cargo tree` failed: {reason}"));
+    }
+    let tree = String::from_utf8_lossy(&output.stdout);
+    let has_feature = |line: &&str| line.starts_with("trialnet") && line.contains("test-support");
+    match tree.lines().find(has_feature) {
+        Some(line) => Err(format!(
+            "a release build enables `test-support` ({line}); enable it only in [dev-dependencies]"
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Runs the tests that are not `#[ignore]`d.

@@ -6,6 +6,7 @@
 )]
 
 mod bypass;
+mod byzantine;
 mod chain;
 mod chaos;
 mod cli;
@@ -19,7 +20,6 @@ mod host;
 mod hostile;
 mod killed;
 mod kubernetes;
-mod liars;
 mod live;
 mod local;
 mod multiple_files;

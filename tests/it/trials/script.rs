@@ -6,7 +6,7 @@
 //!   plans, state sync, balances, components;
 //! - `attach` and blocked evictions: the backend has no attached pods or disruption budgets;
 //! - a `disk_fill` below 100 %, which also makes the simulated nodes exit;
-//! - Byzantine consensus behavior, because consensus is not simulated (see `liars.rs`);
+//! - Byzantine consensus behavior, because consensus is not simulated (see `byzantine.rs`);
 //! - other topologies and `matrix`, which have no episodes.
 
 mod changes;

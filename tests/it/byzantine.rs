@@ -2,8 +2,8 @@
 //! within a bounded number of polls, and on no other node. Misbehavior that consensus tolerates must pass, as must the
 //! same network with only honest nodes.
 //!
-//! `cargo xtask liars` prints the table; `TRIALNET_LIARS=hash,stale` runs only those cases. The effect of a tolerated
-//! misbehavior is checked in the node logs, or in `devnode/effects.rs`.
+//! `cargo xtask byzantine` prints the table; `TRIALNET_BYZANTINE=hash,stale` runs only those cases. The effect of a
+//! tolerated misbehavior is checked in the node logs, or in `devnode/effects.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -544,7 +544,7 @@ fn check_row(case: &Case, row: &Row, run: &FinishedRun) -> (String, Option<Strin
 /// Describes the first finding that no misbehavior explains.
 fn unexpected_finding(case: &Case, run: &FinishedRun) -> Option<String> {
     let expected: Vec<&ExpectedFinding> = case.rows.iter().filter_map(|row| row.finding.as_ref()).collect();
-    let liars: BTreeSet<&str> = case
+    let misbehaving: BTreeSet<&str> = case
         .rows
         .iter()
         .filter(|row| row.finding.is_some())
@@ -556,7 +556,7 @@ fn unexpected_finding(case: &Case, run: &FinishedRun) -> Option<String> {
             true
         }
         // One misbehavior may violate several invariants on its node.
-        Some(node) => liars.contains(node) || expected.iter().any(|found| found.node == Some(node)),
+        Some(node) => misbehaving.contains(node) || expected.iter().any(|found| found.node == Some(node)),
         None => expected
             .iter()
             .any(|found| found.node.is_none() && found.code == finding.code),
@@ -574,7 +574,7 @@ fn unexpected_finding(case: &Case, run: &FinishedRun) -> Option<String> {
 #[test]
 #[ignore = "starts node processes; slow"]
 fn each_misbehavior_is_detected_without_false_positives() {
-    assert!(selected_cases().next().is_some(), "TRIALNET_LIARS matches no case");
+    assert!(selected_cases().next().is_some(), "TRIALNET_BYZANTINE matches no case");
     let dir = tempfile::tempdir().unwrap();
     let mut files = Vec::new();
     let mut write = |name: &str, text: &str| {
@@ -656,9 +656,9 @@ fn each_misbehavior_is_detected_without_false_positives() {
     );
 }
 
-/// Returns the cases named in `TRIALNET_LIARS`, or all cases.
+/// Returns the cases named in `TRIALNET_BYZANTINE`, or all cases.
 fn selected_cases() -> impl Iterator<Item = &'static Case> {
-    let names = std::env::var("TRIALNET_LIARS").ok();
+    let names = std::env::var("TRIALNET_BYZANTINE").ok();
     let named = |names: &str, case: &Case| names.split(',').any(|name| name == case.name);
     (CASES.iter()).filter(move |case| names.as_deref().is_none_or(|names| named(names, case)))
 }
