@@ -6,7 +6,6 @@ use std::sync::Arc;
 use tokio::sync::mpsc::UnboundedSender;
 use trialnet_engine::backend::Deployer;
 use trialnet_kubernetes::attach::Attached;
-use trialnet_kubernetes::provider::Flags;
 use trialnet_kubernetes::{Kubernetes, KubernetesOptions};
 use trialnet_local::{Local, LocalOptions};
 use trialnet_model::effects::nets_of;
@@ -14,40 +13,7 @@ use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::Record;
 use trialnet_model::{BackendKind, Ms, NodeName, Plan, Start, quorum};
 
-/// The settings from which a run's backend is created.
-pub(crate) struct BackendOptions<'a> {
-    pub(crate) plan: &'a Plan,
-    pub(crate) run_id: &'a str,
-    pub(crate) run_dir: &'a Path,
-    /// The executable from which trialnet starts its helper processes.
-    pub(crate) exe: &'a Path,
-    pub(crate) cluster: Flags,
-    /// How long faults in a cluster stay active after trialnet stops renewing them, for example because it crashed.
-    pub(crate) lease: Ms,
-}
-
-impl BackendOptions<'_> {
-    pub(crate) fn for_kubernetes(self) -> KubernetesOptions {
-        let plan = self.plan;
-        let (voting, min_available) = min_available(plan).unzip();
-        KubernetesOptions {
-            exe: self.exe.to_owned(),
-            run_dir: self.run_dir.to_owned(),
-            run_id: self.run_id.to_owned(),
-            scenario: plan.scenario.clone(),
-            settings: plan.kubernetes.clone(),
-            flags: self.cluster,
-            persistence: plan.network.persistence,
-            lease: self.lease,
-            start: plan.timeouts.start,
-            voting: voting.unwrap_or_default(),
-            min_available,
-            agent_requirements: plan.agent_requirements(),
-            dedicated: plan.dedicated_nodes(),
-            outages: plan.has_cluster_outage(),
-        }
-    }
-}
+use crate::run::RunOptions;
 
 /// The backend that runs a network: local processes, new pods or existing pods. Clones control the same network.
 #[derive(Clone)]
@@ -58,19 +24,41 @@ pub(crate) enum Backend {
 }
 
 impl Backend {
-    /// Creates the plan's backend, which sends its records to `records`. Starts nothing.
-    pub(crate) fn new(options: BackendOptions<'_>, records: UnboundedSender<Record>) -> Self {
-        let plan = options.plan;
-        match (plan.backend, plan.network.attach.clone()) {
-            (BackendKind::Kubernetes, None) => Self::Kubernetes(Kubernetes::new(options.for_kubernetes(), records)),
-            (BackendKind::Kubernetes, Some(attach)) => {
-                Self::Attached(Arc::new(Attached::new(options.for_kubernetes(), attach, records)))
-            }
-            (BackendKind::Local | BackendKind::Memory, _) => {
-                let mut local = LocalOptions::new(options.exe.into(), options.run_dir.into(), options.run_id.into());
-                local.scenario.clone_from(&plan.scenario);
-                Self::Local(Local::new(local, records))
-            }
+    /// Creates the plan's backend, which sends its records to `records`. Starts nothing. Faults in a cluster are
+    /// reverted if trialnet does not renew them within `lease`.
+    pub(crate) fn new(
+        plan: &Plan,
+        run_id: &str,
+        run_dir: &Path,
+        options: &RunOptions,
+        lease: Ms,
+        records: UnboundedSender<Record>,
+    ) -> Self {
+        if plan.backend != BackendKind::Kubernetes {
+            let mut local = LocalOptions::new(options.exe.clone(), run_dir.into(), run_id.into());
+            local.scenario.clone_from(&plan.scenario);
+            return Self::Local(Local::new(local, records));
+        }
+        let (voting, min_available) = min_available(plan).unzip();
+        let options = KubernetesOptions {
+            exe: options.exe.clone(),
+            run_dir: run_dir.to_owned(),
+            run_id: run_id.to_owned(),
+            scenario: plan.scenario.clone(),
+            settings: plan.kubernetes.clone(),
+            flags: options.cluster.clone(),
+            persistence: plan.network.persistence,
+            lease,
+            start: plan.timeouts.start,
+            voting: voting.unwrap_or_default(),
+            min_available,
+            agent_requirements: plan.agent_requirements(),
+            dedicated: plan.dedicated_nodes(),
+            outages: plan.has_cluster_outage(),
+        };
+        match plan.network.attach.clone() {
+            None => Self::Kubernetes(Kubernetes::new(options, records)),
+            Some(attach) => Self::Attached(Arc::new(Attached::new(options, attach, records))),
         }
     }
 

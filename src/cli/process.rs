@@ -12,7 +12,6 @@ use tokio::signal::unix::{Signal as Signals, SignalKind, signal};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
-use trialnet_agent::registry::RunEntry;
 use trialnet_engine::Cancel;
 use trialnet_kubernetes::reaper::ReaperArgs;
 use trialnet_model::env;
@@ -69,15 +68,8 @@ fn parse_internal(args: &[OsString]) -> Option<Result<Internal, clap::Error>> {
 pub fn run_cli(cli: Cli) -> ExitCode {
     let ui = Ui::new(cli.color);
     init_logging(&env::log_filter().unwrap_or_else(|| DEFAULT_LOG.to_owned()));
-    let exe = match std::env::current_exe() {
-        Ok(exe) => exe,
-        Err(error) => {
-            ui.error(&error, None);
-            return exit::INTERNAL_ERROR.into();
-        }
-    };
-    let runtime = match runtime() {
-        Ok(runtime) => runtime,
+    let (exe, runtime) = match std::env::current_exe().and_then(|exe| Ok((exe, runtime()?))) {
+        Ok(both) => both,
         Err(error) => {
             ui.error(&error, None);
             return exit::INTERNAL_ERROR.into();
@@ -174,31 +166,19 @@ async fn handle_signals(mut streams: Vec<(&'static str, Signals)>, ui: &Ui, canc
 fn forced_exit_message() -> String {
     let me = std::process::id();
     let ours = (trialnet_agent::registry::list_runs().into_iter()).filter(|entry| entry.owner.pid == me);
-    let runs: Vec<String> = ours
-        .map(|entry| {
-            let resources = match &entry.cluster {
-                Some(cluster) => match &cluster.created {
-                    Some(name) => format!("the kind cluster {name}"),
-                    None => format!("the namespace {} in {}", cluster.namespace, cluster.context),
-                },
-                None => format!("its processes and {}", entry.homes.display()),
-            };
-            let RunEntry {
-                run,
-                scenario,
-                supervisor,
-                ..
-            } = entry;
-            format!(
-                "\n  run {run} of {scenario}: cleanup process {} is still removing {resources}",
-                supervisor.pid
-            )
-        })
-        .collect();
-    format!(
-        "exiting immediately; `trialnet ps` shows any leftovers, and `trialnet gc` removes them{}",
-        runs.concat()
-    )
+    let runs = ours.map(|entry| {
+        let resources = match &entry.cluster {
+            Some(cluster) => match &cluster.created {
+                Some(name) => format!("the kind cluster {name}"),
+                None => format!("the namespace {} in {}", cluster.namespace, cluster.context),
+            },
+            None => format!("its processes and {}", entry.homes.display()),
+        };
+        let (run, scenario, pid) = (entry.run, entry.scenario, entry.supervisor.pid);
+        format!("\n  run {run} of {scenario}: cleanup process {pid} is still removing {resources}")
+    });
+    let runs: String = runs.collect();
+    format!("exiting immediately; `trialnet ps` shows any leftovers, and `trialnet gc` removes them{runs}")
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use trialnet_report::heal_socket;
 use trialnet_report::run_dir::{RunDir, RunDirError, default_path};
 use trialnet_scenario::{Diagnostics, LoadedScenario};
 
-use crate::backend::{Backend, BackendOptions};
+use crate::backend::Backend;
 
 /// Options for running a scenario.
 #[derive(Clone, Debug)]
@@ -161,16 +161,8 @@ impl Launch {
         let records = mpsc::unbounded_channel();
         let store = EventStore::new(RunDir::create(&path, &plan, &text)?, records.0.clone());
         let run_dir = std::path::absolute(&path).unwrap_or(path);
-        let backend_options = BackendOptions {
-            plan: &plan,
-            run_id: &run_id,
-            run_dir: &run_dir,
-            exe: &options.exe,
-            cluster: options.cluster.clone(),
-            lease,
-        };
         let launch = Self {
-            backend: Backend::new(backend_options, records.0.clone()),
+            backend: Backend::new(&plan, &run_id, &run_dir, &options, lease, records.0.clone()),
             run_id,
             run_dir,
             plan,

@@ -204,14 +204,10 @@ impl Sessions {
     /// `name`.
     pub(crate) fn matching(&self, name: &str) -> Vec<&Session> {
         let is_exact = |session: &&Session| session.run() == name || session.scenario() == name;
-        match self.0.iter().filter(is_exact).collect_vec() {
-            exact if !exact.is_empty() => exact,
-            _ => self
-                .0
-                .iter()
-                .filter(|session| session.run().starts_with(name))
-                .collect(),
+        if self.0.iter().any(|session| is_exact(&session)) {
+            return self.0.iter().filter(is_exact).collect();
         }
+        self.0.iter().filter(|other| other.run().starts_with(name)).collect()
     }
 
     /// Returns the session that matches `name`; without a name, the only session. The error lists the candidates.

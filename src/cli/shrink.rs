@@ -21,15 +21,9 @@ use trialnet_report::ui::Ui;
 use trialnet_scenario::{Diagnostics, LoadedScenario};
 
 use self::minimize::Case;
-use self::render::ScenarioHeader;
 use crate::error::{CommandError, Result};
 use crate::exit;
 use crate::run::{self, RunOptions};
-
-/// The maximum length of a scenario name, in characters.
-const MAX_NAME_LEN: usize = 40;
-/// The suffix that is appended to the original scenario's name.
-const SUFFIX: &str = "-smallest";
 
 /// A failed chaos run.
 pub(crate) struct Failure {
@@ -135,24 +129,6 @@ impl Failure {
             plan.steps.extend(load.map(|step| Step { index: 1, ..step }));
         }
         plan
-    }
-
-    fn header(&self, case: &Case) -> ScenarioHeader<'_> {
-        let Plan { scenario, seed, .. } = &self.plan;
-        let stem: String = scenario.chars().take(MAX_NAME_LEN - SUFFIX.len()).collect();
-        let all = self.schedule.len();
-        let left = count(case.schedule.len(), "fault");
-        ScenarioHeader {
-            name: format!("{}{SUFFIX}", stem.trim_end_matches('-')),
-            description: format!(
-                "The smallest chaos schedule with which `{scenario}` produces {}. `trialnet shrink` kept {left} of \
-                 the {all} that the run with seed {seed} injected.",
-                self.code
-            ),
-            seed: *seed,
-            class: self.class,
-            code: &self.code,
-        }
     }
 }
 
@@ -274,21 +250,18 @@ impl Trials<'_> {
     /// Renders a reduced fault schedule as a scenario and confirms that it fails. Prefers plain steps, and falls back
     /// to a chaos schedule.
     async fn render_and_confirm(&mut self, case: Case) -> Result<ShrinkResult> {
-        let Failure { plan, text, .. } = self.failure;
-        let header = self.failure.header(&case);
         // The faults cannot be merged into the original steps, because their relative order is not known in advance.
         let (text, steps_only, confirmed) = if !case.with_steps
-            && let Ok(steps) = render::as_steps(&header, text, plan, &case.schedule, &self.verification_times)
+            && let Ok(steps) = render::as_steps(self.failure, &case, &self.verification_times)
             && self.confirm(&steps, "as steps").await
         {
             (steps, true, true)
         } else {
-            let schedule =
-                render::as_schedule(&header, text, plan, &case.schedule, case.with_steps).map_err(|error| {
-                    let message = format!("the smallest schedule cannot be written as a scenario: {error}");
-                    CommandError::new(exit::INCONCLUSIVE, message)
-                        .with_help("the full schedule is in plan.json in the run directory")
-                })?;
+            let schedule = render::as_schedule(self.failure, &case).map_err(|error| {
+                let message = format!("the smallest schedule cannot be written as a scenario: {error}");
+                CommandError::new(exit::INCONCLUSIVE, message)
+                    .with_help("the full schedule is in plan.json in the run directory")
+            })?;
             let confirmed = self.confirm(&schedule, "as a schedule").await;
             (schedule, false, confirmed)
         };
@@ -315,12 +288,8 @@ impl Trials<'_> {
             }
         };
         let fails = self.find_failing_plan(plans, text).await.is_some();
-        let result = if fails {
-            "the scenario still fails"
-        } else {
-            "the scenario does not fail"
-        };
-        self.print_progress(&format!("written {form}, {result}"));
+        let result = if fails { "still fails" } else { "does not fail" };
+        self.print_progress(&format!("written {form}, the scenario {result}"));
         fails
     }
 }
@@ -373,9 +342,8 @@ mod tests {
         for with_steps in [false, true] {
             let schedule = failure.schedule.clone();
             let case = Case { schedule, with_steps };
-            let (header, plan) = (failure.header(&case), &failure.plan);
-            let steps = render::as_steps(&header, text, plan, &case.schedule, &BTreeMap::new()).unwrap();
-            let schedule = render::as_schedule(&header, text, plan, &case.schedule, with_steps).unwrap();
+            let steps = render::as_steps(&failure, &case, &BTreeMap::new()).unwrap();
+            let schedule = render::as_schedule(&failure, &case).unwrap();
             for plan in [failure.plan_of(&case), load(&steps), load(&schedule)] {
                 assert_eq!(load_of(&plan), original);
             }

@@ -57,6 +57,16 @@ enum ClusterFeature {
 }
 
 impl ClusterFeature {
+    const fn required_by(disruption: &Disruption) -> Self {
+        match disruption {
+            Disruption::Link(_, Impairment::OneWayCut | Impairment::Loss { .. } | Impairment::Rate(_))
+            | Disruption::Volume(VolumeCondition::ReadOnly) => Self::Agents,
+            Disruption::KubeNode(KubeNodeAction::Drain | KubeNodeAction::Cordon) => Self::Drains,
+            Disruption::KubeNode(KubeNodeAction::Fail(_)) => Self::Outages,
+            _ => Self::Nothing,
+        }
+    }
+
     fn support_in(self, supported: &ClusterCapabilities) -> Option<&Result<String, InfraError>> {
         match self {
             Self::Nothing => None,
@@ -128,89 +138,62 @@ fn catalog() -> Vec<FaultEntry> {
 /// `step`.
 #[warn(clippy::wildcard_enum_match_arm)]
 fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
-    let (requires, mechanism, verification) = match disruption {
-        Disruption::Process(ProcessAction::Kill) => (
-            ClusterFeature::Nothing,
-            SUPERVISOR,
-            "the process is gone and RPC connections are refused",
-        ),
+    let (mechanism, verification) = match disruption {
+        Disruption::Process(ProcessAction::Kill) => (SUPERVISOR, "the process is gone and RPC connections are refused"),
         Disruption::Process(ProcessAction::RemovePod(_)) => (
-            ClusterFeature::Nothing,
             ["", "the API server removes the pod; the StatefulSet creates a new one"],
             "the pod UID changes",
         ),
-        Disruption::Process(ProcessAction::Pause) => (
-            ClusterFeature::Nothing,
-            SUPERVISOR,
-            "the process is stopped and RPC does not respond",
-        ),
-        Disruption::Process(ProcessAction::Stop | ProcessAction::Restart | ProcessAction::Upgrade) => (
-            ClusterFeature::Nothing,
-            SUPERVISOR,
-            "the process is gone, or a new one has replaced it",
-        ),
+        Disruption::Process(ProcessAction::Pause) => (SUPERVISOR, "the process is stopped and RPC does not respond"),
+        Disruption::Process(ProcessAction::Stop | ProcessAction::Restart | ProcessAction::Upgrade) => {
+            (SUPERVISOR, "the process is gone, or a new one has replaced it")
+        }
         Disruption::Link(_, Impairment::Cut) => (
-            ClusterFeature::Nothing,
             PROXIES,
             "new and open connections on cut links carry no data, while other links still do",
         ),
         Disruption::Link(_, Impairment::OneWayCut) => (
-            ClusterFeature::Agents,
             AGENTS,
             "connections on cut links carry no data, and UDP datagrams are counted in each direction",
         ),
         Disruption::Link(_, Impairment::Delay { .. }) => (
-            ClusterFeature::Nothing,
             PROXIES,
             "time to first byte on new connections, compared with connections that bypass the link",
         ),
         Disruption::Link(_, Impairment::Loss { .. }) => (
-            ClusterFeature::Agents,
             AGENTS,
             "datagram counts in each direction, with enough samples to distinguish the rate from no loss",
         ),
         Disruption::Link(_, Impairment::Rate(_)) => (
-            ClusterFeature::Agents,
             RATE_LIMIT,
             "throughput between nodes, measured while sending several times the limit",
         ),
         Disruption::Stress { .. } => (
-            ClusterFeature::Nothing,
             STRESSOR,
             "the thread states, CPU time and memory use of the process that causes the stress",
         ),
-        Disruption::Volume(VolumeCondition::Fill(_)) => (
-            ClusterFeature::Nothing,
-            FILLER,
-            "a separate process reads the file system usage",
-        ),
+        Disruption::Volume(VolumeCondition::Fill(_)) => (FILLER, "a separate process reads the file system usage"),
         Disruption::Volume(VolumeCondition::ReadOnly) => (
-            ClusterFeature::Agents,
             REMOUNT,
             "the mount flags and a failed file creation, checked by a separate process in the container",
         ),
         Disruption::KubeNode(KubeNodeAction::Drain) => (
-            ClusterFeature::Drains,
             DRAIN,
             "the pod is replaced or gone; the cluster node is unschedulable and runs none of the network's pods",
         ),
         Disruption::KubeNode(KubeNodeAction::Cordon) => (
-            ClusterFeature::Drains,
             CORDON,
             "the cluster node is unschedulable, and schedulable again after the revert",
         ),
         Disruption::KubeNode(KubeNodeAction::Fail(_)) => (
-            ClusterFeature::Outages,
             OUTAGE,
             "docker reports the container as stopped or paused, and RPC does not respond",
         ),
         Disruption::Misbehave { .. } => (
-            ClusterFeature::Nothing,
             ["an RPC request tells the devnode to misbehave"; 2],
             "a crash or a hang is verified directly; other misbehavior is visible only as a finding",
         ),
         Disruption::Halt(_) => (
-            ClusterFeature::Nothing,
             ["a governance proposal"; 2],
             "the nodes halt at the height that the proposal sets",
         ),
@@ -218,7 +201,7 @@ fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
     FaultEntry {
         step,
         capability: disruption.capability(),
-        requires,
+        requires: ClusterFeature::required_by(disruption),
         mechanism,
         verification,
     }
@@ -285,7 +268,6 @@ const OTHER_ENTRIES: [FaultEntry; 6] = [
 
 /// A backend's support for one fault.
 #[derive(Debug, Serialize)]
-#[serde(rename_all = "kebab-case")]
 struct FaultSupport {
     step: &'static str,
     #[serde(flatten)]

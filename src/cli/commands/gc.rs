@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use itertools::Itertools;
 use trialnet_agent::registry::{self, GcReport};
 use trialnet_kubernetes::teardown::DEFAULT_TIMEOUT;
 use trialnet_kubernetes::{gc, provider};
@@ -81,21 +82,16 @@ fn forget_run(run: &str, ui: &Ui) -> Result {
 /// Renders the resources that were removed or, in a dry run, would be removed.
 fn render(swept: &GcReport, dry_run: bool) -> String {
     let verb = if dry_run { "would remove" } else { "removed" };
-    let parts: Vec<String> = [(verb, &swept.done), ("could not remove", &swept.left)]
-        .into_iter()
-        .filter(|(_, resources)| !resources.is_empty())
-        .map(|(verb, resources)| {
-            format!(
-                "{verb} {}:\n  {}",
-                count(resources.len(), "resource"),
-                resources.join("\n  ")
-            )
-        })
-        .collect();
-    if parts.is_empty() {
-        return "nothing to remove".to_owned();
+    let sections = [(verb, &swept.done), ("could not remove", &swept.left)];
+    let sections = sections.iter().filter(|(_, resources)| !resources.is_empty());
+    let text = sections
+        .map(|(verb, list)| format!("{verb} {}:\n  {}", count(list.len(), "resource"), list.join("\n  ")))
+        .join("\n");
+    if text.is_empty() {
+        "nothing to remove".to_owned()
+    } else {
+        text
     }
-    parts.join("\n")
 }
 
 #[cfg(test)]

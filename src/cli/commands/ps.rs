@@ -8,7 +8,7 @@ use trialnet_agent::registry::{self, RunLiveness};
 use trialnet_kubernetes::gc::{self, ClusterRun, time_until};
 use trialnet_model::Ms;
 use trialnet_model::error::InfraError;
-use trialnet_report::describe::{count, format_seconds, table_with_header};
+use trialnet_report::describe::{format_seconds, table_with_header};
 use trialnet_report::ui::Ui;
 
 use super::options::ReadClusterArgs;
@@ -169,10 +169,7 @@ fn gc_hint(left_over: usize) -> String {
     match left_over {
         0 => String::new(),
         1 => "\n1 run left over: run `trialnet gc` to remove it".to_owned(),
-        _ => format!(
-            "\n{} left over: run `trialnet gc` to remove them",
-            count(left_over, "run")
-        ),
+        _ => format!("\n{left_over} runs left over: run `trialnet gc` to remove them"),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
 use trialnet_chain::{Chain, Registry};
@@ -127,7 +127,7 @@ impl SessionFault {
 
 /// Returns the Unix time in milliseconds.
 pub(super) fn unix_now() -> u64 {
-    Ms::from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()).0
+    Ms::from(UNIX_EPOCH.elapsed().unwrap_or_default()).0
 }
 
 #[cfg(test)]

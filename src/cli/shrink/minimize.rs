@@ -1,7 +1,7 @@
 //! Reduces a fault schedule in stages: fewer faults, then shorter faults, then fewer targets. This module does no I/O:
 //! a callback runs each reduced schedule.
 
-use trialnet_model::{FaultDuration, Ms, Plan, ScheduledFault};
+use trialnet_model::{Fault, FaultDuration, Ms, Plan, ScheduledFault};
 use trialnet_scenario::fault_text::smaller_faults;
 
 /// The shortest duration to which a fault is reduced. A shorter fault could end before its effect is verified.
@@ -17,161 +17,125 @@ pub(super) struct Case {
     pub(super) with_steps: bool,
 }
 
+impl Case {
+    fn with_schedule(&self, schedule: Vec<ScheduledFault>) -> Self {
+        Self { schedule, ..*self }
+    }
+
+    /// Returns this case with the fault at `index` replaced by `fault`.
+    fn with_fault(&self, index: usize, fault: Fault) -> Self {
+        let mut case = self.clone();
+        case.schedule[index].fault = fault;
+        case
+    }
+}
+
 /// Reduces `case` as far as it still fails. `fails` runs the given candidates and returns the index of one that failed,
 /// or `None` if all passed.
 pub(super) async fn minimize(plan: &Plan, case: Case, fails: &mut impl AsyncFnMut(Vec<Case>) -> Option<usize>) -> Case {
-    let mut case = case;
-    let without_steps = Case {
-        with_steps: false,
-        ..case.clone()
-    };
-    if fails(vec![without_steps.clone()]).await.is_some() {
-        case = without_steps;
-    }
-    case.schedule = remove_faults(&case, fails).await;
-    case.schedule = shorten_faults(&case, fails).await;
-    case.schedule = remove_targets(plan, &case, fails).await;
-    if let Some(schedule) = shift_earlier(&case.schedule) {
-        let sooner = Case {
+    let without_steps = |case: &Case| {
+        let schedule = case.schedule.clone();
+        Vec::from_iter(case.with_steps.then_some(Case {
             schedule,
-            ..case.clone()
+            with_steps: false,
+        }))
+    };
+    let mut case = reduce(case, fails, without_steps).await;
+    case = remove_faults(case, fails).await;
+    case = reduce(case, fails, halve_all).await;
+    // A single fault may still be halved when all together cannot, but rarely more than once or twice.
+    for index in 0..case.schedule.len() {
+        let halve = |case: &Case| {
+            let shorter = halve_duration(&case.schedule[index].fault);
+            Vec::from_iter(shorter.map(|fault| case.with_fault(index, fault)))
         };
-        if fails(vec![sooner.clone()]).await.is_some() {
-            return sooner;
+        case = reduce(case, fails, halve).await;
+    }
+    for index in 0..case.schedule.len() {
+        let remove_targets = |case: &Case| {
+            let smaller = smaller_faults(plan, &case.schedule[index].fault);
+            smaller.into_iter().map(|fault| case.with_fault(index, fault)).collect()
+        };
+        case = reduce(case, fails, remove_targets).await;
+    }
+    reduce(case, fails, |case| Vec::from_iter(shift_earlier(case))).await
+}
+
+/// Repeatedly replaces `case` with one of its `reductions` that fails, until there are none or all of them pass.
+async fn reduce(
+    mut case: Case,
+    fails: &mut impl AsyncFnMut(Vec<Case>) -> Option<usize>,
+    reductions: impl Fn(&Case) -> Vec<Case>,
+) -> Case {
+    loop {
+        let mut candidates = reductions(&case);
+        if candidates.is_empty() {
+            return case;
+        }
+        match fails(candidates.clone()).await {
+            Some(index) => case = candidates.swap_remove(index),
+            None => return case,
+        }
+    }
+}
+
+/// Removes faults by delta debugging (ddmin; Zeller and Hildebrandt, "Simplifying and isolating failure-inducing
+/// input", 2002). If the failure is deterministic, no single fault of the result can be removed.
+async fn remove_faults(mut case: Case, fails: &mut impl AsyncFnMut(Vec<Case>) -> Option<usize>) -> Case {
+    let mut parts = 2;
+    while case.schedule.len() >= 2 {
+        let length = case.schedule.len();
+        let chunks: Vec<_> = case.schedule.chunks(length.div_ceil(parts)).collect();
+        let count = chunks.len();
+        let mut candidates: Vec<_> = chunks.iter().map(|chunk| case.with_schedule(chunk.to_vec())).collect();
+        if count > 2 {
+            let without = |index: usize| [chunks[..index].concat(), chunks[index + 1..].concat()].concat();
+            candidates.extend((0..count).map(|index| case.with_schedule(without(index))));
+        }
+        match fails(candidates.clone()).await {
+            Some(index) => {
+                parts = if index < count { 2 } else { count - 1 };
+                case = candidates.swap_remove(index);
+            }
+            None if parts >= length => break,
+            None => parts = (parts * 2).min(length),
         }
     }
     case
 }
 
-/// Removes faults by delta debugging (ddmin; Zeller and Hildebrandt, "Simplifying and isolating failure-inducing
-/// input", 2002). If the failure is deterministic, no single fault of the result can be removed.
-async fn remove_faults(case: &Case, fails: &mut impl AsyncFnMut(Vec<Case>) -> Option<usize>) -> Vec<ScheduledFault> {
-    let mut list = case.schedule.clone();
-    let mut parts = 2;
-    while list.len() >= 2 {
-        let size = list.len().div_ceil(parts);
-        let chunks: Vec<Vec<ScheduledFault>> = list.chunks(size).map(<[ScheduledFault]>::to_vec).collect();
-        let rests = (0..chunks.len()).map(|left_out| {
-            let kept = chunks.iter().enumerate().filter(|(at, _)| *at != left_out);
-            kept.flat_map(|(_, chunk)| chunk.clone()).collect::<Vec<_>>()
-        });
-        let mut tried: Vec<Vec<ScheduledFault>> = chunks.clone();
-        if chunks.len() > 2 {
-            tried.extend(rests);
-        }
-        let cases = tried.iter().map(|schedule| Case {
-            schedule: schedule.clone(),
-            ..case.clone()
-        });
-        match fails(cases.collect()).await {
-            Some(at) => {
-                parts = if at < chunks.len() {
-                    2
-                } else {
-                    (chunks.len() - 1).max(2)
-                };
-                list.clone_from(&tried[at]);
-            }
-            None if parts >= list.len() => break,
-            None => parts = (parts * 2).min(list.len()),
+/// Returns the case with every fault halved that can be shortened; empty if none can.
+fn halve_all(case: &Case) -> Vec<Case> {
+    let mut shorter = case.clone();
+    for ScheduledFault { fault, .. } in &mut shorter.schedule {
+        if let Some(half) = halve_duration(fault) {
+            *fault = half;
         }
     }
-    list
-}
-
-/// Halves the fault durations while the schedule still fails: first all together, then one at a time.
-async fn shorten_faults(case: &Case, fails: &mut impl AsyncFnMut(Vec<Case>) -> Option<usize>) -> Vec<ScheduledFault> {
-    let mut list = case.schedule.clone();
-    loop {
-        let all: Vec<ScheduledFault> = list
-            .iter()
-            .map(|scheduled| halve_duration(scheduled).unwrap_or_else(|| scheduled.clone()))
-            .collect();
-        let tried = Case {
-            schedule: all.clone(),
-            ..case.clone()
-        };
-        if all == list || fails(vec![tried]).await.is_none() {
-            break;
-        }
-        list = all;
-    }
-    for at in 0..list.len() {
-        // A single fault may still be halved when all together cannot, but rarely more than once or twice.
-        while let Some(half) = halve_duration(&list[at]) {
-            let mut schedule = list.clone();
-            schedule[at] = half;
-            let tried = Case {
-                schedule: schedule.clone(),
-                ..case.clone()
-            };
-            if fails(vec![tried]).await.is_none() {
-                break;
-            }
-            list = schedule;
-        }
-    }
-    list
-}
-
-/// Removes target nodes from faults that have several, while the schedule still fails.
-async fn remove_targets(
-    plan: &Plan,
-    case: &Case,
-    fails: &mut impl AsyncFnMut(Vec<Case>) -> Option<usize>,
-) -> Vec<ScheduledFault> {
-    let mut list = case.schedule.clone();
-    for at in 0..list.len() {
-        loop {
-            let smaller = smaller_faults(plan, &list[at].fault);
-            if smaller.is_empty() {
-                break;
-            }
-            let schedules: Vec<Vec<ScheduledFault>> = smaller
-                .into_iter()
-                .map(|fault| {
-                    let mut schedule = list.clone();
-                    schedule[at].fault = fault;
-                    schedule
-                })
-                .collect();
-            let cases = schedules.iter().map(|schedule| Case {
-                schedule: schedule.clone(),
-                ..case.clone()
-            });
-            match fails(cases.collect()).await {
-                Some(which) => list.clone_from(&schedules[which]),
-                None => break,
-            }
-        }
-    }
-    list
+    Vec::from_iter((shorter != *case).then_some(shorter))
 }
 
 /// Returns the fault with half its duration; `None` if it cannot be shortened.
-fn halve_duration(scheduled: &ScheduledFault) -> Option<ScheduledFault> {
-    let FaultDuration::For(duration) = scheduled.fault.duration else {
+fn halve_duration(fault: &Fault) -> Option<Fault> {
+    let FaultDuration::For(duration) = fault.duration else {
         return None;
     };
     // Round to 10 ms for readability.
     let half = Ms(duration.0 / 2 / 10 * 10);
-    (half >= MIN_DURATION).then(|| {
-        let mut scheduled = scheduled.clone();
-        scheduled.fault.duration = FaultDuration::For(half);
-        scheduled
+    (half >= MIN_DURATION).then(|| Fault {
+        duration: FaultDuration::For(half),
+        ..fault.clone()
     })
 }
 
 /// Shifts all faults earlier, so that the first starts at [`EARLIEST_START`]; `None` if it starts no later than that.
-fn shift_earlier(schedule: &[ScheduledFault]) -> Option<Vec<ScheduledFault>> {
-    let by = schedule.first()?.at.since(EARLIEST_START);
-    (by > Ms(0)).then(|| {
-        let earlier = |scheduled: &ScheduledFault| ScheduledFault {
-            at: scheduled.at.since(by),
-            fault: scheduled.fault.clone(),
-        };
-        schedule.iter().map(earlier).collect()
-    })
+fn shift_earlier(case: &Case) -> Option<Case> {
+    let by = case.schedule.first()?.at.since(EARLIEST_START);
+    let mut earlier = case.clone();
+    for scheduled in &mut earlier.schedule {
+        scheduled.at = scheduled.at.since(by);
+    }
+    (by > Ms(0)).then_some(earlier)
 }
 
 #[cfg(test)]

@@ -2,9 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_model::verdict::Class;
 use trialnet_model::{FaultDuration, Ms, Plan, ScheduledFault};
+use trialnet_report::describe::count;
 use trialnet_scenario::fault_text::{write_duration, write_fault};
+
+use super::Failure;
+use super::minimize::Case;
+
+/// The maximum length of a scenario name, in characters.
+const MAX_NAME_LEN: usize = 40;
+/// The suffix that is appended to the original scenario's name.
+const SUFFIX: &str = "-smallest";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RenderError {
@@ -18,36 +26,21 @@ pub(crate) enum RenderError {
     Write(#[from] toml::ser::Error),
 }
 
-#[derive(Clone, Debug)]
-pub(super) struct ScenarioHeader<'a> {
-    pub(super) name: String,
-    pub(super) description: String,
-    pub(super) seed: u64,
-    pub(super) class: Class,
-    pub(super) code: &'a str,
-}
-
 /// Renders a scenario with the faults as ordinary steps. `verified` holds the time that each fault took to be verified,
 /// by fault ID. A step lasts that long, so the delay before the next step is reduced by the same amount.
 ///
 /// # Errors
 /// If the original is not valid TOML, or a fault cannot be expressed as a step.
-pub(super) fn as_steps(
-    header: &ScenarioHeader<'_>,
-    original: &str,
-    plan: &Plan,
-    schedule: &[ScheduledFault],
-    verified: &BTreeMap<String, Ms>,
-) -> Result<String, RenderError> {
+pub(super) fn as_steps(failure: &Failure, case: &Case, verified: &BTreeMap<String, Ms>) -> Result<String, RenderError> {
     let mut steps = Vec::new();
     let (mut now, mut end) = (Ms(0), Ms(0));
-    for ScheduledFault { at, fault } in schedule {
+    for ScheduledFault { at, fault } in &case.schedule {
         let mut lines = vec!["[[steps]]".to_owned(), format!("id = {}", quoted(&fault.id))];
         let wait = Ms(at.since(now).0 / 10 * 10);
         if wait > Ms(0) {
             lines.push(format!("when = {{ after = {} }}", duration(wait)));
         }
-        lines.push(write_fault(plan, fault).ok_or(RenderError::Fault)?);
+        lines.push(write_fault(&failure.plan, fault).ok_or(RenderError::Fault)?);
         if fault.duration == FaultDuration::Immediate {
             lines.push("background = true".to_owned());
         }
@@ -63,22 +56,15 @@ pub(super) fn as_steps(
     // All faults are reverted after the last step, so wait until the last one has expired.
     let wait = Ms(end.since(now).0 + 1_000);
     steps.push(format!("[[steps]]\nwait = {}", duration(wait)));
-    Ok(format!("{}\n{}\n", preamble(header, original)?, steps.join("\n\n")))
+    Ok(format!("{}\n{}\n", preamble(failure, case)?, steps.join("\n\n")))
 }
 
-/// Renders a scenario with the faults in `[[chaos.schedule]]`. It keeps the steps of the scenario `original` if
-/// `with_steps` is set.
+/// Renders a scenario with the faults in `[[chaos.schedule]]`, and with the original steps if `case` keeps them.
 ///
 /// # Errors
 /// If the original is not valid TOML, or a fault cannot be expressed in a schedule.
-pub(super) fn as_schedule(
-    header: &ScenarioHeader<'_>,
-    original: &str,
-    plan: &Plan,
-    schedule: &[ScheduledFault],
-    with_steps: bool,
-) -> Result<String, RenderError> {
-    let chaos = plan.chaos.as_ref().ok_or(RenderError::NoChaos)?;
+pub(super) fn as_schedule(failure: &Failure, case: &Case) -> Result<String, RenderError> {
+    let chaos = failure.plan.chaos.as_ref().ok_or(RenderError::NoChaos)?;
     let mut lines = vec!["[chaos]".to_owned(), format!("recovery = {}", duration(chaos.recovery))];
     if chaos.allow_halt {
         lines.push("allow_halt = true".to_owned());
@@ -87,40 +73,41 @@ pub(super) fn as_schedule(
         }
     }
     let mut parts = vec![lines.join("\n")];
-    for ScheduledFault { at, fault } in schedule {
-        let action = write_fault(plan, fault).ok_or(RenderError::Fault)?;
+    for ScheduledFault { at, fault } in &case.schedule {
+        let action = write_fault(&failure.plan, fault).ok_or(RenderError::Fault)?;
         let (at, id) = (duration(*at), quoted(&fault.id));
         parts.push(format!("[[chaos.schedule]]\nat = {at}\nid = {id}\n{action}"));
     }
-    if with_steps {
-        let mut table = original.parse::<toml::Table>()?;
+    if case.with_steps {
+        let mut table = failure.text.parse::<toml::Table>()?;
         table.retain(|key, _| key == "steps");
         parts.push(toml::to_string(&table)?);
     } else {
         parts.push("[[steps]]\nwait = \"1s\"\n".to_owned());
     }
-    Ok(format!("{}\n{}", preamble(header, original)?, parts.join("\n\n")))
+    Ok(format!("{}\n{}", preamble(failure, case)?, parts.join("\n\n")))
 }
 
-/// Renders the start of the generated scenario: `header`, then the tables of `original` except its chaos and steps.
-fn preamble(header: &ScenarioHeader<'_>, original: &str) -> Result<String, RenderError> {
-    let ScenarioHeader {
-        name,
-        description,
-        seed,
-        class,
-        code,
-    } = header;
-    let mut table = original.parse::<toml::Table>()?;
+/// Renders the start of the generated scenario: its metadata, then the original's tables except for chaos and steps.
+fn preamble(failure: &Failure, case: &Case) -> Result<String, RenderError> {
+    let (Plan { scenario, seed, .. }, code) = (&failure.plan, &failure.code);
+    let stem: String = scenario.chars().take(MAX_NAME_LEN - SUFFIX.len()).collect();
+    let name = format!("{}{SUFFIX}", stem.trim_end_matches('-'));
+    let (kept, all) = (count(case.schedule.len(), "fault"), failure.schedule.len());
+    let description = format!(
+        "The smallest chaos schedule with which `{scenario}` produces {code}. `trialnet shrink` kept {kept} of the \
+         {all} that the run with seed {seed} injected."
+    );
+    let mut table = failure.text.parse::<toml::Table>()?;
     for key in ["format", "name", "description", "seed", "outcome", "chaos", "steps"] {
         table.remove(key);
     }
     let rest = toml::to_string(&table)?;
-    let verdict = class.to_string().replace(' ', "-");
+    let verdict = failure.class.to_string().replace(' ', "-");
     Ok(format!(
         "format = 2\nname = {}\ndescription = {}\nseed = {seed}\noutcome = {{ verdict = {}, code = {} }}\n\n{rest}",
-        quoted(name),
-        quoted(description),
+        quoted(&name),
+        quoted(&description),
         quoted(&verdict),
         quoted(code)
     ))
