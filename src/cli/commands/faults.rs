@@ -210,7 +210,7 @@ fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
 /// The `trialnet faults` entries for fault options, such as `wipe`, and for disruptive steps that are not faults.
 const OTHER_ENTRIES: [FaultEntry; 6] = [
     FaultEntry {
-        step: "most faults above can repeat, such as with every = \"6s\", times = 4 for a flapping link or a crash loop",
+        step: "most faults above can repeat, as with every = \"6s\", times = 4 for a flapping link or a crash loop",
         capability: None,
         requires: ClusterFeature::Nothing,
         mechanism: REPEATED,
