@@ -29,7 +29,7 @@ const MESSAGE_CHARS: usize = 400;
 /// smaller one.
 const SUFFIX_BYTES: [u64; 3] = [128 << 10, 4 << 20, 64 << 20];
 
-/// How certainly a line explains an exit.
+/// What a log line that matches a pattern reports. A crash explains an exit more reliably than an error.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     /// The runtime is aborting the process or one of its threads.
@@ -41,11 +41,11 @@ enum Kind {
 /// Where the cause of a crash is, relative to the log line that matches a pattern.
 #[derive(Clone, Copy)]
 enum Message {
-    /// On the matching line.
+    /// The cause is on the matching line.
     Line,
-    /// On the matching line and the next one.
+    /// The cause is on the matching line and the next one.
     LineAndNext,
-    /// On the next line that is not indented.
+    /// The cause is on the next line that is not indented.
     NextUnindented,
 }
 
@@ -102,19 +102,19 @@ static MATCHER: LazyLock<RegexSet> = LazyLock::new(|| {
     builder.unicode(false).build().expect("the patterns are valid")
 });
 
-/// Precedes the cause in the text of a finding.
+/// The text that introduces the cause of a crash in a finding's message.
 pub const CAUSE_LABEL: &str = "; cause: ";
 
 /// The end of a process's output, in bounded memory.
 #[derive(Clone, Debug, Default)]
 pub struct ExitLog {
-    /// The last complete lines.
+    /// The last complete lines of the output, at most [`TAIL_LINES`].
     tail: VecDeque<Vec<u8>>,
     /// The last complete lines that are neither blank nor stack frames.
     messages: VecDeque<Vec<u8>>,
-    /// The line that has no terminator yet.
+    /// The last line of the output, while its newline has not arrived.
     partial: Vec<u8>,
-    /// How many more indented lines are kept before the next unindented one.
+    /// How many more consecutive indented lines are added to `messages`; further ones count as a stack trace.
     indented_left: usize,
 }
 
@@ -185,7 +185,7 @@ impl ExitLog {
         self.partial.clear();
     }
 
-    /// Returns a copy in which an unterminated last line counts as complete.
+    /// Returns a copy of the log in which a last line without a newline counts as complete.
     fn terminated(&self) -> Self {
         let mut log = self.clone();
         if !log.partial.is_empty() {
@@ -235,7 +235,7 @@ impl ExitLog {
     }
 }
 
-/// Precedes the last lines of a log in the text of a finding.
+/// The text that introduces the last lines of a log in a finding's message.
 pub const TAIL_LABEL: &str = "; its last lines: ";
 
 /// Formats `cause`, or else the last five lines of `tail`, as a suffix for a message about an exit.
@@ -256,7 +256,7 @@ pub fn explanation(cause: Option<&str>, tail: &[String]) -> String {
     }
 }
 
-/// Returns the cause that the first of `lines` states or introduces. `lines` extends to the end of the output.
+/// Returns the cause of a crash if the first of `lines` matches a pattern. `lines` must be the rest of the output.
 fn cause_at(lines: &[String]) -> Option<(Kind, String)> {
     let (line, rest) = lines.split_first()?;
     let (_, kind, message) = PATTERNS[MATCHER.matches(line.as_bytes()).iter().next()?];
@@ -271,7 +271,7 @@ fn cause_at(lines: &[String]) -> Option<(Kind, String)> {
     Some((kind, text.chars().take(MESSAGE_CHARS).collect()))
 }
 
-/// Returns whether an unindented line belongs to a goroutine dump. The other runtimes indent their frames.
+/// Returns whether an unindented line is part of a Go stack trace. Other runtimes indent their stack frames.
 fn is_go_frame(line: &[u8]) -> bool {
     let is_call = || line.iter().find(|byte| matches!(byte, b' ' | b'(')) == Some(&b'(');
     line.ends_with(b")") && is_call()

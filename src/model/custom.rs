@@ -43,7 +43,7 @@ pub const PLACEHOLDERS: [(&str, &str); 12] = [
     ("peer", "one peer; the argument is repeated for each"),
 ];
 
-/// The placeholders allowed in `peer`.
+/// The placeholders allowed in [`Custom::peer`], with descriptions.
 pub const PEER_PLACEHOLDERS: [(&str, &str); 6] = [
     ("address", "the address at which this node reaches the peer, as IP:PORT"),
     ("ip", "the IP address at which this node reaches the peer"),
@@ -98,7 +98,7 @@ pub enum HeightFormat {
     Hex,
 }
 
-/// A request, and the location of the value in its response.
+/// An RPC request, and where to find the queried value in its response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RpcQuery {
     /// The RPC request to send to the node.
@@ -125,7 +125,7 @@ pub enum RpcRequest {
 /// The request for a block, and the locations of the values that are compared between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockQuery {
-    /// The request; a `null` response means that the node has no such block.
+    /// The request for the block at `{height}`; a `null` response means that the node has no such block.
     pub request: RpcRequest,
     /// A JSON pointer to the block's hash in the response.
     pub hash: String,

@@ -30,7 +30,7 @@ pub fn cut_links(plan: &Plan, fault: &Fault, targets: &[NodeName]) -> BTreeSet<(
     cut
 }
 
-/// Returns the nodes at both ends of these links; none for [`LinkSet::OfTargets`].
+/// Returns the indices of all nodes that a link in `set` connects; empty for [`LinkSet::OfTargets`].
 #[must_use]
 pub fn linked_nodes(plan: &Plan, set: &LinkSet) -> BTreeSet<usize> {
     if let LinkSet::Pairs(pairs) = set {
@@ -54,8 +54,8 @@ pub fn cut_off_nodes(plan: &Plan, fault: &Fault, powers: &[u64]) -> Option<BTree
     Some((0..powers.len()).filter(|node| !strongest.contains(node)).collect())
 }
 
-/// Returns the sides into which a fault cuts the network: the sets that it separates if every node is in exactly one,
-/// and otherwise the groups of nodes that stay connected.
+/// Returns the sides of a partition, as node indices: the sets that the fault lists if they cover every node exactly
+/// once, and otherwise the groups of nodes that stay connected.
 fn sides(plan: &Plan, fault: &Fault) -> Vec<Vec<usize>> {
     if let [Disruption::Link(LinkSet::Between(sets), _)] = &fault.disruptions[..]
         && plan.is_divided_into(sets)
@@ -98,8 +98,8 @@ pub fn nets_of(plan: &Plan, consensus: ConsensusModel) -> Vec<NetworkModel> {
     nets
 }
 
-/// Returns the number of confirmations after which a block is final. Counts every node that ever validates, so that the
-/// depth is constant during a run.
+/// Returns the number of confirmations after which a block is final. If that depends on the number of validators, every
+/// node that is ever a validator counts, so that the result is constant during a run.
 #[must_use]
 pub fn finality_depth(plan: &Plan) -> u64 {
     let voting = plan

@@ -9,19 +9,19 @@ use crate::{BackendKind, Ms};
 pub const REQUIRE: &str = "TRIALNET_REQUIRE";
 /// The backend for scenario tests: `local` (the default) or `kubernetes`.
 pub const BACKEND: &str = "TRIALNET_BACKEND";
-/// The directory of the run registry, which `ps` and `gc` read.
+/// The directory in which trialnet registers its active runs, for `trialnet ps` and `trialnet gc`.
 pub const STATE_DIR: &str = "TRIALNET_STATE_DIR";
 /// A tracing-subscriber filter for trialnet's own log on stderr, for example `trialnet=debug`.
 pub const LOG: &str = "TRIALNET_LOG";
-/// If set to `1`, tests update the generated files that they compare against.
+/// If set to `1`, tests overwrite the generated files (schema, reference) instead of comparing against them.
 pub const BLESS: &str = "TRIALNET_BLESS";
 /// The default seed, used without `--seed`.
 pub const SEED: &str = "TRIALNET_SEED";
-/// The run ID, which trialnet sets in every process that it starts for a run. Processes without it are never touched.
+/// The run ID, which trialnet sets in every process that it starts for a run. Cleanup kills only such processes.
 pub const RUN: &str = "TRIALNET_RUN";
-/// For trialnet's own tests: the seconds after which a run's namespace expires without its reaper.
+/// For trialnet's own tests: the seconds after which a run's namespace counts as abandoned unless it is renewed.
 pub const EXPIRY: &str = "TRIALNET_EXPIRY";
-/// For trialnet's own tests: the seconds that faults stay active without a lease renewal.
+/// For trialnet's own tests: the seconds after which faults are reverted automatically if trialnet stops responding.
 pub const LEASE: &str = "TRIALNET_LEASE";
 /// The node image of the kind clusters that trialnet creates, unless the scenario sets one.
 pub const NODE_IMAGE: &str = "TRIALNET_NODE_IMAGE";
@@ -39,12 +39,15 @@ pub const TERM: &str = "TERM";
 /// The user-facing variables with their descriptions, for `--help`.
 pub const TABLE: [(&str, &str); 9] = [
     (SEED, "the default seed, used without --seed"),
-    (STATE_DIR, "the directory of the run registry"),
+    (
+        STATE_DIR,
+        "the directory in which active runs are registered, for ps and gc",
+    ),
     (LOG, "the filter for trialnet's own log, for example trialnet=debug"),
     (NODE_IMAGE, "the node image of the kind clusters that trialnet creates"),
     (
         REQUIRE,
-        "what scenario tests must not skip: chains, cluster, multi-node",
+        "scenario tests fail instead of skipping without these: chains, cluster, multi-node",
     ),
     (BACKEND, "the backend for scenario tests: local or kubernetes"),
     (BLESS, "1: tests update the generated files that they compare against"),
@@ -108,7 +111,7 @@ pub fn node_image() -> Option<String> {
     var(NODE_IMAGE)
 }
 
-/// Returns the lifetime of a namespace without its reaper from [`EXPIRY`], if set.
+/// Returns the value of [`EXPIRY`] as a duration, if it is set.
 ///
 /// # Errors
 /// If the value is not a whole number of seconds from 1 to 86400.
@@ -116,7 +119,7 @@ pub fn expiry() -> Result<Option<Ms>, EnvError> {
     seconds(EXPIRY)
 }
 
-/// Returns the duration of a fault lease from [`LEASE`], if set.
+/// Returns the value of [`LEASE`] as a duration, if it is set.
 ///
 /// # Errors
 /// If the value is not a whole number of seconds from 1 to 86400.

@@ -1,4 +1,4 @@
-//! Errors outside the chain under test.
+//! Infrastructure errors: failures outside the chain under test.
 
 use std::fmt;
 use std::sync::Arc;

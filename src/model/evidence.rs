@@ -14,8 +14,8 @@ use crate::{Ms, NodeName, Stress, format_rate, format_size};
 #[serde(tag = "kind", rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "the comment of each variant explains its fields")]
 pub enum Evidence {
-    /// The processes of these components are in `state`. Attached pods have no `pids`. `rpc` is absent if only one
-    /// component was probed.
+    /// The processes of a node's `components` are in `state`. `pids` is empty for pods that trialnet did not create.
+    /// `rpc` is the result of a status request; it is `None` if only one component was probed.
     Processes {
         node: NodeName,
         components: Vec<String>,
@@ -23,7 +23,7 @@ pub enum Evidence {
         state: RunState,
         rpc: Option<RpcState>,
     },
-    /// A request to the node failed.
+    /// An RPC request to the node failed.
     Unreachable {
         node: NodeName,
         cause: RpcFailure,
@@ -31,7 +31,7 @@ pub enum Evidence {
     },
     /// The node's pod or container was replaced.
     Replaced { node: NodeName, replacement: Replacement },
-    /// Trialnet killed a component that was still running `after` this time without its application process.
+    /// The `component` had not exited `after` this time without its application process, so trialnet killed it.
     Killed {
         node: NodeName,
         component: String,
@@ -46,7 +46,7 @@ pub enum Evidence {
         requested: Stress,
         usage: StressUsage,
     },
-    /// The volume is read-only if creating a file failed with `write_error`, and otherwise writable.
+    /// A probe tried to create a file in the node's volume. `write_error` is `None` if it succeeded.
     Volume {
         node: NodeName,
         component: String,
@@ -58,39 +58,40 @@ pub enum Evidence {
         behavior: String,
         height: u64,
     },
-    /// This many `nodes` have halted at an upgrade's `height` and still respond to RPC.
+    /// `nodes` nodes have halted at the `height` of an upgrade plan, and still respond to RPC.
     Halted { nodes: usize, height: u64 },
-    /// For `duration`, no byte passed over a new connection on each of the `links`, or over the `open_connections`.
+    /// For `duration`, no data passed on `links` cut links: neither on a new connection, nor on `open_connections`.
     Cut {
         links: usize,
         open_connections: usize,
         duration: Ms,
     },
-    /// A new connection delivered bytes on this many links.
+    /// A new connection carried data on each of `links` links.
     Open { links: usize },
-    /// This many links outside the fault's scope deliver bytes.
+    /// `links` links that the fault does not target still carry data.
     Spared { links: usize },
-    /// The probe of this many `links` was inconclusive, for this `reason`.
+    /// The probe could not tell whether `links` links carry traffic; `reason` says why.
     Unchecked { links: usize, reason: String },
-    /// The `median` time to the first byte on delayed links, and the range that the `requested` delays explain.
+    /// The `median` time to the first byte on delayed links, and the (min, max) that the `requested` delays allow.
     Delay {
         median: Ms,
         connections: usize,
         attempts: usize,
         requested: (Ms, Ms),
     },
-    /// The mean loss of `packets` datagrams in each direction, and the range that the faults requested.
+    /// The mean loss in `directions` link directions, with `packets` datagrams each, and the requested (min, max).
     Loss {
         packets: u32,
         directions: usize,
         lost_permille: u32,
         requested_permille: (u32, u32),
     },
-    /// The `median` throughput under a rate `limit`, both in bits per second.
+    /// The `median` throughput over `directions` link directions under a rate `limit`, both in bits per second.
     Throttled { median: u64, directions: usize, limit: u64 },
-    /// The `median` throughput after a rate `limit` was lifted, both in bits per second.
+    /// The `median` throughput over `directions` link directions after a rate `limit` was lifted, in bits per second.
     Unthrottled { median: u64, directions: usize, limit: u64 },
-    /// Other faults hide this fault's effect: they keep these `nodes` (if empty, an end of each link) down or paused.
+    /// The fault's effect cannot be observed, because other faults keep `nodes` down or paused. For a link fault,
+    /// `nodes` is empty, and each link has a node that is down or paused.
     Masked { nodes: Vec<NodeName> },
 }
 
@@ -169,7 +170,7 @@ impl fmt::Display for Evidence {
             Self::Misbehaving { node, behavior, height } => {
                 write!(
                     f,
-                    "{node} accepted the command {behavior}, the chain is at height {height}"
+                    "{node} accepted the misbehavior {behavior}, and the chain is at height {height}"
                 )
             }
             Self::Halted { nodes, height } => {
@@ -182,10 +183,10 @@ impl fmt::Display for Evidence {
             } => {
                 write!(f, "no bytes on {links} new and {open} open connections in {duration}")
             }
-            Self::Open { links } => write!(f, "bytes on {}", count(*links, "new connection")),
+            Self::Open { links } => write!(f, "bytes received on {}", count(*links, "new connection")),
             Self::Spared { links: 1 } => f.write_str("1 other link carries bytes"),
             Self::Spared { links } => write!(f, "{links} other links carry bytes"),
-            Self::Unchecked { links, reason } => write!(f, "{links} could not be checked: {reason}"),
+            Self::Unchecked { links, reason } => write!(f, "{} could not be checked: {reason}", count(*links, "link")),
             Self::Delay {
                 median,
                 connections,
@@ -203,7 +204,7 @@ impl fmt::Display for Evidence {
                 requested_permille,
             } => write!(
                 f,
-                "of {packets} packets each, {} lost in {} ({} requested)",
+                "of {packets} packets per direction, {} lost in {} ({} requested)",
                 format_permille((*lost_permille, *lost_permille)),
                 count(*directions, "direction"),
                 format_permille(*requested_permille)
@@ -221,7 +222,7 @@ impl fmt::Display for Evidence {
                 let when = if matches!(self, Self::Throttled { .. }) {
                     "requested"
                 } else {
-                    "before"
+                    "was the limit"
                 };
                 let (median, limit) = (format_rate(*median), format_rate(*limit));
                 write!(
@@ -235,7 +236,7 @@ impl fmt::Display for Evidence {
     }
 }
 
-/// Describes why a fault is [masked](Evidence::Masked).
+/// Describes why other faults hide a fault's effect. `nodes` is the field of [`Evidence::Masked`].
 #[must_use]
 pub fn describe_masking(nodes: &[NodeName]) -> String {
     match nodes {
@@ -286,7 +287,8 @@ mod tests {
         assert_eq!(serde_json::to_string(&loss).unwrap(), json);
         assert_eq!(
             describe(&[loss, Evidence::Open { links: 1 }]),
-            "of 1000 packets each, 29.8 % lost in 1 direction (30.0 to 50.0 % requested); bytes on 1 new connection"
+            "of 1000 packets per direction, 29.8 % lost in 1 direction (30.0 to 50.0 % requested); bytes received on \
+             1 new connection"
         );
     }
 }

@@ -9,7 +9,7 @@ pub enum Resource {
     Disk,
     /// File descriptors of a process or of the system.
     FileDescriptors,
-    /// Memory.
+    /// RAM, of the host or within a container's memory limit.
     Memory,
 }
 

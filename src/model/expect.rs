@@ -11,7 +11,7 @@ use crate::{Ms, NodeName};
 pub struct Expect {
     /// What must be true of the nodes or the chain.
     pub condition: Condition,
-    /// The nodes to check; `None` for all started nodes without a declared fault at evaluation time.
+    /// The nodes to check; `None` for all started nodes that no fault targets when the expectation is evaluated.
     pub nodes: Option<Vec<NodeName>>,
     /// When the condition must hold.
     pub window: Window,
@@ -24,12 +24,12 @@ pub enum ExpectScope<'a> {
     Network,
     /// The nodes that the expectation lists.
     Nodes(&'a [NodeName]),
-    /// The started nodes without a declared fault at evaluation time.
+    /// All started nodes that no fault targets when the expectation is evaluated.
     Unaffected,
 }
 
 impl Expect {
-    /// Returns the scope that the judge evaluates. The quorum analysis checks that it is not empty.
+    /// Returns the nodes on which the judge evaluates the expectation.
     #[must_use]
     pub fn scope(&self) -> ExpectScope<'_> {
         match (&self.condition, &self.nodes) {
@@ -45,13 +45,13 @@ impl Expect {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Window {
-    /// At the first complete observation after the step began.
+    /// The condition must hold the first time that all checked nodes are observed after the step began.
     Now,
-    /// At some moment before the timeout.
+    /// The condition must hold at some moment before this timeout expires.
     Within(Ms),
-    /// Continuously for this long.
+    /// The condition must hold continuously for this long.
     For(Ms),
-    /// Never, until the end of the run.
+    /// The condition must not hold at any time until the end of the run.
     Never,
 }
 
@@ -70,12 +70,12 @@ pub struct Bounds {
 pub enum Condition {
     /// Each listed node's height or, without `nodes`, the quorum height (the height that a quorum has reached).
     Height(Bounds),
-    /// The quorum height grows by `blocks` from the step's start, before any fault that was then active ends.
+    /// The chain grows by `blocks` after the step began. Faults that were active at that time must still be active.
     Progress {
         /// The number of new blocks required.
         blocks: u64,
     },
-    /// No node makes progress; the scenario reference has the exact definition.
+    /// The chain commits no new blocks while a fault is active.
     Halt {
         /// The ID of the fault that causes the halt.
         of: String,
@@ -85,7 +85,7 @@ pub enum Condition {
         /// The ID of the fault whose targets must catch up.
         of: String,
     },
-    /// The number of blocks that a node is behind the quorum height.
+    /// The number of blocks that a node trails the height that a quorum has reached.
     Lag(Bounds),
     /// Number of peers.
     Peers(Bounds),
@@ -98,10 +98,10 @@ pub enum Condition {
     Validators {
         /// The expected number of validators; `None` for any.
         count: Option<u64>,
-        /// Power by node name; the set may have other members unless `count` excludes that.
+        /// The expected voting power by node name. Other validators are allowed, unless `count` rules them out.
         powers: BTreeMap<NodeName, u64>,
     },
-    /// A line of a node's log.
+    /// A line that appears in a node's log.
     Log {
         /// Text that the line contains.
         contains: String,
@@ -121,11 +121,11 @@ pub enum Condition {
 /// The settings of the invariants, which are checked throughout the run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invariants {
-    /// The longest time without growth of the quorum's height, outside declared faults.
+    /// How long the chain may go without a new block, unless a fault explains the stall.
     pub max_stall: Ms,
-    /// The most blocks that a node may be behind the quorum's height, outside declared faults.
+    /// How many blocks a node may trail the height that a quorum has reached, unless a fault explains the lag.
     pub max_lag: u64,
-    /// Invariants that the scenario disabled or for which the chain exposes too little data; printed next to *passed*.
+    /// The invariants that are not checked, because the scenario disables them or the chain exposes too little data.
     pub disabled: BTreeSet<Invariant>,
 }
 
@@ -133,9 +133,9 @@ pub struct Invariants {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Invariant {
-    /// Safety: one hash at a height on all nodes.
+    /// Safety: all nodes report the same block hash for a height.
     Fork,
-    /// Safety: one application state at a height on all nodes.
+    /// Safety: all nodes report the same application state for a height.
     AppState,
     /// Safety: the hash that a node reported for a height never changes.
     HashChange,
@@ -143,14 +143,14 @@ pub enum Invariant {
     HeightRegression,
     /// Safety: the parent of block h+1 is block h.
     ParentLink,
-    /// Safety: a side without quorum makes no progress.
+    /// Safety: the side of a partition that has no quorum commits no blocks.
     Minority,
     /// Liveness: the chain never stalls for longer than `max_stall`.
     MaxStall,
     /// Liveness: no node is more than `max_lag` blocks behind the quorum height.
     MaxLag,
-    /// Liveness: no exit or restart that no step caused.
+    /// Liveness: a node's process exits or restarts only if a step causes it.
     Restarts,
-    /// Evidence: every height compared on two nodes or more.
+    /// Evidence: at least two nodes report each height, so that a fork would be noticed.
     Coverage,
 }

@@ -1,4 +1,4 @@
-//! Faults as desired state: a fault is a list of primitives ([`Disruption`]) on some targets, for some time.
+//! Faults: each is a list of basic actions ([`Disruption`]) on some target nodes, for some time.
 //!
 //! The engine applies the primitives. Everything else reads their [`Impact`].
 
@@ -21,10 +21,10 @@ use crate::{Ms, NodeName};
 pub struct Fault {
     /// The fault's unique ID; for a step's fault, the step's ID.
     pub id: String,
-    /// The scenario keyword, for display. No behavior depends on it.
+    /// The fault's keyword in the scenario, such as `kill`. It is only displayed; no behavior depends on it.
     pub keyword: String,
-    /// A description for reports, without the duration. `{targets}` and `{links}` stand for the fault's targets and
-    /// links, which `shrink` may change.
+    /// A description for reports, without the duration. The placeholders `{targets}` and `{links}` are filled in for
+    /// display, so that the text stays correct when `trialnet shrink` removes targets.
     pub description: String,
     /// The basic actions, such as killing a process or cutting links, that the fault consists of.
     pub disruptions: Vec<Disruption>,
@@ -32,16 +32,16 @@ pub struct Fault {
     pub targets: Targets,
     /// When the fault ends.
     pub duration: FaultDuration,
-    /// For a kill, the only component to kill in each target; `None` for all.
+    /// For a kill, the one component (process) to kill in each target; `None` for all.
     #[serde(default)]
     pub component: Option<String>,
-    /// Whether the targets' data is deleted (a declared data loss).
+    /// Whether the fault also deletes the targets' data (`wipe = true`).
     #[serde(default)]
     pub wipe: bool,
-    /// The behavior when a target's pod or container is replaced.
+    /// Whether the fault continues or ends for a target whose pod or container is replaced.
     #[serde(default, skip_serializing_if = "OnRestart::is_reapply")]
     pub on_restart: OnRestart,
-    /// The fault's scenario keys other than targets and timing, from which `trialnet shrink` rewrites the scenario.
+    /// The fault's own scenario keys (all but targets and timing). `trialnet shrink` uses them to write a new scenario.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, serde_json::Value>,
 }
@@ -70,7 +70,7 @@ impl Fault {
         }
     }
 
-    /// Returns the scenario keyword.
+    /// Returns the fault's keyword in the scenario, such as `kill`.
     #[must_use]
     pub fn keyword(&self) -> &str {
         &self.keyword
@@ -98,7 +98,7 @@ impl Fault {
         })
     }
 
-    /// Returns the stressor that implements the fault's resource stress and volume fill, if it has any.
+    /// Returns the settings of the process with which the fault uses up CPU, memory or disk; `None` if it has none.
     #[must_use]
     pub fn stressor(&self) -> Option<Stress> {
         let mut stress = Stress::default();
@@ -114,7 +114,7 @@ impl Fault {
         (stress != Stress::default()).then_some(Stress { drops, ..stress })
     }
 
-    /// Returns the upgrade plan that the fault passes through governance, if any.
+    /// Returns the governance upgrade proposal with which the fault halts the chain, if any.
     #[must_use]
     pub fn proposal(&self) -> Option<&Proposal> {
         self.disruptions.iter().find_map(|disruption| {
@@ -132,7 +132,7 @@ impl Fault {
 pub enum Targets {
     /// A fixed list of nodes.
     Nodes(Vec<NodeName>),
-    /// The current proposer if it is in `among`; otherwise the next proposer that is.
+    /// The validator that proposes the current block or, if that is not in `among`, the next proposer that is.
     Leader {
         /// The nodes that may be chosen as the target.
         among: Vec<NodeName>,
@@ -155,11 +155,11 @@ impl Targets {
 pub enum FaultDuration {
     /// The fault ends this long after its effect was verified.
     For(Ms),
-    /// At `heal`, at a `start` of its targets, or at the end of the run.
+    /// The fault ends at a `heal` step, at a `start` step for its targets, or at the end of the run.
     UntilHealed,
-    /// When Kubernetes restarts the targets: see [`Plan::auto_restarts`](crate::Plan::auto_restarts).
+    /// The fault ends when Kubernetes restarts its targets; see [`Plan::auto_restarts`](crate::Plan::auto_restarts).
     UntilKubeletRestart,
-    /// As soon as it is injected: a restart stops the nodes and starts them again.
+    /// The fault ends as part of its injection, like a restart, which stops the nodes and starts them again.
     Immediate,
 }
 
@@ -182,7 +182,7 @@ impl OnRestart {
     }
 }
 
-/// A later occurrence of a repeated fault.
+/// The second or a later occurrence of a fault that is repeated with `every` and `times`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Repeat {
     /// The index of the step that injects the first occurrence.
@@ -197,15 +197,15 @@ pub struct Repeat {
 /// scenario.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Chaos {
-    /// The faults by start time. IDs default to `chaos-1`, `chaos-2`, …
+    /// The scheduled faults, ordered by start time. Their IDs default to `chaos-1`, `chaos-2`, …
     pub schedule: Vec<ScheduledFault>,
     /// The time in which a fault's targets must catch up after its revert.
     pub recovery: Ms,
     /// Whether the schedule may halt the chain. If not, it never takes down or cuts off more than consensus tolerates.
     pub allow_halt: bool,
-    /// The maximum number of concurrent targets; `None` for as many as consensus tolerates.
+    /// The most nodes that faults may affect at once (`budget`); `None` for as many as consensus tolerates.
     pub max_targets: Option<usize>,
-    /// How long after a fault's end the schedule generator still counted it as active; 0 for an explicit schedule.
+    /// The time that the schedule generator reserved after each fault's end for recovery; 0 for an explicit schedule.
     pub margin: Ms,
 }
 
@@ -225,7 +225,7 @@ pub struct Stress {
     pub cpu: u32,
     /// The memory to hold, in bytes.
     pub memory: u64,
-    /// How full the stressor keeps the node's first volume; `None` to leave the volume alone.
+    /// How full the stressor keeps the node's first volume; `None` if it does not fill the volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fill: Option<Fill>,
     /// Whether the stressor ends when the container is replaced.

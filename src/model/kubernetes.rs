@@ -10,22 +10,22 @@ use crate::NodeName;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Kubernetes {
-    /// The type of cluster; `None` to detect it from the context.
+    /// The type of cluster; `None` to detect it from the kubeconfig context.
     pub provider: Option<Provider>,
-    /// The context of the kubeconfig; `None`: the current one, if it is local.
+    /// The kubeconfig context; `None` for the current context, provided that its cluster runs on this host.
     pub context: Option<String>,
     /// The cluster's name, for `kind` and `minikube`; `None` to take it from the context or from the cluster that
     /// trialnet creates.
     pub cluster: Option<String>,
     /// The node image of a kind cluster that trialnet creates.
     pub node_image: Option<String>,
-    /// The storage class of the volumes; `None`: the cluster's default.
+    /// The storage class of the volumes; `None` for the cluster's default.
     pub storage_class: Option<String>,
-    /// The size of each volume, as a Kubernetes quantity; `None`: `1Gi`.
+    /// The size of each volume, as a Kubernetes quantity; `None` for `1Gi`.
     pub storage: Option<String>,
-    /// The image pull policy; `None`: `Never` if trialnet loads the images, otherwise `IfNotPresent`.
+    /// The image pull policy; `None` for `Never` if trialnet loads the images, and for `IfNotPresent` otherwise.
     pub pull_policy: Option<PullPolicy>,
-    /// The agent's image; `None`: trialnet builds and loads one.
+    /// The image with the `trialnet-agent` binary, which runs in every pod; `None` if trialnet builds and loads one.
     pub agent_image: Option<String>,
     /// Secrets whose registry credentials the pods may use; they are copied into the run's namespace.
     pub pull_secrets: Vec<PullSecret>,
@@ -33,7 +33,7 @@ pub struct Kubernetes {
     pub quota: BTreeMap<String, String>,
     /// Where the observer, which polls the nodes over RPC, runs.
     pub observe: ObserveFrom,
-    /// How cuts and delays are injected.
+    /// Whether proxies or packet rules apply the faults that cut or delay links.
     #[serde(skip_serializing_if = "LinkFaults::is_default")]
     pub link_faults: LinkFaults,
 }
@@ -42,10 +42,10 @@ pub struct Kubernetes {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LinkFaults {
-    /// By TCP proxies inside the pods, without privileges.
+    /// TCP proxies inside the pods apply the faults, which needs no privileges.
     #[default]
     Proxies,
-    /// By the privileged node agent, in all packets between two pods.
+    /// The node agent (trialnet's privileged DaemonSet) applies the faults to all packets between two pods.
     Packets,
 }
 
@@ -82,7 +82,7 @@ impl std::fmt::Display for PullSecret {
     }
 }
 
-/// The type of a cluster.
+/// The type of a Kubernetes cluster, which determines how images get into it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Provider {
@@ -90,7 +90,7 @@ pub enum Provider {
     Kind,
     /// minikube: images are loaded with its CLI.
     Minikube,
-    /// Any other cluster: images come from a registry.
+    /// Any cluster other than kind and minikube; it pulls its images from a registry.
     Existing,
 }
 
@@ -98,11 +98,11 @@ pub enum Provider {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PullPolicy {
-    /// At every start.
+    /// The image is pulled at every container start.
     Always,
-    /// Only if the cluster node does not have it.
+    /// The image is pulled only if the cluster node does not have it.
     IfNotPresent,
-    /// Never.
+    /// The image is never pulled, so it must already be on the cluster node.
     Never,
 }
 
@@ -110,14 +110,14 @@ pub enum PullPolicy {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ObserveFrom {
-    /// In trialnet's own process.
+    /// The observer runs in trialnet's own process.
     #[default]
     Host,
-    /// In a pod of the namespace, which can still reach the nodes during an API server outage.
+    /// The observer runs in a pod of the run's namespace, so it can reach the nodes during an API server outage.
     Cluster,
 }
 
-/// The operations that need the node agent, because they cannot be done inside the pods.
+/// The operations that a plan needs from the node agent, trialnet's privileged DaemonSet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AgentRequirements {
     /// Whether the node agent must drop packets.
@@ -144,8 +144,8 @@ impl AgentRequirements {
     }
 }
 
-/// The selection of existing pods to attach to. The matching pods, in natural order of their names, map to the plan's
-/// nodes in order.
+/// The existing pods that a run uses as its nodes. The matching pods are sorted by name (`pod-2` before `pod-10`) and
+/// assigned to the plan's nodes in that order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attach {
     /// The pods' namespace.
@@ -155,7 +155,7 @@ pub struct Attach {
     pub selector: String,
     /// The RPC port; `None` for the chain's default.
     pub rpc_port: Option<u16>,
-    /// The selectors of the groups; if empty, pods are assigned by name order only.
+    /// The label selector of each node group; empty if pods are assigned to nodes only by the order of their names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub parts: Vec<AttachGroup>,
 }

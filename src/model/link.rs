@@ -17,7 +17,7 @@ pub struct LinkId {
     pub port: String,
 }
 
-/// The state of a link, computed from the active faults.
+/// The cut and the delay that the active faults together require on one link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkShape {
     /// The link that is cut or delayed.
@@ -29,7 +29,7 @@ pub struct LinkShape {
     pub latency: Ms,
     /// Uniform jitter, ± around the latency.
     pub jitter: Ms,
-    /// Whether the link is cleared when the dialing container is replaced.
+    /// Whether the cut and the delay end when the dialing node's container is replaced (`on_restart = "drop"`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drops: bool,
 }
@@ -39,9 +39,9 @@ pub struct LinkShape {
 pub struct LinkProbeOptions {
     /// The timeout for the first byte of a new connection.
     pub timeout: Ms,
-    /// Whether to open a concurrent baseline connection to the same node that bypasses the injector.
+    /// Whether to also connect to the same node directly, bypassing the fault, to measure the delay without the fault.
     pub baseline: bool,
-    /// Handshake bytes to send to the nodes that do not speak first.
+    /// For each node that sends nothing until its peer does, the bytes that the probe sends first to get a response.
     pub handshakes: BTreeMap<NodeName, Vec<u8>>,
 }
 
@@ -61,16 +61,16 @@ pub struct LinkEvidence {
     pub link: LinkId,
     /// The time to the first byte of a new connection; `None` on timeout.
     pub first_byte: Option<Ms>,
-    /// The time to the first byte of the baseline connection, if requested. It shows the host's own delay.
+    /// The time to the first byte of a direct connection that bypasses the fault; `None` if it was not measured.
     pub baseline: Option<Ms>,
     /// Bytes received so far by the dialing node on each open connection of this link, by local port. Empty if there
     /// are no connections; `None` if the operating system does not report them.
     pub open: Option<BTreeMap<u16, u64>>,
-    /// Bytes received by the dialed node, by source port; also `None` if that end is not visible from the dialing side.
+    /// Bytes that the dialed node has received on each connection, by source port; `None` if the probe cannot see them.
     pub accepted: Option<BTreeMap<u16, u64>>,
 }
 
-/// The rules for packets from one node to another, computed from the active faults.
+/// The packet loss and the rate limit that the active faults together require from one node to another.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PacketShape {
     /// The sending node.
@@ -97,18 +97,18 @@ pub struct PacketEvidence {
     pub received: u32,
     /// How long it took to send all datagrams.
     pub took: Ms,
-    /// The time from the start of the probe until the received datagrams were counted.
+    /// The time from the start of the probe until the receiver's datagram count was read.
     pub counted: Ms,
 }
 
-/// A burst of datagrams that a probe sends.
+/// The datagrams that a probe sends to measure packet loss or throughput.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeBurst {
     /// Datagrams per receiver.
     pub count: u32,
     /// Payload size in bytes.
     pub size: u32,
-    /// The time over which the datagrams are sent; `None` to send slowly enough for any queue.
+    /// The time over which the datagrams are sent; `None` to send them so slowly that no queue overflows.
     pub spread: Option<Ms>,
 }
 
@@ -119,15 +119,15 @@ pub const fn rate_burst(rate: u64) -> u64 {
     if bytes < 1600 { 1600 } else { bytes }
 }
 
-/// Returns the queue length in packets for a rate limit in bits per second: 200 ms of full packets, and at least 16.
-/// The limit is not in bytes, because a packet before segmentation may exceed a short queue and would never pass.
+/// Returns the queue length in packets for a rate limit in bits per second: 200 ms of full packets, and at least 16. A
+/// length in bytes would not work: before segmentation offload, one packet can be larger than a short queue.
 #[must_use]
 pub const fn rate_queue(rate: u64) -> u64 {
     let packets = rate / 8 / 5 / TYPICAL_MTU;
     if packets < 16 { 16 } else { packets }
 }
 
-/// Returns the size of a TCP stream on the wire, in MTU-sized packets with headers.
+/// Returns how many bytes on the wire carry `bytes` of TCP payload, including the headers of full-sized packets.
 #[must_use]
 pub const fn wire_size(bytes: u64) -> u64 {
     bytes + bytes.div_ceil(TYPICAL_MTU - STREAM_HEADERS) * STREAM_HEADERS

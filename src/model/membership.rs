@@ -21,7 +21,7 @@ pub struct Membership {
     pub within: Ms,
 }
 
-/// The mechanism of a validator change.
+/// What causes a change of a validator's voting power.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ChangeMethod {

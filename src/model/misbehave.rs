@@ -34,7 +34,7 @@ macro_rules! misbehaviours {
                 }
             }
 
-            /// Returns whether the misbehavior makes the node's voting power unreliable.
+            /// Returns whether a node with this misbehavior may fail to vote correctly.
             #[must_use]
             pub const fn byzantine(self) -> bool {
                 match self {
@@ -42,7 +42,7 @@ macro_rules! misbehaviours {
                 }
             }
 
-            /// Returns the default value, and whether the spec can name peers.
+            /// Returns the default of the misbehavior's parameter, and whether the misbehavior can be limited to peers.
             fn takes(self) -> (Value, PeerRule) {
                 match self {
                     $(Self::$what => ($value, PeerRule::$peers),)*
@@ -197,25 +197,25 @@ misbehaviours! {
          the chain depends on the clock.";
 }
 
-/// Returns the name of the misbehavior in a spec, which need not be valid.
+/// Returns the `NAME` part of `NAME[=VALUE][:PEER+PEER][@HEIGHT]`, without validating it.
 #[must_use]
 pub fn name_in(spec: &str) -> &str {
     spec.split(['=', ':', '@']).next().unwrap_or_default()
 }
 
-/// The window within which two link losses trigger the `deadlock` misbehavior.
+/// The `deadlock` misbehavior triggers if the links to its two validators close within this time of each other.
 pub const DEADLOCK_WINDOW: Duration = Duration::from_secs(1);
 
 /// The parameter of a misbehavior.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// No parameter.
+    /// The misbehavior takes no parameter.
     None,
-    /// A number, at least 1.
+    /// A whole number of at least 1, such as the `3` in `height-regression=3`.
     Count(u64),
-    /// A duration.
+    /// A duration, such as the `3s` in `slow-start=3s`.
     Time(Duration),
-    /// A clock offset into the past (`true`) or the future.
+    /// A clock offset, as (whether the clock is behind, by how much).
     Shift(bool, Duration),
     /// Two validators, by their zero-based index in the genesis.
     Pair(usize, usize),
@@ -223,7 +223,7 @@ pub enum Value {
     Token(Cow<'static, str>),
 }
 
-/// Whether a misbehavior's spec may or must name peers.
+/// Whether a misbehavior can, or must, be directed at specific peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PeerRule {
     Forbidden,
@@ -240,8 +240,8 @@ pub struct Spec {
     pub value: Value,
     /// The names of the target peers. Empty means all peers.
     pub peers: Vec<String>,
-    /// The committed height at which the misbehavior starts, or `None` to start immediately. For `wrong-hash` and
-    /// `wrong-parent`, the only affected height.
+    /// The committed height at which the misbehavior starts; `None` to start immediately. `wrong-hash` and
+    /// `wrong-parent` affect only this height.
     pub at: Option<u64>,
 }
 
@@ -314,7 +314,7 @@ pub struct SpecError {
 }
 
 impl Value {
-    /// Parses a value of the same kind as `self`.
+    /// Parses `text` as the same variant as `self`; `None` if it is not valid for that variant.
     fn parse_same_kind(&self, text: &str) -> Option<Self> {
         let time = |text: &str| crate::duration::parse(text).ok().filter(|time| !time.is_zero());
         match self {

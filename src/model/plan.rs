@@ -14,8 +14,8 @@ use crate::{
 /// The version of the scenario language, of `plan.json`, `records.jsonl` and `verdict.json`.
 pub const FORMAT: u32 = 2;
 
-/// The longest `api_outage`. The observer counts as lost after a minute without a message, and the kubelet restarts an
-/// API server that has failed eight probes, which it sends every 10 s.
+/// The longest allowed `api_outage`. Trialnet gives up on the in-cluster observer after 60 s of silence, and the
+/// kubelet restarts an API server that has failed its liveness probe for 80 s.
 pub const MAX_API_OUTAGE: Ms = Ms::secs(45);
 
 /// A valid scenario with resolved targets, defaults and the results of the quorum analysis.
@@ -54,7 +54,7 @@ pub struct Plan {
     pub outcome: Option<Outcome>,
     /// The quorum analysis of each step, for display.
     pub quorum: Vec<StepQuorum>,
-    /// This run's `[matrix]` values, by dotted key.
+    /// The values that the scenario's `[matrix]` gives this run, by key, such as `groups.validator.count`.
     #[serde(default, skip_serializing_if = "IndexMap::is_empty")]
     pub matrix: IndexMap<String, serde_json::Value>,
 }
@@ -68,22 +68,22 @@ pub enum BackendKind {
     Local,
     /// Pods in a namespace of a cluster.
     Kubernetes,
-    /// The in-memory test double for the engine, the judge and teardown.
+    /// A simulated backend without real nodes, for trialnet's own tests.
     Memory,
 }
 
 /// The timeouts of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timeouts {
-    /// The limit from the first process start until every node responds and a block exists.
+    /// The time limit from the first process start until every node responds and a block exists.
     pub start: Ms,
-    /// The limit from when the network is ready to the end of the last step.
+    /// The time limit from when the network is ready to the end of the last step.
     pub run: Ms,
-    /// The limit for a started node to catch up, and for the network to recover after the last step.
+    /// The time limit for a started node to catch up, and for the network to recover after the last step.
     pub settle: Ms,
 }
 
-/// The outcome that a test runner expects of a scenario.
+/// The scenario's `outcome` table: the verdict and the finding that a test runner expects of the run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
     /// The expected verdict.
@@ -104,15 +104,15 @@ pub struct Outcome {
 pub const STOP_GRACE: Ms = Ms::secs(10);
 /// The timeout for a pod's removal, in addition to its grace period.
 pub const REMOVAL_TIMEOUT: Ms = Ms::secs(15);
-/// How long a drain retries evictions that the disruption budget blocks.
+/// How long a drain retries evictions that a PodDisruptionBudget blocks.
 pub const DRAIN_TIMEOUT: Ms = Ms::secs(30);
 /// How long a cluster node may take to stop or pause in a `node_failure` fault.
 pub const OUTAGE_TIMEOUT: Ms = Ms::secs(15);
-/// How long a drain that is expected to be blocked must stay blocked.
+/// How long a drain with `expect_blocked` retries an eviction, which must be refused throughout.
 pub const BLOCKED_DRAIN_TIME: Ms = Ms::secs(10);
 /// The extra time that each occurrence of a repeated fault gets for verifying its effect and its revert.
 pub const REPEAT_MARGIN: Ms = Ms::secs(1);
-/// How late a repetition of a fault may be, unless Kubernetes restarts its targets.
+/// How long a repetition of a fault may wait for the previous one to end, unless Kubernetes restarts the targets.
 const MAX_REPEAT_DELAY: Ms = Ms::secs(5);
 /// How long a fault with `pick = "leader"` may wait until one of its candidates is the proposer.
 pub const LEADER_TIMEOUT: Ms = Ms::secs(30);
@@ -129,7 +129,7 @@ pub struct StepQuorum {
 }
 
 impl Plan {
-    /// Returns the index of a node in `network.nodes`.
+    /// Returns the position of the node `name` in `network.nodes`; `None` if there is no such node.
     #[must_use]
     pub fn node_index(&self, name: &str) -> Option<usize> {
         self.network.nodes.iter().position(|node| node.name == name)
@@ -183,7 +183,7 @@ impl Plan {
         })
     }
 
-    /// Returns the version that a node runs when an upgrade begins.
+    /// Returns the version that `node` runs before the upgrade with the ID `upgrade`; `None` for an unknown node.
     #[must_use]
     pub fn version_before(&self, node: &str, upgrade: &str) -> Option<&str> {
         let earlier = self.upgrades().take_while(|(_, other)| other.id != upgrade);
@@ -203,7 +203,7 @@ impl Plan {
         })
     }
 
-    /// Returns the transaction load that lasts for the whole run, if any. It is stored as the last step.
+    /// Returns the step that sends transactions for the whole run, if the scenario has one. It is always the last step.
     #[must_use]
     pub fn whole_run_load(&self) -> Option<&Step> {
         let whole = |step: &&Step| matches!(&step.action, Action::Load(load) if load.duration.is_none());
@@ -248,8 +248,7 @@ impl Plan {
         Some((of_step().count(), of_step().next_back()?.after))
     }
 
-    /// Returns how long a due repetition may wait for the previous one to end. A longer wait is an infrastructure
-    /// error.
+    /// Returns how long a repetition of `fault` may wait for the previous one to end before the run fails.
     #[must_use]
     pub fn max_repeat_delay(&self, fault: &Fault) -> Ms {
         if self.auto_restarts(fault) {
@@ -259,8 +258,8 @@ impl Plan {
         }
     }
 
-    /// Returns the nodes that a fault removes from the live network: if it cuts the network into sides, those outside
-    /// the side with the most power; otherwise the targets.
+    /// Returns the indices of the nodes that a fault affects: for a partition, the nodes outside the side with the most
+    /// voting power; for any other fault, its targets.
     #[must_use]
     pub fn affected_nodes(&self, fault: &Fault) -> BTreeSet<usize> {
         let powers: Vec<u64> = self.network.nodes.iter().map(|node| node.power).collect();
@@ -289,8 +288,7 @@ impl Plan {
         fault.impact().replaces_containers || self.auto_restarts(fault)
     }
 
-    /// Returns the operations that the faults need from the node agent. In attached pods, only the node agent can cut a
-    /// link or pause a process.
+    /// Returns the operations that the plan's faults need from the node agent (trialnet's privileged DaemonSet).
     #[must_use]
     pub fn agent_requirements(&self) -> AgentRequirements {
         let attached = self.network.attach.is_some();
@@ -320,8 +318,8 @@ impl Plan {
         self.network.attach.is_some() || self.kubernetes.link_faults == LinkFaults::Packets
     }
 
-    /// The pairs of node indices on which link faults can act. Packet rules also cover the pairs that are not planned
-    /// as peers, because those may find each other by discovery.
+    /// Returns the pairs of node indices on which link faults can act: the configured peers or, if faults are applied
+    /// to packets, all pairs, because nodes may also find each other by peer discovery.
     #[must_use]
     pub fn fault_links(&self) -> Vec<(usize, usize)> {
         if !self.has_packet_links() {
@@ -331,7 +329,7 @@ impl Plan {
         (0..count).flat_map(|a| (a + 1..count).map(move |b| (a, b))).collect()
     }
 
-    /// Returns those of the [`Self::fault_links`] that involve one of these nodes: each once, lower index first.
+    /// Returns the [`Self::fault_links`] that involve any of `nodes`, without duplicates, as pairs of node names.
     #[must_use]
     pub fn links_of(&self, nodes: &BTreeSet<usize>) -> Vec<(NodeName, NodeName)> {
         let links = self.fault_links().into_iter().map(|(a, b)| (a.min(b), a.max(b)));
@@ -340,7 +338,7 @@ impl Plan {
         links.into_iter().map(|(a, b)| (name(a), name(b))).collect()
     }
 
-    /// Returns whether every node is in exactly one of these sets.
+    /// Returns whether every node of the network is in exactly one of `sets`.
     #[must_use]
     pub fn is_divided_into(&self, sets: &[Vec<NodeName>]) -> bool {
         let mut listed: Vec<usize> = self.node_indices(sets.iter().flatten());

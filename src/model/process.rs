@@ -42,9 +42,9 @@ pub struct ContainerIdentity {
 /// The run state of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunState {
-    /// Running or sleeping.
+    /// The process exists and is not paused.
     Running,
-    /// Paused by a signal.
+    /// The process is paused by a signal.
     Paused,
     /// No process exists.
     Gone,
@@ -154,12 +154,12 @@ pub enum KubeNodeState {
 impl fmt::Display for KubeNodeEvidence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = match self.state {
-            KubeNodeState::Schedulable => "schedulable again",
-            KubeNodeState::Cordoned => "cordoned",
-            KubeNodeState::Drained => "cordoned and runs no pod of the network",
-            KubeNodeState::Stopped => "exited",
-            KubeNodeState::Paused => "paused",
+            KubeNodeState::Schedulable => "is schedulable again",
+            KubeNodeState::Cordoned => "is cordoned",
+            KubeNodeState::Drained => "is cordoned and runs no pod of the network",
+            KubeNodeState::Stopped => "has exited",
+            KubeNodeState::Paused => "is paused",
         };
-        write!(f, "{} is {state}", self.name)
+        write!(f, "{} {state}", self.name)
     }
 }

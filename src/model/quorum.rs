@@ -22,17 +22,17 @@ pub enum ConsensusModel {
     /// BFT: more than two thirds of the voting power.
     #[default]
     Bft,
-    /// Clique: ⌊n/2⌋+1 of the sealers, with one vote each. Sealers are the nodes with power above 0.
+    /// Clique (proof of authority): more than half of the sealers (the nodes with power above 0), with one vote each.
     Clique,
     /// Raft: a majority of the members, with one vote each. Members are the nodes with power above 0.
     Raft,
     /// Longest chain: a single block producer is enough to make progress.
     LongestChain {
-        /// Number of confirmations after which a block is final.
+        /// The number of confirmations after which a block is final.
         depth: u64,
     },
-    /// Not specified. The chain is only required to make progress while no voting node is affected and no link is cut.
-    /// Its height is the highest on any node.
+    /// The scenario does not specify the consensus protocol. The chain must then make progress only while no fault
+    /// affects a voting node or cuts a link. The chain's height is that of its highest node.
     Unknown,
 }
 
@@ -57,8 +57,8 @@ impl ConsensusModel {
         }
     }
 
-    /// Returns how many blocks may still appear after quorum is lost, given `voting` voting nodes. They come from
-    /// in-flight messages, or from a minority of sealers.
+    /// Returns how many blocks may still appear after a chain with `voting` voting nodes has lost its quorum: from
+    /// votes that were already sent or, on Clique, from the minority of block signers (sealers).
     #[must_use]
     pub fn max_trailing_blocks(self, voting: usize) -> u64 {
         match self {
@@ -83,7 +83,7 @@ pub enum ExpectedLiveness {
 /// The properties of a network that quorum calculations need.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkModel {
-    /// The quorum rule.
+    /// The quorum rule of the chain's consensus protocol.
     pub consensus: ConsensusModel,
     /// Voting power by node index; 0 for non-voting nodes. Nodes that are down still count toward the total.
     pub powers: Vec<u64>,
@@ -96,7 +96,7 @@ pub struct NetworkModel {
 pub enum Effect {
     /// These nodes are down or unresponsive.
     Down(BTreeSet<usize>),
-    /// `count` of these nodes are down, but it is not known which (for example, the current leader).
+    /// `count` of the nodes in `among` are down, but it is not known which: for example, a fault targets the leader.
     SomeDown {
         /// The candidate nodes.
         among: BTreeSet<usize>,
@@ -105,15 +105,15 @@ pub enum Effect {
     },
     /// These links (lower index first) drop all traffic.
     Cut(BTreeSet<(usize, usize)>),
-    /// These nodes behave arbitrarily and may not relay. Their power cannot be relied on and counts against the fault
-    /// tolerance f.
+    /// These nodes may behave arbitrarily and drop the messages that they should relay. Their votes cannot be relied
+    /// on.
     Byzantine(BTreeSet<usize>),
 }
 
 /// The result of a quorum calculation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuorumAnalysis {
-    /// The expected liveness.
+    /// Whether the chain must make progress, must halt, or may do either.
     pub liveness: ExpectedLiveness,
     /// The calculation as text, for example `30 of 40 voting power online (27 needed)`.
     pub explanation: String,
@@ -199,12 +199,12 @@ impl fmt::Display for ExpectedLiveness {
     }
 }
 
-/// A consensus model as vote weights and a threshold. Sums are `u128` so that they cannot overflow.
+/// The voting weight of each node, and the total weight that a quorum needs. Sums are `u128` to avoid overflow.
 struct QuorumRule {
     consensus: ConsensusModel,
     /// The vote weight of each node.
     weights: Vec<u64>,
-    /// The sum of all weights.
+    /// The voting weight of all nodes together.
     total: u128,
     /// The smallest total weight that is a quorum.
     threshold: u128,
@@ -262,22 +262,22 @@ fn format_third(number: u128) -> String {
     }
 }
 
-/// A network with fault effects applied.
+/// The nodes and links of a network that remain usable under a set of fault [`Effect`]s.
 struct NetworkState {
     neighbors: Vec<Vec<usize>>,
     up: Vec<bool>,
     byzantine: Vec<bool>,
-    /// The candidates and the count of each [`Effect::SomeDown`].
+    /// For each [`Effect::SomeDown`], the nodes that may be down, and how many of them are.
     uncertain: Vec<(Vec<usize>, usize)>,
     weights: Vec<u64>,
 }
 
-/// The voting power of the strongest connected component, in the worst and the best case.
+/// The voting power of the strongest group of connected nodes, in the worst and the best case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct PowerRange {
     worst: u128,
     best: u128,
-    /// Whether the protocol tolerates the Byzantine nodes. Raft tolerates none.
+    /// Whether the consensus protocol tolerates the Byzantine nodes that are online; Raft tolerates none.
     tolerated: bool,
 }
 
@@ -293,7 +293,7 @@ impl PowerRange {
     }
 }
 
-/// The maximum number of link traversals for enumerating node failures; beyond it, the result is approximated.
+/// The most nodes and links that a search over all combinations of failures may visit; a larger one is approximated.
 const SEARCH_BUDGET: usize = 20_000_000;
 
 impl NetworkState {
@@ -382,7 +382,7 @@ impl NetworkState {
         range
     }
 
-    /// Returns the strongest connected component's power range when the nodes flagged in `lost` are also down.
+    /// Returns the voting power of the strongest group of connected nodes if the nodes flagged in `lost` are also down.
     fn exact_range(&self, rule: &QuorumRule, lost: &[bool]) -> PowerRange {
         let greatest = |in_play: &dyn Fn(usize) -> bool| {
             let components = self.components(in_play);
@@ -399,8 +399,8 @@ impl NetworkState {
         }
     }
 
-    /// Estimates the power range without enumerating failures, by assuming that the strongest or the weakest candidates
-    /// of each [`Effect::SomeDown`] fail.
+    /// Bounds the voting power of the strongest group of connected nodes without trying every combination of failures.
+    /// The bounds assume that the strongest, or the weakest, candidates of each [`Effect::SomeDown`] fail.
     fn bounds(&self, rule: &QuorumRule) -> PowerRange {
         let uncertain: usize = self.uncertain.iter().map(|(_, count)| *count).sum();
         let at_worst = self
@@ -432,7 +432,7 @@ impl NetworkState {
         }
     }
 
-    /// Returns the nodes that are in both `component` and `among`, sorted by weight.
+    /// Returns the nodes that are in both `component` and `among`, by ascending (or `greatest_first`) voting weight.
     fn sorted_intersection(&self, component: &[usize], among: &[usize], greatest_first: bool) -> Vec<usize> {
         let component = self.mask(component);
         let mut inside: Vec<usize> = among.iter().copied().filter(|node| component[*node]).collect();
@@ -443,7 +443,7 @@ impl NetworkState {
         inside
     }
 
-    /// Returns whether every component stays connected after any `losses` node failures. May return false negatives.
+    /// Returns whether no group of connected nodes can be split by `losses` node failures; `false` if unsure.
     fn stays_connected(&self, losses: usize) -> bool {
         let components = self.components(&|node| self.up[node]);
         components
@@ -493,7 +493,7 @@ impl NetworkState {
         byzantine.map(|node| u128::from(self.weights[node])).sum()
     }
 
-    /// Estimates the link traversals needed to find the connected components.
+    /// Estimates the cost of one search for the groups of connected nodes, in visited nodes and links.
     fn cost(&self) -> usize {
         self.up.len() + self.neighbors.iter().map(Vec::len).sum::<usize>() + 1
     }
@@ -538,7 +538,7 @@ fn explain(rule: &QuorumRule, state: &NetworkState, range: PowerRange, liveness:
     if rule.consensus == ConsensusModel::Bft && misbehaving > 0 && 3 * misbehaving >= rule.total {
         let third = format_third(rule.total);
         parts.push(format!(
-            "; {misbehaving} is at least one third ({third}), so safety is not guaranteed either"
+            "; faulty power {misbehaving} is at least one third ({third}), so safety is not guaranteed either"
         ));
     }
     parts.concat()

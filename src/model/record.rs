@@ -36,7 +36,7 @@ pub fn json_line(value: &impl Serialize) -> serde_json::Result<Vec<u8>> {
 /// One line of `records.jsonl`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TimedRecord {
-    /// When the dispatcher received the record, in monotonic milliseconds since the start of the run. Never decreases.
+    /// When the engine received the record, in milliseconds since the start of the run. It never decreases.
     pub at: Ms,
     /// The event that was recorded.
     pub record: Record,
@@ -65,7 +65,7 @@ pub enum Record {
     },
     /// The run enters a phase.
     Phase(Phase),
-    /// The network is ready: the chain has a block, and every auto-started node responds. Time zero of the verdict.
+    /// The network is ready: the chain has a block, and every started node responds. Reports count time from here.
     Ready,
     /// An event of a node's process.
     Node {
@@ -139,41 +139,41 @@ pub enum Record {
         /// Voting power by node name, or by key if no node of the plan has that key.
         powers: BTreeMap<String, u64>,
     },
-    /// A poll was delayed because trialnet, on the host or as a container's supervisor, did not get CPU time. Recorded
-    /// if the delay exceeds a tenth of the interval.
+    /// A poll was late by more than a tenth of the poll interval, because trialnet's process on the host or in a node's
+    /// container did not get CPU time.
     PollDelay {
         /// How late the poll was.
         by: Ms,
         /// The intended interval between polls.
         interval: Ms,
     },
-    /// The connection to the in-cluster observer was established or lost. Observations made while disconnected follow,
-    /// with their original times.
+    /// Trialnet connected to, or lost, the pod that polls the nodes from inside the cluster. Records that the pod wrote
+    /// during a disconnection follow later, with their original times.
     Observer {
         /// Whether the connection is up.
         connected: bool,
-        /// The precision of the observer's clock offset, or the reason for the disconnect.
+        /// How precisely the observer's clock is synchronized with the host's or, if disconnected, the reason.
         detail: String,
     },
-    /// A line of a node's log that matches an expectation, a fatal log pattern or an error about an exhausted resource.
+    /// A log line that matches an `expect.log` step, one of the chain's fatal errors, or an error such as a full disk.
     Log {
         /// The node that wrote the line.
         node: NodeName,
         /// The component (process) of the node that wrote the line.
         component: String,
-        /// The pattern that matched.
+        /// The text pattern that the line matched.
         pattern: String,
         /// The line, truncated to 400 characters.
         line: String,
-        /// When the line was first known to be in the file, which may be long before it was read.
+        /// The earliest time at which the line was known to be in the log file; trialnet may have read it much later.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         written: Option<Ms>,
     },
-    /// The engine is searching the nodes' logs for `expect.log` steps; a [`Record::LogsRead`] will follow.
+    /// The engine has begun to search the nodes' logs for `expect.log` steps. A [`Record::LogsRead`] will follow.
     LogsFollowed,
     /// The logs have been read to their end, and every matching line has been recorded.
     LogsRead {
-        /// The index of the `expect.log` step whose deadline has passed; `None` at the end of the run.
+        /// The index of the `expect.log` step whose deadline triggered the read; `None` at the end of the run.
         step: Option<usize>,
         /// The nodes whose logs could not be read completely, each with the reason.
         gaps: BTreeMap<NodeName, String>,
@@ -193,7 +193,7 @@ pub enum Record {
         state: FaultState,
         /// The resolved target nodes.
         targets: Vec<NodeName>,
-        /// The reason for the state, or the description of `evidence`.
+        /// Why the fault entered the state or, if there is `evidence`, that evidence as text.
         detail: String,
         /// What the probes observed, if they confirmed the state.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -231,7 +231,7 @@ pub enum Record {
         id: String,
         /// The upgrade plan's name.
         plan: String,
-        /// The height at which the plan stops the nodes.
+        /// The height at which the upgrade plan halts the nodes.
         height: u64,
         /// The proposal's progress.
         state: ProposalState,
@@ -243,7 +243,7 @@ pub enum Record {
         /// What happened to the transaction.
         event: TxEvent,
     },
-    /// The total balances that a node reports, for an expectation.
+    /// A node's answer to the query of an `expect.balances` step: the sum of all balances, and the total supply.
     Balances {
         /// The index of the `expect.balances` step in the plan.
         step: usize,
@@ -265,8 +265,8 @@ pub enum Record {
         /// The number of transactions that were rejected or failed so far.
         refused: u64,
     },
-    /// The engine has begun to track one of a load's transactions until it is committed, and the node that accepted it
-    /// has answered a first query about it.
+    /// The engine is tracking a sampled transaction of a `load` step until it is committed. Recorded when the node that
+    /// accepted the transaction first answers a query about it.
     Followed {
         /// The step's id.
         id: String,
@@ -275,10 +275,10 @@ pub enum Record {
     Committed {
         /// The step's id.
         id: String,
-        /// The time from sending to observing the commit; at most 100 ms too high.
+        /// The time from sending the transaction until its commit was observed, at most 100 ms after the commit.
         after: Ms,
     },
-    /// Advances the judge's clock to one of its deadlines when no other record arrives.
+    /// Carries only a timestamp, so that the judge notices an expired deadline when no other record arrives.
     Tick,
     /// An infrastructure error. The judge turns it into a finding of class *infrastructure*.
     InfraError(InfraError),
@@ -292,15 +292,15 @@ pub enum Record {
 }
 
 impl Record {
-    /// Converts an observation's send time from the observer's clock to another clock.
-    pub fn map_sent_time(&mut self, other: impl FnOnce(Ms) -> Ms) {
+    /// If the record has a time at which its request was sent, replaces that time with `convert(time)`.
+    pub fn map_sent_time(&mut self, convert: impl FnOnce(Ms) -> Ms) {
         match self {
             Self::Sample(Sample { sent, .. })
             | Self::RpcFailure { sent, .. }
             | Self::Headers { sent, .. }
             | Self::AppState { sent, .. }
             | Self::Peers { sent, .. }
-            | Self::Validators { sent, .. } => *sent = other(*sent),
+            | Self::Validators { sent, .. } => *sent = convert(*sent),
             Self::Begin { .. }
             | Self::Phase(_)
             | Self::Ready
@@ -333,7 +333,7 @@ impl Record {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BalancesResult {
-    /// Amounts in the chain's smallest currency unit, as decimal strings because they may exceed JSON's number range.
+    /// The node's answer. Amounts are in the smallest currency unit, as decimal strings because they can be very large.
     Known {
         /// The sum of all account balances.
         sum: String,
@@ -398,10 +398,9 @@ pub enum NodeEvent {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cause: Option<String>,
     },
-    /// The node's data was deleted deliberately, so its height may restart.
+    /// Trialnet deleted the node's data, so the node may start again from height 0.
     Wiped,
-    /// A file of the node was corrupted deliberately while it was down, so its height may restart, or it may fail to
-    /// start.
+    /// Trialnet corrupted a file of the stopped node. The node may then report a lower height, or fail to start.
     Damaged {
         /// The file's path, relative to the node's first volume.
         file: String,
@@ -466,7 +465,7 @@ pub enum Query {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RpcFailure {
-    /// The connection was refused.
+    /// The node refused the connection.
     Refused,
     /// The request timed out.
     Timeout,
@@ -481,7 +480,7 @@ pub enum RpcFailure {
     Opening,
 }
 
-/// A step begins or ends.
+/// The progress of a step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StepState {
@@ -495,7 +494,7 @@ pub enum StepState {
     Failed {
         /// The finding's code.
         code: String,
-        /// The resulting verdict class.
+        /// The class of the resulting finding, which is the verdict that this failure alone would give.
         class: crate::verdict::Class,
         /// What the step required, as text.
         expected: String,
@@ -514,20 +513,20 @@ pub enum ProposalState {
     Passed,
 }
 
-/// The states of a fault, in order. `NoEffect`, `ExceededScope` and `RevertFailed` may occur at any point; `ManualHeal`
-/// occurs only on a manual heal.
+/// The states of a fault. It normally passes from `Planned` to `RevertVerified` in this order, with `ManualHeal` only
+/// if a user heals it. The failure states `NoEffect`, `ExceededScope` and `RevertFailed` may occur at any point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FaultState {
-    /// The step began and the targets are known.
+    /// The fault is about to be injected, and its targets are known.
     Planned,
-    /// The injector reported success.
+    /// The backend reported that it has injected the fault.
     Injected,
-    /// A probe that is independent of the injector confirmed the effect.
+    /// A probe, which is independent of the backend's own report, confirmed the fault's effect.
     Verified,
     /// The fault is being healed manually, not by a step.
     ManualHeal,
-    /// The injector reported the revert.
+    /// The backend reported that it has reverted the fault.
     Reverted,
     /// A probe confirmed that the effect is gone.
     RevertVerified,
@@ -539,13 +538,13 @@ pub enum FaultState {
     RevertFailed,
     /// A heal was requested for a fault that had already ended, so nothing was done.
     AlreadyEnded,
-    /// A fault of a chaos schedule was skipped because it exceeded the fault budget when it was due.
+    /// A chaos fault was not injected, because it would have overlapped another, hit too many nodes or risked a halt.
     Skipped,
     /// The fault has ended for these targets, because their pod or container was replaced (`on_restart = "drop"`).
     Dropped,
 }
 
-/// The progress of a node's upgrade, in order. `Failed` may follow any state but the first.
+/// The states of one node's upgrade, in the order in which they occur. `Failed` may replace any state but the first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum UpgradeState {
@@ -560,7 +559,7 @@ pub enum UpgradeState {
     },
     /// The node was given a new genesis and reports that it uses it.
     Genesis {
-        /// The node's report about its genesis.
+        /// The genesis settings that the node reports, as text.
         reported_genesis: String,
     },
     /// The node has caught up, and the network has made progress.

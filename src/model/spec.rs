@@ -41,12 +41,12 @@ pub struct Component {
     pub name: String,
     /// The binary or image to run.
     pub program: Program,
-    /// The name of the version, for records.
+    /// The name of the version that the process runs, which is recorded when it starts.
     pub version: String,
     /// The program's arguments.
     pub args: Vec<String>,
-    /// Its environment. Only PATH is inherited from trialnet; HOME and TMPDIR are set per node. In a pod, it extends
-    /// the image's environment.
+    /// The process's environment variables. Of trialnet's own, only PATH is inherited; HOME and TMPDIR are set per
+    /// node. In a pod, the variables are added to those of the image.
     pub env: BTreeMap<String, String>,
     /// The names of the ports that the process listens on.
     pub ports: Vec<String>,
@@ -63,14 +63,14 @@ pub struct Component {
 pub enum Program {
     /// Trialnet's own executable.
     Trialnet,
-    /// Unknown: the pod is attached, not created by trialnet.
+    /// The program is unknown, because the node is an existing pod that trialnet did not create.
     Attached,
     /// A binary of the chain.
     Chain {
         /// A name on PATH, or a path; `None` if only an image is known.
         binary: Option<String>,
-        /// An image, for backends that run images. If `binary` is also set and exists on the host, they build an image
-        /// from it instead.
+        /// The container image for the Kubernetes backend. If `binary` exists on the host, an image is built from it
+        /// instead.
         image: Option<String>,
         /// The binary's name or path in `image`.
         program: String,
@@ -78,14 +78,14 @@ pub enum Program {
         hint: String,
         /// The name of the scenario table that sets `binary`, `image` and `program`, for error messages.
         table: String,
-        /// Prefixes of the environment variables that override the binary's flags and files. They are not inherited
-        /// from an image.
+        /// Prefixes of environment variables that would override the binary's flags and configuration files. If the
+        /// image sets such variables, they are removed before the process starts.
         unset_env: Vec<String>,
     },
 }
 
 impl Program {
-    /// Returns the `table` and `unset_env` of a chain's binary; both are empty for other variants.
+    /// Returns the fields `table` and `unset_env` of [`Self::Chain`]; empty values for the other variants.
     #[must_use]
     pub fn launch_settings(&self) -> (&str, &[String]) {
         match self {
@@ -113,11 +113,11 @@ pub struct File {
 /// When a file is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WritePolicy {
-    /// Only if it does not exist: state that the node modifies.
+    /// The file is written only if it does not exist, because it holds state that the node modifies.
     Once,
-    /// At each start.
+    /// The file is written at each start of the node.
     Always,
-    /// Never: it is removed before each start, for example a socket that a killed process left.
+    /// The file is never written, but deleted before each start: for example, a socket that a killed process left.
     Absent,
 }
 
@@ -132,11 +132,11 @@ pub struct Job {
     pub args: Vec<String>,
     /// The program's environment variables.
     pub env: BTreeMap<String, String>,
-    /// The user ID, as in [`Component`].
+    /// The user ID that runs the program; `None` for the current user, or for 1000 in a pod.
     pub user: Option<u32>,
     /// How long the job may run.
     pub timeout: Ms,
-    /// The node whose location and reserved volumes the job uses; `None` to run anywhere.
+    /// The node whose volumes the job uses, and next to which it therefore runs; `None` if it can run anywhere.
     pub node: Option<NodeName>,
     /// The names of the volumes of `node` that the job uses.
     pub volumes: Vec<String>,
@@ -149,8 +149,8 @@ pub struct JobOutput {
     pub stdout: Vec<u8>,
 }
 
-/// The volume for Unix sockets between a node's components. If processes start in the node's home, it is reserved as a
-/// relative path, because socket paths are limited to 107 bytes.
+/// The name of the volume for the Unix sockets between a node's processes. Socket paths are limited to 107 bytes, so a
+/// backend that starts processes in the node's home directory gives this volume a relative path.
 pub const SOCKETS: &str = "socks";
 
 /// The ports and volumes to reserve for a node.
@@ -208,7 +208,7 @@ pub struct NodeAddresses {
 pub struct ObserverFile {
     /// The port to listen on, at 127.0.0.1.
     pub listen: u16,
-    /// The directory that buffers records until they are fetched.
+    /// The directory in which the observer buffers its records until trialnet fetches them.
     pub spool: PathBuf,
     /// Each node's address, as `host:port`.
     pub targets: BTreeMap<NodeName, String>,
@@ -216,7 +216,7 @@ pub struct ObserverFile {
     pub settings: serde_json::Value,
 }
 
-/// The capabilities of a backend. Missing ones are reported, with the reason, before anything starts.
+/// The name of a backend, and the features that it lacks. Validation rejects a scenario that needs such a feature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Capabilities {
     /// The backend's name.

@@ -29,7 +29,7 @@ pub struct Step {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StartCondition {
-    /// Waits until the quorum height is at least `height`; the step fails if that takes longer than `within`.
+    /// Waits until a quorum has reached `height`; the step fails if that takes longer than `within`.
     Height {
         /// The quorum height to wait for.
         height: u64,
@@ -60,14 +60,14 @@ pub enum Action {
         /// The nodes to start.
         nodes: Vec<NodeName>,
     },
-    /// Ends faults, and returns when the revert is verified.
+    /// Reverts active faults. The step ends when a probe has verified the revert.
     Heal {
         /// The IDs of the faults to heal.
         faults: Vec<String>,
     },
-    /// Corrupts files of nodes that are down; never reverted.
+    /// Corrupts files of stopped nodes. The corruption is never reverted.
     CorruptFiles(Corrupt),
-    /// Saves or restores snapshots of nodes that are down.
+    /// Saves or restores a copy of the data of stopped nodes.
     Snapshot(Snapshot),
     /// Makes the API server unavailable for this long.
     ApiOutage(Ms),
@@ -81,19 +81,19 @@ pub enum Action {
     Load(Load),
     /// Sends one transaction.
     Tx(Tx),
-    /// Waits for a background step.
+    /// Waits until an earlier step that runs in the background has finished.
     Join {
         /// The background step's id.
         id: String,
         /// How long to wait for the background step.
         within: Ms,
     },
-    /// Tries to evict the nodes' pods one at a time, and expects the disruption budget to block each eviction.
+    /// Tries to evict the nodes' pods one at a time, and expects the PodDisruptionBudget to block each eviction.
     Evict {
         /// The nodes whose pods the step tries to evict.
         nodes: Vec<NodeName>,
-        /// Whether to act like a drain: cordon their cluster nodes meanwhile, and retry each eviction for
-        /// [`BLOCKED_DRAIN_TIME`](crate::BLOCKED_DRAIN_TIME).
+        /// Whether to act like `kubectl drain`: cordon the pods' cluster nodes during the step, and retry each eviction
+        /// for [`BLOCKED_DRAIN_TIME`](crate::BLOCKED_DRAIN_TIME).
         #[serde(default)]
         drain: bool,
     },
@@ -101,7 +101,7 @@ pub enum Action {
     Expect(Expect),
 }
 
-/// Transactions at a rate.
+/// A step that sends transactions at a constant rate.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Load {
     /// The step's id or `step-N`.
@@ -124,7 +124,7 @@ impl Load {
     pub const WHOLE_RUN_ID: &str = "[load]";
 }
 
-/// One transaction.
+/// A step that sends one transaction to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tx {
     /// The step's id or `step-N`.
@@ -139,9 +139,9 @@ pub struct Tx {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TxBody {
-    /// Raw bytes in the chain's format (`key=value` on a kvstore).
+    /// A transaction in the chain's own format, such as `key=value` for a key-value store.
     Raw(String),
-    /// Gives the key of this node a voting power; 0 removes the validator.
+    /// Sets the voting power of `validator` to `power`; 0 removes it from the validator set.
     Power {
         /// The node that owns the key.
         validator: NodeName,
@@ -163,12 +163,12 @@ pub struct Call {
     pub input: String,
 }
 
-/// Corruption of files of nodes that are down.
+/// A step that corrupts files of stopped nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Corrupt {
     /// The step's id or `step-N`. Together with the seed, it determines which bytes are corrupted.
     pub id: String,
-    /// The nodes, which earlier steps must keep down.
+    /// The nodes whose files are corrupted. An earlier `kill` or `stop` must keep them down.
     pub nodes: Vec<NodeName>,
     /// A file pattern relative to the node's first volume; `*` matches any part of a name.
     pub file: String,
@@ -188,10 +188,10 @@ impl Corrupt {
 /// Snapshots of the data of nodes that are down.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// The ID (or `step-N`) of the step that saves the snapshots.
+    /// The ID of the `snapshot` step that saves, or has saved, the data; `step-N` if that step has no ID.
     pub id: String,
     /// The nodes whose data is saved or restored.
     pub nodes: Vec<NodeName>,
-    /// Whether to restore instead of save; heights may then regress.
+    /// Whether the step restores snapshots instead of saving them. The nodes' heights may then decrease.
     pub restore: bool,
 }

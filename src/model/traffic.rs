@@ -1,4 +1,4 @@
-//! The routes that the nodes' own traffic takes, as the kernel's socket tables show them.
+//! Finds traffic between nodes that bypasses the link proxies, using the kernel's socket tables.
 //!
 //! A link proxy affects only the TCP connections that a node opens to it. This module finds the traffic that bypasses
 //! the proxies, so that the engine does not verify a fault that did not affect the nodes.
@@ -14,7 +14,7 @@ use crate::link::LinkId;
 /// The network routes that the nodes use to reach each other at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// The links whose proxy has a connection from a node, open or closed within the last minute. Probes do not count.
+    /// The links whose proxy a node has connected to, now or within the last minute. Probes do not count.
     pub proxied: BTreeSet<LinkId>,
     /// The routes between nodes that do not lead through the proxy of their link.
     pub bypasses: Vec<Bypass>,
@@ -23,7 +23,7 @@ pub struct Traffic {
 /// A route to a node that link proxies do not affect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bypass {
-    /// The node that dials or sends. `None` for connections that are already closed, which have no owner.
+    /// The node that connects or sends; `None` if the connection is closed, so that its process is unknown.
     pub from: Option<NodeName>,
     /// The node that is reached.
     pub to: NodeName,
@@ -36,7 +36,7 @@ pub struct Bypass {
 /// A transport protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Transport {
-    /// TCP.
+    /// TCP, the only protocol that link proxies forward.
     Tcp,
     /// UDP, which includes QUIC.
     Udp,
@@ -53,7 +53,7 @@ pub struct Socket {
     pub remote: SocketAddr,
     /// The socket's inode; 0 if no process holds the socket, as in the state `TIME_WAIT`.
     pub inode: u32,
-    /// TCP: the bytes received so far. UDP has no such counter: more than 0 once a datagram has arrived.
+    /// For TCP, the bytes received so far. UDP has no such counter, so the value is only nonzero once data has arrived.
     pub received: u64,
 }
 
@@ -118,8 +118,7 @@ fn direct_connections(sockets: &BTreeMap<NodeName, Vec<Socket>>) -> Vec<Bypass> 
     routes
 }
 
-/// The pairs of nodes that may exchange datagrams: one has received some, and the other has a socket that can send
-/// them.
+/// Returns the possible UDP routes: from a node with a suitable UDP socket to a node that has received datagrams.
 ///
 /// The kernel does not record who sent to an unconnected socket, so any such pair counts.
 fn udp_routes(sockets: &BTreeMap<NodeName, Vec<Socket>>) -> Vec<Bypass> {

@@ -1,4 +1,4 @@
-//! Upgrades: the nodes, the target version, the batches, and the gate that each batch must pass.
+//! Upgrades: the nodes, the target version, the batches, and the health check that each batch must pass.
 
 use std::collections::BTreeMap;
 
@@ -22,35 +22,35 @@ pub struct Upgrade {
     /// Set if the step swaps the consensus keys and signing state of two nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<KeyMove>,
-    /// The height at which the nodes exit on their own instead of being stopped.
+    /// The height at which the nodes are configured to exit; `None` if trialnet stops them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub halt: Option<u64>,
     /// A governance proposal that the chain passes first; the nodes halt at its height until they are upgraded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proposal: Option<Proposal>,
-    /// The batching strategy.
+    /// How the nodes are divided into batches.
     pub strategy: Strategy,
-    /// The batches, in order.
+    /// The groups of nodes that are upgraded together, in upgrade order.
     pub batches: Vec<Batch>,
     /// The pause between one batch passing its health check and the start of the next.
     pub pause: Ms,
     /// The health check that each batch must pass.
     pub gate: Gate,
-    /// The action when a batch does not restart, reports the wrong version or fails its gate.
+    /// What to do when a batch does not restart, reports the wrong version or fails its health check.
     pub on_failure: OnFailure,
     /// The version string that each upgraded node must report.
     pub expect_version: String,
-    /// The maximum number of nodes down at once, which the quorum must tolerate. With `None`, a whole batch may be down
-    /// even if that halts the chain.
+    /// The most nodes that may be down at once; validation checks that the chain keeps its quorum without them. With
+    /// `None`, a whole batch may be down even if that halts the chain.
     pub max_unavailable: Option<usize>,
 }
 
 /// A swap of consensus keys between a validator and another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyMove {
-    /// The validator before the swap.
+    /// The node that has the validator key before the swap.
     pub from: NodeName,
-    /// The validator after the swap.
+    /// The node that receives the validator key.
     pub to: NodeName,
     /// The voting power of the key.
     pub power: u64,
@@ -62,7 +62,7 @@ pub struct KeyMove {
 pub struct Proposal {
     /// The plan's name, which the new binary must know.
     pub plan: String,
-    /// The height of the block that every node stores but does not execute.
+    /// The height at which the nodes halt: they store this block, but do not execute it.
     pub height: u64,
     /// How long the proposal is open for votes.
     pub voting: Ms,
@@ -92,20 +92,20 @@ impl Settings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Strategy {
-    /// One node at a time.
+    /// One node is upgraded at a time.
     Rolling,
-    /// A fixed number at a time.
+    /// A fixed number of nodes is upgraded at a time.
     Batch,
-    /// One node first, then the others.
+    /// One node is upgraded first, then the others.
     Canary,
-    /// All at once.
+    /// All nodes are upgraded at once.
     AllAtOnce,
-    /// All at once, after they have exited at a halt height.
+    /// All nodes are upgraded at once, after they have exited at a configured height.
     AtHeight,
 }
 
 impl Strategy {
-    /// Returns the scenario keyword.
+    /// Returns the value of the `strategy` key that selects this variant.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -118,13 +118,13 @@ impl Strategy {
     }
 }
 
-/// Nodes that are upgraded together. The upgrade and its rollback are both faults of the plan, so they exempt their
-/// targets while those are down and count in the quorum analysis.
+/// Nodes that are upgraded together. The plan models their upgrade and their rollback as faults, so that the judge
+/// tolerates their downtime and the quorum analysis accounts for it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Batch {
-    /// The fault that represents the batch's upgrade, with the ID `ID.1`, `ID.2`, …
+    /// The fault that represents the batch's upgrade, with the ID `STEP.N`: the step's ID and the batch's number.
     pub forward: Fault,
-    /// The fault that represents the batch's rollback, if one is needed, with the ID `ID.back.1`, …
+    /// The fault that represents the batch's rollback, with the ID `STEP.back.N`. It is injected only after a failure.
     pub rollback: Fault,
 }
 
@@ -136,13 +136,13 @@ impl Batch {
     }
 }
 
-/// The health check of an upgraded batch: its nodes exceed the highest height that any node had when they first
-/// responded, and the network makes progress.
+/// The health check of an upgraded batch. Its nodes must catch up with the network, and the chain must commit new
+/// blocks. They have caught up once they exceed the highest height that any node had when they first responded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gate {
-    /// The number of blocks that the quorum must commit after the nodes respond.
+    /// How many blocks the chain must commit after the upgraded nodes respond again.
     pub blocks: u64,
-    /// How long the batch may take to pass, from when its nodes respond.
+    /// The time limit for the health check, counted from when the upgraded nodes respond again.
     pub within: Ms,
 }
 

@@ -41,9 +41,9 @@ pub struct Finding {
     pub node: Option<NodeName>,
     /// The affected height.
     pub height: Option<u64>,
-    /// The expected state.
+    /// What the scenario or an invariant required, as text; empty for an infrastructure error.
     pub expected: String,
-    /// The observed state.
+    /// What happened instead of `expected`, or the message of an infrastructure error.
     pub observed: String,
     /// When the problem began, in milliseconds since the network became ready (negative if earlier).
     pub since_ms: i64,
@@ -63,11 +63,11 @@ pub struct Report {
     pub verdict: Verdict,
     /// The scenario's name.
     pub scenario: String,
-    /// The seed that reproduces the targets.
+    /// The run's seed; running the scenario with it selects the same random targets.
     pub seed: u64,
     /// The backend that ran the network.
     pub backend: BackendKind,
-    /// The coverage of the comparisons between nodes.
+    /// How many heights were compared between nodes.
     pub coverage: Coverage,
     /// All findings, worst first and then by time.
     pub findings: Vec<Finding>,
@@ -75,7 +75,7 @@ pub struct Report {
     pub steps: Vec<StepReport>,
     /// The timeline of each fault.
     pub faults: Vec<FaultReport>,
-    /// The result of each upgrade, by node.
+    /// The result of each `upgrade` step, with a timeline for each node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub upgrades: Vec<UpgradeReport>,
     /// The periods in which upgrades left nodes on different versions.
@@ -84,20 +84,20 @@ pub struct Report {
     /// Each node's final version; empty if no node was upgraded.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub versions: BTreeMap<NodeName, String>,
-    /// Durations in milliseconds by name: `start`, `run`, `teardown`, …
+    /// The duration of each phase of the run (`start`, `run`, `teardown`, …), in milliseconds.
     pub timings: BTreeMap<String, u64>,
     /// Invariants that were not judged: see [`super::Invariants::disabled`].
     #[serde(default)]
     pub disabled_invariants: Vec<super::Invariant>,
 }
 
-/// How many heights were compared between nodes.
+/// How many heights the judge could check for forks, because at least two nodes reported them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Coverage {
     /// Heights whose hash at least two nodes reported.
     pub compared: u64,
-    /// The quorum's height at the end of the last step or, if no recovery was judged afterwards, shortly before the end
-    /// of the run.
+    /// The height that a quorum had reached when the last step ended or, if the run ended without a recovery check,
+    /// shortly before its end.
     pub total: u64,
     /// Heights whose application state at least two nodes reported.
     #[serde(default)]
@@ -140,7 +140,7 @@ pub enum StepEnd {
 pub struct FaultReport {
     /// The fault's ID.
     pub id: String,
-    /// The scenario keyword.
+    /// The fault's keyword in the scenario, such as `kill`.
     pub kind: String,
     /// The nodes that the fault acted on.
     pub targets: Vec<NodeName>,
@@ -150,8 +150,8 @@ pub struct FaultReport {
     pub injected_ms: Option<i64>,
     /// When an independent probe confirmed the effect.
     pub verified_ms: Option<i64>,
-    /// Blocks that a quorum committed from one poll interval after the fault was verified until its revert began;
-    /// `None` if it was never verified.
+    /// How many blocks a quorum committed while the fault was active; `None` if the fault was never verified. The count
+    /// starts one poll interval after the verification, and ends when the revert begins.
     #[serde(default)]
     pub blocks: Option<u64>,
     /// When a user healed the fault manually, ahead of schedule.
@@ -166,7 +166,7 @@ pub struct FaultReport {
     /// When the fault was dropped for a target because its pod or container was replaced, by node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub dropped: BTreeMap<NodeName, i64>,
-    /// Why the fault was skipped, for example because it exceeded the chaos budget; `None` if it was not.
+    /// Why a chaos fault was skipped, for example because too many nodes were already affected; `None` if it was not.
     #[serde(default)]
     pub skipped: Option<String>,
 }

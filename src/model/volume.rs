@@ -36,7 +36,7 @@ pub struct Digest {
 pub struct Damage {
     /// The path relative to the node's first volume.
     pub file: String,
-    /// The file's SHA-256 before the corruption, in hex; the file is skipped if its hash differs.
+    /// The file's expected SHA-256, in hex. If the file has another hash, it is left unchanged.
     pub sha256: String,
     /// The offsets of the bytes to invert.
     pub offsets: Vec<u64>,
@@ -48,7 +48,7 @@ pub struct Damage {
 pub enum SnapshotOp {
     /// Saves a snapshot, replacing any older one of the same name.
     Save {
-        /// The snapshot's name; any text.
+        /// The snapshot's name, which may contain any characters.
         name: String,
     },
     /// Replaces the data with a snapshot.

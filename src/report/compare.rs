@@ -15,7 +15,7 @@ use crate::stored_run::StoredRun;
 /// Cells of the HTML table that are longer than this many bytes may wrap.
 const WRAP_WIDTH: usize = 40;
 
-/// The comparable metrics of one run. Times are in milliseconds.
+/// The metrics by which runs are compared: verdict, block intervals and recovery times. Times are in milliseconds.
 #[derive(Clone, Debug)]
 pub struct RunMetrics {
     pub(crate) run_dir: PathBuf,

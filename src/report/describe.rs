@@ -208,7 +208,7 @@ pub fn describe_when(when: &StartCondition) -> String {
         StartCondition::Height { height, within } => format!("at height {height} (within {within})"),
         StartCondition::After(duration) => format!("after {duration}"),
         StartCondition::Moved { of, nodes, within } => {
-            format!("when {} of {of} are done (within {within})", count(*nodes, "node"))
+            format!("when {of} has upgraded {} (within {within})", count(*nodes, "node"))
         }
     }
 }
@@ -217,20 +217,20 @@ pub fn describe_when(when: &StartCondition) -> String {
 #[must_use]
 pub fn describe_action(action: &Action) -> String {
     match action {
-        Action::Fault(described) => describe_fault(described),
+        Action::Fault(fault) => describe_fault(fault),
         Action::Start { nodes } => format!("start {}", format_node_names(nodes)),
         Action::Heal { faults } => format!("heal {}", faults.join(", ")),
         Action::Wait(duration) => format!("wait {duration}"),
         Action::Load(load) => {
-            let what = match &load.call {
-                Some(call) => format!("calls per second to the contract from {}", call.contract),
+            let subject = match &load.call {
+                Some(call) => format!("calls per second to the contract of step {}", call.contract),
                 None => format!("transactions per second ({} bytes each)", load.size),
             };
             let duration = load
                 .duration
                 .map_or("until the steps end".to_owned(), |duration| format!("for {duration}"));
             format!(
-                "load of {} {what} {duration} on {}",
+                "load of {} {subject} {duration} on {}",
                 load.rate,
                 format_node_names(&load.nodes)
             )
@@ -241,7 +241,7 @@ pub fn describe_action(action: &Action) -> String {
             TxBody::Power { validator, power } => format!("give {validator} power {power} through {}", tx.node),
             TxBody::Code(code) => format!("deploy a contract of {} bytes through {}", code.len() / 2, tx.node),
             TxBody::Call(Call { contract, input: _ }) => {
-                format!("call the contract from {contract} through {}", tx.node)
+                format!("call the contract of step {contract} through {}", tx.node)
             }
         },
         Action::Join { id, within } => format!("join {id} within {within}"),
@@ -268,7 +268,7 @@ pub fn describe_action(action: &Action) -> String {
             format!("restore the data of {} from {id}", format_node_names(nodes))
         }
         Action::ApiOutage(time) => format!("API server outage for {time}"),
-        Action::Upgrade(moved) => describe_upgrade(moved),
+        Action::Upgrade(upgrade) => describe_upgrade(upgrade),
         Action::Membership(membership) => {
             let mut changes = membership
                 .changes
@@ -281,7 +281,7 @@ pub fn describe_action(action: &Action) -> String {
             };
             format!("validators: {how}{}", ellipsize(&changes.join(", "), 2 * NAMES_WIDTH))
         }
-        Action::Expect(described) => describe_expectation(described),
+        Action::Expect(expect) => describe_expectation(expect),
     }
 }
 
@@ -296,7 +296,7 @@ pub fn describe_power(validator: &str, power: u64) -> String {
 
 /// Describes an upgrade: its targets, version and strategy.
 fn describe_upgrade(upgrade: &Upgrade) -> String {
-    let moved: Vec<&NodeName> = upgrade.nodes().collect();
+    let nodes: Vec<&NodeName> = upgrade.nodes().collect();
     let how = match (upgrade.strategy, upgrade.halt) {
         _ if let Some(Proposal { plan, height, .. }) = &upgrade.proposal => {
             format!("after upgrade plan {plan} halts them at height {height}")
@@ -324,11 +324,11 @@ fn describe_upgrade(upgrade: &Upgrade) -> String {
     if let Some(KeyMove { from, to, .. }) = &upgrade.keys {
         return format!("{to} replaces {from}, taking over its key");
     }
-    let what = match &upgrade.undoes {
-        Some(of) => format!("roll back {of}: {}", format_node_names(&moved)),
-        None => format!("upgrade {}", format_node_names(&moved)),
+    let subject = match &upgrade.undoes {
+        Some(of) => format!("roll back {of}: {}", format_node_names(&nodes)),
+        None => format!("upgrade {}", format_node_names(&nodes)),
     };
-    format!("{what} to {}{settings}, {how}{failed}", upgrade.to)
+    format!("{subject} to {}{settings}, {how}{failed}", upgrade.to)
 }
 
 /// Returns the display name of a fault's kind. The plan models a key move as an upgrade of two nodes, but it is shown
@@ -351,7 +351,7 @@ pub fn describe_fault(fault: &Fault) -> String {
         Targets::Nodes(nodes) => format_node_names(nodes),
         Targets::Leader { among } => format!("the proposer among {}", format_node_names(among)),
     };
-    let what = (fault.description.replace("{targets}", &targets)).replace("{links}", &describe_links(fault));
+    let subject = (fault.description.replace("{targets}", &targets)).replace("{links}", &describe_links(fault));
     let wiped = if fault.wipe { ", wiping data" } else { "" };
     let until = match fault.duration {
         FaultDuration::UntilKubeletRestart if fault.impact().removes_pods => String::new(),
@@ -366,7 +366,7 @@ pub fn describe_fault(fault: &Fault) -> String {
         OnRestart::Reapply => "",
         OnRestart::Drop => ", ending for a target if its pod or container is replaced",
     };
-    format!("{what}{until}{wiped}{dropped}")
+    format!("{subject}{until}{wiped}{dropped}")
 }
 
 /// Describes the links of a fault: `the link a to b`, `6 links`, `a | b`.
@@ -401,7 +401,7 @@ fn describe_sides(sides: &[Vec<NodeName>]) -> String {
 }
 
 fn describe_expectation(expect: &Expect) -> String {
-    let what = match &expect.condition {
+    let subject = match &expect.condition {
         Condition::Height(bounds) => format!("height {}", describe_bounds(*bounds)),
         Condition::Progress { blocks } => format!(
             "progress of {}",
@@ -429,10 +429,10 @@ fn describe_expectation(expect: &Expect) -> String {
         .map(|nodes| format!(" on {}", format_node_names(nodes)))
         .unwrap_or_default();
     match expect.window {
-        Window::Now => format!("expect {what}{nodes} now"),
-        Window::Within(limit) => format!("expect {what}{nodes} within {limit}"),
-        Window::For(duration) => format!("expect {what}{nodes} for {duration}"),
-        Window::Never => format!("expect never {what}{nodes}"),
+        Window::Now => format!("expect {subject}{nodes} now"),
+        Window::Within(limit) => format!("expect {subject}{nodes} within {limit}"),
+        Window::For(duration) => format!("expect {subject}{nodes} for {duration}"),
+        Window::Never => format!("expect never {subject}{nodes}"),
     }
 }
 

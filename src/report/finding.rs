@@ -40,7 +40,7 @@ pub(crate) fn first_label(report: &Report) -> String {
     ellipsize(&report.findings.first().map(label).unwrap_or_default(), 60)
 }
 
-/// Returns the labeled parts of a finding's message. An infrastructure error has no expected state, only a message.
+/// Returns a finding's message as (label, text) rows: `expected` and `observed`, or `error` if nothing was expected.
 pub(crate) fn message_rows(finding: &Finding) -> Vec<(&'static str, String)> {
     let observed = finding.observed.clone();
     match finding.expected.as_str() {

@@ -210,9 +210,9 @@ async fn heal(State(page): State<Snapshots>, UrlPath(fault): UrlPath<String>) ->
     })
 }
 
-/// Returns the diff from `old` to `new` in the format that `page.js` applies; `None` if they are equal. A diff is a
-/// replacement `value`, nested diffs in `parts` by key or index, or an array prefix length to `keep` with elements to
-/// `add`.
+/// Returns the diff from `old` to `new` that `page.js` applies; `None` if they are equal. It has one of three forms:
+/// `{value}` replaces the value, `{parts}` holds a diff per key or index, and `{keep, add}` truncates an array to
+/// `keep` elements and appends `add`.
 fn json_diff(old: &Value, new: &Value) -> Option<Value> {
     let is_container = |value: &Value| value.is_array() || value.is_object();
     let parts = |parts: Map<String, Value>| Some(json!({ "parts": parts }));

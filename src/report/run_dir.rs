@@ -218,7 +218,7 @@ pub struct RunDirAllocator {
 }
 
 impl RunDirAllocator {
-    /// Creates an allocator. A single run uses `base` itself; with `several`, each run gets a subdirectory.
+    /// Creates an allocator. If there are `several` runs, each gets a subdirectory of `base`; a single run uses `base`.
     #[must_use]
     pub fn new(base: &Path, several: bool) -> Self {
         Self {

@@ -316,8 +316,8 @@ fn format_coverage(report: &Report) -> String {
     }
 }
 
-/// Describes each period of a passed run in which the chain had no quorum, unless an `expect.halt` declared it. The
-/// `minority` invariant proves that the chain made no progress then.
+/// Describes the periods in which the quorum analysis predicted a halt that no `expect.halt` step checks. Empty if the
+/// `minority` invariant is disabled, because only that invariant verifies such a halt.
 fn undeclared_halts(report: &Report, plan: &Plan) -> impl Iterator<Item = String> {
     let declares_halt = |quorum: &StepQuorum| match plan.steps.get(quorum.step).map(|step| &step.action) {
         Some(Action::Expect(expect)) => matches!(expect.condition, Condition::Halt { .. }),
@@ -354,14 +354,13 @@ fn format_upgrade(UpgradeReport { id, to, nodes, .. }: &UpgradeReport) -> String
         names(|one| !one.rollback && one.failed_ms.is_some()).map(|names| format!("failed on {names}")),
         names(|one| one.rollback && one.gated_ms.is_some()).map(|names| format!("rolled back: {names}")),
         names(|one| one.rollback && one.failed_ms.is_some()).map(|names| format!("rollback failed: {names}")),
-        names(|one| one.gated_ms.or(one.failed_ms).is_none()).map(|names| format!("upgrade gate not passed: {names}")),
+        names(|one| one.gated_ms.or(one.failed_ms).is_none()).map(|names| format!("health check not passed: {names}")),
     ];
     format!("{id}: {}", parts.iter().flatten().join("; "))
 }
 
 /// Formats a fault's timeline: `victim (kill on validator-2): verified in 23 ms, active for 5.1s, 9 blocks committed,
-/// revert verified in 110 ms, recovered in 1.9s`. All times come from probes, except the end of *active*, which is when
-/// the revert was reported done.
+/// revert verified in 110 ms, recovered in 1.9s`. The fault counts as active from its verification until its revert.
 fn format_fault(fault: &FaultReport) -> String {
     let timed = |label: &str, time: Option<u64>| time.map(|time| format!("{label} {}", format_duration(time)));
     let dropped = format_node_names(&fault.dropped.keys().collect_vec());

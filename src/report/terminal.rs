@@ -37,7 +37,7 @@ pub struct Terminal {
     prefix: String,
     view: View,
     live: Option<LiveStatus>,
-    /// The earliest time to redraw the live status or, without one, to print the heights.
+    /// When the status lines are redrawn next or, if there are none, when the nodes' heights are printed next.
     next_status: Ms,
 }
 
@@ -106,7 +106,7 @@ impl Terminal {
     }
 }
 
-/// Returns the colored lines for a record; `None` if it is not shown. `view` is the state before the record.
+/// Returns the colored progress lines for a record; `None` if it is not shown. `view` must not include the record yet.
 fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
     Some(match record {
         Record::Begin { seed, .. } => format!("{}, seed {seed}", paint::bold(&view.plan.scenario)),

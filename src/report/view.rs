@@ -17,7 +17,7 @@ const FEW_NODES: usize = 6;
 /// Maximum number of distinct heights in the live status; nodes at lower heights are only counted.
 const MAX_HEIGHTS: usize = 3;
 
-/// The displayed state of a run.
+/// The state of a run as the terminal shows it: phase, node heights, running steps and active faults.
 pub(crate) struct View {
     pub(crate) plan: Plan,
     /// The run's current phase; `None` until the first phase begins.
@@ -68,7 +68,7 @@ struct FaultView {
 }
 
 impl View {
-    /// Creates the view for a run that has not started.
+    /// Creates the terminal's state for a run of `plan` that has not started yet.
     pub(crate) fn new(plan: &Plan) -> Self {
         let node_view = |node: &Node| {
             let mut view = NodeView::default();
@@ -142,7 +142,7 @@ impl View {
         self.faults.insert(id.to_owned(), FaultView { targets, since, note });
     }
 
-    /// Formats the time since the network became ready, with a `+`; until then, the time since the run started.
+    /// Formats the time since the network became ready, as `+4.0s`, or before that the time since the run started.
     pub(crate) fn clock(&self) -> String {
         match self.ready {
             Some(ready) => format!("+{}", self.format_age(ready)),
@@ -165,7 +165,7 @@ impl View {
         format!("step {}/{}", step + 1, self.plan.steps.len())
     }
 
-    /// Returns the display name of a fault's kind.
+    /// Returns the display name of the kind of the fault `id`, such as `kill`; `fault` if the plan has no such fault.
     pub(crate) fn fault_kind(&self, id: &str) -> &str {
         (self.plan.fault(id)).map_or("fault", |fault| fault_kind_name(&self.plan, fault))
     }

@@ -194,7 +194,10 @@ fn a_session_is_controlled_from_several_processes() {
 
     // The `heal` process did not inject these faults, so it has to load them from the session state.
     let text = sandbox.run_ok(&["heal", "partition-1"]);
-    assert!(text.contains("partition-1: revert verified: bytes on"), "{text}");
+    assert!(
+        text.contains("partition-1: revert verified: bytes received on"),
+        "{text}"
+    );
     let text = sandbox.run_ok(&["inject", "bandwidth = { rate = \"1mbit\" }"]);
     assert!(text.contains("bandwidth-1: verified:"), "{text}");
     let text = sandbox.run_ok(&["heal", "bandwidth-1"]);

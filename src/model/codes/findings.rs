@@ -278,13 +278,13 @@ pub const CODES: &[(&str, &str, &str)] = &[
     ),
     (
         "evidence/no-samples",
-        "no node returned a sample",
-        "Without observations, the run cannot be judged.",
+        "no node answered a status request",
+        "Trialnet never learned the height of any node, so the run cannot be judged.",
     ),
     (
         "evidence/unreachable",
         "a node was never observed",
-        "The node was started and no declared fault targeted it, but it never returned a sample.",
+        "The node was started and no declared fault targeted it, but it never answered a status request.",
     ),
     (
         "evidence/no-progress",

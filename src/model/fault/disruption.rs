@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::upgrade::Proposal;
 use crate::{Ms, NodeName};
 
-/// A primitive that the engine can apply to a fault's targets. The set is closed: a new variant needs support in the
-/// engine and the backends, and an [`Impact`](crate::Impact).
+/// A basic action that a fault consists of, such as killing a process or cutting links. A new variant needs support in
+/// the engine and the backends, and an [`Impact`](crate::Impact).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Disruption {
@@ -32,13 +32,13 @@ pub enum Disruption {
         /// Whether the quorum analysis counts the targets' voting power as faulty.
         byzantine: bool,
     },
-    /// Passes an upgrade plan that no node's binary supports: all nodes halt at its height but keep responding.
+    /// Has governance approve an upgrade that no node's binary supports. The nodes halt at its height but respond.
     Halt(Proposal),
 }
 
 impl Disruption {
-    /// Returns the key under which a backend that cannot apply this primitive lists it in
-    /// [`Capabilities::unsupported`](crate::spec::Capabilities::unsupported); `None` if every backend can.
+    /// Returns the name of the backend capability that this disruption needs; `None` if every backend supports it.
+    /// Backends list what they lack in [`Capabilities::unsupported`](crate::spec::Capabilities::unsupported).
     #[must_use]
     pub const fn capability(&self) -> Option<&'static str> {
         match self {
@@ -68,11 +68,11 @@ impl Disruption {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ProcessAction {
-    /// SIGKILL; the process is not restarted.
+    /// The process is killed with SIGKILL, and stays down while the fault is active.
     Kill,
-    /// SIGTERM, then SIGKILL after a grace period; the process is not restarted.
+    /// The process gets SIGTERM, then SIGKILL after a grace period, and stays down while the fault is active.
     Stop,
-    /// SIGSTOP.
+    /// The process is paused with SIGSTOP.
     Pause,
     /// A graceful stop and an immediate start; ends when the node responds again.
     Restart,
@@ -86,14 +86,14 @@ pub enum ProcessAction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Removal {
-    /// Deleted: SIGTERM, then SIGKILL after the grace period.
+    /// The pod is deleted: its processes get SIGTERM, then SIGKILL after the grace period.
     Delete {
-        /// The grace period; `None` for that of the pod spec.
+        /// The grace period; `None` to use the pod's `terminationGracePeriodSeconds`.
         grace: Option<Ms>,
     },
-    /// Deleted without waiting for its processes, so the old and the new pod may briefly run at once.
+    /// The pod is deleted without waiting for its processes, so the old and the new pod may briefly run at once.
     Force,
-    /// Evicted, which the disruption budget may block.
+    /// The pod is evicted, which its PodDisruptionBudget may block.
     Evict,
 }
 
@@ -101,16 +101,16 @@ pub enum Removal {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LinkSet {
-    /// The links from each of these sets of nodes to the later ones. Nodes that are in no set keep all their links.
+    /// All links between different sets, directed from the earlier set to the later. Unlisted nodes keep their links.
     Between(Vec<Vec<NodeName>>),
-    /// The links from the first to the second node of each pair.
+    /// The listed links, each as (from, to).
     Pairs(Vec<(NodeName, NodeName)>),
-    /// The links from each of the fault's targets, which may be known only at run time, to any other node.
+    /// All links from the fault's targets to other nodes. The targets may be known only at run time.
     OfTargets,
 }
 
 impl LinkSet {
-    /// Returns whether the set has the link in this direction. `targets` are the fault's resolved targets.
+    /// Returns whether the set has the link from `from` to `to`. `targets` are the nodes that the fault acts on.
     #[must_use]
     pub fn contains_directed(&self, targets: &[NodeName], from: &str, to: &str) -> bool {
         let has = |nodes: &[NodeName], node: &str| nodes.iter().any(|name| name == node);
@@ -128,15 +128,15 @@ impl LinkSet {
     }
 }
 
-/// What happens to the traffic on a link. All but [`Self::OneWayCut`] apply to both directions.
+/// What happens to the traffic on a link. Every variant except [`Self::OneWayCut`] applies to both directions.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Impairment {
-    /// Nothing passes.
+    /// No traffic passes in either direction.
     Cut,
-    /// All packets in the link's direction are dropped; see [`LinkSet::contains_directed`].
+    /// All packets in one direction are dropped; the [`LinkSet`] defines which direction.
     OneWayCut,
-    /// Each packet or chunk is delayed.
+    /// All traffic on the link is delayed.
     Delay {
         /// The added latency.
         latency: Ms,
@@ -176,7 +176,7 @@ impl Impairment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum VolumeCondition {
-    /// Filled by a stressor. The node may exit if no space is left.
+    /// A stressor process fills the volume. The node may exit if no space is left.
     Fill(Fill),
     /// The volume is remounted read-only, and the node is restarted and may then exit.
     ReadOnly,
@@ -203,7 +203,7 @@ impl Fill {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum KubeNodeAction {
-    /// The cluster node is marked unschedulable; running pods stay.
+    /// The cluster node is marked unschedulable; its running pods are not evicted.
     Cordon,
     /// The cluster node is cordoned, and the targets' pods are evicted.
     Drain,

@@ -1,28 +1,28 @@
-//! The impact of each primitive: all that the judge, the quorum analysis and the reports know about a fault.
+//! The effects of each [`Disruption`], which are all that the judge, the quorum analysis and the reports know of it.
 
 use super::{Disruption, Impairment, KubeNodeAction, LinkSet, Outage, ProcessAction, Removal, VolumeCondition};
 use crate::{DRAIN_TIMEOUT, Ms, OUTAGE_TIMEOUT, REMOVAL_TIMEOUT, STOP_GRACE};
 
-/// What a fault does to its targets, and which symptoms it therefore explains. The default is no impact.
+/// The effects of a fault on its targets, including the symptoms that the judge must tolerate. The default is none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Impact {
-    /// The targets' voting power counts as offline.
+    /// The quorum analysis and the judge count the targets' voting power as offline.
     pub offline: bool,
-    /// The targets may be online despite `offline`: a drained pod may be rescheduled, and a node that cannot write
-    /// fails only on its next write.
+    /// The targets may keep voting although [`Self::offline`] is set: a drained pod may be rescheduled, and a node with
+    /// a full or read-only disk fails only on its next write.
     pub may_stay_online: bool,
-    /// The targets' voting power counts as faulty.
+    /// The targets may vote incorrectly or not at all, so a quorum cannot rely on their voting power.
     pub byzantine: bool,
 
     /// Trialnet or Kubernetes terminates the targets' processes.
     pub terminates_processes: bool,
-    /// The processes are terminated once, by a signal. A process that starts afterwards is not affected.
+    /// The targets' processes are terminated once, by a signal. A process that starts afterwards is not affected.
     pub one_shot: bool,
-    /// The processes stay dead until trialnet or the kubelet starts them.
+    /// The targets' processes stay down until trialnet or the kubelet starts them.
     pub keeps_dead: bool,
-    /// The processes are paused by a signal.
+    /// The targets' processes are paused by a signal.
     pub pauses: bool,
-    /// No affected process runs while the fault is active.
+    /// The targeted processes do not run while the fault is active: they are dead or paused, or their cluster node is.
     pub stops_running: bool,
     /// The targets are started again as part of the injection.
     pub restarts: bool,
@@ -30,40 +30,40 @@ pub struct Impact {
     pub upgrades: bool,
     /// The targets' pods are removed.
     pub removes_pods: bool,
-    /// The targets' containers are replaced, regardless of the fault's duration.
+    /// The fault causes the targets' containers to be replaced by new ones, however short it is.
     pub replaces_containers: bool,
     /// The fault acts on the targets' cluster nodes.
     pub on_kube_nodes: bool,
 
-    /// The fault acts on links.
+    /// The fault cuts or impairs network links between nodes.
     pub on_links: bool,
     /// Some links are cut, in at least one direction.
     pub cuts_links: bool,
-    /// The fault cuts links between sets of nodes instead of isolating its targets. A node's connectivity then decides
-    /// whether it must keep up, and all nodes must recover afterwards.
+    /// The fault splits the network, rather than isolating its targets. The judge then requires progress from a node
+    /// depending on which side it is on, and requires all nodes to recover afterwards.
     pub partitions: bool,
-    /// Packets are dropped.
+    /// The fault drops individual packets: a one-way cut, random loss or a rate limit.
     pub drops_packets: bool,
     /// The longest delay on any link, including jitter.
     pub max_delay: Ms,
 
-    /// The targets cannot write. The state that they report meanwhile may never be persisted.
+    /// The targets cannot write to disk, so blocks that they report during the fault may be lost afterwards.
     pub blocks_writes: bool,
-    /// The fault consumes disk space.
+    /// The fault consumes disk space, so it may explain a full disk.
     pub consumes_disk: bool,
-    /// The fault consumes memory.
+    /// The fault consumes memory, so it may explain an out-of-memory error.
     pub consumes_memory: bool,
-    /// The targets misbehave. They are restarted if the misbehavior cannot be cleared.
+    /// The targets are devnodes that misbehave. If the revert cannot switch the misbehavior off, it restarts them.
     pub misbehaves: bool,
-    /// The targets halt for an upgrade plan, which no heal can undo.
+    /// The targets halt at the height of a governance upgrade. Healing the fault does not resume them.
     pub halts_for_upgrade: bool,
 
-    /// A target's process may exit without causing a finding.
+    /// The fault may make a target's process exit, so the judge does not report such an exit.
     pub explains_exit: bool,
-    /// A target may fail to respond to RPC without causing a finding.
+    /// The fault may keep a target from answering RPC requests, so the judge does not report such a failure.
     pub explains_rpc_failure: bool,
 
-    /// The longest that the injection waits for grace periods and for Kubernetes.
+    /// The longest time that injecting the fault may wait for grace periods and for Kubernetes.
     pub injection_time: Ms,
     /// The fault takes effect only when the chain reaches a height.
     pub waits_for_height: bool,
@@ -80,8 +80,8 @@ impl Impact {
         impact
     }
 
-    /// Returns whether the targets are at most slowed down: they still respond, take part in consensus and must recover
-    /// from other faults.
+    /// Returns whether the fault at most slows its targets down, so that they must still respond and take part in
+    /// consensus.
     #[must_use]
     pub const fn only_degrades(&self) -> bool {
         !(self.offline || self.cuts_links || self.misbehaves)
@@ -193,7 +193,7 @@ impl Impact {
         }
     }
 
-    /// Adds the impact of terminating the targets' processes, which may take up to `time`.
+    /// Adds the effects of terminating the targets' processes, which may take up to `time`.
     fn terminate(&mut self, time: Ms) {
         self.offline = true;
         self.terminates_processes = true;

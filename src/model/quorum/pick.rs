@@ -5,7 +5,7 @@ use super::{
     UNKNOWN_MODEL, combinations, evaluate, subsets,
 };
 
-/// The reason why no selection satisfies a [`Pick`]. The strings are quorum calculations.
+/// Why no set of nodes satisfies a [`Pick`]. A `String` field holds a [`QuorumAnalysis::explanation`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum PickError {
@@ -31,24 +31,24 @@ pub enum PickError {
     NoMinority(u64, u128),
 }
 
-/// The number of nodes that a `pick` selects.
+/// How many nodes a scenario's `pick` key selects at random as a fault's targets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pick {
-    /// A fixed number.
+    /// This many nodes.
     Count(usize),
     /// Half of the candidates, rounded down.
     Half,
-    /// As many as the chain tolerates by voting power, on top of existing failures. Takes each candidate, in order,
-    /// whose loss still leaves a quorum.
+    /// The most nodes that can fail, in addition to existing failures, without halting the chain. Candidates are taken
+    /// in order as long as the remaining nodes hold a quorum.
     F,
     /// The smallest set whose loss halts the chain. Ties go to the first such set in candidate order.
     FPlusOne,
-    /// A maximal set with less than half of the voting power, chosen greedily in candidate order.
+    /// Nodes that together hold less than half of the voting power. Each candidate that still fits is taken, in order.
     Minority,
 }
 
-/// Selects nodes. `order` is a seeded random permutation of the candidates; earlier ones are preferred. [`Pick::F`],
-/// [`Pick::FPlusOne`] and [`Pick::Minority`] select only voting nodes that are online.
+/// Selects nodes from the candidates in `order`, preferring earlier ones, while the fault `effects` are active.
+/// [`Pick::F`], [`Pick::FPlusOne`] and [`Pick::Minority`] select only voting nodes that are online.
 ///
 /// # Errors
 /// If no such selection exists.

@@ -168,7 +168,7 @@ fn misbehaving_power_counts_against_f() {
     assert_eq!(two.liveness, ExpectedLiveness::Undetermined);
     assert!(
         two.explanation
-            .ends_with("; 20 is at least one third (13.3), so safety is not guaranteed either"),
+            .ends_with("; faulty power 20 is at least one third (13.3), so safety is not guaranteed either"),
         "{}",
         two.explanation
     );

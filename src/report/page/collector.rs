@@ -25,14 +25,15 @@ const MAX_BLOCKS: usize = 20_000;
 /// Maximum number of height curve segments across all nodes, and likewise of RPC failures and of process events. Bounds
 /// the page size when nodes flap.
 const MAX_SEGMENTS: usize = 20_000;
-/// Interval in milliseconds at which the collector asks the judge until when the quorum height is confirmed unchanged.
+/// How often the collector asks the judge up to which time the chain's height is known, in milliseconds.
 const STALL_CHECK_INTERVAL: i64 = 500;
 /// Maximum number of findings with log excerpts.
 const MAX_EXCERPTS: usize = 20;
-/// Lines per log file in the excerpt for a finding about one node. The next two constants apply to network-wide
-/// findings.
+/// Lines per log file in the excerpt for a finding about one node.
 const NODE_LOG_LINES: usize = 14;
+/// Lines per log file in the excerpt for a finding about the whole network.
 const NETWORK_LOG_LINES: usize = 5;
+/// Number of nodes whose logs are excerpted for a finding about the whole network.
 const NETWORK_LOG_NODES: usize = 4;
 /// The code of the finding that the judge reports for every run until it has seen the run's last record.
 const INCOMPLETE_CODE: &str = "run/incomplete";
@@ -56,7 +57,7 @@ pub(crate) struct PageData {
     ready: bool,
     start: i64,
     end: i64,
-    /// When the recovery check after the last step (the settling phase) started; `None` if it has not.
+    /// When the wait for recovery after the last step began; `None` if the run has not got that far.
     settling: Option<i64>,
     teardown: Option<i64>,
     /// The interval at which trialnet polls each node, in milliseconds.
@@ -71,15 +72,15 @@ pub(crate) struct PageData {
     /// The number of findings for which logs were read; 0 while the run is in progress.
     excerpted: usize,
     nodes: Vec<NodeData>,
-    /// The quorum height, as flattened (time, height) pairs.
+    /// The height that a quorum has reached, as `[time, height, time, height, …]`.
     quorum: Vec<i64>,
-    /// The (from, to) intervals in which too few nodes were observed to know the quorum height.
+    /// The (from, to) intervals in which too few nodes were observed to know which height a quorum had reached.
     unobserved: Vec<(i64, i64)>,
-    /// Increases of the quorum height, as flattened (time, block interval, block count) triples.
+    /// Each increase of the height that a quorum has reached, as `[time, block interval, block count, time, …]`.
     blocks: Vec<i64>,
-    /// The longest observed stall between *ready* and teardown, as (start, duration).
+    /// The longest observed time without a block between network readiness and teardown, as (start, duration).
     longest_stall: Option<(i64, i64)>,
-    /// `blocks` contains only every n-th increase of the quorum height; this is n.
+    /// The downsampling factor of `blocks`: 4 means that it has every fourth increase of the quorum height.
     block_stride: usize,
     /// Each validator set, as (start time, voting powers).
     validators: Vec<(i64, BTreeMap<String, u64>)>,
@@ -117,7 +118,7 @@ pub(crate) struct Timeline {
     pub(crate) teardown: Option<i64>,
     /// Each new quorum height, with its time.
     quorum: Vec<(i64, u64)>,
-    /// The time up to which the quorum height is known.
+    /// The latest time at which enough nodes were observed to know the height that a quorum had reached.
     observed_until: i64,
     last_check: i64,
     /// The intervals in which the quorum height was unknown, in ascending order.
@@ -132,7 +133,7 @@ pub(crate) struct Timeline {
 /// One observed increase of the quorum height. A poll can find several new blocks.
 pub(crate) struct HeightIncrease {
     pub(crate) at: i64,
-    /// The average block interval, in milliseconds.
+    /// The average time per block since the previous increase, in milliseconds.
     pub(crate) interval: i64,
     pub(crate) blocks: u64,
 }
@@ -146,8 +147,8 @@ impl Timeline {
         })
     }
 
-    /// Marks the quorum height as known at time `until`. Records the time since the last mark as unobserved if it
-    /// exceeds [`GAP`].
+    /// Notes that the quorum height was known at time `until`. A pause of over [`GAP`] since the last call is
+    /// unobserved.
     fn mark_observed(&mut self, until: i64) {
         if self.teardown.is_some() {
             return;
@@ -158,7 +159,7 @@ impl Timeline {
         self.observed_until = self.observed_until.max(until);
     }
 
-    /// Returns the start of teardown, or else the current time.
+    /// Returns when teardown began or, if it has not, the time of the latest record.
     fn end(&self) -> i64 {
         self.teardown.unwrap_or(self.now)
     }
@@ -250,8 +251,8 @@ impl Collector {
         }
     }
 
-    /// Records the voting power that a node reports for itself and, if `for_network`, the validator set that it reports.
-    /// The network's set is the one reported for the greatest height.
+    /// Records the voting power that `node` reports for itself. If `for_network`, its validator set also becomes that
+    /// of the network, unless a set for a greater height is already known.
     fn add_validators(&mut self, at: i64, node: &str, for_network: bool) {
         let Some((height, powers)) = self.judge.validators_of(node) else {
             return;
@@ -267,8 +268,7 @@ impl Collector {
         }
     }
 
-    /// Returns the time up to which the quorum height is known to be unchanged. Observations during teardown are
-    /// ignored.
+    /// Returns the latest time at which the chain was seen to be still at its current height, ignoring teardown.
     fn unchanged_until(&self) -> i64 {
         let confirmed = self
             .judge
@@ -277,14 +277,15 @@ impl Collector {
         confirmed.map_or(0, ms).max(self.timeline.observed_until)
     }
 
-    /// Returns the intervals in which too few nodes were observed to know the quorum height, including a trailing one.
+    /// Returns the (from, to) intervals in which too few nodes were observed to know the height that a quorum had
+    /// reached, including an interval that is still open.
     fn gaps(&self) -> Vec<(i64, i64)> {
         let last = Some((self.unchanged_until(), self.timeline.end())).filter(|(from, to)| to - from > GAP);
         self.timeline.unobserved.iter().copied().chain(last).collect()
     }
 
-    /// Returns the longest time without a block between *ready* and teardown (or now), as (start, duration). Unobserved
-    /// time does not count.
+    /// Returns the longest time without a block between network readiness and teardown (or now), as (start, duration).
+    /// Time in which too few nodes were observed does not count.
     pub(crate) fn longest_stall(&self) -> Option<(i64, i64)> {
         let (from, to, gaps) = (self.timeline.ready?, self.timeline.end(), self.gaps());
         let increases = self.timeline.quorum.iter().map(|(at, _)| *at).filter(|at| *at < to);
@@ -307,7 +308,7 @@ impl Collector {
         width.max(1).unsigned_abs().next_power_of_two().cast_signed()
     }
 
-    /// Returns the per-node limit on curve segments, RPC failures and process events.
+    /// Returns how many height curve segments are kept per node; the same limit applies to RPC failures and events.
     pub(super) fn max_segments(&self) -> usize {
         (MAX_SEGMENTS / self.tracks.len().max(1)).clamp(50, 2000)
     }

@@ -9,7 +9,7 @@ const MAX_SAFE_INTEGER: u64 = (1 << 53) - 1;
 pub(super) const MAX_TIME: i64 = 1 << 51;
 /// Maximum number of validator sets, and of version and power changes per node. The latest are kept.
 const MAX_HISTORY: usize = 200;
-/// The longest time without a response, in milliseconds, for which a node still counts as observed (three heartbeats).
+/// The longest time without a response, in milliseconds, for which a node still counts as observed.
 pub(super) const GAP: i64 = 3000;
 
 /// Converts a time to a signed number of at most [`MAX_TIME`].
@@ -35,8 +35,8 @@ pub(super) fn shifted<T: Clone>(history: &[(i64, T)], zero: i64) -> Vec<(i64, T)
     history.iter().map(|(at, value)| (at - zero, value.clone())).collect()
 }
 
-/// If there are more than `max_len` time-ordered items, merges those that start in the same time bucket. The bucket
-/// width is the smallest sufficient power of two, so that drawn items rarely change.
+/// Merges neighboring `items` with `join` if there are more than `max_len`. Two items are merged if their start times
+/// (`begins`) fall into the same time bucket. Its width is a power of two, so that the chart rarely changes.
 pub(super) fn merge_to_limit<T>(
     items: &mut Vec<T>,
     max_len: usize,

@@ -15,8 +15,7 @@ pub(super) struct NodeData {
     name: NodeName,
     role: Role,
     version: String,
-    /// Segments of the height curve, each as flattened (time, height) pairs. The node was not observed between
-    /// segments.
+    /// The parts of the height curve between gaps in observation, each as `[time, height, time, height, …]`.
     heights: Vec<Vec<i64>>,
     /// RPC latency in milliseconds: median, p99 and maximum.
     latency: Option<[u32; 3]>,
@@ -27,9 +26,9 @@ pub(super) struct NodeData {
     powers: Vec<(i64, u64)>,
     /// The node's reported version over time.
     versions: Vec<(i64, String)>,
-    /// RPC failures, as (from, to, cause, count). A count above 1 means merged failures, with responses in between.
+    /// Periods of failed polls, as (from, to, cause, count). `count` exceeds 1 if several periods were merged into one.
     failures: Vec<FailureSpan>,
-    /// Process events, as (time, description, count). Events that are close together are merged into the last one.
+    /// Starts, exits and data changes, as (time, description, count). `count` exceeds 1 if nearby events were merged.
     events: Vec<ProcessEvent>,
     restarts: u64,
 }
@@ -37,7 +36,7 @@ pub(super) struct NodeData {
 pub(super) type FailureSpan = (i64, i64, RpcFailure, u32);
 type ProcessEvent = (i64, String, u32);
 
-/// The data collected for one node.
+/// The heights, latencies, RPC failures and process events of one node, collected for the HTML report.
 #[derive(Debug, Default)]
 pub(super) struct Track {
     segments: Vec<Segment>,
@@ -50,7 +49,7 @@ pub(super) struct Track {
     versions: Vec<(i64, String)>,
     failures: Vec<FailureSpan>,
     events: Vec<ProcessEvent>,
-    /// The number of process starts of each of the node's components, by component name.
+    /// How often each of the node's components was started, by component name.
     starts: BTreeMap<String, u64>,
 }
 
@@ -63,7 +62,8 @@ pub(super) struct Segment {
 }
 
 impl Track {
-    /// Adds a successful poll. `width` is the downsampling bucket width in milliseconds; `max_len` limits the segments.
+    /// Adds a successful poll to the height curve. The curve is downsampled to time buckets of `width` milliseconds,
+    /// and to at most `max_len` uninterrupted [`Segment`]s.
     pub(super) fn add_sample(&mut self, sample: &Sample, width: i64, max_len: usize) {
         let at = ms(sample.sent);
         let mut is_new_segment = self.last_sample.is_none_or(|last| at - last > GAP);
@@ -145,7 +145,7 @@ impl Track {
         merge_to_limit(&mut self.events, max_len, |event| event.0, join);
     }
 
-    /// Returns the latency percentile `percent` (0 to 100) of `responses` responses, in milliseconds.
+    /// Returns the `percent`-th percentile of the RPC latency in milliseconds. `responses` is the number of latencies.
     fn latency(&self, responses: u64, percent: u64) -> u32 {
         let mut seen = 0;
         let reached = self.latencies.iter().find(|(_, count)| {
@@ -159,7 +159,7 @@ impl Track {
         self.starts.values().max().map_or(0, |starts| starts - 1)
     }
 
-    /// Returns the node's data with its times relative to `zero`.
+    /// Returns the data to draw for `node`, with times relative to `zero`, downsampled to `width` milliseconds.
     pub(super) fn data(&self, node: &Node, zero: i64, width: i64) -> NodeData {
         let responses: u64 = self.latencies.values().sum();
         let curve = |segment: &Segment| flatten_curve(&segment.points, width, zero);
@@ -183,7 +183,7 @@ impl Track {
 }
 
 impl Segment {
-    /// Appends a point and downsamples periodically, so that a run of days uses no more memory than one of an hour.
+    /// Appends a (time, height) point, and periodically downsamples to buckets of `width` milliseconds to bound memory.
     fn push(&mut self, point: (i64, u64), width: i64) {
         self.points.push(point);
         if self.points.len() >= 2 * self.downsampled_len.max(2000) {

@@ -416,7 +416,7 @@ async fn a_stopped_kube_node_is_restarted_after_sigkill_of_trialnet() {
         let mut run = Run::start(&api, &four_devnodes(steps, limits));
         run.wait_for_record("\"ready\"").await;
         let kube_node = kube_node_of(&api, &run, "validator-1").await.unwrap();
-        run.wait_for_record("is exited").await;
+        run.wait_for_record("has exited").await;
         assert_eq!(container_status(&kube_node), "exited");
         let child = u64::from(run.child.id());
         if kill_reaper {
