@@ -161,9 +161,13 @@ impl Plan {
         let scheduled = self.chaos.iter().flat_map(|chaos| &chaos.schedule);
         let of_steps = self.faults().map(|(_, fault)| fault);
         let repeats = self.repeats.iter().map(|repeat| &repeat.fault);
+        (of_steps.chain(repeats).chain(self.upgrade_faults())).chain(scheduled.map(|timed| &timed.fault))
+    }
+
+    /// Returns the faults that represent the upgrade batches and their rollbacks.
+    pub fn upgrade_faults(&self) -> impl Iterator<Item = &Fault> {
         let batches = self.upgrades().flat_map(|(_, upgrade)| &upgrade.batches);
-        let batches = batches.flat_map(|batch| [&batch.forward, &batch.rollback]);
-        (of_steps.chain(repeats).chain(batches)).chain(scheduled.map(|timed| &timed.fault))
+        batches.flat_map(|batch| [&batch.forward, &batch.rollback])
     }
 
     /// Returns the upgrades in step order.
@@ -212,24 +216,18 @@ impl Plan {
 
     /// Returns every voting power change in step order: the step, the validator and its new power.
     pub fn power_changes(&self) -> impl Iterator<Item = (&Step, &NodeName, u64)> {
-        self.steps.iter().flat_map(|step| {
-            let changes: Vec<(&NodeName, u64)> = match &step.action {
-                Action::Tx(Tx {
-                    body: TxBody::Power { validator, power },
-                    ..
-                }) => vec![(validator, *power)],
-                Action::Membership(membership) => (membership.changes.iter())
-                    .map(|change| (&change.validator, change.power))
-                    .collect(),
-                Action::Upgrade(upgrade::Upgrade {
-                    keys: Some(upgrade::KeyMove { from, to, power }),
-                    ..
-                }) => vec![(from, 0), (to, *power)],
-                _ => Vec::new(),
-            };
-            changes
-                .into_iter()
-                .map(move |(validator, power)| (step, validator, power))
+        self.steps.iter().flat_map(|step| match &step.action {
+            Action::Tx(Tx {
+                body: TxBody::Power { validator, power },
+                ..
+            }) => vec![(step, validator, *power)],
+            Action::Membership(membership) => (membership.changes.iter())
+                .map(|change| (step, &change.validator, change.power))
+                .collect(),
+            Action::Upgrade(upgrade::Upgrade { keys: Some(keys), .. }) => {
+                vec![(step, &keys.from, 0), (step, &keys.to, keys.power)]
+            }
+            _ => Vec::new(),
         })
     }
 

@@ -22,6 +22,8 @@ pub struct RunMetrics {
     /// The nodes' initial versions.
     pub(crate) versions: BTreeSet<String>,
     pub(crate) report: Report,
+    /// The IDs of the faults that represent upgrade batches.
+    pub(crate) upgrade_faults: BTreeSet<String>,
     /// Histogram of block intervals from network readiness to teardown, as (interval, count) in ascending order.
     pub(crate) block_intervals: Vec<(u64, u64)>,
     /// The longest time without a block; `None` if nothing was observed.
@@ -46,14 +48,10 @@ impl RunMetrics {
             run_dir: run_dir.to_owned(),
             versions: nodes.iter().map(|node| node.version.clone()).collect(),
             report: collector.judge.report(),
+            upgrade_faults: collector.plan.upgrade_faults().map(|fault| fault.id.clone()).collect(),
             block_intervals: intervals.sorted().collect(),
             longest_stall: collector.longest_stall().map(|(_, time)| time.unsigned_abs()),
         })
-    }
-
-    /// Returns the recovery time from fault `id`, in milliseconds; `None` if it was not measured.
-    pub(crate) fn recovery(&self, id: &str) -> Option<u64> {
-        self.report.faults.iter().find(|fault| fault.id == id)?.recovery_ms
     }
 }
 
@@ -131,13 +129,16 @@ fn rows(runs: &[RunMetrics]) -> Vec<(String, Vec<String>)> {
         times("longest time without a block", &|run| run.longest_stall),
     ];
     // Upgrade batches are modeled as faults, but are not compared.
-    let faults = runs.iter().flat_map(|run| &run.report.faults);
-    for fault in faults
-        .filter(|fault| fault.kind != "upgrade")
-        .unique_by(|fault| &fault.id)
-    {
-        let name = format!("recovery from {} ({})", fault.id, fault.kind);
-        rows.push(times(&name, &|run| run.recovery(&fault.id)));
+    let faults = runs.iter().flat_map(|run| {
+        let faults = run.report.faults.iter();
+        faults.filter(|fault| !run.upgrade_faults.contains(&fault.id))
+    });
+    for fault in faults.unique_by(|fault| &fault.id) {
+        let recovery = |run: &RunMetrics| run.report.faults.iter().find(|other| other.id == fault.id)?.recovery_ms;
+        rows.push(times(
+            &format!("recovery from {} ({})", fault.id, fault.kind),
+            &recovery,
+        ));
     }
     rows.push(texts("findings", |run| match run.report.findings.as_slice() {
         [] => "none".to_owned(),
@@ -189,6 +190,7 @@ mod tests {
             run_dir: name.into(),
             versions: ["0.38.17".to_owned()].into(),
             report,
+            upgrade_faults: BTreeSet::new(),
             block_intervals: blocks.iter().map(|time| (*time, 1)).collect(),
             longest_stall: Some(longest),
         };

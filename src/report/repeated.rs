@@ -100,6 +100,7 @@ mod tests {
             run_dir: format!("out/kill-one-{number}").into(),
             versions: std::collections::BTreeSet::new(),
             report,
+            upgrade_faults: std::collections::BTreeSet::new(),
             block_intervals: [200, 200 + number, 1_000 * number].map(|time| (time, 1)).into(),
             longest_stall: Some(1_000 * number),
         }

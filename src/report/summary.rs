@@ -176,7 +176,7 @@ impl Summary<'_> {
         self.push_list("halted", undeclared_halts(report, self.plan).take(MAX_HALTS));
         self.push_upgrades();
         // Upgrades have their own rows.
-        let is_listed = |fault: &&FaultReport| fault.kind != "upgrade";
+        let is_listed = |fault: &&FaultReport| !self.plan.upgrade_faults().any(|batch| batch.id == fault.id);
         let faults = report.faults.iter().filter(is_listed).collect_vec();
         self.push_list("faults", faults.iter().copied().take(MAX_FAULTS).map(format_fault));
         if faults.len() > MAX_FAULTS {

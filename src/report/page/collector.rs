@@ -65,6 +65,10 @@ pub(crate) struct PageData {
     report: Report,
     /// Descriptions of the faults that have started, by ID.
     fault_descriptions: BTreeMap<String, String>,
+    /// The IDs of the faults that represent upgrade batches, which the page shows as upgrades.
+    upgrade_faults: Vec<String>,
+    /// The IDs of the faults that restart their targets as part of the injection, and so cannot be healed.
+    restart_faults: Vec<String>,
     /// The title of each finding code.
     titles: BTreeMap<String, &'static str>,
     /// Log excerpts by finding index.
@@ -351,6 +355,7 @@ impl Collector {
         let fault_descriptions = (plan.every_fault())
             .filter(|fault| matches!(fault.targets, Targets::Nodes(_)) && has_started(&fault.id))
             .map(|fault| (fault.id.clone(), describe::describe_fault(fault)));
+        let restarts = plan.every_fault().filter(|fault| fault.impact().restarts);
         let (trialnet, run, wall) = timeline.begin.clone();
         let wall = ms(Ms(wall)) + zero;
         let excerpted = if progress == RunProgress::Live { 0 } else { MAX_EXCERPTS };
@@ -382,6 +387,8 @@ impl Collector {
             teardown: timeline.teardown.map(|at| at - zero),
             poll: plan.poll_interval().0,
             fault_descriptions: fault_descriptions.collect(),
+            upgrade_faults: plan.upgrade_faults().map(|fault| fault.id.clone()).collect(),
+            restart_faults: restarts.map(|fault| fault.id.clone()).collect(),
             titles: titles.collect(),
             excerpts: excerpts.enumerate().filter(|(_, logs)| !logs.is_empty()).collect(),
             excerpted,

@@ -96,7 +96,7 @@ function setData(next) {
   report = data.report;
   faults = report.faults.filter((fault) => fault.planned_ms !== null);
   // Upgrade batches have their own table.
-  injectedFaults = faults.filter((fault) => fault.kind !== "upgrade");
+  injectedFaults = faults.filter((fault) => !data.upgrade_faults.includes(fault.id));
   runRange = [data.start, Math.max(data.end, data.start + 1)];
   // The maximum height across all nodes, over time.
   const points = [];

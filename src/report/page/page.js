@@ -68,7 +68,7 @@ function table(heads, rows, numbers) {
 
 const recovery = (fault) => fault.skipped ? `skipped: ${fault.skipped}` : Object.keys(fault.dropped ?? {}).length ? `dropped on ${formatNames(Object.keys(fault.dropped))}` : fault.recovery_ms === null ? "–" : `${formatDuration(fault.recovery_ms)} ± ${formatDuration(data.poll)}`;
 function faultTable() {
-  const listed = report.faults.filter((fault) => fault.kind !== "upgrade");
+  const listed = report.faults.filter((fault) => !data.upgrade_faults.includes(fault.id));
   if (!listed.length) return null;
   const after = (from, to) => from === null || to === null ? "–" : formatDuration(to - from);
   const rows = listed.map((fault) => [fault.id, fault.kind, recovery(fault),

@@ -51,7 +51,7 @@ function head() {
 let healStatus = null, disconnected = false;
 function activeFaults() {
   if (data.progress !== "live") return null;
-  const on = injectedFaults.filter((fault) => onset(fault) !== null && !fault.skipped && fault.revert_verified_ms === null && fault.kind !== "restart");
+  const on = injectedFaults.filter((fault) => onset(fault) !== null && !fault.skipped && fault.revert_verified_ms === null && !data.restart_faults.includes(fault.id));
   const rows = on.map((fault) => {
     const ending = fault.reverted_ms !== null || (fault.manual_heal_ms ?? null) !== null;
     return h("li", {}, h("span", {}, h("b", {}, fault.id), ` ${describeFault(fault)}, since ${formatTime(onset(fault))}`),
