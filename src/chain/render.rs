@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde_json::Value;
 use trialnet_model::link::LinkId;
-use trialnet_model::spec::{Addresses, Component, File, NodeAddresses, NodeSpec, Placement, Program, WritePolicy};
+use trialnet_model::spec::{Addresses, Component, File, NodeAddresses, NodeSpec, Program, WritePolicy};
 use trialnet_model::{Node, Plan, Role, Start};
 
 use crate::{Chain, ConfigProblem, P2P, PathError, RPC, Rendered};
@@ -170,7 +170,6 @@ pub fn single_component_spec(
 ) -> NodeSpec {
     NodeSpec {
         name: node.name.clone(),
-        placement: Placement::default(),
         components: vec![Component {
             name: chain.into(),
             program,

@@ -9,9 +9,7 @@ use trialnet_chain::observe::pod::Settings as ObserverSettings;
 use trialnet_chain::{Chain, ChainError, ExternalKeys, RPC, Rendered, observe, validator_key};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::link::LinkId;
-use trialnet_model::spec::{
-    Addresses, Component, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec, Placement, Program,
-};
+use trialnet_model::spec::{Addresses, Component, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec, Program};
 use trialnet_model::upgrade::{KeyMove, Settings};
 use trialnet_model::{Attach, Ms, NodeName, ObserveFrom, Plan, SyncMode, effects};
 
@@ -132,10 +130,6 @@ async fn prepare_attached(
     deployer.reserve(&requests, &[]).await?;
     let spec = |node: &trialnet_model::Node| NodeSpec {
         name: node.name.clone(),
-        placement: Placement {
-            context: plan.kubernetes.context.clone(),
-            namespace: Some(attach.namespace.clone()),
-        },
         components: vec![Component {
             name: "found".to_owned(),
             program: Program::Attached,

@@ -113,7 +113,7 @@ pub(super) fn explain_job_failure(outputs: [&Path; 2]) -> String {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use trialnet_model::spec::{Component, File, Placement, WritePolicy};
+    use trialnet_model::spec::{Component, File, WritePolicy};
 
     use super::*;
 
@@ -130,7 +130,6 @@ mod tests {
     fn spec(program: Program, files: Vec<File>) -> NodeSpec {
         NodeSpec {
             name: "a".to_owned(),
-            placement: Placement::default(),
             components: vec![Component {
                 name: "node".to_owned(),
                 program,

@@ -15,23 +15,12 @@ use crate::{Ms, NodeName, Resources};
 pub struct NodeSpec {
     /// The node's name.
     pub name: NodeName,
-    /// The cluster and namespace in which the node runs.
-    pub placement: Placement,
     /// The node's processes; usually one.
     pub components: Vec<Component>,
     /// The names of the node's volumes.
     pub volumes: Vec<String>,
     /// Whether the backend starts the node as soon as it creates it.
     pub started: bool,
-}
-
-/// The location of a node. Both fields are `None` on the local backend.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Placement {
-    /// The kubeconfig context.
-    pub context: Option<String>,
-    /// The namespace.
-    pub namespace: Option<String>,
 }
 
 /// One process of a node.

@@ -28,9 +28,7 @@ use trialnet_model::error::InfraError;
 use trialnet_model::link::{DATAGRAM_HEADERS, LinkId, LinkShape, PacketShape, ProbeBurst};
 use trialnet_model::process::RunState;
 use trialnet_model::record::{NodeEvent, Record};
-use trialnet_model::spec::{
-    Addresses, Component, File, Job, NodeRequest, NodeSpec, Placement, Port, Program, WritePolicy,
-};
+use trialnet_model::spec::{Addresses, Component, File, Job, NodeRequest, NodeSpec, Port, Program, WritePolicy};
 use trialnet_model::volume::Damage;
 
 use crate::support::{LAUNCHER, exe};
@@ -145,7 +143,6 @@ impl Net {
                 all.extend(args.get(&index).into_iter().flatten().map(|arg| (*arg).to_owned()));
                 NodeSpec {
                     name: name(index),
-                    placement: Placement::default(),
                     components: vec![component(all)],
                     volumes: vec!["data".to_owned()],
                     started: true,
@@ -400,7 +397,6 @@ async fn deploy_two_components(net: &Net) {
     "core".clone_into(&mut core.name);
     let spec = NodeSpec {
         name: "two".to_owned(),
-        placement: Placement::default(),
         components: vec![app, core],
         volumes: vec!["data".to_owned()],
         started: true,
@@ -543,7 +539,6 @@ fn shell_node(script: &str) -> NodeSpec {
     };
     NodeSpec {
         name: name(0),
-        placement: Placement::default(),
         components: vec![launcher],
         volumes: Vec::new(),
         started: true,

@@ -25,7 +25,6 @@ pub fn pod_name(job: &str) -> String {
 pub fn spec(job: &Job) -> NodeSpec {
     NodeSpec {
         name: job.node.clone().unwrap_or_else(|| CONTAINER.to_owned()),
-        placement: trialnet_model::spec::Placement::default(),
         components: vec![trialnet_model::spec::Component {
             name: CONTAINER.to_owned(),
             program: job.program.clone(),

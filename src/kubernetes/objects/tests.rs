@@ -27,7 +27,6 @@ pub(super) fn component(name: &str) -> Component {
 pub(super) fn node(name: &str, components: Vec<Component>) -> NodeSpec {
     NodeSpec {
         name: name.into(),
-        placement: trialnet_model::spec::Placement::default(),
         components,
         volumes: vec!["home".into()],
         started: true,

@@ -6,7 +6,7 @@ use trialnet_chain::{
     Transactions,
 };
 use trialnet_model::link::LinkId;
-use trialnet_model::spec::{Addresses, Component, File, JobOutput, NodeSpec, Placement, Port, Program, WritePolicy};
+use trialnet_model::spec::{Addresses, Component, File, JobOutput, NodeSpec, Port, Program, WritePolicy};
 
 use super::*;
 
@@ -57,7 +57,6 @@ impl Chain for Toy {
             };
             NodeSpec {
                 name: nodes[*from].name.clone(),
-                placement: Placement::default(),
                 components: vec![Component {
                     name: "toy".to_owned(),
                     program: Program::Trialnet,

@@ -17,7 +17,7 @@ use trialnet_kubernetes::{Kubernetes, KubernetesOptions};
 use trialnet_model::error::InfraError;
 use trialnet_model::link::LinkId;
 use trialnet_model::process::{ComponentState, RunState};
-use trialnet_model::spec::{Component, NodeRequest, NodeSpec, Placement, Port, Program};
+use trialnet_model::spec::{Component, NodeRequest, NodeSpec, Port, Program};
 use trialnet_model::{Ms, Persistence, Resources};
 
 use super::cluster::wait_until;
@@ -111,7 +111,6 @@ async fn deploy_network(backend: &Kubernetes) -> Result<(), InfraError> {
     let addresses = backend.reserve(&requests, std::slice::from_ref(&link)).await?;
     let specs = NODES.map(|node| NodeSpec {
         name: node.to_owned(),
-        placement: Placement::default(),
         components: (0..SERVICES.len())
             .map(|index| {
                 let peer = (index == 0 && node == link.from).then(|| addresses.links[&link].to_string());

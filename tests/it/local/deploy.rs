@@ -25,7 +25,6 @@ async fn a_missing_binary_is_reported_before_any_node_starts() {
     };
     let spec = |name: &str, component| NodeSpec {
         name: name.to_owned(),
-        placement: Placement::default(),
         components: vec![component],
         volumes: Vec::new(),
         started: true,
