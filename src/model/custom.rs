@@ -1,7 +1,9 @@
 //! A chain defined in the scenario (`chain = "custom"`): how its nodes are started and queried.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
+use regex::{Captures, Regex};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -167,58 +169,21 @@ impl Custom {
     }
 }
 
+/// Matches a name in braces.
+static PLACEHOLDER: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"\{([A-Za-z0-9_-]+)\}").expect("the regex is valid"));
+
 /// Returns the names in braces in `text`, which are potential placeholders.
 pub fn placeholders(text: &str) -> impl Iterator<Item = &str> {
-    pieces(text).filter_map(|piece| match piece {
-        Piece::Placeholder(name) => Some(name),
-        Piece::Text(_) => None,
-    })
+    (PLACEHOLDER.find_iter(text)).map(|found| found.as_str().trim_matches(['{', '}']))
 }
 
 /// Replaces the placeholders in `text`. Names for which `value` returns `None` keep their braces, so that JSON needs no
 /// escaping.
 #[must_use]
 pub fn fill(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
-    let mut filled = String::with_capacity(text.len());
-    for piece in pieces(text) {
-        match piece {
-            Piece::Text(text) => filled.push_str(text),
-            Piece::Placeholder(name) => match value(name) {
-                Some(value) => filled.push_str(&value),
-                None => filled.extend(["{", name, "}"]),
-            },
-        }
-    }
-    filled
-}
-
-enum Piece<'a> {
-    Text(&'a str),
-    /// A name in braces.
-    Placeholder(&'a str),
-}
-
-fn pieces(text: &str) -> impl Iterator<Item = Piece<'_>> {
-    let mut rest = text;
-    std::iter::from_fn(move || {
-        if rest.is_empty() {
-            return None;
-        }
-        if let Some(inside) = rest.strip_prefix('{')
-            && let Some(end) = inside.find(|char: char| !(char.is_ascii_alphanumeric() || "_-".contains(char)))
-            && end > 0
-            && inside[end..].starts_with('}')
-        {
-            rest = &inside[end + 1..];
-            return Some(Piece::Placeholder(&inside[..end]));
-        }
-        // Take text up to the next brace, ignoring a leading one.
-        let first = rest.chars().next().map_or(0, char::len_utf8);
-        let end = rest[first..].find('{').map_or(rest.len(), |at| first + at);
-        let (piece, after) = rest.split_at(end);
-        rest = after;
-        Some(Piece::Text(piece))
-    })
+    let replace = |found: &Captures<'_>| value(&found[1]).unwrap_or_else(|| found[0].to_owned());
+    PLACEHOLDER.replace_all(text, replace).into_owned()
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ pub const CI: &str = "CI";
 pub const TERM: &str = "TERM";
 
 /// The user-facing variables with their descriptions, for `--help`.
-pub const TABLE: [(&str, &str); 9] = [
+const TABLE: [(&str, &str); 9] = [
     (SEED, "the default seed, used without --seed"),
     (
         STATE_DIR,
@@ -59,12 +59,10 @@ pub const TABLE: [(&str, &str); 9] = [
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{name} is {value:?}, expected {expected}")]
 pub struct EnvError {
-    /// The variable's name.
-    pub name: &'static str,
-    /// The invalid value.
-    pub value: String,
+    name: &'static str,
+    value: String,
     /// A description of the valid values.
-    pub expected: &'static str,
+    expected: &'static str,
 }
 
 /// Returns a variable's value; `None` if it is unset, empty or not UTF-8.
@@ -91,12 +89,6 @@ pub fn requires(prerequisite: &str) -> bool {
 /// If the value is neither `local` nor `kubernetes`.
 pub fn backend() -> Result<BackendKind, EnvError> {
     var(BACKEND).map_or(Ok(BackendKind::Local), parse_backend)
-}
-
-/// Returns the directory of the run registry from [`STATE_DIR`], if set.
-#[must_use]
-pub fn state_dir() -> Option<PathBuf> {
-    var(STATE_DIR).map(PathBuf::from)
 }
 
 /// Returns the filter for trialnet's own log from [`LOG`], if set.
@@ -151,12 +143,6 @@ pub fn seed() -> Result<Option<u64>, EnvError> {
 #[must_use]
 pub fn ci() -> bool {
     var(CI).is_some_and(|value| value != "false" && value != "0")
-}
-
-/// Returns whether the terminal lacks cursor movement.
-#[must_use]
-pub fn dumb_terminal() -> bool {
-    var(TERM).as_deref() == Some("dumb")
 }
 
 /// Returns the `--help` section on environment variables.

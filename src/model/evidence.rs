@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::process::{KubeNodeEvidence, Replacement, RunState, StressUsage};
 use crate::record::RpcFailure;
-use crate::{Ms, NodeName, Stress, format_rate, format_size};
+use crate::{Ms, NodeName, Stress, count, format_rate, format_size};
 
 /// One observation of a probe. In `records.jsonl`, the key `kind` names the variant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,8 +111,7 @@ pub enum RpcState {
 /// Describes a list of observations in one line.
 #[must_use]
 pub fn describe(evidence: &[Evidence]) -> String {
-    let parts: Vec<String> = evidence.iter().map(ToString::to_string).collect();
-    parts.join("; ")
+    evidence.iter().join("; ")
 }
 
 impl fmt::Display for Evidence {
@@ -125,12 +125,11 @@ impl fmt::Display for Evidence {
                 state,
                 rpc,
             } => {
-                let pids: Vec<String> = pids.iter().map(u32::to_string).collect();
                 let names = components.join(", ");
                 let processes = if pids.is_empty() {
                     names.clone()
                 } else {
-                    format!("pid {}", pids.join(", "))
+                    format!("pid {}", pids.iter().join(", "))
                 };
                 match rpc {
                     None => write!(f, "{names} of {node} ({processes}) {state}"),
@@ -259,16 +258,11 @@ pub fn format_permille((min, max): (u32, u32)) -> String {
 /// Describes the parts of a stressor's usage that were requested.
 fn describe_usage(requested: Stress, usage: StressUsage) -> String {
     let tenths = usage.used.0.saturating_mul(10) / usage.took.0.max(1);
-    let threads = count(usage.busy as usize, "thread");
+    let threads = count(usage.busy, "thread");
     let cpu = (requested.cpu > 0).then(|| format!("{threads} used {}.{} CPUs", tenths / 10, tenths % 10));
     let memory = (requested.memory > 0).then(|| format!("{} allocated", format_size(usage.memory)));
     let fill = requested.fill.map(|_| format!("the volume is {} % full", usage.full));
-    let parts: Vec<String> = [cpu, memory, fill].into_iter().flatten().collect();
-    parts.join(" and ")
-}
-
-fn count(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+    [cpu, memory, fill].into_iter().flatten().join(" and ")
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ pub struct Fault {
     #[serde(default)]
     pub wipe: bool,
     /// Whether the fault continues or ends for a target whose pod or container is replaced.
-    #[serde(default, skip_serializing_if = "OnRestart::is_reapply")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub on_restart: OnRestart,
     /// The fault's own scenario keys (all but targets and timing). `trialnet shrink` uses them to write a new scenario.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -172,14 +172,6 @@ pub enum OnRestart {
     Reapply,
     /// The fault ends for that target.
     Drop,
-}
-
-impl OnRestart {
-    /// Returns whether this is the default, [`Self::Reapply`].
-    #[must_use]
-    pub const fn is_reapply(&self) -> bool {
-        matches!(self, Self::Reapply)
-    }
 }
 
 /// The second or a later occurrence of a fault that is repeated with `every` and `times`.

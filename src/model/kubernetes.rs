@@ -34,7 +34,7 @@ pub struct Kubernetes {
     /// Where the observer, which polls the nodes over RPC, runs.
     pub observe: ObserveFrom,
     /// Whether proxies or packet rules apply the faults that cut or delay links.
-    #[serde(skip_serializing_if = "LinkFaults::is_default")]
+    #[serde(skip_serializing_if = "crate::is_default")]
     pub link_faults: LinkFaults,
 }
 
@@ -47,12 +47,6 @@ pub enum LinkFaults {
     Proxies,
     /// The node agent (trialnet's privileged DaemonSet) applies the faults to all packets between two pods.
     Packets,
-}
-
-impl LinkFaults {
-    fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
 }
 
 /// A Secret with registry credentials.

@@ -5,25 +5,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A parsed label selector. The default matches all labels.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Selector(Vec<Expression>);
+pub struct Selector(Vec<Requirement>);
 
+/// A condition on one label.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Expression {
-    In(String, BTreeSet<String>),
-    NotIn(String, BTreeSet<String>),
-    Exists(String),
-    DoesNotExist(String),
+struct Requirement {
+    key: String,
+    /// The values that the label may have; `None` for any.
+    values: Option<BTreeSet<String>>,
+    negated: bool,
 }
 
 impl Selector {
     /// Whether the labels of an object satisfy every requirement.
     #[must_use]
     pub fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.0.iter().all(|expression| match expression {
-            Expression::In(key, values) => labels.get(key).is_some_and(|value| values.contains(value)),
-            Expression::NotIn(key, values) => labels.get(key).is_none_or(|value| !values.contains(value)),
-            Expression::Exists(key) => labels.contains_key(key),
-            Expression::DoesNotExist(key) => !labels.contains_key(key),
+        self.0.iter().all(|Requirement { key, values, negated }| {
+            let is_listed = |value: &String| values.as_ref().is_none_or(|values| values.contains(value));
+            labels.get(key).is_some_and(is_listed) != *negated
         })
     }
 }
@@ -46,47 +45,30 @@ pub fn parse(text: &str) -> Result<Selector, InvalidRequirement> {
         open = (open || c == '(') && c != ')';
         c == ',' && !open
     });
-    parts
-        .map(|part| parse_requirement(part.trim()))
-        .collect::<Result<_, _>>()
-        .map(Selector)
+    let parse = |part: &str| parse_requirement(part).ok_or_else(|| InvalidRequirement(part.to_owned()));
+    Ok(Selector(parts.map(str::trim).map(parse).collect::<Result<_, _>>()?))
 }
 
-fn parse_requirement(text: &str) -> Result<Expression, InvalidRequirement> {
-    let invalid = || InvalidRequirement(text.to_owned());
-    let key = |key: &str| {
-        let plain = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
-        let good = !key.is_empty() && key.chars().all(plain);
-        good.then(|| key.to_owned()).ok_or_else(invalid)
-    };
-    let value = |value: &str| {
-        let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-        let good = value.len() <= 63 && value.chars().all(plain);
-        good.then(|| value.to_owned()).ok_or_else(invalid)
-    };
-    if let Some((head, values)) = text.strip_suffix(')').and_then(|text| text.split_once('(')) {
-        let values: BTreeSet<String> = values
-            .split(',')
-            .map(|one| value(one.trim()))
-            .collect::<Result<_, _>>()?;
-        let (label, operator) = head.trim().rsplit_once(char::is_whitespace).ok_or_else(invalid)?;
-        let label = key(label.trim())?;
-        return match operator {
-            "in" => Ok(Expression::In(label, values)),
-            "notin" => Ok(Expression::NotIn(label, values)),
-            _ => Err(invalid()),
+fn parse_requirement(text: &str) -> Option<Requirement> {
+    let (key, values, negated) =
+        if let Some((head, list)) = text.strip_suffix(')').and_then(|text| text.split_once('(')) {
+            let (key, operator @ ("in" | "notin")) = head.trim().rsplit_once(char::is_whitespace)? else {
+                return None;
+            };
+            (key, Some(list.split(',').collect::<Vec<_>>()), operator == "notin")
+        } else if let Some((key, value)) = text.split_once("!=") {
+            (key, Some(vec![value]), true)
+        } else if let Some((key, value)) = text.split_once("==").or_else(|| text.split_once('=')) {
+            (key, Some(vec![value]), false)
+        } else {
+            (text.strip_prefix('!').unwrap_or(text), None, text.starts_with('!'))
         };
-    }
-    if let Some((label, is)) = text.split_once("!=") {
-        return Ok(Expression::NotIn(key(label.trim())?, [value(is.trim())?].into()));
-    }
-    if let Some((label, is)) = text.split_once("==").or_else(|| text.split_once('=')) {
-        return Ok(Expression::In(key(label.trim())?, [value(is.trim())?].into()));
-    }
-    match text.strip_prefix('!') {
-        Some(label) => Ok(Expression::DoesNotExist(key(label.trim())?)),
-        None => Ok(Expression::Exists(key(text)?)),
-    }
+    let owned = |text: &str| text.trim().to_owned();
+    let key = owned(key);
+    let values: Option<BTreeSet<String>> = values.map(|values| values.into_iter().map(owned).collect());
+    let is_plain = |text: &str, symbols: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || symbols.contains(c));
+    let valid_values = (values.iter().flatten()).all(|value| value.len() <= 63 && is_plain(value, "-_."));
+    (!key.is_empty() && is_plain(&key, "-_./") && valid_values).then_some(Requirement { key, values, negated })
 }
 
 #[cfg(test)]

@@ -42,3 +42,17 @@ pub use kubernetes::*;
 pub use network::*;
 pub use plan::*;
 pub use step::*;
+
+/// Formats a number with its noun, pluralized as needed: `1 step`, `0 steps`.
+#[must_use]
+pub fn count(number: impl std::fmt::Display, noun: &str) -> String {
+    match number.to_string().as_str() {
+        "1" => format!("1 {noun}"),
+        number => format!("{number} {noun}s"),
+    }
+}
+
+/// Returns whether serde may omit a field, because it has its default value.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

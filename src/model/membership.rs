@@ -10,7 +10,7 @@ pub struct Membership {
     /// The step's id or `step-N`.
     pub id: String,
     /// Whether the changes are requested directly, or result from jailing or unjailing.
-    #[serde(default, skip_serializing_if = "ChangeMethod::is_request")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub by: ChangeMethod,
     /// The changes in order. Each takes effect before the next is requested, so that every intermediate validator set
     /// is known in advance.
@@ -32,14 +32,6 @@ pub enum ChangeMethod {
     Jail,
     /// A jailed validator requests its power back.
     Unjail,
-}
-
-impl ChangeMethod {
-    /// Returns whether this is the default, [`Self::Request`].
-    #[must_use]
-    pub const fn is_request(&self) -> bool {
-        matches!(self, Self::Request)
-    }
 }
 
 /// A new voting power for a node's key.

@@ -8,6 +8,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 /// Defines the misbehaviors, their parameters and their `trialnet explain` texts from one list.
@@ -340,6 +341,11 @@ fn is_token(text: &str) -> bool {
     !text.is_empty() && text.len() <= 64 && text.chars().all(fits)
 }
 
+/// Splits `text` at the first `separator`, if it has one.
+fn split_suffix(text: &str, separator: char) -> (&str, Option<&str>) {
+    (text.split_once(separator)).map_or((text, None), |(head, suffix)| (head, Some(suffix)))
+}
+
 impl FromStr for Spec {
     type Err = SpecError;
 
@@ -349,24 +355,12 @@ impl FromStr for Spec {
             problem,
             help,
         };
-        let (rest, height) = match text.split_once('@') {
-            Some((rest, height)) => (rest, Some(height)),
-            None => (text, None),
-        };
-        let (rest, peers) = match rest.split_once(':') {
-            Some((rest, peers)) => (rest, Some(peers)),
-            None => (rest, None),
-        };
-        let (name, value) = match rest.split_once('=') {
-            Some((name, value)) => (name, Some(value)),
-            None => (rest, None),
-        };
+        let (rest, height) = split_suffix(text, '@');
+        let (rest, peers) = split_suffix(rest, ':');
+        let (name, value) = split_suffix(rest, '=');
         let Some(kind) = Misbehaviour::find(name) else {
-            let names: Vec<&str> = ALL.iter().map(|known| known.name()).collect();
-            return Err(fail(
-                "unknown".into(),
-                format!("valid misbehaviors: {}", names.join(", ")),
-            ));
+            let names = ALL.iter().map(|known| known.name()).join(", ");
+            return Err(fail("unknown".into(), format!("valid misbehaviors: {names}")));
         };
         let (default, peer_rule) = kind.takes();
         let example = || format!("for example \"{}\"", kind.default_spec());
@@ -394,21 +388,16 @@ impl FromStr for Spec {
         if let Some(wrong) = peers.iter().find(|peer| !is_token(peer)) {
             return Err(fail(format!("\"{wrong}\" is not a valid node name"), example()));
         }
-        let at = match height.map(str::parse::<u64>) {
-            None => None,
-            Some(_) if kind.is_startup_only() => {
-                let help = "this misbehavior applies from the start of the process".to_owned();
-                return Err(fail(format!("`{name}` takes no height"), help));
-            }
-            Some(Ok(height)) if height > 0 => Some(height),
-            Some(_) => {
-                let help = format!("put the start height, at least 1, after `@`, as in \"{name}@12\"");
-                return Err(fail(
-                    format!("\"{}\" is not a valid height", height.unwrap_or_default()),
-                    help,
-                ));
-            }
+        if height.is_some() && kind.is_startup_only() {
+            let help = "this misbehavior applies from the start of the process".to_owned();
+            return Err(fail(format!("`{name}` takes no height"), help));
+        }
+        let parse_height = |text: &str| {
+            let help = format!("put the start height, at least 1, after `@`, as in \"{name}@12\"");
+            let height = text.parse::<u64>().ok().filter(|height| *height > 0);
+            height.ok_or_else(|| fail(format!("\"{text}\" is not a valid height"), help))
         };
+        let at = height.map(parse_height).transpose()?;
         Ok(Self { kind, value, peers, at })
     }
 }

@@ -170,7 +170,7 @@ pub struct Node {
     /// Whether the node starts with the network or in a `start` step.
     pub start: Start,
     /// Whether the node catches up by block sync or by state sync.
-    #[serde(default, skip_serializing_if = "SyncMode::is_blocks")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub sync: SyncMode,
     /// The requests and limits of the node's pod; ignored on the local backend.
     #[serde(default)]
@@ -217,13 +217,6 @@ pub enum SyncMode {
     Blocks,
     /// State sync: the node starts from a recent application state, and has no earlier blocks.
     State,
-}
-
-impl SyncMode {
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires a reference")]
-    fn is_blocks(&self) -> bool {
-        *self == Self::Blocks
-    }
 }
 
 /// Whether a node's data outlives its process.

@@ -11,6 +11,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::fmt;
 
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 pub use self::pick::{Pick, PickError, pick};
@@ -155,16 +156,11 @@ fn evaluate_unknown(net: &NetworkModel, effects: &[Effect]) -> QuorumAnalysis {
         Effect::SomeDown { among, count } => *count == 0 || !vote(among),
         Effect::Cut(links) => links.is_empty(),
     };
-    if effects.iter().all(harmless) {
-        return QuorumAnalysis {
-            liveness: ExpectedLiveness::MustProgress,
-            explanation: "all voting nodes online".to_owned(),
-        };
-    }
-    QuorumAnalysis {
-        liveness: ExpectedLiveness::Undetermined,
-        explanation: UNKNOWN_MODEL.to_owned(),
-    }
+    let (liveness, explanation) = match effects.iter().all(harmless) {
+        true => (ExpectedLiveness::MustProgress, "all voting nodes online".to_owned()),
+        false => (ExpectedLiveness::Undetermined, UNKNOWN_MODEL.to_owned()),
+    };
+    QuorumAnalysis { liveness, explanation }
 }
 
 /// The explanation for a network whose consensus model is unknown.
@@ -175,18 +171,14 @@ const UNKNOWN_MODEL: &str = "the chain's consensus model is not specified";
 #[must_use]
 pub fn fault_tolerance(net: &NetworkModel, present: &[usize]) -> Option<usize> {
     let rule = QuorumRule::new(net);
-    let mut left = rule.weight_of(present).checked_sub(rule.threshold)?;
-    let mut weights: Vec<u128> = present.iter().map(|node| u128::from(rule.weights[*node])).collect();
-    weights.sort_unstable_by(|one, other| other.cmp(one));
-    let mut count = 0;
-    for weight in weights {
-        if weight == 0 || weight > left {
-            break;
-        }
-        left -= weight;
-        count += 1;
-    }
-    Some(count)
+    let spare = rule.weight_of(present).checked_sub(rule.threshold)?;
+    let weights = present.iter().map(|node| u128::from(rule.weights[*node]));
+    let strongest_first = weights.filter(|weight| *weight > 0).sorted().rev();
+    let failures = strongest_first.scan(spare, |spare, weight| {
+        *spare = spare.checked_sub(weight)?;
+        Some(())
+    });
+    Some(failures.count())
 }
 
 impl fmt::Display for ExpectedLiveness {
@@ -373,12 +365,13 @@ impl NetworkState {
             best: 0,
             tolerated: true,
         };
-        self.for_each_combination(&self.uncertain, &mut self.mask(&[]), &mut |lost| {
-            let one = self.exact_range(rule, lost);
-            range.worst = range.worst.min(one.worst);
-            range.best = range.best.max(one.best);
-            range.tolerated &= one.tolerated;
-        });
+        let choices = self.uncertain.iter().map(|(among, count)| subsets(among, *count));
+        for lost in choices.multi_cartesian_product() {
+            let exact = self.exact_range(rule, &self.mask(&lost.concat()));
+            range.worst = range.worst.min(exact.worst);
+            range.best = range.best.max(exact.best);
+            range.tolerated &= exact.tolerated;
+        }
         range
     }
 
@@ -386,11 +379,7 @@ impl NetworkState {
     fn exact_range(&self, rule: &QuorumRule, lost: &[bool]) -> PowerRange {
         let greatest = |in_play: &dyn Fn(usize) -> bool| {
             let components = self.components(in_play);
-            components
-                .iter()
-                .map(|component| rule.weight_of(component))
-                .max()
-                .unwrap_or(0)
+            components.iter().map(|nodes| rule.weight_of(nodes)).max().unwrap_or(0)
         };
         PowerRange {
             worst: greatest(&|node| self.up[node] && !lost[node] && !self.byzantine[node]),
@@ -470,23 +459,6 @@ impl NetworkState {
         mask
     }
 
-    fn for_each_combination(
-        &self,
-        uncertain: &[(Vec<usize>, usize)],
-        lost: &mut Vec<bool>,
-        visit: &mut dyn FnMut(&[bool]),
-    ) {
-        let Some(((among, count), rest)) = uncertain.split_first() else {
-            return visit(lost);
-        };
-        for set in subsets(among, *count) {
-            let before = lost.clone();
-            set.iter().for_each(|node| lost[*node] = true);
-            self.for_each_combination(rest, lost, visit);
-            *lost = before;
-        }
-    }
-
     /// Returns the total power of the Byzantine nodes that are online and not in `lost`.
     fn byzantine_power(&self, lost: &[bool]) -> u128 {
         let byzantine = (0..self.up.len()).filter(|node| self.up[*node] && !lost[*node] && self.byzantine[*node]);
@@ -545,19 +517,8 @@ fn explain(rule: &QuorumRule, state: &NetworkState, range: PowerRange, liveness:
 }
 
 /// Iterates over all subsets of `size` items, in lexicographic order of position.
-fn subsets(items: &[usize], size: usize) -> impl Iterator<Item = Vec<usize>> {
-    let mut positions: Option<Vec<usize>> = (size <= items.len()).then(|| (0..size).collect());
-    std::iter::from_fn(move || {
-        let now = positions.take()?;
-        let set = now.iter().map(|position| items[*position]).collect();
-        if let Some(moving) = (0..size).rev().find(|at| now[*at] < items.len() - size + at) {
-            let mut next = now;
-            let from = next[moving] + 1;
-            (moving..size).for_each(|at| next[at] = from + at - moving);
-            positions = Some(next);
-        }
-        Some(set)
-    })
+fn subsets(items: &[usize], size: usize) -> impl Iterator<Item = Vec<usize>> + Clone {
+    items.iter().copied().combinations(size)
 }
 
 /// Returns the binomial coefficient, saturating on overflow.

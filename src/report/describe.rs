@@ -3,25 +3,17 @@
 use std::fmt::Display;
 
 use itertools::Itertools;
+pub use trialnet_model::count;
 use trialnet_model::membership::ChangeMethod;
 use trialnet_model::upgrade::{KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
 use trialnet_model::verdict::{StepEnd, StepReport};
 use trialnet_model::{
-    Action, Bounds, Call, Condition, Expect, Fault, FaultDuration, LinkSet, NodeName, OnRestart, Plan, Snapshot,
+    Action, Bounds, Call, Condition, Expect, Fault, FaultDuration, LinkSet, NodeName, OnRestart, Snapshot,
     StartCondition, Step, Targets, TxBody, Window,
 };
 
 /// Approximate maximum width of a node list, in characters.
 const NAMES_WIDTH: usize = 60;
-
-/// Formats a number with its noun, pluralized as needed: `1 step`, `0 steps`.
-#[must_use]
-pub fn count(number: impl Display, noun: &str) -> String {
-    match number.to_string().as_str() {
-        "1" => format!("1 {noun}"),
-        number => format!("{number} {noun}s"),
-    }
-}
 
 /// Formats an optional value after a prefix, such as ` on validator-0`; empty for `None`.
 #[must_use]
@@ -245,28 +237,22 @@ pub fn describe_action(action: &Action) -> String {
             }
         },
         Action::Join { id, within } => format!("join {id} within {within}"),
-        Action::Evict { nodes, drain: false } => {
-            format!("expect eviction of {} to be blocked", format_node_names(nodes))
+        Action::Evict { nodes, drain } => {
+            let action = if *drain {
+                "draining the cluster node"
+            } else {
+                "eviction"
+            };
+            format!("expect {action} of {} to be blocked", format_node_names(nodes))
         }
-        Action::Evict { nodes, drain: true } => format!(
-            "expect draining the cluster node of {} to be blocked",
-            format_node_names(nodes)
-        ),
         Action::CorruptFiles(corrupt) => {
-            let bytes = usize::try_from(corrupt.bytes).unwrap_or(usize::MAX);
-            let (bytes, nodes) = (count(bytes, "byte"), format_node_names(&corrupt.nodes));
+            let (bytes, nodes) = (count(corrupt.bytes, "byte"), format_node_names(&corrupt.nodes));
             format!("corrupt {bytes} of {} on {nodes}", corrupt.file)
         }
-        Action::Snapshot(Snapshot {
-            nodes, restore: false, ..
-        }) => format!("snapshot the data of {}", format_node_names(nodes)),
-        Action::Snapshot(Snapshot {
-            id,
-            nodes,
-            restore: true,
-        }) => {
-            format!("restore the data of {} from {id}", format_node_names(nodes))
-        }
+        Action::Snapshot(Snapshot { id, nodes, restore }) => match restore {
+            true => format!("restore the data of {} from {id}", format_node_names(nodes)),
+            false => format!("snapshot the data of {}", format_node_names(nodes)),
+        },
         Action::ApiOutage(time) => format!("API server outage for {time}"),
         Action::Upgrade(upgrade) => describe_upgrade(upgrade),
         Action::Membership(membership) => {
@@ -316,11 +302,8 @@ fn describe_upgrade(upgrade: &Upgrade) -> String {
     let Settings { config, env, args } = &upgrade.settings;
     let config = config.iter().map(|(key, value)| format!("{key} = {value}"));
     let env = env.iter().map(|(name, value)| format!("{name}={value}"));
-    let settings: Vec<String> = config.chain(env).chain(args.iter().cloned()).collect();
-    let settings = match settings.as_slice() {
-        [] => String::new(),
-        all => format!(" with {}", ellipsize(&all.join(", "), NAMES_WIDTH)),
-    };
+    let settings = ellipsize(&config.chain(env).chain(args.iter().cloned()).join(", "), NAMES_WIDTH);
+    let settings = prefixed(" with ", (!upgrade.settings.is_empty()).then_some(settings));
     if let Some(KeyMove { from, to, .. }) = &upgrade.keys {
         return format!("{to} replaces {from}, taking over its key");
     }
@@ -329,19 +312,6 @@ fn describe_upgrade(upgrade: &Upgrade) -> String {
         None => format!("upgrade {}", format_node_names(&nodes)),
     };
     format!("{subject} to {}{settings}, {how}{failed}", upgrade.to)
-}
-
-/// Returns the display name of a fault's kind. The plan models a key move as an upgrade of two nodes, but it is shown
-/// as `key move`.
-#[must_use]
-pub fn fault_kind_name<'a>(plan: &Plan, fault: &'a Fault) -> &'a str {
-    let has = |upgrade: &Upgrade| upgrade.batches.iter().any(|batch| batch.forward.id == fault.id);
-    let moves_key = |(_, upgrade): (&Step, &Upgrade)| upgrade.keys.is_some() && has(upgrade);
-    if fault.impact().upgrades && plan.upgrades().any(moves_key) {
-        "key move"
-    } else {
-        &fault.keyword
-    }
 }
 
 /// Describes a fault: its kind, targets and duration.
@@ -389,24 +359,15 @@ fn describe_links(fault: &Fault) -> String {
 fn describe_sides(sides: &[Vec<NodeName>]) -> String {
     let alone: Vec<&NodeName> = sides.iter().filter(|side| side.len() == 1).flatten().collect();
     let group_singles = alone.len() > 2;
-    let mut parts: Vec<String> = sides
-        .iter()
-        .filter(|side| side.len() > 1 || !group_singles)
-        .map(|side| format_node_names(side))
-        .collect();
-    if group_singles {
-        parts.push(format!("each of {} alone", format_node_names(&alone)));
-    }
-    parts.join(" | ")
+    let listed = sides.iter().filter(|side| side.len() > 1 || !group_singles);
+    let singles = group_singles.then(|| format!("each of {} alone", format_node_names(&alone)));
+    listed.map(|side| format_node_names(side)).chain(singles).join(" | ")
 }
 
 fn describe_expectation(expect: &Expect) -> String {
     let subject = match &expect.condition {
         Condition::Height(bounds) => format!("height {}", describe_bounds(*bounds)),
-        Condition::Progress { blocks } => format!(
-            "progress of {}",
-            count(usize::try_from(*blocks).unwrap_or(usize::MAX), "block")
-        ),
+        Condition::Progress { blocks } => format!("progress of {}", count(blocks, "block")),
         Condition::Halt { of } => format!("halt of {of}"),
         Condition::Recovery { of } => format!("recovery of {of}"),
         Condition::Lag(bounds) => format!("lag {}", describe_bounds(*bounds)),
@@ -415,19 +376,15 @@ fn describe_expectation(expect: &Expect) -> String {
         Condition::Validators { count: number, powers } => {
             let number = number.map(|number| format!("{number} in total"));
             let powers = powers.iter().map(|(node, power)| format!("{node} with {power}"));
-            let parts: Vec<String> = number.into_iter().chain(powers).collect();
-            format!("validators {}", ellipsize(&parts.join(", "), NAMES_WIDTH))
+            let parts = number.into_iter().chain(powers).join(", ");
+            format!("validators {}", ellipsize(&parts, NAMES_WIDTH))
         }
         Condition::Log { contains } => format!("log line with `{}`", ellipsize(contains, 40)),
         Condition::Restarts(bounds) => format!("restarts {}", describe_bounds(*bounds)),
         Condition::Tx { of } => format!("transaction {of} committed on every node"),
         Condition::Balances => "consistent balances on every node".to_owned(),
     };
-    let nodes = expect
-        .nodes
-        .as_ref()
-        .map(|nodes| format!(" on {}", format_node_names(nodes)))
-        .unwrap_or_default();
+    let nodes = prefixed(" on ", expect.nodes.as_deref().map(format_node_names));
     match expect.window {
         Window::Now => format!("expect {subject}{nodes} now"),
         Window::Within(limit) => format!("expect {subject}{nodes} within {limit}"),

@@ -75,7 +75,9 @@ pub struct LiveServer {
 /// # Errors
 /// If the run directory cannot be read, or the port is in use.
 pub async fn serve(run_dir: &Path, port: u16) -> Result<LiveServer, LiveError> {
-    let mut follower = Follower::new(run_dir)?;
+    let run = StoredRun::open(run_dir)?;
+    let collector = Collector::new(run.plan.clone());
+    let mut follower = Follower { run, collector };
     let (sender, snapshot) = watch::channel(Arc::new(follower.poll()?));
     let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
     let bound = bound.and_then(|listener| Ok((listener.local_addr()?, listener)));
@@ -125,12 +127,6 @@ struct Follower {
 }
 
 impl Follower {
-    fn new(run_dir: &Path) -> Result<Self, RunDirError> {
-        let run = StoredRun::open(run_dir)?;
-        let collector = Collector::new(run.plan.clone());
-        Ok(Self { run, collector })
-    }
-
     /// Reads the new records and returns a snapshot.
     fn poll(&mut self) -> Result<Snapshot, RunDirError> {
         // Check the progress first, so that the final snapshot has all records.

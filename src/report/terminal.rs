@@ -225,14 +225,8 @@ fn describe_step(view: &View, step: usize, state: &StepState, at: Ms) -> String 
         // The details are in a finding.
         (StepState::Ended | StepState::Failed { .. }, _) => paint::bad("FAILED"),
     };
-    match view.steps.get(&step) {
-        Some(began) => format!(
-            "{} {result} ({})",
-            view.step_number(step),
-            format_seconds(at.since(*began).0)
-        ),
-        None => format!("{} {result}", view.step_number(step)),
-    }
+    let time = (view.steps.get(&step)).map(|began| format!(" ({})", format_seconds(at.since(*began).0)));
+    format!("{} {result}{}", view.step_number(step), time.unwrap_or_default())
 }
 
 fn describe_fault_state(state: FaultState, targets: &[String]) -> String {

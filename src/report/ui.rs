@@ -58,7 +58,7 @@ impl Ui {
             Color::Always => (ColorChoice::Always, ColorChoice::Always),
             Color::Never => (ColorChoice::Never, ColorChoice::Never),
         };
-        let is_live = stderr().is_terminal() && !env::ci() && !env::dumb_terminal();
+        let is_live = stderr().is_terminal() && !env::ci() && env::var(env::TERM).as_deref() != Some("dumb");
         Self {
             out: Arc::new(move |line| drop(writeln!(AutoStream::new(stdout().lock(), out), "{line}"))),
             err: Arc::new(move |line| drop(writeln!(AutoStream::new(stderr().lock(), err), "{line}"))),

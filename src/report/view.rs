@@ -10,7 +10,7 @@ use trialnet_model::record::{
 use trialnet_model::verdict::{Class, Finding};
 use trialnet_model::{Ms, Node, NodeName, Plan, Start};
 
-use crate::describe::{count, ellipsize, fault_kind_name, format_node_names, format_seconds, keyword, title};
+use crate::describe::{count, ellipsize, format_node_names, format_seconds, keyword, title};
 
 /// The live status lists each node separately if the network has at most this many nodes.
 const FEW_NODES: usize = 6;
@@ -135,10 +135,8 @@ impl View {
             FaultState::ExceededScope => ", EXCEEDED SCOPE",
             FaultState::RevertFailed => ", NOT REVERTED",
         };
-        let (targets, since) = (
-            targets.to_vec(),
-            self.faults.get(id).map_or(self.now, |fault| fault.since),
-        );
+        let since = self.faults.get(id).map_or(self.now, |fault| fault.since);
+        let targets = targets.to_vec();
         self.faults.insert(id.to_owned(), FaultView { targets, since, note });
     }
 
@@ -167,7 +165,13 @@ impl View {
 
     /// Returns the display name of the kind of the fault `id`, such as `kill`; `fault` if the plan has no such fault.
     pub(crate) fn fault_kind(&self, id: &str) -> &str {
-        (self.plan.fault(id)).map_or("fault", |fault| fault_kind_name(&self.plan, fault))
+        // The plan models a key move as an upgrade of two nodes.
+        let key_moves = self.plan.upgrades().filter(|(_, upgrade)| upgrade.keys.is_some());
+        let mut batches = key_moves.flat_map(|(_, upgrade)| &upgrade.batches);
+        if batches.any(|batch| batch.forward.id == id) {
+            return "key move";
+        }
+        self.plan.fault(id).map_or("fault", |fault| &fault.keyword)
     }
 
     /// Returns the number of nodes that respond.

@@ -2,8 +2,9 @@
 
 use super::{
     ConsensusModel, Effect, ExpectedLiveness, NetworkModel, NetworkState, QuorumAnalysis, QuorumRule, SEARCH_BUDGET,
-    UNKNOWN_MODEL, combinations, evaluate, subsets,
+    UNKNOWN_MODEL, combinations, connected_components, evaluate, subsets,
 };
+use crate::count;
 
 /// Why no set of nodes satisfies a [`Pick`]. A `String` field holds a [`QuorumAnalysis::explanation`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -11,9 +12,9 @@ use super::{
 pub enum PickError {
     #[error("at least one node must be picked")]
     Zero,
-    #[error("{0} nodes were requested from {candidates}", candidates = candidates(*.1))]
+    #[error("{0} nodes were requested from {candidates}", candidates = count(*.1, "candidate"))]
     TooMany(usize, usize),
-    #[error("half of {} rounds down to zero", candidates(*.0))]
+    #[error("half of {} rounds down to zero", count(*.0, "candidate"))]
     HalfOfOne(usize),
     #[error("no candidate is an online voting node")]
     NoVoters,
@@ -25,7 +26,7 @@ pub enum PickError {
     NoTolerance(String),
     #[error("the chain is already halted: {0}")]
     AlreadyHalted(String),
-    #[error("losing all {all} does not halt the chain: {1}", all = candidates(*.0))]
+    #[error("losing all {all} does not halt the chain: {1}", all = count(*.0, "candidate"))]
     CannotHalt(usize, String),
     #[error("no candidate has less than half of the voting power: the smallest has {0} of {1}")]
     NoMinority(u64, u128),
@@ -80,13 +81,8 @@ fn pick_f(net: &NetworkModel, effects: &[Effect], voters: &[usize]) -> Result<Ve
     if now.liveness != ExpectedLiveness::MustProgress {
         return Err(PickError::NoQuorum(now.explanation));
     }
-    let mut chosen = Vec::new();
-    for &node in voters {
-        chosen.push(node);
-        if evaluate_without(net, effects, &chosen).liveness != ExpectedLiveness::MustProgress {
-            chosen.pop();
-        }
-    }
+    let is_tolerated = |lost: &[usize]| evaluate_without(net, effects, lost).liveness == ExpectedLiveness::MustProgress;
+    let chosen = pick_greedily(voters, is_tolerated);
     if !chosen.is_empty() {
         return Ok(chosen);
     }
@@ -131,9 +127,8 @@ fn fewest_by_power(
     voters: &[usize],
     halts: &dyn Fn(&[usize]) -> bool,
 ) -> Vec<usize> {
-    let state = NetworkState::new(net, effects);
     let rule = QuorumRule::new(net);
-    let components = state.components(&|node| state.up[node]);
+    let components = connected_components(net, effects);
     // Only failures in a component that holds a quorum contribute to a halt.
     let helps = |node: usize| {
         let component = components.iter().find(|component| component.contains(&node));
@@ -144,20 +139,20 @@ fn fewest_by_power(
     let enough = (1..=greatest.len())
         .find(|size| halts(&greatest[..*size]))
         .unwrap_or(greatest.len());
+    // A set fits if the strongest of the other voters complete it to `enough` nodes that halt the chain.
+    pick_greedily(voters, |set| {
+        let rest = greatest.iter().filter(|other| !set.contains(other));
+        set.len() <= enough && halts(&set.iter().chain(rest).take(enough).copied().collect::<Vec<_>>())
+    })
+}
+
+/// Adds each of `voters` to a set, in order, if the set still `fits` afterwards.
+fn pick_greedily(voters: &[usize], fits: impl Fn(&[usize]) -> bool) -> Vec<usize> {
     let mut chosen = Vec::new();
     for &node in voters {
-        if chosen.len() == enough {
-            break;
-        }
-        let mut set = chosen.clone();
-        set.push(node);
-        let rest = greatest
-            .iter()
-            .filter(|other| !set.contains(other))
-            .take(enough - set.len());
-        let completed: Vec<usize> = set.iter().chain(rest).copied().collect();
-        if halts(&completed) {
-            chosen = set;
+        chosen.push(node);
+        if !fits(&chosen) {
+            chosen.pop();
         }
     }
     chosen
@@ -165,13 +160,7 @@ fn fewest_by_power(
 
 fn pick_minority(net: &NetworkModel, voters: &[usize]) -> Result<Vec<usize>, PickError> {
     let rule = QuorumRule::new(net);
-    let mut chosen = Vec::new();
-    for &node in voters {
-        chosen.push(node);
-        if 2 * rule.weight_of(&chosen) >= rule.total {
-            chosen.pop();
-        }
-    }
+    let chosen = pick_greedily(voters, |set| 2 * rule.weight_of(set) < rule.total);
     if chosen.is_empty() {
         let least = voters.iter().map(|node| rule.weights[*node]).min().unwrap_or(0);
         return Err(PickError::NoMinority(least, rule.total));
@@ -183,8 +172,4 @@ fn evaluate_without(net: &NetworkModel, effects: &[Effect], lost: &[usize]) -> Q
     let mut effects = effects.to_vec();
     effects.push(Effect::Down(lost.iter().copied().collect()));
     evaluate(net, &effects)
-}
-
-fn candidates(count: usize) -> String {
-    format!("{count} candidate{}", if count == 1 { "" } else { "s" })
 }
