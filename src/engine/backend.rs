@@ -1,11 +1,11 @@
 //! The backend traits: a [`Deployer`] creates and removes nodes, and the traits in [`NodeOps`] act on them.
 //!
-//! Every backend implements [`Deployer`], [`Nodes`] and [`Links`]. Each other trait is an optional ability. A backend
-//! never knows which chain it runs. It also declares what it cannot do as data
-//! ([`Capabilities`](trialnet_model::spec::Capabilities)), so that validation rejects an unsupported plan.
+//! Every backend implements [`Deployer`], [`Nodes`] and [`Links`]; the other traits are optional. Validation rejects a
+//! plan that needs more than the backend's [`Capabilities`](trialnet_model::spec::Capabilities). A backend never knows
+//! which chain it runs.
 //!
-//! A method that changes something returns when the injector is done. A `probe` method, [`Nodes::state`] and
-//! [`Volumes::digests`] observe the result through the operating system or the cluster, never through the injector.
+//! A method that injects a fault does not check its effect. The `probe_*` methods, [`Nodes::state`] and
+//! [`Volumes::digests`] do, through the operating system or the cluster rather than the code that injected the fault.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -72,7 +72,7 @@ pub trait Deployer: Send + Sync {
     async fn destroy(&self, teardown: Teardown) -> Vec<String>;
 }
 
-/// Teardown options.
+/// The options of [`Deployer::destroy`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Teardown {
     /// The time between SIGTERM and SIGKILL; zero sends SIGKILL immediately.
@@ -167,8 +167,8 @@ pub trait Nodes: Send + Sync {
         Ok(())
     }
 
-    /// Renews the leases of all faults. Called every two seconds; if a lease (ten seconds) expires, the injector
-    /// reverts the faults.
+    /// Renews the leases that keep all faults in effect. The engine calls it every two seconds. If trialnet dies, the
+    /// leases expire after ten seconds, and the faults are reverted.
     async fn renew_leases(&self) -> Result<(), InfraError>;
 }
 
@@ -177,8 +177,8 @@ pub trait Nodes: Send + Sync {
 pub enum ProcessOp<'a> {
     /// Starts the components that are down. Fails if all are running.
     Start,
-    /// Starts a node that is down with a new spec that has the same name, volumes and components. The spec must have
-    /// been passed to [`Deployer::prepare_replacements`]. Write-once files are kept.
+    /// Starts a stopped node with a new spec, which must have the same name, volumes and components, and must have been
+    /// passed to [`Deployer::prepare_replacements`]. Files that are written only once are kept.
     Replace(&'a NodeSpec),
     /// Sends SIGTERM, then SIGKILL after this grace period, and prevents a restart. A paused node is resumed first.
     Stop(Ms),
@@ -201,8 +201,8 @@ pub trait Links: Send + Sync {
     /// Tries a new connection over each link, and reads the byte counters of its open connections.
     async fn probe_links(&self, links: &[LinkId], options: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError>;
 
-    /// Sends datagrams from the first node of each pair to the second and counts them there. Results are in the order
-    /// of `pairs`. Proxied links carry a TCP stream of the same size instead.
+    /// Sends datagrams from the first node of each pair to the second, and returns how many arrived, in the order of
+    /// `pairs`. Over a TCP link proxy, it sends a stream of the same size instead.
     async fn probe_packets(
         &self,
         pairs: &[(NodeName, NodeName)],
@@ -219,7 +219,7 @@ pub trait Links: Send + Sync {
 /// The desired state of all links.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LinkState {
-    /// The links that are cut or delayed, each with its latency.
+    /// The desired state of each link that is cut or delayed.
     pub shapes: Vec<LinkShape>,
     /// The packet loss and rate limits, by direction and regardless of which node dialed.
     pub packets: Vec<PacketShape>,
@@ -228,10 +228,11 @@ pub struct LinkState {
 /// Reads and changes the files of a node. Paths are relative to its first volume; changes need the node to be down.
 #[async_trait]
 pub trait Volumes: Send + Sync {
-    /// Empties the node's volumes; write-once files are rewritten at its next start.
+    /// Empties the node's volumes. Files that are written only once, such as the initial signing state, are written
+    /// again at the node's next start.
     async fn wipe(&self, node: &str) -> Result<(), InfraError>;
 
-    /// Inverts bytes in files. Idempotent: a file whose digest has changed is skipped.
+    /// Inverts bytes in files. Idempotent: a file that no longer has the digest in its [`Damage`] is skipped.
     async fn corrupt(&self, node: &str, damages: &[Damage]) -> Result<(), InfraError>;
 
     /// Saves or restores a snapshot of the first volume, or writes a small file.
@@ -247,8 +248,8 @@ pub trait Volumes: Send + Sync {
 /// Makes the first volume of a node read-only.
 #[async_trait]
 pub trait Mounts: Send + Sync {
-    /// If `read_only`, terminates the node's processes, makes the volume read-only and restarts them. Otherwise makes
-    /// it writable and starts nothing. Idempotent.
+    /// If `read_only`, stops the node's processes, makes its volume read-only, and restarts the processes. Otherwise
+    /// only makes the volume writable. Idempotent.
     async fn set_read_only(&self, node: &str, read_only: bool) -> Result<(), InfraError>;
 
     /// Checks whether the volume is writable in each component, in spec order.
@@ -301,7 +302,7 @@ pub trait ClusterFaults: Send + Sync {
     async fn pause_api_server(&self, duration: Ms) -> Result<(), InfraError>;
 }
 
-/// A disruption of cluster nodes.
+/// A way to disrupt Kubernetes cluster nodes: drain, cordon or fail them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KubeNodeDisruption {
     /// Cordons the cluster nodes and evicts the targets' pods, retrying blocked evictions for this long.
@@ -317,6 +318,6 @@ pub enum KubeNodeDisruption {
 pub struct Observer {
     /// The nodes to poll, each with its port name.
     pub targets: Vec<(NodeName, String)>,
-    /// Polling settings; opaque to the backend.
+    /// The observer's polling settings, which the backend passes on without reading them.
     pub settings: serde_json::Value,
 }

@@ -74,7 +74,7 @@ pub(crate) fn bug(message: String) -> InfraError {
 }
 
 impl EngineHandle {
-    /// Writes a record. The dispatcher is gone only after `End`, when records no longer matter.
+    /// Sends a record to the dispatcher. Records sent after [`Record::End`] are dropped.
     pub(crate) fn record(&self, record: impl Into<Record>) {
         drop(self.records.send(record.into()));
     }
@@ -144,8 +144,7 @@ impl EngineHandle {
         receive(response)
     }
 
-    /// Waits like [`Self::wait_for`], and returns `None` on timeout. A late value still counts if it follows from
-    /// observations made before the timeout.
+    /// Waits like [`Self::wait_for`], but returns `None` if the records sent before the timeout yield no value.
     pub(crate) async fn wait_within<T: Send + 'static>(
         &self,
         timeout: Ms,

@@ -28,7 +28,7 @@ use crate::{Cancel, HealRequests, Keep};
 
 /// The time between SIGTERM and SIGKILL during teardown.
 const TEARDOWN_GRACE: Ms = Ms::secs(2);
-/// How long to wait for a lagging observer after the run is cancelled.
+/// How long teardown waits for a lagging in-cluster observer after the run is cancelled.
 const CANCEL_GRACE: Ms = Ms::secs(1);
 /// The timeout for rechecking all faults before tearing down a run with findings.
 const RECHECK_TIMEOUT: Ms = Ms::secs(8);
@@ -36,15 +36,15 @@ const RECHECK_TIMEOUT: Ms = Ms::secs(8);
 const RESOURCE_POLL: Ms = Ms::secs(1);
 /// The timeout for reading the logs of a run that was aborted: its verdict no longer depends on them.
 const ABORTED_READ_TIMEOUT: Ms = Ms::secs(3);
-/// The interval between lease renewals; leases expire after ten seconds.
+/// The interval for renewing the faults' leases; a fault whose lease is not renewed for ten seconds is reverted.
 const RENEW_INTERVAL: Ms = Ms::secs(2);
-/// The extra time to wait beyond `timeouts.settle`, because the judge may be behind in processing records.
+/// How long the driver waits beyond `timeouts.settle`, because the judge may lag in processing records.
 const JUDGE_LAG: Ms = Ms::secs(5);
 
-/// The resources that teardown could not remove and, if the network was left running, its [`RenderInputs`].
+/// The resources that teardown could not remove and, if [`crate::up`] left the network running, its [`RenderInputs`].
 type Remains = (Vec<String>, Option<RenderInputs>);
 
-/// The driver of a run, shared by the step task and teardown.
+/// Runs the phases of a run, and tears the network down afterwards.
 pub(crate) struct RunDriver {
     pub(crate) plan: Arc<Plan>,
     pub(crate) deployer: Arc<dyn Deployer>,
@@ -329,7 +329,7 @@ impl RunDriver {
     }
 }
 
-/// Renews the faults' leases periodically, until a renewal fails; then records the error.
+/// Calls [`Nodes::renew_leases`] periodically. Records the first error, and then returns.
 async fn renew_leases(nodes: Arc<dyn Nodes>, engine: EngineHandle) {
     loop {
         if let Err(error) = nodes.renew_leases().await {

@@ -49,7 +49,7 @@ pub(crate) enum FaultError {
     Probe(#[from] ProbeFailure),
     #[error("cannot {action} {node}: another fault affects it")]
     Affected { action: &'static str, node: NodeName },
-    #[error("{0} was restarted, but exited")]
+    #[error("{0} exited again after it was restarted")]
     Exited(NodeName),
     #[error("{0} could not be healed: {1}")]
     NotHealed(String, Box<Self>),
@@ -60,7 +60,7 @@ pub(crate) enum FaultError {
 /// The future result of an injection, recheck or revert. The operation continues if the future is dropped.
 pub(crate) type Outcome<T = ()> = BoxFuture<'static, Result<T, FaultError>>;
 
-/// The owner of the active faults.
+/// Injects, verifies and reverts faults, and owns the set of active faults.
 pub(crate) struct FaultController {
     plan: Arc<Plan>,
     engine: EngineHandle,
@@ -102,7 +102,7 @@ impl FaultController {
         lock(&self.state).to_fault_set()
     }
 
-    /// Changes the controller's state under its lock, then updates which faults are masked by others.
+    /// Changes the controller's state under its lock, and then updates [`ActiveFault::masked`] of each fault.
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = lock(&self.state);
         let result = change(&mut state);

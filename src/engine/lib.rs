@@ -41,10 +41,9 @@ pub struct Setup<'a> {
     pub run: String,
     /// The backend that creates and removes the nodes.
     pub deployer: Arc<dyn Deployer>,
-    /// The channel for records from the backend (process starts and exits, errors) and from the engine. Sharing one
-    /// channel keeps a cause ahead of its effect, whichever side reports each.
+    /// The channel for the records of both the backend and the engine. A single channel keeps them in causal order.
     pub records: mpsc::UnboundedSender<Record>,
-    /// The receiver of `records`.
+    /// The receiving end of the [`Self::records`] channel.
     pub events: mpsc::UnboundedReceiver<Record>,
     /// The implementation of the plan's chain.
     pub chain: &'static dyn Chain,
@@ -54,11 +53,11 @@ pub struct Setup<'a> {
     pub heal_requests: HealRequests,
     /// Receives every event, in order.
     pub sink: &'a mut (dyn FnMut(Event) + Send),
-    /// Whether to keep the node homes after the run.
+    /// When to keep the nodes' home directories after the run.
     pub keep: Keep,
 }
 
-/// Whether to keep the node homes after the run.
+/// When to keep the nodes' home directories after the run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Keep {
     /// Always remove the nodes' home directories.
@@ -116,8 +115,8 @@ pub async fn run(setup: Setup<'_>) -> Finished {
     execute(setup, false).await.0
 }
 
-/// Starts a plan's network and leaves it running, without executing the steps. If it does not become ready, it is torn
-/// down and only the report is returned.
+/// Starts a plan's network and leaves it running, without executing the steps. A network that does not become ready is
+/// torn down, and the [`RenderInputs`] are `None`.
 pub async fn up(setup: Setup<'_>) -> (Finished, Option<RenderInputs>) {
     execute(setup, true).await
 }

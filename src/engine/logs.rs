@@ -26,7 +26,7 @@ pub(super) struct Logs {
     engine: EngineHandle,
     /// The nodes whose logs an expectation or a fatal log pattern applies to.
     nodes: BTreeSet<NodeName>,
-    /// Whether the plan has an `expect.log`.
+    /// Whether the plan has an `expect.log` step.
     expected: bool,
 }
 

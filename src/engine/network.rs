@@ -22,18 +22,17 @@ use crate::steps::{LoadTracker, Revisions, Series};
 /// The timeout of the engine's own RPC requests.
 pub(crate) const RPC_TIMEOUT: Ms = Ms::secs(5);
 
-/// A network that has been started.
 pub(crate) struct Network {
     pub(crate) plan: Arc<Plan>,
     pub(crate) chain: &'static dyn Chain,
     pub(crate) engine: EngineHandle,
     pub(crate) ops: NodeOps,
     pub(crate) prepared: Prepared,
-    /// The RPC endpoints, until the observer takes them.
+    /// The RPC endpoint of each node, for the observer to poll.
     pub(crate) targets: Vec<Target>,
     pub(crate) rpc: BTreeMap<NodeName, Rpc>,
     pub(crate) faults: Arc<FaultController>,
-    /// The search of the nodes' logs; `None` in a session, which judges nothing.
+    /// The task that searches the nodes' logs; `None` in an interactive session, which has no judge.
     pub(crate) logs: Option<Logs>,
     /// Cancelled when the network is about to be removed.
     pub(crate) over: CancellationToken,
@@ -41,7 +40,7 @@ pub(crate) struct Network {
     pub(crate) steps_done: CancellationToken,
     /// The index of the current step.
     pub(crate) current_step: AtomicUsize,
-    /// The consensus keys that are not derived from the seed.
+    /// The consensus keys that do not follow from the run's seed: those from setup jobs, and swapped ones.
     pub(crate) keys: Mutex<ExternalKeys>,
     /// The transaction loads that have begun.
     pub(crate) loads: Mutex<Vec<LoadTracker>>,

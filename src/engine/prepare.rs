@@ -16,10 +16,10 @@ use trialnet_model::{Attach, Ms, NodeName, ObserveFrom, Plan, SyncMode, effects}
 use crate::backend::{Deployer, Observer};
 use crate::faults::all_links;
 
-/// The spec of each node after each upgrade, by upgrade ID; [`INITIAL`] keys the initial spec.
+/// The spec of a node after an upgrade, by node and upgrade ID. The ID [`INITIAL`] selects the original spec.
 pub(crate) type UpgradeSpecs = BTreeMap<(NodeName, String), NodeSpec>;
 
-/// The upgrade ID that stands for a node's state before any upgrade.
+/// The upgrade ID under which a node's spec from before its first upgrade is stored.
 pub(crate) const INITIAL: &str = "";
 
 const RENDER_FAILED: &str = "cannot generate the nodes' files";
@@ -267,7 +267,6 @@ pub fn observer(plan: &Plan, chain: &dyn Chain, rendered: &Rendered) -> Option<O
     })
 }
 
-/// Returns the observer's configuration.
 pub(crate) fn observer_config(plan: &Plan, keys: &ExternalKeys, targets: Vec<observe::Target>) -> observe::Config {
     let interval = plan.poll_interval();
     observe::Config {

@@ -43,15 +43,15 @@ pub(crate) struct Prober {
     pub(crate) rules: ActiveRules,
 }
 
-/// The result of a probe.
+/// The evidence that a probe collected, or its failure.
 pub(crate) type Probed = Result<Vec<Evidence>, ProbeFailure>;
 
-/// The sample size of a probe.
+/// How many measurements a probe takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SampleSize {
     /// Enough samples to verify the effect.
     Full,
-    /// Few samples; effects that are too small for them are not checked.
+    /// Few measurements, for a recheck. Effects that are too small to detect with so few are skipped.
     Quick,
 }
 
@@ -59,12 +59,12 @@ pub(crate) enum SampleSize {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{observed}")]
 pub(crate) struct ProbeFailure {
-    /// The last observation.
+    /// A description of what the probe's last attempt observed.
     pub(crate) observed: String,
-    /// The number of consecutive attempts that contradicted the expected state; 0 if the probe was inconclusive.
+    /// The number of consecutive probe attempts that contradicted the expected state; 0 if the probe was inconclusive.
     pub(crate) mismatches: u32,
-    /// The nodes that the fault affects beyond its scope, most affected first. Empty if the requested effect is
-    /// missing.
+    /// The nodes that the fault affects although it should not, max affected first. Empty if the failure is that the
+    /// fault has no effect.
     pub(crate) collateral: Vec<NodeName>,
 }
 
@@ -124,11 +124,10 @@ pub(crate) struct TimedOut<E> {
     timeout: Ms,
 }
 
-/// Paces the attempts of a probe, and decides when it has failed.
+/// Paces the attempts of a probe, and decides when the probe has failed.
 ///
-/// Time spent in inconclusive attempts extends the deadline by up to twice the timeout. So that a stalled host cannot
-/// make a single mismatch final, a failure needs [`CONCLUSIVE_ATTEMPTS`] mismatches, unless those take three times the
-/// timeout.
+/// Inconclusive attempts extend the deadline by their duration, up to twice the timeout. A mismatch is retried past the
+/// deadline until it has occurred [`CONCLUSIVE_ATTEMPTS`] times, or three times the timeout has passed.
 struct Attempts {
     timeout: Ms,
     begun: Instant,
@@ -201,7 +200,7 @@ where
     }
 }
 
-/// Polls like [`poll_until`], but distinguishes inconclusive attempts from mismatches.
+/// Polls like [`poll_until`], but an inconclusive attempt extends the timeout (see [`Attempts`]).
 async fn poll_probe<T, Fut>(timeout: Ms, mut attempt: impl FnMut() -> Fut) -> Result<T, ProbeFailure>
 where
     Fut: Future<Output = Result<T, ProbeFailure>>,
@@ -216,9 +215,9 @@ where
     }
 }
 
-/// Samples at most `most` items at a fixed stride.
-fn sample_evenly<T: Clone>(all: &[T], most: usize) -> Vec<T> {
-    let stride = all.len().div_ceil(most).max(1);
+/// Returns at most `max` evenly spaced items.
+fn sample_evenly<T: Clone>(all: &[T], max: usize) -> Vec<T> {
+    let stride = all.len().div_ceil(max).max(1);
     all.iter().step_by(stride).cloned().collect()
 }
 

@@ -1,5 +1,4 @@
-//! The client of a session: performs one action at a time with the engine's fault controller and probes, without a
-//! judge.
+//! The engine's client for an interactive session (`trialnet up`): performs and verifies actions, without a judge.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,7 +29,7 @@ impl Drop for SessionClient {
 }
 
 impl SessionClient {
-    /// Takes over a network from the previous fault controller. Records are sent to the channel as they occur.
+    /// Connects to a session's running network, whose active faults are `faults`. New records are sent to `records`.
     ///
     /// # Errors
     /// A node's RPC has no address.

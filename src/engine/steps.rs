@@ -40,7 +40,7 @@ use crate::network::Network;
 /// be unresponsive for three seconds, and each failed request takes two.
 const REACHABILITY_TIMEOUT: Ms = Ms::secs(10);
 
-/// The reason why the steps end early: either already recorded, or an error to record.
+/// The reason why a run ends early: a failure that is already recorded, or an error that the driver must record.
 #[derive(Debug)]
 pub(crate) enum Abort {
     Recorded,
@@ -118,7 +118,7 @@ impl From<StepFailure> for StepState {
     }
 }
 
-/// A session has no judge, so it reports every failure as an error of the command.
+/// Converts the failure for an interactive session, which has no judge and reports it as the command's error.
 impl From<StepFailure> for InfraError {
     fn from(failure: StepFailure) -> Self {
         let (code, expected, observed) = match failure {
@@ -174,12 +174,16 @@ impl Network {
         Ok(())
     }
 
-    /// Waits for a background step, unless an earlier `join` has.
+    /// Runs a `join` step: waits for the background step `id`. `task` is `None` if an earlier `join` has awaited it.
     async fn join(&self, step: &Step, id: &str, within: Ms, task: Option<Background>) -> Result<(), Abort> {
         self.record_step(step, StepState::Began);
         let joining = OptionFuture::from(task.map(|task| join_background(id, task)));
         let Ok(ended) = tokio::time::timeout(within.duration(), joining).await else {
-            let failure = StepFailure::unmet("run/join", format!("{id} ends within {within}"), "it is still running");
+            let failure = StepFailure::unmet(
+                "run/join",
+                format!("{id} ends within {within}"),
+                "the step is still running",
+            );
             return self.fail_step(step, failure);
         };
         self.record_step(step, StepState::Ended);
@@ -246,13 +250,13 @@ impl Network {
         match when.clone() {
             StartCondition::After(duration) => tokio::time::sleep(duration.duration()).await,
             StartCondition::Moved { of, nodes, within } => {
-                let expected = format!("{nodes} nodes of {of} have passed their gates within {within}");
+                let expected = format!("{of} upgrades {nodes} nodes, and they pass its health check, within {within}");
                 if !self
                     .engine
                     .wait_until(within, move |judge| judge.upgraded_count(&of) >= nodes)
                     .await
                 {
-                    return Err(StepFailure::unmet("run/when", expected, "fewer nodes have passed"));
+                    return Err(StepFailure::unmet("run/when", expected, "fewer nodes have passed it"));
                 }
             }
             StartCondition::Height { height, within } => {
@@ -287,7 +291,7 @@ impl Network {
                         .start(nodes.clone(), self.state_sync_specs(nodes).await?)
                         .await
                 };
-                let expected = format!("{} started and responding", nodes.join(", "));
+                let expected = format!("the started nodes ({}) respond to RPC", nodes.join(", "));
                 started
                     .await
                     .map_err(|error| StepFailure::infra(InfraCode::StartFailed, expected, error))?;
@@ -355,7 +359,11 @@ impl Network {
         };
         let expected = format!("the disruption budget blocks the {action}");
         match evicted {
-            Ok(()) => Err(StepFailure::unmet("expect/not-blocked", expected, "it was evicted")),
+            Ok(()) => Err(StepFailure::unmet(
+                "expect/not-blocked",
+                expected,
+                "the pod was evicted",
+            )),
             Err(error) if error.code() != InfraCode::EvictionRefused => {
                 Err(StepFailure::infra(InfraCode::FaultFailed, expected, error))
             }

@@ -289,7 +289,13 @@ fn a_partition_without_effect_is_detected() {
 #[ignore = "starts node processes"]
 fn a_rate_limit_without_effect_is_detected() {
     let result = run(BANDWIDTH, "cut-nothing");
-    result.assert_finding(96, INFRASTRUCTURE, NO_EFFECT, Some("validator-3"), "may pass at 2mbit");
+    result.assert_finding(
+        96,
+        INFRASTRUCTURE,
+        NO_EFFECT,
+        Some("validator-3"),
+        "a limit of 2mbit allows only",
+    );
     result.assert_no_effect();
 }
 
@@ -311,7 +317,13 @@ fn a_rate_limit_that_is_not_reverted_is_detected() {
 #[ignore = "starts node processes"]
 fn a_heal_without_effect_is_detected() {
     let result = run(CUT, "heal-nothing");
-    result.assert_finding(96, INFRASTRUCTURE, NOT_REVERTED, None, "no bytes from validator-");
+    result.assert_finding(
+        96,
+        INFRASTRUCTURE,
+        NOT_REVERTED,
+        None,
+        "no bytes arrived from validator-",
+    );
     result.assert_not_reverted("cut-off");
     let states = result.steps();
     assert_eq!(states[..3], ["ok", "ok", "ok"]);
@@ -327,7 +339,7 @@ fn a_timed_isolation_that_is_not_reverted_is_detected() {
         INFRASTRUCTURE,
         NOT_REVERTED,
         Some("validator-3"),
-        "no bytes from validator-",
+        "no bytes arrived from validator-",
     );
     result.assert_not_reverted("isolated");
 }

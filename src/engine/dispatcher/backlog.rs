@@ -26,19 +26,19 @@ const MIN_TICK_INTERVAL: Ms = Ms(5);
 pub(super) enum Input {
     Record(Record),
     Call(Call),
-    /// Stop waiting for the observer. Handled on arrival, ahead of the queued inputs.
+    /// A request to stop waiting for the in-cluster observer. It is handled on arrival, ahead of queued inputs.
     ReleaseObserver,
 }
 
 /// Whether the dispatcher holds back the host's inputs until the in-cluster observer has caught up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
-    /// Inputs are processed immediately: there is no in-cluster observer, or it has not reported yet.
+    /// Inputs are processed immediately: the run has no in-cluster observer, or the observer has not reported yet.
     #[default]
     Direct,
     /// Inputs are queued until the observer has reported everything up to their arrival time.
     Buffering,
-    /// The observer is lost or no longer awaited: inputs are processed immediately, and the judge's clock is stopped.
+    /// The in-cluster observer is lost or abandoned: inputs are processed immediately, and the judge's clock stops.
     Frozen,
     /// Teardown has begun: inputs are processed immediately, and observations are no longer judged.
     Finished,
@@ -50,7 +50,7 @@ pub(super) struct Backlog {
     state: State,
     /// The inputs in arrival order, with their arrival times.
     waiting: VecDeque<(Ms, Input)>,
-    /// When the observer last reported.
+    /// When the in-cluster observer last sent a record or a watermark.
     last_message_at: Option<Instant>,
     /// Whether the connection to the observer is up.
     connected: bool,
@@ -59,7 +59,7 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    /// Returns the timestamp for a record that arrived at `at`.
+    /// Returns the timestamp for a record that arrived at `at`, given the timestamp `last` of the previous record.
     pub(super) fn stamp(&self, last: Ms, at: Ms) -> Ms {
         if self.state == State::Frozen {
             last
@@ -68,7 +68,7 @@ impl Backlog {
         }
     }
 
-    /// Stops waiting for observations, which are no longer judged.
+    /// Stops holding back inputs, because teardown has begun and observations are no longer judged.
     pub(super) fn end(&mut self) {
         self.state = State::Finished;
     }
@@ -105,7 +105,10 @@ impl Dispatcher<'_> {
         }
         let reason = self.backlog.last_error.clone().filter(|_| !self.backlog.connected);
         let reason = reason.unwrap_or_else(|| "the connection is up, but no data arrives".to_owned());
-        self.on_observer_lost(format!("no records for {}: {reason}", Ms::from(OBSERVER_TIMEOUT)))
+        self.on_observer_lost(format!(
+            "it sent no records for {}: {reason}",
+            Ms::from(OBSERVER_TIMEOUT)
+        ))
     }
 
     /// Queues or processes a local input. Returns whether the run is over.
@@ -162,7 +165,7 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Processes the queued inputs and ticks up to `to`, the time until which the observer's records are complete.
+    /// Processes the queued inputs and the judge's ticks up to `to`, the time up to which the observer has reported.
     fn catch_up(&mut self, to: Ms) -> bool {
         self.backlog.state = State::Buffering;
         self.backlog.last_message_at = Some(Instant::now());

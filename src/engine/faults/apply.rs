@@ -1,7 +1,7 @@
-//! Makes the backend match the desired state.
+//! Calls the backend to bring the nodes and links into their desired state.
 //!
-//! Each function gets the desired state from when its change was queued. Changes to a resource are applied in that
-//! order, so the last one leaves it in the current state.
+//! Each function gets a snapshot of the desired state, taken when the injection or revert was queued. The snapshots are
+//! applied in queue order, so the newest one is applied last.
 
 use std::sync::Arc;
 
@@ -117,8 +117,8 @@ impl FaultController {
         Ok(())
     }
 
-    /// Sets all links and the stressors of `nodes` to their desired state, if the fault affects them. The backend sets
-    /// each of these for all faults at once.
+    /// Applies the desired state of all links and of the stressors on `nodes`, if the fault affects links or stressors.
+    /// One backend call sets the links, or a node's stressors, for all active faults.
     pub(super) async fn apply_shared(
         &self,
         fault: &ActiveFault,
@@ -211,8 +211,8 @@ impl FaultController {
             (Some(control), None) => control.behave().await,
             (None, _) => Err(RpcError::unsupported("misbehave")),
         };
-        let command = behavior.unwrap_or("to stop misbehaving");
-        let result = result.context(InfraCode::Rpc, format!("{node} did not accept the command {command}"));
+        let change = behavior.map_or("stop misbehaving".to_owned(), |name| format!("misbehave ({name})"));
+        let result = result.context(InfraCode::Rpc, format!("{node} did not accept the command to {change}"));
         result.map_err(|error| error.on_node(node))
     }
 }

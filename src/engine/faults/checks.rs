@@ -29,17 +29,17 @@ pub(super) enum Check {
     KubeNodes(String),
     /// No bytes pass over these links.
     Cut(Vec<LinkId>),
-    /// A cut has not spread to these links.
+    /// These links, which are outside the fault's cut, still deliver bytes.
     Spared(Vec<LinkId>),
-    /// Each link delivers a first byte within its time limit; a limit of zero means any time.
+    /// A new connection over each link delivers its first byte within the given time; zero means no time limit.
     Open(Vec<(LinkId, Ms)>),
-    /// The links in the first list are delayed, and those in the second are not.
+    /// The links in the first list have the requested delay, and the links in the second list have none.
     Delayed(Vec<DelayedLink>, Vec<LinkId>, SampleSize),
-    /// Each direction of a link loses the requested share of packets.
+    /// Each of these link directions loses the requested share of its packets.
     Loss(Vec<PacketShape>, SampleSize),
     /// Each rate-limited direction of a link stays within its limit.
     RateLimits(Vec<PacketShape>),
-    /// Each unimpaired direction of a link exceeds this former rate limit, in bits per second.
+    /// The throughput of these link directions exceeds the given rate limit (bits per second), which was reverted.
     Unthrottled(Vec<PacketShape>, u64),
 }
 
@@ -53,7 +53,7 @@ pub(super) enum NodeCheck {
     Unreachable,
     /// The node runs and responds to RPC.
     Responds,
-    /// The node runs and responds once trialnet has started the components that exited on their own.
+    /// The node runs and responds to RPC. Trialnet restarts components that have exited on their own.
     Recovers,
     /// The stressor of this fault runs as requested.
     Stressed(String, Stress),
@@ -85,7 +85,7 @@ pub(super) struct Checks<'a> {
 }
 
 impl<'a> Checks<'a> {
-    /// Returns the checks that show that an active fault has its effect.
+    /// Returns the checks that verify an active fault's effect.
     pub(super) fn of_effect(state: &'a State, fault: &'a ActiveFault, occasion: Occasion) -> Vec<Check> {
         // The replacement is verified separately, and the node is down only briefly.
         if fault.auto_restarts {
@@ -103,7 +103,7 @@ impl<'a> Checks<'a> {
         checks
     }
 
-    /// Returns the checks that show that a fault that is no longer active has been reverted on all its targets.
+    /// Returns the checks that verify the revert of a fault on all its targets.
     pub(super) fn of_revert(state: &State, fault: &ActiveFault) -> Vec<Check> {
         let mut fault = fault.clone();
         fault.dropped.clear();
@@ -119,7 +119,7 @@ impl<'a> Checks<'a> {
         checks
     }
 
-    /// Returns `check` for those of the fault's remaining targets whose desired state satisfies `matches`.
+    /// Returns a [`Check`] that applies `check` to each remaining target whose desired state satisfies `matches`.
     fn on(&self, matches: impl Fn(&DesiredNode) -> bool, check: NodeCheck) -> Check {
         Check::Nodes(self.desired.select(&self.fault.remaining_targets(), matches), check)
     }
@@ -260,7 +260,7 @@ impl<'a> Checks<'a> {
         checks
     }
 
-    /// Returns the desired loss and rate in both directions of those `links` that can be probed.
+    /// Returns the desired loss and rate limit of each direction of `links`, omitting links that cannot be probed.
     fn flows(&self, mut links: Vec<LinkId>) -> Vec<PacketShape> {
         links.retain(|link| !(probes_streams(&self.state.plan) && self.desired.is_cut(link)));
         let live = self.desired.live_links(links);
@@ -277,8 +277,8 @@ impl<'a> Checks<'a> {
         })
     }
 
-    /// Returns the bounds of the total delay on the fault's delayed links, so that one delay cannot hide another that
-    /// has no effect. The lower bound excludes delays that may expire meanwhile.
+    /// Returns the minimum and maximum delay on each link that the fault delays, summed over all active faults. The
+    /// minimum excludes other faults that may expire during the probe.
     fn delays(&self) -> Vec<DelayedLink> {
         let stays = |other: &ActiveFault| {
             other.id() == self.fault.id() || !matches!(other.fault.duration, FaultDuration::For(_))
@@ -311,8 +311,8 @@ impl<'a> Checks<'a> {
 }
 
 impl NodeCheck {
-    /// Returns the check that Kubernetes has restarted a target. The kubelet restarts only dead containers, so after
-    /// the kill of one component, trialnet starts those that exited inside a live container.
+    /// Returns the check that Kubernetes has restarted a target. After the kill of one component, another may exit
+    /// inside its live container, which the kubelet does not restart; [`Self::Recovers`] then restarts it.
     pub(super) fn after_auto_restart(fault: &ActiveFault) -> Self {
         if fault.fault.component.is_some() {
             Self::Recovers
@@ -322,14 +322,14 @@ impl NodeCheck {
     }
 }
 
-/// Returns whether traffic can be probed only as TCP streams, over links that are not cut.
+/// Returns whether the backend probes loss and throughput with TCP streams, which cannot cross a cut link.
 pub(super) fn probes_streams(plan: &Plan) -> bool {
     plan.backend == BackendKind::Local
 }
 
 impl FaultController {
-    /// Runs the checks in order, and returns their evidence or the first failure. `limit` replaces the default
-    /// timeouts.
+    /// Runs the checks in order, and returns their evidence or the first failure. If `limit` is set, it overrides
+    /// [`VERIFY_TIMEOUT`] and [`DELAY_VERIFY_TIMEOUT`].
     pub(super) async fn verify(self: &Arc<Self>, checks: &[Check], limit: Option<Ms>) -> Probed {
         let (prober, mut evidence) = (&self.prober, Vec::new());
         let (timeout, delay_timeout) = (limit.unwrap_or(VERIFY_TIMEOUT), limit.unwrap_or(DELAY_VERIFY_TIMEOUT));

@@ -34,11 +34,11 @@ pub(super) struct DesiredState {
     flows: BTreeMap<(NodeName, NodeName), PacketShape>,
 }
 
-/// The desired state of a node's processes. If faults disagree, the later variant wins.
+/// The desired state of a node's processes. If faults disagree, the variant that is declared last wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum DesiredRunState {
     Running,
-    /// Possibly down, until Kubernetes restarts or reschedules it.
+    /// The processes may be down until Kubernetes restarts or reschedules the node.
     Restarting,
     Paused,
     Down,
@@ -46,7 +46,6 @@ pub(super) enum DesiredRunState {
     Absent,
 }
 
-/// The desired state of a node.
 #[derive(Clone, Debug)]
 pub(super) struct DesiredNode {
     pub(super) run: DesiredRunState,
@@ -57,7 +56,7 @@ pub(super) struct DesiredNode {
     pub(super) misbehaviors: Vec<String>,
     /// Whether the node cannot write to its volume, and so may have exited.
     write_blocked: bool,
-    /// Whether the node's containers may be missing, because Kubernetes replaces them or the cluster node failed.
+    /// Whether the node's containers may be missing, because Kubernetes is replacing them or their cluster node failed.
     displaced: bool,
     /// Whether the node may still be down or paused, because the backend has not reverted a fault that has ended.
     awaits_revert: bool,
@@ -128,7 +127,7 @@ impl DesiredNode {
         self.is_running() && !self.write_blocked && !self.has_misbehavior(&UNRESPONSIVE_BEHAVIORS)
     }
 
-    /// Returns whether the node's containers exist, whatever the state of their processes.
+    /// Returns whether the node's containers exist, even if their processes are paused or dead.
     pub(super) fn has_containers(&self) -> bool {
         self.run != DesiredRunState::Absent && !self.displaced
     }

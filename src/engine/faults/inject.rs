@@ -23,7 +23,7 @@ use super::{FaultController, FaultError, Outcome};
 use crate::backend::ProcessOp;
 use crate::probe::{ProbeFailure, Probed, poll_until};
 
-/// How long the consensus component has to exit after losing its application.
+/// How long a node's consensus process may take to exit after a fault has killed its ABCI application.
 const CORE_EXIT_TIMEOUT: Ms = Ms::secs(3);
 /// The patterns used to look for leftover files in a wiped volume.
 const LEFTOVER_PATTERNS: [&str; 4] = ["*", "*/*", "*/*/*", "*/*/*/*"];
@@ -36,7 +36,7 @@ struct Injection {
     desired: DesiredState,
     routes: Option<RouteCheck>,
     checks: Vec<Check>,
-    /// The number of injections and reverts that had begun, including this one.
+    /// The number of injections and reverts that had begun when this injection was queued, including itself.
     changes_begun: u64,
 }
 
@@ -156,13 +156,12 @@ impl FaultController {
         Ok(try_join_all(probes).await?.concat())
     }
 
-    /// Reads the state of the nodes' processes.
     pub(crate) async fn read_states(&self, nodes: &[NodeName]) -> Result<Vec<NodeState>, InfraError> {
         try_join_all(nodes.iter().map(|node| self.prober.ops.nodes.state(node))).await
     }
 
-    /// Records why a new fault could not be verified. The step that waits for it reports an inconclusive probe; for a
-    /// chaos fault, which would otherwise stay active forever, that is recorded here.
+    /// Records that a probe contradicted a new fault's effect. An inconclusive probe is recorded only for a fault of
+    /// the chaos schedule, because a step reports that failure for its own fault.
     fn report_unverified(&self, fault: &ActiveFault, failure: ProbeFailure) -> FaultError {
         self.record_mismatch(fault, &failure);
         let mut schedule = self.plan.chaos.iter().flat_map(|chaos| &chaos.schedule);

@@ -15,7 +15,7 @@ use trialnet_model::NodeName;
 pub(super) enum Resource {
     /// All links, because each call to the backend sets the state of all of them.
     Links,
-    /// The processes, volume and cluster node of a node.
+    /// One node's processes, its volume, and the Kubernetes cluster node that hosts it.
     Node(NodeName),
 }
 
@@ -26,7 +26,7 @@ type Released = Shared<oneshot::Receiver<()>>;
 #[derive(Default)]
 pub(super) struct Queues(BTreeMap<Resource, Released>);
 
-/// A place in the queues of some resources. Drop it when the change has been applied, and not before [`Ticket::wait`].
+/// A task's turn to change some [`Resource`]s. Await [`Ticket::wait`], apply the change, and then drop the ticket.
 pub(super) struct Ticket {
     earlier: Vec<Released>,
     _release: oneshot::Sender<()>,

@@ -169,8 +169,8 @@ impl FaultController {
         })
     }
 
-    /// Records a failure if a fault's effect has vanished or spread. `changes` is [`Changes::stable_count`] at the time
-    /// when `checks` were derived.
+    /// Records a failure if a fault's effect has vanished or has spread to other nodes. `changes` is the value of
+    /// [`Changes::stable_count`] when `checks` were derived.
     async fn recheck_fault(
         self: Arc<Self>,
         fault: ActiveFault,
@@ -197,7 +197,7 @@ impl FaultController {
             return tracing::debug!("recheck of {} was inconclusive: {failure}", fault.id());
         }
         if failure.collateral.is_empty() {
-            failure.observed = format!("its effect vanished while it was active: {failure}");
+            failure.observed = format!("the fault's effect vanished while it was active: {failure}");
         }
         self.record_mismatch(&fault, &failure);
     }

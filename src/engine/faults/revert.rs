@@ -1,4 +1,4 @@
-//! Ends faults: by a heal, by expiry, by a `start` of their targets, by a replacement, or at teardown.
+//! Ends faults: on a heal, on expiry, when a `start` step or Kubernetes restarts their targets, and at teardown.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ struct Revert {
     fault: ActiveFault,
     desired: DesiredState,
     ticket: Ticket,
-    /// The nodes that resume with a misbehavior that ended while they were paused.
+    /// The paused nodes that this revert resumes and whose misbehavior, which ended during the pause, it must clear.
     misbehaving: Vec<NodeName>,
 }
 
@@ -104,7 +104,7 @@ impl FaultController {
             self.record(
                 &fault,
                 FaultState::NoEffect,
-                format!("it had no effect while it was active: {reason}"),
+                format!("the fault had no effect while it was active: {reason}"),
             );
         }
         let desired = state.desired();
@@ -185,8 +185,7 @@ impl FaultController {
         }
     }
 
-    /// Resolves to the first of a fault's killed or stopped targets that crashes from now on, so that the wait for its
-    /// response can end.
+    /// Resolves to the first target of a kill or stop that exits again after the revert has restarted it.
     fn wait_for_crash(&self, state: &State, fault: &ActiveFault) -> impl Future<Output = Option<NodeName>> + use<> {
         let watch = |node: NodeName| {
             let mut before = None;
@@ -217,15 +216,15 @@ impl FaultController {
                 (Some(_), Err(failure)) => this.record(
                     &fault,
                     FaultState::RevertFailed,
-                    format!("Kubernetes did not restart it: {failure}"),
+                    format!("Kubernetes did not restart the node: {failure}"),
                 ),
             });
             Ok(())
         });
     }
 
-    /// Ends a fault for a target whose pod or container was replaced, including in the containers that remain. The
-    /// fault ends as a whole when it affects nothing else and its targets are up again.
+    /// Ends a fault on one target, because Kubernetes has replaced the target's pod or one of its containers. If the
+    /// fault then affects no node or link, it is reverted once its targets respond.
     pub(super) fn drop_target(self: &Arc<Self>, id: &str, node: NodeName, replacement: Replacement) {
         let nodes = [node.clone()];
         let queued = self.update(|state| {
@@ -273,8 +272,8 @@ impl FaultController {
         });
     }
 
-    /// Starts nodes that have not run yet or that a kill or stop keeps down. Such a fault ends when its last target is
-    /// started. Nodes that have never run get their spec from `specs`, if it is there.
+    /// Runs a `start` step: starts nodes that have not run yet, or that were killed or stopped. A kill or stop ends
+    /// when all its targets are started. `specs` replaces the specs of nodes that have not run yet.
     pub(crate) fn start(self: &Arc<Self>, nodes: Vec<NodeName>, mut specs: Vec<NodeSpec>) -> Outcome {
         let (change, ticket, desired, ended) = self.update(|state| {
             specs.retain(|spec| !state.present.contains(&spec.name));
@@ -349,7 +348,7 @@ impl FaultController {
             match result {
                 Ok(()) => self.record(fault, FaultState::Reverted, "the network is being removed"),
                 Err(error) => {
-                    let detail = format!("{error}; it ends with the network, or when its lease expires");
+                    let detail = format!("{error}; the fault ends when the network is removed or its lease expires");
                     self.record(fault, FaultState::RevertFailed, detail);
                 }
             }
@@ -366,7 +365,12 @@ impl FaultController {
             }
             self.apply_shared(fault, &fault.targets, &DesiredState::default()).await
         });
-        let late = || InfraError::new(InfraCode::RevertFailed, format!("no response within {RELEASE_TIMEOUT}"));
+        let late = || {
+            InfraError::new(
+                InfraCode::RevertFailed,
+                format!("the revert timed out after {RELEASE_TIMEOUT}"),
+            )
+        };
         tokio::time::timeout(RELEASE_TIMEOUT.duration(), releasing)
             .await
             .map_err(|_| late())?

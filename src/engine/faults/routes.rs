@@ -32,15 +32,15 @@ pub(super) struct RouteCheck {
     plan: Arc<Plan>,
     /// The nodes whose sockets are read.
     nodes: Vec<NodeName>,
-    /// The pairs of nodes that escape the fault if they bypass the link proxies. Each is listed both ways.
+    /// The pairs of nodes, in both orders, that the fault would miss if they connected without a link proxy.
     exposed: BTreeSet<(NodeName, NodeName)>,
-    /// The fault's proxied links that could carry traffic: both ends run, and no other fault cuts them.
+    /// The fault's proxied links that the nodes could use: both nodes run, and no other fault cuts the link.
     usable: Vec<LinkId>,
     targets: Vec<NodeName>,
 }
 
 impl RouteCheck {
-    /// Returns the route check of a fault; `None` if it is not a link fault, or if packet rules cover all of its pairs.
+    /// Returns the route check of a fault; `None` unless the fault depends on traffic passing through link proxies.
     pub(super) fn new(state: &State, fault: &ActiveFault) -> Option<Self> {
         let plan = &state.plan;
         if !fault.impact.on_links || plan.has_packet_links() {
@@ -165,8 +165,8 @@ impl RouteCheck {
 
     /// Describes the fault's links that the nodes should use but do not; `None` if there are none.
     ///
-    /// Not every pair has to connect: a chain may limit its peers, and keeps one connection per pair whichever side
-    /// dialled. But one of the fault's pairs must use a proxy, and no target may do without proxies altogether.
+    /// Not every pair of nodes has to connect, because a chain may limit its peers. But at least one of the fault's
+    /// links must be in use, and each target must use some link proxy.
     fn unused_links(&self, traffic: &Traffic) -> Option<String> {
         let is_used = |link: &LinkId| traffic.proxied.iter().any(|used| connects(used, &link.from, &link.to));
         let has_end = |link: &LinkId, node: &NodeName| link.from == *node || link.to == *node;

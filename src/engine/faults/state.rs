@@ -26,11 +26,11 @@ pub struct FaultSet {
 /// An active fault, as stored in a session.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StoredFault {
-    /// The fault. Its expiry timer does not survive the controller that injected it.
+    /// The injected fault. Its duration is not timed after the command that injected it has exited.
     pub fault: Fault,
     /// The fault's resolved target nodes.
     pub targets: Vec<NodeName>,
-    /// The targets that a `start` has started again since the injection.
+    /// The targets that a `start` action has restarted since the fault killed or stopped them.
     pub started: BTreeSet<NodeName>,
 }
 
@@ -59,7 +59,7 @@ pub(super) struct ActiveFault {
     pub(super) impaired: Arc<[ImpairedLinks]>,
     /// Whether Kubernetes restarts the targets automatically.
     pub(super) auto_restarts: bool,
-    /// The targets that a `start` step has started again since the injection.
+    /// The targets that a `start` step has restarted since the fault killed or stopped them.
     pub(super) started: BTreeSet<NodeName>,
     /// The targets for which the fault ended because their pod or container was replaced.
     pub(super) dropped: BTreeSet<NodeName>,
@@ -120,12 +120,12 @@ impl ActiveFault {
         remaining.cloned().collect()
     }
 
-    /// Returns whether the fault keeps its targets down until trialnet starts them.
+    /// Returns whether the fault's targets stay down until trialnet, rather than Kubernetes, restarts them.
     pub(super) fn keeps_down(&self) -> bool {
         self.impact.keeps_dead && !self.auto_restarts
     }
 
-    /// Returns whether the fault still applies between two nodes, because neither is in `dropped`.
+    /// Returns whether the fault still applies between two nodes, which it does unless either is in [`Self::dropped`].
     pub(super) fn remains_between(&self, one: &str, other: &str) -> bool {
         !self.dropped.contains(one) && !self.dropped.contains(other)
     }
@@ -145,7 +145,8 @@ impl ActiveFault {
         links.into_iter().cloned().collect()
     }
 
-    /// Returns the nodes that [`Evidence::Masked`](trialnet_model::evidence::Evidence::Masked) lists.
+    /// Returns the nodes to name in the message that other faults hide this fault: its targets, or none for a link
+    /// fault.
     pub(super) fn masked_nodes(&self) -> Vec<NodeName> {
         if self.impact.on_links {
             Vec::new()
@@ -155,16 +156,15 @@ impl ActiveFault {
     }
 }
 
-/// The state of the fault controller.
 pub(super) struct State {
     pub(super) plan: Arc<Plan>,
     /// The active faults, in injection order.
     pub(super) active: Vec<ActiveFault>,
-    /// Faults that have ended, but that the backend has not reverted yet.
+    /// The faults that have expired or been healed, and whose revert is still in progress.
     pub(super) reverting: Vec<ActiveFault>,
     /// The nodes that have been started, with the network or by a step.
     pub(super) present: BTreeSet<NodeName>,
-    /// Nodes whose misbehavior ended while they were paused. It is cleared when they resume.
+    /// The nodes whose misbehavior fault ended while they were paused; the misbehavior is cleared when they resume.
     pub(super) still_misbehaving: BTreeSet<NodeName>,
     pub(super) queues: Queues,
 }
@@ -217,7 +217,6 @@ impl State {
         Some(self.active.remove(position))
     }
 
-    /// Returns the desired state under all active faults.
     pub(super) fn desired(&self) -> DesiredState {
         DesiredState::new(self, |_| true)
     }

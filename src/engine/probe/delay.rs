@@ -1,4 +1,4 @@
-//! The probe of link delays, which must not mistake a busy host for one.
+//! The probe of injected link delays. It tells them apart from the slowness of a busy host.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,12 +14,12 @@ use super::{Attempts, ProbeFailure, Probed, Prober, SampleSize, median, sample_e
 const DELAY_SAMPLE_TIME: Ms = Ms(500);
 /// The minimum and maximum number of consecutive slow attempts that verify a delay.
 const DELAY_ATTEMPTS: (usize, usize) = (3, 5);
-/// How many times slower than its baseline a connection over an undelayed link may be on a busy host. Each hop waits
-/// for CPU: over a link, the proxy (twice), the node and the prober; for the baseline, only the node and the prober.
+/// How many times slower than a direct connection a connection through a link proxy may be on a busy host, without any
+/// injected delay. The proxy adds two more waits for the CPU.
 pub(super) const BASELINE_FACTOR: u64 = 4;
 /// The shortest delay that can be measured.
 pub(super) const MIN_MEASURABLE_DELAY: Ms = Ms(10);
-/// The slack added to 1.5 times the expected delay; a slower connection counts as more delayed than requested.
+/// A connection counts as too slow if it takes this much longer than 1.5 times the expected delay.
 const DELAY_SLACK: Ms = Ms(50);
 const MIN_SLOW_ATTEMPTS: u32 = 4;
 /// The number of attempts with excessive delay after which the probe fails without waiting for its timeout.
@@ -34,11 +34,11 @@ pub(crate) struct DelayedLink {
 }
 
 impl Prober {
-    /// Verifies the time to first byte: as requested on the delayed links, and short on the `spared` ones.
+    /// Verifies that the time to first byte is as requested on the delayed links, and short on the `spared` links.
     ///
-    /// A busy host also slows connections, so a slow sample counts only if its baseline was fast, and an excessive
-    /// delay only if every attempt shows it. One sample that is too fast resets the count. A quick check looks only for
-    /// samples that are too fast.
+    /// A busy host also slows connections. A slow connection therefore counts only if a direct one, which bypasses the
+    /// link, was fast, and a delay is excessive only if every attempt shows that. With [`SampleSize::Quick`], the probe
+    /// fails only on connections that are too fast.
     pub(crate) async fn verify_delay(
         &self,
         delays: &[DelayedLink],
@@ -107,7 +107,7 @@ fn conclusive_delays<'a>(now: impl Iterator<Item = (&'a LinkEvidence, Ms)>) -> R
         match evidence.first_byte {
             Some(time) if time < least => {
                 return Err(ProbeFailure::mismatch(format!(
-                    "{time} from {from} to {to}, less than {least}"
+                    "a byte from {from} to {to} took {time}, less than the requested delay of {least}"
                 )));
             }
             Some(time) if conclusive => times.push(time),
@@ -120,16 +120,16 @@ fn conclusive_delays<'a>(now: impl Iterator<Item = (&'a LinkEvidence, Ms)>) -> R
 /// The accumulated latency measurements of a delay probe.
 struct DelayTracker {
     delays: Vec<DelayedLink>,
-    /// The maximum time to first byte on each link: what its delay explains or, if undelayed, the shortest delay.
+    /// The longest acceptable time to first byte, by link. For an undelayed link, this is the shortest requested delay.
     bounds: BTreeMap<LinkId, Ms>,
-    /// The links on which a first byte has arrived within the limit in `bounds`.
+    /// The links on which a first byte has arrived within the link's entry in `bounds`.
     within_bound: BTreeSet<LinkId>,
-    /// The links that exceeded `bounds` although a direct connection was fast: how often, and the last description.
+    /// For each link that exceeded its bound while a direct connection was fast: the count, and the latest message.
     late: BTreeMap<LinkId, (u32, String)>,
     /// The number of attempts in which a link was slow although a direct connection was fast.
     slow: usize,
     times: Vec<Ms>,
-    /// The number of consecutive attempts with a connection that was too fast.
+    /// The number of consecutive attempts in which a connection was faster than its link's delay allows.
     too_fast: u32,
 }
 
@@ -154,14 +154,14 @@ impl DelayTracker {
         }
     }
 
-    /// Returns the shortest and longest delay and the longest round trip; `None` if there are no delays.
+    /// Returns the shortest and the longest minimum delay, and the longest round trip; `None` if no link is delayed.
     fn range(&self) -> Option<(Ms, Ms, Ms)> {
         let least = || self.delays.iter().map(|delay| delay.min);
         let most = self.delays.iter().map(|delay| delay.max).max()?;
         Some((least().min()?, least().max()?, Ms(most.0 * 2)))
     }
 
-    /// Returns the links to probe: the delayed ones, and the others until they have proved fast.
+    /// Returns the links to probe next: all delayed links, and each undelayed link that has not yet been fast.
     fn links(&self) -> Vec<LinkId> {
         let delayed = self.delays.iter().map(|delay| &delay.link);
         let delayed: BTreeSet<&LinkId> = delayed.collect();
@@ -186,9 +186,9 @@ impl DelayTracker {
             if first_byte.is_some_and(|time| time <= bound) {
                 self.within_bound.insert(link.clone());
             } else if baseline.is_some_and(|baseline| baseline.0 * BASELINE_FACTOR < bound.0) {
-                let time = first_byte.map_or_else(|| "no bytes".to_owned(), |time| time.to_string());
+                let time = first_byte.map_or_else(|| "never arrived".to_owned(), |time| format!("took {time}"));
                 let text = format!(
-                    "{time} from {} to {}, but the delay explains at most {bound}",
+                    "a byte from {} to {} {time}, but the requested delay explains at most {bound}",
                     link.to, link.from
                 );
                 let late = self.late.entry(link.clone()).or_default();
@@ -275,7 +275,7 @@ mod tests {
             result(&[link_evidence(90, 1), link_evidence(39, 200)])
                 .unwrap_err()
                 .observed,
-            "39ms from b to a, less than 40ms"
+            "a byte from b to a took 39ms, less than the requested delay of 40ms"
         );
     }
 

@@ -46,7 +46,7 @@ impl Prober {
         }
     }
 
-    /// Verifies that a cut has not spread to these links. An inconclusive result is only noted.
+    /// Verifies that links outside a cut still deliver bytes. An inconclusive probe gives [`Evidence::Unchecked`].
     pub(crate) async fn verify_spared(&self, links: &[LinkId], timeout: Ms) -> Probed {
         let unbounded: Vec<_> = links.iter().map(|link| (link.clone(), Ms(0))).collect();
         match self.count_open_links(&unbounded, timeout).await {
@@ -62,15 +62,15 @@ impl Prober {
         }
     }
 
-    /// Verifies that a new connection over each link delivers its first byte in less than the given time. Times under
-    /// [`MIN_MEASURABLE_DELAY`] are not enforced. Links whose baseline connection also fails are ignored, unless all
-    /// do.
+    /// Verifies that a new connection over each link delivers its first byte within the link's time limit. Limits under
+    /// [`MIN_MEASURABLE_DELAY`] are not enforced. A link is skipped if a direct connection to its node fails too,
+    /// unless that holds for all links.
     pub(crate) async fn verify_open(&self, links: &[(LinkId, Ms)], timeout: Ms) -> Probed {
         let (links, unchecked) = self.count_open_links(links, timeout).await?;
         Ok([Evidence::Open { links }].into_iter().chain(unchecked).collect())
     }
 
-    /// Probes links until they carry bytes. Returns how many did, and a note on those that could not be checked.
+    /// Probes links until each delivers a byte. Returns the number that did, and [`Evidence::Unchecked`] for the rest.
     async fn count_open_links(
         &self,
         links: &[(LinkId, Ms)],
@@ -137,7 +137,7 @@ impl Prober {
 /// Returns the failure for links that should be open but were silent or late; `None` if there are none.
 fn explain_slow_links(slow: &[LinkEvidence]) -> Option<ProbeFailure> {
     let describe = |LinkEvidence { link, first_byte, .. }: &LinkEvidence| match first_byte {
-        None => format!("no bytes from {} to {}", link.to, link.from),
+        None => format!("no bytes arrived from {} to {}", link.to, link.from),
         Some(time) => format!("latency is still {time} from {} to {}", link.to, link.from),
     };
     let impaired = || slow.iter().filter(|evidence| is_caused_by_link(evidence));
@@ -146,7 +146,9 @@ fn explain_slow_links(slow: &[LinkEvidence]) -> Option<ProbeFailure> {
             collateral: endpoints_by_count(impaired().map(|evidence| &evidence.link)),
             ..ProbeFailure::mismatch(describe(first))
         },
-        None => ProbeFailure::inconclusive(describe(slow.first()?) + ", but a direct connection is barely faster"),
+        None => ProbeFailure::inconclusive(
+            describe(slow.first()?) + ", but a connection that bypasses the link is barely faster",
+        ),
     })
 }
 
@@ -191,8 +193,8 @@ fn check_no_traffic(before: &[LinkEvidence], now: &[LinkEvidence]) -> Result<(),
     Ok(())
 }
 
-/// Returns the growth of the first byte counter that has grown; `None` also if either reading is unknown. Connections
-/// are identified by their port.
+/// Compares two readings of byte counters by connection port, and returns the bytes that arrived on the first
+/// connection that received any. Returns `None` if no connection did, or if a reading is missing.
 fn bytes_received(before: &Option<BTreeMap<u16, u64>>, now: &Option<BTreeMap<u16, u64>>) -> Option<u64> {
     let before = before.as_ref()?;
     let growth = |(port, bytes): (&u16, &u64)| bytes.saturating_sub(before.get(port).copied().unwrap_or(0));

@@ -39,9 +39,9 @@ impl Prober {
                 Err((RpcFailure::Refused, _)) => Ok(processes(node, &state, RunState::Gone, Some(RpcState::Closed))),
                 // A busy host or a broken port-forward.
                 Err((_, detail)) => Err(ProbeFailure::inconclusive(format!(
-                    "its RPC port is not closed: {detail}"
+                    "cannot tell whether the RPC port of {node} is closed: {detail}"
                 ))),
-                Ok(_) => Err(ProbeFailure::mismatch("its RPC still responds")),
+                Ok(_) => Err(ProbeFailure::mismatch(format!("{node} still responds to RPC"))),
             }
         })
         .await
@@ -121,10 +121,11 @@ impl Prober {
                 // It was paused before it began to listen.
                 Err((RpcFailure::Refused, _)) => RpcState::Closed,
                 Err((_, detail)) => {
-                    let observed = format!("its RPC failed with an error other than a timeout: {detail}");
+                    let observed =
+                        format!("an RPC request to the paused {node} failed instead of timing out: {detail}");
                     return Err(ProbeFailure::inconclusive(observed));
                 }
-                Ok(_) => return Err(ProbeFailure::mismatch("its RPC still responds")),
+                Ok(_) => return Err(ProbeFailure::mismatch(format!("{node} still responds to RPC"))),
             };
             Ok(processes(node, &state, RunState::Paused, Some(rpc)))
         })
@@ -269,8 +270,8 @@ impl Prober {
             .unwrap_or(0))
     }
 
-    /// Waits for the height at which a devnode's misbehavior begins, and verifies it if it is immediately visible from
-    /// outside.
+    /// Waits for the height at which a devnode's misbehavior begins. Then verifies a `crash` or `hang`; a probe cannot
+    /// observe the other misbehaviors.
     pub(crate) async fn verify_misbehavior(&self, node: &str, behavior: &str, timeout: Ms) -> Probed {
         let begins = behavior
             .split_once('@')
@@ -302,7 +303,7 @@ impl Prober {
                     detail,
                 }]),
                 Err((_, detail)) => Err(ProbeFailure::inconclusive(detail)),
-                Ok(_) => Err(ProbeFailure::mismatch("its RPC still responds")),
+                Ok(_) => Err(ProbeFailure::mismatch(format!("{node} still responds to RPC"))),
             }
         };
         match misbehave::name_in(behavior) {
@@ -335,8 +336,8 @@ impl Prober {
             .await
             .map_err(|(cause, detail)| {
                 ProbeFailure::mismatch(match cause {
-                    RpcFailure::InvalidResponse => format!("its RPC response is invalid: {detail}"),
-                    _ => format!("its RPC does not respond: {detail}"),
+                    RpcFailure::InvalidResponse => format!("the RPC response of {node} is invalid: {detail}"),
+                    _ => format!("{node} does not respond to RPC: {detail}"),
                 })
             })
     }
@@ -385,7 +386,7 @@ fn processes(
     }]
 }
 
-/// Returns a stressor's progress: one unit per MiB and per percent of the volume, capped at the requested amounts.
+/// Returns a number that grows as a stressor allocates memory (MiB) and disk space (percent), up to the request.
 fn stress_progress(observed: &[StressEvidence], requested: Stress) -> u64 {
     let percent = requested.fill.map_or(0, |fill| fill.percent);
     let steps =
@@ -408,7 +409,10 @@ fn check_stress(
         return mismatch("no stressor is running".to_owned());
     };
     if usage.busy < requested.cpu {
-        return mismatch(format!("{} of {} threads are runnable", usage.busy, requested.cpu));
+        return mismatch(format!(
+            "only {} of {} stressor threads are runnable",
+            usage.busy, requested.cpu
+        ));
     }
     if requested.cpu > 0 && usage.used == Ms(0) {
         let observed = format!(
@@ -420,7 +424,7 @@ fn check_stress(
     // The kernel's per-CPU memory counters are updated lazily.
     if usage.memory + (512 << 10) < requested.memory {
         return mismatch(format!(
-            "{} of {} allocated",
+            "the stressor has allocated only {} of {}",
             format_size(usage.memory),
             format_size(requested.memory)
         ));
@@ -439,7 +443,7 @@ fn check_stress(
     })
 }
 
-/// Returns how a component's pod or, unless `new_pod` is required, its container was replaced.
+/// Returns how a component's pod or container was replaced; `None` if it was not. With `new_pod`, only pods count.
 fn replacement(before: &ComponentState, now: &ComponentState, new_pod: bool) -> Option<Replacement> {
     match (&before.container, &now.container) {
         (Some(old), Some(new)) if old.pod_uid != new.pod_uid => Some(Replacement::PodReplaced {
@@ -460,11 +464,11 @@ fn replacement(before: &ComponentState, now: &ComponentState, new_pod: bool) -> 
 /// Describes a component's pod and container.
 fn describe_location(component: &ComponentState) -> String {
     let Some(identity) = &component.container else {
-        return "not in a pod".to_owned();
+        return "outside any pod".to_owned();
     };
     let id = identity.container_id.rsplit('/').next().unwrap_or_default();
     format!(
-        "in pod {}, container {id:.12}, {} restarts",
+        "in pod {}, container {id:.12}, with restart count {}",
         identity.pod_uid, identity.restarts
     )
 }
@@ -501,7 +505,7 @@ mod tests {
         );
         assert_eq!(check(None).unwrap_err().observed, "no stressor is running in core of a");
         let idle = check(Some(StressUsage { busy: 1, ..good })).unwrap_err();
-        assert_eq!(idle.observed, "1 of 2 threads are runnable in core of a");
+        assert_eq!(idle.observed, "only 1 of 2 stressor threads are runnable in core of a");
         let starved = check(Some(StressUsage { used: Ms(0), ..good })).unwrap_err();
         assert!(
             starved.observed.contains("no CPU time for 300ms") && starved.mismatches == 0,
@@ -511,6 +515,9 @@ mod tests {
             memory: 2 << 20,
             ..good
         }));
-        assert_eq!(small.unwrap_err().observed, "2 MiB of 3 MiB allocated in core of a");
+        assert_eq!(
+            small.unwrap_err().observed,
+            "the stressor has allocated only 2 MiB of 3 MiB in core of a"
+        );
     }
 }

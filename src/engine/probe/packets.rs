@@ -28,8 +28,8 @@ const FLOOD_TIME: Ms = Ms(1000);
 const FLOOD_FACTOR: u64 = 6;
 
 impl Prober {
-    /// Verifies the packet loss in each direction. Other faults may start or end meanwhile, so the rules from both
-    /// before and after the probe are allowed.
+    /// Verifies the packet loss of each flow. If other faults change the loss during the probe, both values are
+    /// accepted.
     pub(crate) async fn verify_loss(&self, flows: &[PacketShape], samples: SampleSize, timeout: Ms) -> Probed {
         let count = match samples {
             SampleSize::Full => flows.iter().map(|flow| datagram_count(flow.loss)).max().unwrap_or(0),
@@ -72,8 +72,8 @@ impl Prober {
         }
     }
 
-    /// Verifies that throughput on rate-limited flows is at most the limit and at least an eighth of it, since the
-    /// chain uses a share too. The rules from both before and after the probe are allowed.
+    /// Verifies that the throughput of rate-limited flows is at most their limit, and at least an eighth of it: the
+    /// chain's own traffic takes a share too.
     pub(crate) async fn verify_rate_limit(&self, flows: &[PacketShape], timeout: Ms) -> Probed {
         let chosen = sample_flows(flows, MAX_RATE_PAIRS, |flow| flow.rate.is_some());
         let Some(limit) = chosen.iter().filter_map(|flow| flow.rate).max() else {
@@ -133,10 +133,10 @@ impl Prober {
     }
 }
 
-/// Samples at most `most` of the flows that match.
-fn sample_flows(flows: &[PacketShape], most: usize, keep: impl Fn(&PacketShape) -> bool) -> Vec<PacketShape> {
+/// Returns at most `max` evenly spaced flows that satisfy `keep`.
+fn sample_flows(flows: &[PacketShape], max: usize, keep: impl Fn(&PacketShape) -> bool) -> Vec<PacketShape> {
     let matching: Vec<PacketShape> = flows.iter().filter(|flow| keep(flow)).cloned().collect();
-    sample_evenly(&matching, most)
+    sample_evenly(&matching, max)
 }
 
 /// The packet loss and rate limit rules that may apply: during an update, both the old and the new ones.
@@ -269,10 +269,10 @@ fn volumes(evidence: &PacketEvidence, burst: ProbeBurst, limit: u64) -> (u64, u6
     )
 }
 
-/// Returns the measured throughput in bits per second.
+/// Checks a flow's throughput against its rate limit, and returns the throughput in bits per second.
 ///
 /// # Errors
-/// It exceeds the limit or is below an eighth of it; or too little was sent to be conclusive.
+/// The throughput exceeds the limit or is below an eighth of it, or too few bytes were sent to tell.
 fn check_rate(evidence: &PacketEvidence, burst: ProbeBurst, range: &FlowRange) -> Result<u64, ProbeFailure> {
     let PacketEvidence {
         from,
@@ -292,7 +292,7 @@ fn check_rate(evidence: &PacketEvidence, burst: ProbeBurst, range: &FlowRange) -
         }
         if received * 10 > allowed * 11 {
             return Err(ProbeFailure::mismatch(format!(
-                "{arrived}, but only {allowed} may pass at {}",
+                "{arrived}, but a limit of {} allows only {allowed}",
                 format_rate(limit)
             )));
         }
@@ -301,17 +301,17 @@ fn check_rate(evidence: &PacketEvidence, burst: ProbeBurst, range: &FlowRange) -
     // With packet loss as well, there is no lower bound.
     if range.loss.1 == 0.0 && received * 8 < least {
         return Err(ProbeFailure::mismatch(format!(
-            "{arrived}, but at least {} should have",
+            "{arrived}, but at least {} should have arrived",
             least / 8
         )));
     }
     Ok(received * 8 * 1000 / took.0.max(1))
 }
 
-/// Returns the measured throughput in bits per second.
+/// Checks that a flow's throughput exceeds the reverted `limit`, and returns the throughput in bits per second.
 ///
 /// # Errors
-/// It does not exceed the former `limit`; or the host was too slow for a conclusive result.
+/// The throughput is still within the limit, or too few bytes were sent to tell.
 fn check_rate_exceeds(limit: u64, evidence: &PacketEvidence, burst: ProbeBurst) -> Result<u64, ProbeFailure> {
     let PacketEvidence { from, to, counted, .. } = evidence;
     let (sent, received, allowed) = volumes(evidence, burst, limit);
@@ -390,7 +390,7 @@ mod tests {
         assert!((980_000..=1_000_000).contains(&good), "{good}");
         let more = result(u64::from(burst.count) * whole, 1100).unwrap_err();
         assert!(
-            more.observed.contains("may pass at 1mbit") && more.mismatches == 1,
+            more.observed.contains("a limit of 1mbit allows only") && more.mismatches == 1,
             "{more:?}"
         );
         assert!(result(10_000, 1100).unwrap_err().observed.contains("should have"));

@@ -8,11 +8,10 @@ use crate::faults::Outcome;
 use crate::network::Network;
 
 impl Network {
-    /// Injects each fault at its time, counted from now, and returns when the last one has ended.
+    /// Injects each fault of the chaos schedule at its time, counted from now, and returns when all have ended.
     ///
-    /// Faults are injected one at a time, so that each is verified before the next changes the state. Restarts, which
-    /// end only when the node responds again, run concurrently. A fault that exceeds the fault budget is skipped, and
-    /// the reason is recorded.
+    /// Each fault is verified before the next is injected, except for restarts, which run concurrently. A fault that
+    /// would take down more nodes than the chain tolerates is recorded as skipped.
     pub(crate) async fn run_chaos(&self) {
         let Some(chaos) = &self.plan.chaos else { return };
         let (ready, mut restarts) = (Instant::now(), Vec::new());

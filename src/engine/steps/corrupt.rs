@@ -1,4 +1,4 @@
-//! Corrupts files of nodes that are down: a declared data loss that is never reverted.
+//! The `corrupt_files` step: inverts bytes in the files of stopped nodes. The damage is never reverted.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +40,7 @@ impl Network {
         if damages.is_empty() {
             return failed(match before.first() {
                 Some(empty) => format!("{} is empty", empty.file),
-                None => "no such file".to_owned(),
+                None => format!("no file matches {file}"),
             });
         }
         volumes.corrupt(node, &damages).await?;
@@ -64,7 +64,7 @@ impl Network {
     }
 }
 
-/// Picks `bytes` distinct offsets from the seed, or all offsets of a shorter file, in ascending order.
+/// Returns `bytes` distinct random offsets below `size` (at most `size` of them), in ascending order.
 fn offsets(seed: &str, size: u64, bytes: u64) -> Vec<u64> {
     let key: [u8; 32] = Sha256::digest(seed).into();
     let mut random = ChaCha8Rng::from_seed(key);

@@ -30,8 +30,8 @@ enum ProposalError {
 }
 
 impl Network {
-    /// Submits a proposal, has the validators vote for it, and waits until it passes. `nodes` are those that must reach
-    /// its height.
+    /// Submits a governance proposal, has the validators vote for it, and waits until it passes. Requests go first to
+    /// `nodes`, the nodes that must halt at the proposal's height.
     pub(super) async fn pass_proposal(
         &self,
         step: &str,
@@ -87,8 +87,8 @@ impl Network {
         Ok(())
     }
 
-    /// Returns the first successful response of any node, or the last error. Tries `first` before the others, which may
-    /// be cut off and accept a transaction that never propagates.
+    /// Sends a request to one node after another, and returns the first successful response or the last error. The
+    /// nodes in `first` come first, because another node may be partitioned and never propagate a transaction.
     async fn request_any<T, Response>(
         &self,
         first: &[&NodeName],
@@ -109,7 +109,7 @@ impl Network {
         Err(last_error)
     }
 
-    /// Passes an upgrade plan that no node's binary supports, and waits until all nodes have halted.
+    /// Passes a governance proposal for an upgrade that no node's binary supports, and waits until all nodes halt.
     pub(super) async fn halt(&self, fault: &Fault, proposal: &Proposal) -> Result<(), StepFailure> {
         let nodes = fault.targets.nodes();
         self.pass_proposal(&fault.id, proposal, &Vec::from_iter(nodes)).await?;

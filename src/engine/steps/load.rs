@@ -22,25 +22,24 @@ use crate::network::Network;
 const POLL_INTERVAL: Ms = Ms(100);
 /// The interval for checking that a node still has a transaction that it has committed.
 const RECHECK_INTERVAL: Ms = Ms::secs(2);
-/// How long a load may overrun to send transactions that the host was too slow for; no more than a step's usual
-/// overhead.
+/// How long past its end a load may keep sending the transactions that are overdue because the host was slow.
 const CATCH_UP: Ms = Ms::secs(2);
 /// The maximum number of concurrent requests of a load; more would measure trialnet itself.
 const IN_FLIGHT: usize = 64;
 const _: () = assert!(IN_FLIGHT as u64 == SENDERS, "each request in flight has its own sender");
 
-/// How many of a load's transactions are tracked to their commit: per second, and concurrently. Polling all would cost
-/// more than sending them.
+/// The limits on polling for the commits of a load's transactions: new ones per second, and concurrent ones. Polling
+/// for every transaction would cost more than sending it.
 const TRACKED: (f64, u16) = (2.0, 256);
-/// How long a load's transaction is polled for its commit; extended until the load's first commit.
+/// How long a load polls for the commit of a transaction. The polling continues until the load's first commit.
 const TRACK_TIMEOUT: Ms = Ms::secs(60);
 
-/// The tracking state of a load.
+/// The state of polling for the commits of one load's transactions.
 #[derive(Clone)]
 pub(crate) struct LoadTracker {
     /// One permit per tracked transaction.
     slots: Arc<Semaphore>,
-    /// Cancelled when the first tracked transaction of the load is committed.
+    /// Cancelled when polling first finds one of the load's transactions committed.
     first_commit: CancellationToken,
 }
 
@@ -108,9 +107,8 @@ impl Network {
         }
     }
 
-    /// Polls the nodes for data that an expectation needs and the observer does not collect: a transaction from before
-    /// their last start, or the balances at the last block that is final when the step begins. Never resolves; the
-    /// judge decides the expectation.
+    /// Polls the nodes for the data of an `expect.tx` or `expect.balances`, which the observer does not collect. Never
+    /// resolves, because the judge decides the expectation.
     pub(super) async fn poll_for_expectation(&self, step: usize, expect: &Expect) -> Infallible {
         if matches!(expect.condition, Condition::Balances) {
             let depth = effects::finality_depth(&self.plan);
@@ -128,8 +126,7 @@ impl Network {
         std::future::pending().await
     }
 
-    /// Queries a transaction whenever the node has restarted since it last reported it. [`track_tx`] reports a lost
-    /// transaction.
+    /// Queries a node for a transaction again after each restart of the node, and records the commit.
     async fn refresh_tx(&self, id: &str, node: &NodeName, rpc: &Rpc) -> Infallible {
         loop {
             let tx = (id.to_owned(), node.clone());
@@ -246,8 +243,7 @@ impl Network {
         self.engine.record(counts.record(&load.id));
     }
 
-    /// Waits until each load has a committed transaction or no tracked ones. The judge reports what is missing after
-    /// the timeout.
+    /// Waits up to `timeout` until each load has had a transaction committed, or is no longer polling for any commit.
     pub(crate) async fn wait_for_loads(&self, timeout: Ms) {
         let loads = lock(&self.loads).clone();
         let known = async {
@@ -318,7 +314,8 @@ impl TxAssigner {
         Self { every, until }
     }
 
-    /// Returns the node of the `n`th transaction, and whether to track it.
+    /// Returns the index of the node that gets the `n`th transaction, and whether to poll for that transaction's
+    /// commit.
     fn assign(&mut self, n: u64) -> (usize, bool) {
         // Each sender always uses the same node, which then knows its earlier transactions.
         let node = usize::try_from(n % SENDERS).unwrap_or(0) % self.until.len();
@@ -334,7 +331,6 @@ fn interval(rate: f64) -> std::time::Duration {
     std::time::Duration::try_from_secs_f64((1.0 / rate).min(365.0 * 86_400.0)).unwrap_or(Ms::secs(1).duration())
 }
 
-/// The transaction counters of a load.
 #[derive(Default)]
 struct Counts {
     sent: u64,

@@ -141,7 +141,10 @@ impl Network {
             Some(MembershipMethod::Votes(votes)) => self.vote(votes, membership, change).await,
             None => Err(Refusal::Unsupported),
         };
-        let expected = format!("a node accepts the change that {}", describe_change(change));
+        let expected = format!(
+            "a node accepts the request for a validator set in which {}",
+            describe_change(change)
+        );
         result.map_err(|refusal| StepFailure::unmet("membership/refused", expected, refusal))
     }
 
@@ -207,7 +210,7 @@ impl Network {
         })
     }
 
-    /// Asks all reachable nodes to vote for a change, and returns those that accepted. Non-sealers' votes are ignored.
+    /// Asks nodes to vote for a validator change (Clique), and returns the nodes that accepted the request.
     async fn vote(
         &self,
         votes: &dyn ValidatorVotes,
@@ -251,7 +254,7 @@ impl Network {
     }
 }
 
-/// Describes the result of a voting power change, for messages.
+/// Describes the state after a voting power change, such as "validator-3 is no longer a validator".
 fn describe_change(PowerChange { validator, power }: &PowerChange) -> String {
     match power {
         0 => format!("{validator} is no longer a validator"),

@@ -17,7 +17,7 @@ use crate::network::Network;
 /// A handle for stopping the repetitions of a fault (`every`, `times`).
 #[derive(Clone, Debug)]
 pub(crate) struct Series {
-    /// Cancelled to prevent further occurrences.
+    /// Cancelled when the fault is healed, which prevents further occurrences.
     healed: CancellationToken,
     /// Cancelled when the task that injects the repetitions has ended.
     over: CancellationToken,

@@ -17,7 +17,7 @@ impl Network {
         let signed = self.chain.info().signing_state_files.unwrap_or_default();
         for node in nodes {
             let copied = save_or_restore(&self.ops, &self.engine, node, id, restore.then_some(signed)).await;
-            let expected = format!("{node} is down, and its data is copied");
+            let expected = format!("the snapshot {id} of the stopped {node} is saved or restored");
             copied.map_err(|error| StepFailure::infra(InfraCode::FaultFailed, expected, error))?;
         }
         Ok(())
@@ -52,7 +52,10 @@ pub(super) async fn save_or_restore(
     if !before.is_empty() && before != read_digests().await?.concat() {
         return Err(InfraError::new(
             InfraCode::FaultFailed,
-            format!("the restore changed {}", signed.join(", ")),
+            format!(
+                "restoring the snapshot changed the signing state in {}",
+                signed.join(", ")
+            ),
         ));
     }
     engine.record(Record::Node {

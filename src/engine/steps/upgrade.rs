@@ -1,4 +1,4 @@
-//! Upgrades nodes in batches, each with a gate, and rolls back on failure if the scenario requests it.
+//! Upgrades nodes in batches, checks the network's health after each, and rolls back on failure if requested.
 
 mod replace;
 
@@ -31,7 +31,7 @@ const ROLLBACK_FAILED: &str = "upgrade/rollback-failed";
 /// The versions that the nodes run, and ran before their upgrades.
 pub(crate) struct Revisions {
     current: BTreeMap<NodeName, Revision>,
-    /// Each upgraded node's previous revision, by upgrade ID; removed by an automatic rollback.
+    /// The revision that a node ran before an upgrade, by upgrade ID and node. An automatic rollback removes the entry.
     previous: BTreeMap<(String, NodeName), Revision>,
 }
 
@@ -64,7 +64,7 @@ impl Revisions {
 /// The version change of one node.
 #[derive(Clone, Debug)]
 struct NodeUpgrade {
-    /// The step's ID.
+    /// The ID of the upgrade step.
     id: String,
     node: NodeName,
     from: String,
@@ -75,16 +75,16 @@ struct NodeUpgrade {
     /// The genesis that the node must report afterwards; `None` if the genesis does not change.
     genesis: Option<String>,
     spec: NodeSpec,
-    /// For a key swap, the signing state files that move with the key.
+    /// The signing state files that move with the consensus key; `None` unless the upgrade swaps two nodes' keys.
     key_files: Option<&'static [&'static str]>,
-    /// Set if a snapshot is saved before the upgrade and restored on rollback: the signing state files to preserve.
+    /// The signing state files that a rollback must not overwrite; `None` unless a rollback restores a snapshot.
     snapshot: Option<&'static [&'static str]>,
 }
 
 /// The halt that a node must reach on its own before it is upgraded.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ExpectedHalt {
-    /// The height of the node's last block before the halt.
+    /// The height of the last block that the node commits before it halts.
     height: u64,
     /// How long the node may take to halt.
     within: Ms,
@@ -95,7 +95,7 @@ pub(super) struct ExpectedHalt {
 /// The reason why a batch of nodes could not be upgraded or rolled back.
 #[derive(Debug)]
 enum BatchError {
-    /// Something outside the chain failed. It may already have been recorded.
+    /// An infrastructure error, which the fault controller may already have recorded.
     Infrastructure(FaultError),
     /// Checks failed, for single nodes or for the whole batch.
     Failed(Vec<FailedCheck>),
@@ -107,7 +107,7 @@ impl<E: Into<FaultError>> From<E> for BatchError {
     }
 }
 
-/// Returns an error if any check has failed.
+/// Returns [`BatchError::Failed`] unless `failures` is empty.
 fn require_none(failures: impl IntoIterator<Item = FailedCheck>) -> Result<(), BatchError> {
     let failures: Vec<FailedCheck> = failures.into_iter().collect();
     if failures.is_empty() {
@@ -166,8 +166,8 @@ impl Network {
         current.get(node).map(|now| now.version.clone()).unwrap_or_default()
     }
 
-    /// Returns whether a batch of a `rollback` step has nothing to undo, because the upgrade never reached it or was
-    /// rolled back automatically. Stopping these nodes in addition to the failed one could cost the quorum.
+    /// Returns whether a `rollback` step can skip a batch, because its nodes were never upgraded or are already rolled
+    /// back. Restarting them needlessly could cost the quorum.
     fn is_rolled_back(&self, upgrade: &Upgrade, batch: &Batch) -> bool {
         let previous = &lock(&self.revisions).previous;
         let moved = |of: &String| (batch.nodes().iter()).any(|node| previous.contains_key(&(of.clone(), node.clone())));
@@ -359,8 +359,8 @@ impl Network {
                 node.record(&self.engine, UpgradeState::Genesis { reported_genesis });
                 return None;
             }
-            Ok(reported) => format!("it reports: {reported}"),
-            Err(error) => format!("it does not report its genesis: {error}"),
+            Ok(reported) => format!("the node reports this genesis: {reported}"),
+            Err(error) => format!("the node does not report its genesis: {error}"),
         };
         Some(node.failure(
             "upgrade/genesis",
@@ -369,7 +369,8 @@ impl Network {
         ))
     }
 
-    /// Waits until a batch has caught up and the network has made progress, and returns the quorum height.
+    /// Waits for a batch's health check: its nodes catch up, and the chain commits `blocks` more blocks. Returns the
+    /// quorum height.
     async fn wait_for_gate(&self, fault: &Fault, Gate { blocks, within }: Gate) -> Result<u64, BatchError> {
         let (id, from) = (fault.id.clone(), self.quorum_height().await);
         let status = move |judge: &Judge| judge.gate_status(&id, from.saturating_add(blocks));
@@ -385,7 +386,7 @@ impl Network {
         };
         let (code, node, observed) = match status {
             GateStatus::Passed(height) => return Ok(height),
-            GateStatus::Exited(node) => (EXITED, Some(node), "its process exited".to_owned()),
+            GateStatus::Exited(node) => (EXITED, Some(node), "the node's process exited".to_owned()),
             GateStatus::Waiting(node, observed) => ("upgrade/gate", node, observed),
         };
         let nodes = fault.targets.nodes().join(", ");
@@ -467,8 +468,8 @@ impl ExpectedHalt {
     }
 }
 
-/// Converts a batch's failed checks into a step failure. The first provides the code and the expectation; the records
-/// have the rest.
+/// Converts a batch's failed checks into one step failure, with the first check's code and expectation and the
+/// observations of all.
 pub(super) fn batch_failure(failures: Vec<FailedCheck>) -> StepFailure {
     let observed: Vec<String> = failures.iter().map(|failure| failure.observed.clone()).collect();
     let first = failures.into_iter().next();

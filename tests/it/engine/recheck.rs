@@ -75,7 +75,7 @@ async fn a_timed_fault_that_loses_its_effect_is_detected() {
         assert_eq!(ended.codes()[0], ("infra/fault-no-effect", Some("validator-1")));
         let recorded = details(&ended, "victim", FaultState::NoEffect);
         assert!(
-            recorded[0].starts_with("its effect vanished while it was active"),
+            recorded[0].starts_with("the fault's effect vanished while it was active"),
             "{recorded:?}"
         );
     }

@@ -175,7 +175,10 @@ async fn a_node_that_keeps_its_genesis_fails_its_upgrade() {
     let ended = run_with_chain(&Toy, plan, Tamper::None, |_, _, _| {}).await;
     assert_eq!(ended.codes(), [("upgrade/genesis", Some("validator-0"))]);
     let report = &ended.finished.report;
-    assert_eq!(report.findings[0].observed, "it reports: rules of 0.1.0");
+    assert_eq!(
+        report.findings[0].observed,
+        "the node reports this genesis: rules of 0.1.0"
+    );
     let moves = report.upgrades[0].nodes.iter();
     let reported: Vec<_> = moves.map(|one| (one.rollback, one.genesis.as_deref())).collect();
     assert_eq!(reported, [(false, None), (true, Some("rules of 0.1.0"))]);

@@ -222,7 +222,7 @@ async fn an_unreplaced_node_is_detected_by_its_reported_version() {
     let report = &ended.finished.report;
     let finding = &report.findings[0];
     assert_eq!(finding.code, "upgrade/version", "{finding:?}");
-    assert!(finding.observed.contains("it reports 0.1.0"), "{finding:?}");
+    assert!(finding.observed.contains("the node reports 0.1.0"), "{finding:?}");
 }
 
 #[tokio::test(start_paused = true)]

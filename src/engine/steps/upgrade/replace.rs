@@ -17,12 +17,12 @@ use crate::faults::FaultController;
 use crate::probe::{ProbeFailure, Prober, StartFailure, VERIFY_TIMEOUT, poll_until};
 use crate::steps::snapshots::save_or_restore;
 
-/// The task that restarts one batch of nodes with their new version or settings.
+/// The job that restarts one batch of an upgrade's nodes with their new version or settings.
 pub(super) struct Replacement {
-    /// The ID of the batch's fault.
+    /// The ID of the fault that represents this batch in the records.
     pub(super) id: String,
     pub(super) nodes: Vec<NodeUpgrade>,
-    /// Set if the nodes halt on their own first.
+    /// The halt that the nodes must reach before they are stopped; `None` if they are stopped at once.
     pub(super) halt: Option<ExpectedHalt>,
     /// How long a node may take to respond.
     pub(super) timeout: Ms,
@@ -136,7 +136,11 @@ impl Replacement {
             .filter(|version| **version != reported_version)
         {
             let expected = format!("reports {version}, as expected of version {}", node.to);
-            return Err(node.failure("upgrade/version", expected, format!("it reports {reported_version}")));
+            return Err(node.failure(
+                "upgrade/version",
+                expected,
+                format!("the node reports {reported_version}"),
+            ));
         }
         node.record(&self.engine, UpgradeState::Verified { reported_version });
         Ok(evidence)
@@ -153,11 +157,10 @@ impl NodeUpgrade {
     }
 }
 
-/// Restarts two stopped nodes with each other's consensus keys, and copies the signing state to the new owner.
+/// Restarts two stopped nodes with each other's consensus keys, and copies the signing state of `from` to `to`.
 ///
-/// The old owner keeps that state too: if it starts before it has its new key, it does not double-sign, and a height
-/// that is too high is harmless for the new key. It starts first, after which it can no longer start with its old key.
-/// The new owner starts only once it is certain that this has not happened in between.
+/// To prevent double signing, `from` keeps its signing state and starts first. `to` starts only if `from` has started
+/// exactly once, which shows that `from` did not run with its old key after the copy.
 async fn swap_keys(prober: &Prober, from: &NodeUpgrade, to: &NodeUpgrade) -> Result<(), InfraError> {
     let volumes = prober.ops.volumes()?;
     let refused = |reason: String| {
