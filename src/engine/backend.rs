@@ -48,9 +48,9 @@ pub trait Deployer: Send + Sync {
         Err(unsupported("run an in-cluster observer"))
     }
 
-    /// Creates the nodes: writes their files and, in parallel, starts those with `started = true`. Does not wait for
-    /// them to respond. After an error, `destroy` removes everything that was started.
-    async fn apply(&self, specs: &[NodeSpec]) -> Result<(), InfraError>;
+    /// Creates the nodes, and returns the operations on them. Writes their files and, in parallel, starts those with
+    /// `started = true`, without waiting for them to respond. After an error, `destroy` removes what was started.
+    async fn apply(&self, specs: &[NodeSpec]) -> Result<NodeOps, InfraError>;
 
     /// Describes why nodes are still pending, for the message of a start timeout; empty if unknown.
     fn pending_reason(&self) -> String {
@@ -62,9 +62,6 @@ pub trait Deployer: Send + Sync {
     async fn exhausted_resource(&self) -> Option<InfraError> {
         None
     }
-
-    /// Returns the operations on the deployed nodes. May panic unless `apply` has succeeded.
-    fn ops(&self) -> NodeOps;
 
     /// Reverts every fault, terminates every process and removes everything that was created, including node homes
     /// unless `keep_homes` is set. Idempotent and safe at any time, even before `apply`. Returns a description of each

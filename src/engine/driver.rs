@@ -17,7 +17,7 @@ use trialnet_model::record::{Phase, Record};
 use trialnet_model::verdict::Verdict;
 use trialnet_model::{Ms, Plan};
 
-use crate::backend::{Deployer, Nodes, Teardown};
+use crate::backend::{Deployer, NodeOps, Nodes, Teardown};
 use crate::dispatcher::{EngineHandle, bug};
 use crate::faults::{FaultSet, RELEASE_TIMEOUT};
 use crate::logs::{Logs, READ_TIMEOUT};
@@ -239,11 +239,11 @@ impl RunDriver {
             .map(|observer| deployer.add_observer(&observer))
             .transpose()?;
         let applied = timeout(limit.duration(), deployer.apply(&prepared.rendered.nodes)).await;
-        applied.map_err(|_| match deployer.pending_reason().as_str() {
+        let ops = applied.map_err(|_| match deployer.pending_reason().as_str() {
             "" => late("not every process could be started"),
             reason => late(&format!("not every process could be started: {reason}")),
         })??;
-        let network = self.connect(prepared, dialer)?;
+        let network = self.connect(ops, prepared, dialer)?;
         if !engine
             .wait_until(limit.since(self.clock.now().since(begun)), Judge::is_ready)
             .await
@@ -257,9 +257,9 @@ impl RunDriver {
     }
 
     /// Starts the fault controller, the log search, the observer and the lease renewal.
-    fn connect(&self, prepared: Prepared, dialer: Option<Dialer>) -> Result<Arc<Network>, InfraError> {
+    fn connect(&self, ops: NodeOps, prepared: Prepared, dialer: Option<Dialer>) -> Result<Arc<Network>, InfraError> {
         let (engine, over, plan) = (&self.engine, &self.over, &self.plan);
-        let (ops, faults) = (self.deployer.ops(), FaultSet::initial(plan));
+        let faults = FaultSet::initial(plan);
         let mut network = Network::new(
             Arc::clone(plan),
             self.chain,

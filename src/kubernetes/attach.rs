@@ -45,8 +45,6 @@ pub struct Attached {
     run: Run,
     attach: Attach,
     discovered: OnceLock<Discovered>,
-    /// The interfaces through which the engine controls the nodes; unset until [`Deployer::apply`] succeeds.
-    ops: OnceLock<NodeOps>,
 }
 
 /// The result of [`Deployer::reserve`]: which existing pod runs each node, and how to reach it.
@@ -66,7 +64,6 @@ impl Attached {
             run: Run::new(options, records),
             attach,
             discovered: OnceLock::new(),
-            ops: OnceLock::new(),
         }
     }
 
@@ -165,7 +162,7 @@ impl Deployer for Attached {
         Err(unsupported("run jobs for attached pods"))
     }
 
-    async fn apply(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
+    async fn apply(&self, specs: &[NodeSpec]) -> Result<NodeOps, InfraError> {
         let found = self.discovered.get().expect("`reserve` has succeeded");
         let Attach {
             namespace, selector, ..
@@ -188,16 +185,11 @@ impl Deployer for Attached {
             }
         }
         let network = Arc::new(AttachedNetwork::new(pods, agents, specs, options.persistence));
-        self.ops.get_or_init(|| network.start());
-        Ok(())
+        Ok(network.start())
     }
 
     async fn exhausted_resource(&self) -> Option<InfraError> {
         self.run.exhausted_resource().await
-    }
-
-    fn ops(&self) -> NodeOps {
-        self.ops.get().expect("`apply` has succeeded").clone()
     }
 
     /// Stops the watch and the log streams, and deregisters the run from the node agents. The pods are not modified.

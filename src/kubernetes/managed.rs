@@ -12,7 +12,7 @@ pub mod session;
 mod supervisor;
 mod volumes;
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::mpsc;
 use trialnet_chain::endpoint::{ByteStream, Dialer};
@@ -42,8 +42,6 @@ struct Inner {
     run: Run,
     jobs: Jobs,
     blueprint: Mutex<Blueprint>,
-    /// The interfaces through which the engine controls the nodes; unset until [`Deployer::apply`] succeeds.
-    ops: OnceLock<NodeOps>,
 }
 
 /// The description of the network that the engine passes in piece by piece before it calls [`Deployer::apply`].
@@ -65,7 +63,6 @@ impl Kubernetes {
             run: Run::new(options, records),
             jobs: Jobs::default(),
             blueprint: Mutex::default(),
-            ops: OnceLock::new(),
         }))
     }
 
@@ -121,7 +118,7 @@ impl Deployer for Kubernetes {
         }))
     }
 
-    async fn apply(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
+    async fn apply(&self, specs: &[NodeSpec]) -> Result<NodeOps, InfraError> {
         let env = self.environment().await?;
         let Blueprint {
             addresses,
@@ -152,9 +149,7 @@ impl Deployer for Kubernetes {
             links,
             replacements: replacements.into_iter().zip(later_images).collect(),
         });
-        let ops = network.start(env).await?;
-        self.0.ops.get_or_init(|| ops);
-        Ok(())
+        network.start(env).await
     }
 
     fn pending_reason(&self) -> String {
@@ -166,10 +161,6 @@ impl Deployer for Kubernetes {
 
     async fn exhausted_resource(&self) -> Option<InfraError> {
         self.0.run.exhausted_resource().await
-    }
-
-    fn ops(&self) -> NodeOps {
-        self.0.ops.get().expect("`apply` has succeeded").clone()
     }
 
     async fn destroy(&self, teardown: Teardown) -> Vec<String> {

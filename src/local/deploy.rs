@@ -22,6 +22,16 @@ use super::{Local, REQUEST_TIMEOUT, SLOW_REQUEST_TIMEOUT, address, blocking, hom
 const TEARDOWN_SLACK: Duration = Duration::from_millis(1500);
 
 impl Local {
+    /// Returns the operations on the nodes.
+    #[must_use]
+    pub fn ops(&self) -> NodeOps {
+        let this = Arc::new(self.clone());
+        NodeOps {
+            volumes: Some(this.clone()),
+            ..NodeOps::new(this)
+        }
+    }
+
     /// Writes the files of nodes that are new or stopped, and registers their commands with the local supervisor.
     pub(super) async fn install(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
         home::check_binaries(specs, &self.shared.options.exe)?;
@@ -131,13 +141,14 @@ impl Deployer for Local {
         home::check_binaries(specs, &self.shared.options.exe)
     }
 
-    async fn apply(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
+    async fn apply(&self, specs: &[NodeSpec]) -> Result<NodeOps, InfraError> {
         self.install(specs).await?;
         let mut starts = Vec::new();
         for spec in specs.iter().filter(|spec| spec.started) {
             starts.push(self.node_request::<()>(&spec.name, None, SupervisorRequest::Start, SLOW_REQUEST_TIMEOUT));
         }
-        try_join_all(starts).await.map(drop)
+        try_join_all(starts).await?;
+        Ok(self.ops())
     }
 
     async fn exhausted_resource(&self) -> Option<InfraError> {
@@ -148,14 +159,6 @@ impl Deployer for Local {
         directories.extend(lock(&self.shared.nodes).keys().map(|node| options.homes().join(node)));
         let supervisor = self.shared.supervisor.get().map(Helper::pid);
         host::check(directories, supervisor.map(|pid| (pid, options.run_id.clone()))).await
-    }
-
-    fn ops(&self) -> NodeOps {
-        let this = Arc::new(self.clone());
-        NodeOps {
-            volumes: Some(this.clone()),
-            ..NodeOps::new(this)
-        }
     }
 
     async fn destroy(&self, Teardown { grace, keep_homes }: Teardown) -> Vec<String> {

@@ -69,7 +69,7 @@ impl Deployer for Memory {
         Ok(JobOutput { stdout })
     }
 
-    async fn apply(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
+    async fn apply(&self, specs: &[NodeSpec]) -> Result<NodeOps, InfraError> {
         for spec in specs {
             let (run, _) = watch::channel(RunState::Gone);
             let node = MemoryNode {
@@ -100,25 +100,13 @@ impl Deployer for Memory {
         let growing = self.clone().grow();
         let over = self.over.clone();
         tokio::spawn(async move { over.run_until_cancelled(growing).await });
-        Ok(())
+        Ok(self.ops())
     }
 
     async fn exhausted_resource(&self) -> Option<InfraError> {
         let resource = self.lock().exhausted?;
         let code = resource.code();
         Some(InfraError::new(code, format!("the host is out of {}", resource.name())))
-    }
-
-    fn ops(&self) -> NodeOps {
-        let this = Arc::new(self.clone());
-        NodeOps {
-            volumes: Some(this.clone()),
-            mounts: Some(this.clone()),
-            stressors: Some(this.clone()),
-            pods: Some(this.clone()),
-            cluster: Some(this.clone()),
-            ..NodeOps::new(this)
-        }
     }
 
     async fn destroy(&self, teardown: Teardown) -> Vec<String> {
@@ -142,6 +130,20 @@ impl Deployer for Memory {
 }
 
 impl Memory {
+    /// Returns the operations on the simulated nodes.
+    #[must_use]
+    pub fn ops(&self) -> NodeOps {
+        let this = Arc::new(self.clone());
+        NodeOps {
+            volumes: Some(this.clone()),
+            mounts: Some(this.clone()),
+            stressors: Some(this.clone()),
+            pods: Some(this.clone()),
+            cluster: Some(this.clone()),
+            ..NodeOps::new(this)
+        }
+    }
+
     fn kill(&self, node: &str) -> Result<(), InfraError> {
         let tamper = self.lock().tamper;
         match tamper {
@@ -274,6 +276,14 @@ impl Links for Memory {
         let mut requested = state.shapes.clone();
         match world.tamper {
             Tamper::CutNothing => return Ok(()),
+            Tamper::ClearLinksLate(time) if requested.is_empty() => {
+                let memory = self.clone();
+                tokio::spawn(async move {
+                    tokio::time::sleep(time.duration()).await;
+                    memory.lock().shapes.clear();
+                });
+                return Ok(());
+            }
             Tamper::DelayMore => (requested.iter_mut()).for_each(|shape| shape.latency = shape.latency + shape.latency),
             Tamper::CutMore | Tamper::DelayOthers => {
                 if let Some(first) = state.shapes.first() {

@@ -80,6 +80,8 @@ pub enum Tamper {
     DelayMore,
     /// `set_links` delays all links instead of some.
     DelayOthers,
+    /// `set_links` returns at once, but the last cut or delay is removed only after this time.
+    ClearLinksLate(Ms),
     /// `state` fails.
     StateFails,
     /// `start` and `resume` take this long.

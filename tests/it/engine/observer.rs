@@ -75,12 +75,8 @@ impl Deployer for ObserverBackend {
         self.memory.run_job(job).await
     }
 
-    async fn apply(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
+    async fn apply(&self, specs: &[NodeSpec]) -> Result<NodeOps, InfraError> {
         self.memory.apply(specs).await
-    }
-
-    fn ops(&self) -> NodeOps {
-        self.memory.ops()
     }
 
     async fn destroy(&self, teardown: Teardown) -> Vec<String> {

@@ -143,6 +143,20 @@ async fn misbehavior_that_expires_during_a_pause_is_cleared_on_resume() {
     run(plan(steps), Tamper::None).await.assert_verdict(Verdict::Passed);
 }
 
+/// With a jitter as large as the latency, the minimum delay is zero. The revert must still get the ten seconds of a
+/// delay, not the five of a cut.
+#[tokio::test(start_paused = true)]
+async fn a_delay_without_a_minimum_gets_the_revert_timeout_of_delays() {
+    let nodes = ["validator-0", "validator-3"];
+    // The round trip is longer than a probe of an open link waits.
+    let delay = sample::delay(vec![nodes.map(str::to_owned).into()], Ms(600), Ms(600));
+    let slow = fault("slow", delay, &nodes, FaultDuration::UntilHealed);
+    let ended = run(plan(vec![("slow", slow)]), Tamper::ClearLinksLate(Ms::secs(7))).await;
+    assert_eq!(ended.states("slow"), FULL_LIFECYCLE);
+    let at = |state| time_of(&ended, "slow", state);
+    assert!(at(FaultState::RevertVerified).since(at(FaultState::Reverted)) > Ms::secs(5));
+}
+
 fn time_of(ended: &EndedRun, fault: &str, expected: FaultState) -> Ms {
     let is_it =
         |record: &Record| matches!(record, Record::Fault { id, state, .. } if id == fault && *state == expected);

@@ -1,7 +1,6 @@
 //! Tests of the CPU, memory and disk stressors.
 
 use futures::FutureExt;
-use trialnet_engine::backend::Deployer;
 
 use super::*;
 

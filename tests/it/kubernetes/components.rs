@@ -97,7 +97,7 @@ async fn responds(ops: &NodeOps, node: &str, service: &str) -> bool {
     matches!(greeting, Ok(Ok(_)))
 }
 
-async fn deploy_network(backend: &Kubernetes) -> Result<(), InfraError> {
+async fn deploy_network(backend: &Kubernetes) -> Result<NodeOps, InfraError> {
     let requests = NODES.map(|node| NodeRequest {
         node: node.to_owned(),
         ports: SERVICES.map(|(name, number)| Port::new(name, number)).to_vec(),
@@ -131,10 +131,9 @@ async fn killing_and_restarting_one_component_does_not_affect_the_others() {
     let (records, _receiver) = mpsc::unbounded_channel();
     let backend = Kubernetes::new(options(&dir), records);
     let done = AssertUnwindSafe(async {
-        deploy_network(&backend).await.unwrap();
+        let ops = deploy_network(&backend).await.unwrap();
         let pods = api.list::<Pod>(Some(backend.namespace()), "").await.unwrap();
         assert_eq!(pods.len(), 2, "the six components must share one pod");
-        let ops = backend.ops();
         for (service, _) in SERVICES {
             wait_until(service, async || responds(&ops, "node-0", service).await).await;
         }
