@@ -33,7 +33,7 @@ async fn a_missing_binary_is_reported_before_any_node_starts() {
         spec("good", component(vec!["testnode".to_owned()])),
         spec("bad", missing),
     ];
-    let error = net.local.apply(&specs).await.unwrap_err();
+    let error = net.local.apply(&specs).await.map(drop).unwrap_err();
     assert_eq!(error.code().as_str(), "infra/binary-not-found");
     assert!(
         error.to_string().contains("no-such-chain") && error.to_string().contains("fetch it"),
