@@ -10,11 +10,11 @@ use trialnet_chain::observe::stream::StreamEvent;
 use trialnet_judge::Judge;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::evidence::{Evidence, describe};
-use trialnet_model::record::{Event, FaultState, Phase, Record, TimedRecord};
+use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, TimedRecord};
 use trialnet_model::verdict::{Class, Report, Verdict};
 use trialnet_model::{Ms, NodeName, Plan};
 
-use self::backlog::{Backlog, Input};
+use self::backlog::{Backlog, Input, State};
 
 /// The capacity, in messages, of the channels from the observer to the dispatcher.
 const OBSERVER_BUFFER: usize = 1024;
@@ -101,6 +101,12 @@ impl EngineHandle {
             detail,
             evidence,
         });
+    }
+
+    /// Records something that happened to a node.
+    pub(crate) fn record_node(&self, node: &str, event: NodeEvent) {
+        let node = node.to_owned();
+        self.record(Record::Node { node, event });
     }
 
     /// Tells the dispatcher to stop holding back records and queries for a lagging in-cluster observer.
@@ -196,6 +202,8 @@ pub(crate) struct Dispatcher<'a> {
     /// Cancelled on a safety violation or an infrastructure error.
     abort: CancellationToken,
     backlog: Backlog,
+    /// Whether [`Record::End`] has been processed, or all handles have been dropped.
+    over: bool,
 }
 
 impl<'a> Dispatcher<'a> {
@@ -213,22 +221,22 @@ impl<'a> Dispatcher<'a> {
             waiters: Vec::new(),
             abort,
             backlog: Backlog::default(),
+            over: false,
         }
     }
 
     /// Runs until the last record, and returns the judge's report.
     pub(crate) async fn run(mut self, mut inbox: Inbox) -> Report {
-        let mut over = false;
-        while !over {
+        while !self.over {
             let deadline = self.next_deadline().map(tokio::time::sleep_until);
-            over = tokio::select! {
+            tokio::select! {
                 biased;
                 Some(record) = inbox.records.recv() => self.on_input(Input::Record(record)),
                 message = inbox.messages.recv() => self.on_message(&mut inbox.records, message),
                 Some(record) = inbox.samples.recv() => self.on_input(Input::Record(record)),
                 Some(event) = inbox.observer_events.recv() => self.on_observer_event(event),
                 Some(()) = futures::future::OptionFuture::from(deadline) => self.on_deadline(),
-            };
+            }
         }
         let report = self.judge.report();
         (self.sink)(Event::Done(report.clone()));
@@ -236,14 +244,16 @@ impl<'a> Dispatcher<'a> {
     }
 
     /// Handles a query or the closing of the query channel, after first draining the records that were sent before it.
-    /// Returns whether the run is over.
-    fn on_message(&mut self, records: &mut mpsc::UnboundedReceiver<Record>, message: Option<Input>) -> bool {
-        while let Ok(record) = records.try_recv() {
-            if self.on_input(Input::Record(record)) {
-                return true;
-            }
+    fn on_message(&mut self, records: &mut mpsc::UnboundedReceiver<Record>, message: Option<Input>) {
+        while !self.over
+            && let Ok(record) = records.try_recv()
+        {
+            self.on_input(Input::Record(record));
         }
-        message.is_none_or(|message| self.on_input(message))
+        match message {
+            Some(message) if !self.over => self.on_input(message),
+            _ => self.over = true,
+        }
     }
 
     /// Processes a record with the current time.
@@ -253,10 +263,13 @@ impl<'a> Dispatcher<'a> {
 
     /// Timestamps, judges and reports a record that arrived at `at`.
     fn process(&mut self, record: Record, at: Ms) {
-        self.last = self.backlog.stamp(self.last, at);
-        if record == Record::Phase(Phase::TearingDown) {
-            self.backlog.end();
+        if self.backlog.state != State::Frozen {
+            self.last = self.last.max(at);
         }
+        if record == Record::Phase(Phase::TearingDown) {
+            self.backlog.state = State::Finished;
+        }
+        self.over |= record == Record::End;
         let stamped = TimedRecord { at: self.last, record };
         let findings = self.judge.feed(&stamped);
         (self.sink)(Event::Record(stamped));
@@ -277,7 +290,7 @@ impl<'a> Dispatcher<'a> {
             None => format!("every node responds, but the quorum is at height {height}"),
             Some(failures) => format!("{failures}; the quorum is at height {height}"),
         };
-        match self.backlog.connect_error() {
+        match self.backlog.outage().filter(|_| self.backlog.state == State::Direct) {
             Some(reason) => format!("{nodes}; the in-cluster observer is unreachable: {reason}"),
             None => nodes,
         }
@@ -297,10 +310,11 @@ mod tests {
         let mut dispatcher = Dispatcher::new(&plan, Clock::start(), &mut sink, CancellationToken::new());
         let (records, mut events) = mpsc::unbounded_channel();
         records.send(Record::Ready).unwrap();
-        assert!(!dispatcher.on_message(&mut events, Some(Input::Call(Box::new(|_| ())))));
-        assert!(events.is_empty());
+        dispatcher.on_message(&mut events, Some(Input::Call(Box::new(|_| ()))));
+        assert!(events.is_empty() && !dispatcher.over);
         records.send(Record::End).unwrap();
-        assert!(dispatcher.on_message(&mut events, None));
+        dispatcher.on_message(&mut events, None);
+        assert!(dispatcher.over);
         let report = dispatcher.judge.report();
         assert!(report.findings.iter().all(|finding| finding.code != "run/incomplete"));
         assert_eq!(received, 2);

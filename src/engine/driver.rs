@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
+use futures::FutureExt as _;
 use futures::future::try_join;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -166,7 +167,7 @@ impl RunDriver {
 
     async fn run_phases(self: Arc<Self>, heal_requests: HealRequests) -> Result<(), Abort> {
         let (engine, timeouts) = (&self.engine, &self.plan.timeouts);
-        let network = self.start().await?;
+        let network = self.start().await.map_err(Abort::InfraError)?;
         if self.detach {
             // A node may have exited while another was starting, and a session has no judge to report that later.
             let has_findings = engine.verdict().await < Verdict::Infrastructure;
@@ -178,11 +179,7 @@ impl RunDriver {
             AbortOnDropHandle::new(tokio::spawn(Arc::clone(&network).serve_heal_requests(heal_requests)));
         // An early end of the steps also ends the chaos schedule and the load; otherwise all run to completion.
         let steps = async {
-            let chaos = async {
-                Box::pin(network.run_chaos()).await;
-                Ok(())
-            };
-            try_join(Box::pin(network.run_steps()), chaos).await?;
+            try_join(Box::pin(network.run_steps()), Box::pin(network.run_chaos()).map(Ok)).await?;
             network.steps_done.cancel();
             Ok(())
         };
@@ -199,10 +196,7 @@ impl RunDriver {
                 expected,
                 "the steps are still running; raise timeouts.run or shorten the steps",
             );
-            engine.record(Record::Step {
-                step: network.current_step.load(Ordering::Relaxed),
-                state: failure.into(),
-            });
+            network.record_step(network.current_step.load(Ordering::Relaxed), failure.into());
             return Err(Abort::Recorded);
         };
         ended?;
@@ -271,27 +265,12 @@ impl RunDriver {
         )?;
         network.logs = Some(Logs::start(&network, self.clock));
         if let Some(dialer) = dialer {
-            drop(stream::follow(
-                dialer,
-                self.clock,
-                engine.observer_events.clone(),
-                over.clone(),
-            ));
+            stream::follow(dialer, self.clock, engine.observer_events.clone(), over.clone());
         } else {
-            let config = observer_config(
-                plan,
-                &network.prepared.rendered.keys,
-                std::mem::take(&mut network.targets),
-            );
-            drop(observe::observe(
-                config,
-                self.clock,
-                engine.samples.clone(),
-                over.clone(),
-            ));
+            let config = observer_config(plan, &network.prepared.rendered.keys, network.targets.clone());
+            observe::observe(config, self.clock, engine.samples.clone(), over.clone());
         }
-        let renewing = renew_leases(Arc::clone(&network.ops.nodes), engine.clone());
-        tokio::spawn(over.clone().run_until_cancelled_owned(renewing));
+        network.spawn(renew_leases(Arc::clone(&network.ops.nodes), engine.clone()));
         Ok(Arc::clone(self.network.get_or_init(|| Arc::new(network))))
     }
 

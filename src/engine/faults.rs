@@ -22,8 +22,8 @@ mod state;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
 
-use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, TryFutureExt as _};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use trialnet_model::error::InfraError;
@@ -134,7 +134,7 @@ impl FaultController {
     where
         Job: Future<Output = Result<(), FaultError>> + Send + 'static,
     {
-        drop(self.spawn(|this| job(this).inspect(log_failure)));
+        drop(self.spawn(|this| job(this).inspect_err(|error| tracing::debug!("{error}"))));
     }
 
     fn record(&self, fault: &ActiveFault, state: FaultState, detail: impl ToString) {
@@ -152,21 +152,12 @@ impl FaultController {
     }
 
     /// Records a failed check of a fault's effect, unless the probe was inconclusive.
-    fn record_mismatch(&self, fault: &ActiveFault, failure: &ProbeFailure) {
-        let targets = if failure.collateral.is_empty() {
-            &fault.targets
-        } else {
-            &failure.collateral
-        };
+    fn record_mismatch(&self, id: &str, targets: &[NodeName], failure: &ProbeFailure) {
+        let ProbeFailure { collateral, .. } = failure;
+        let nodes = if collateral.is_empty() { targets } else { collateral };
         if let Some(state) = failure.state() {
-            self.engine.record_fault(fault.id(), state, targets, failure);
+            self.engine.record_fault(id, state, nodes, failure);
         }
-    }
-}
-
-fn log_failure(result: &Result<(), FaultError>) {
-    if let Err(error) = result {
-        tracing::debug!("{error}");
     }
 }
 

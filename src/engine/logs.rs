@@ -45,20 +45,10 @@ fn expected_texts<'a>(plan: &'a Plan, node: &'a NodeName) -> impl Iterator<Item 
 impl Logs {
     /// Starts searching the nodes' logs, until the network is removed.
     pub(super) fn start(network: &Network, clock: Clock) -> Self {
-        let Network {
-            plan,
-            ops,
-            engine,
-            over,
-            ..
-        } = network;
+        let (plan, ops, engine) = (&network.plan, &network.ops, &network.engine);
         // Only an upgrade needs the chain's fatal log patterns as evidence.
-        let fatal = network
-            .chain
-            .info()
-            .fatal_log_patterns
-            .iter()
-            .filter(|_| plan.upgrades().next().is_some());
+        let has_upgrade = plan.upgrades().next().is_some();
+        let fatal = network.chain.info().fatal_log_patterns.iter().filter(|_| has_upgrade);
         let (mut sources, mut nodes) = (Vec::new(), BTreeSet::new());
         for spec in &network.prepared.rendered.nodes {
             let mut patterns: BTreeSet<&str> = expected_texts(plan, &spec.name).collect();
@@ -79,7 +69,7 @@ impl Logs {
             engine.record(Record::LogsFollowed);
         }
         Self {
-            reader: Reader::spawn(sources, clock, engine.records.clone(), over),
+            reader: Reader::spawn(sources, clock, engine.records.clone(), &network.over),
             ops: ops.clone(),
             engine: engine.clone(),
             nodes,

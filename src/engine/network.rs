@@ -79,7 +79,7 @@ impl Network {
         Ok(Self {
             faults: FaultController::new(Arc::clone(&plan), engine.clone(), prober, faults, over.clone()),
             keys: Mutex::new(prepared.rendered.keys.clone()),
-            revisions: Mutex::new(Revisions::initial(&plan)),
+            revisions: Mutex::default(),
             plan,
             chain,
             engine,
@@ -95,5 +95,10 @@ impl Network {
             series: Mutex::default(),
             pending_powers: Mutex::default(),
         })
+    }
+
+    /// Runs a task in the background until it ends or the network is removed.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        tokio::spawn(self.over.clone().run_until_cancelled_owned(task));
     }
 }

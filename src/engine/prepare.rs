@@ -10,7 +10,7 @@ use trialnet_chain::{Chain, ChainError, ExternalKeys, RPC, Rendered, observe, va
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::link::LinkId;
 use trialnet_model::spec::{Addresses, Component, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec, Program};
-use trialnet_model::upgrade::{KeyMove, Settings};
+use trialnet_model::upgrade::{KeyMove, Settings, Upgrade};
 use trialnet_model::{Attach, Ms, NodeName, ObserveFrom, Plan, SyncMode, effects};
 
 use crate::backend::{Deployer, Observer};
@@ -171,66 +171,54 @@ pub fn render_upgrades(
     halt_key: Option<&str>,
     render: impl Fn(&Plan) -> Result<Rendered, ChainError>,
 ) -> Result<UpgradeSpecs, ChainError> {
-    let mut all = UpgradeSpecs::new();
-    let mut keep = |by: &str, specs: &[NodeSpec], more: &BTreeMap<NodeName, Settings>, moved: &dyn Fn(&str) -> bool| {
-        for spec in specs.iter().filter(|spec| moved(&spec.name)) {
-            // A node is always started before it is upgraded.
-            let mut spec = NodeSpec {
-                started: true,
-                ..spec.clone()
-            };
-            if let Some(Settings { env, args, .. }) = more.get(&spec.name) {
-                // Settings apply only to the component that serves RPC.
-                for component in spec
-                    .components
-                    .iter_mut()
-                    .filter(|one| one.ports.iter().any(|port| port == RPC))
-                {
-                    component.env.extend(env.clone());
-                    component.args.extend(args.clone());
-                }
+    let mut specs = UpgradeSpecs::new();
+    let mut store = |upgrade: &str, spec: &NodeSpec, extra: Option<&Settings>| {
+        let mut spec = spec.clone();
+        // A node is always started before it is upgraded.
+        spec.started = true;
+        for component in &mut spec.components {
+            // Settings apply only to the component that serves RPC.
+            if let Some(extra) = extra
+                && component.ports.iter().any(|port| port == RPC)
+            {
+                component.env.extend(extra.env.clone());
+                component.args.extend(extra.args.clone());
             }
-            all.insert((spec.name.clone(), by.to_owned()), spec);
         }
+        specs.insert((spec.name.clone(), upgrade.to_owned()), spec);
     };
-    let moved_ever = |name: &str| {
-        plan.upgrades()
-            .any(|(_, upgrade)| upgrade.nodes().any(|node| node == name))
-    };
+    let includes = |upgrade: &Upgrade, name: &str| upgrade.nodes().any(|node| node == name);
+    for spec in &rendered.nodes {
+        if plan.upgrades().any(|(_, upgrade)| includes(upgrade, &spec.name)) {
+            store(INITIAL, spec, None);
+        }
+    }
     let mut now = plan.clone();
-    let mut more: BTreeMap<NodeName, Settings> = BTreeMap::new();
-    keep(INITIAL, &rendered.nodes, &more, &moved_ever);
+    // The environment variables and arguments that upgrades have added, by node.
+    let mut extra: BTreeMap<NodeName, Settings> = BTreeMap::new();
     let mut before = BTreeMap::new();
     for (step, upgrade) in plan.upgrades() {
-        let moves = |name: &str| upgrade.nodes().any(|node| node == name);
-        before.insert(&upgrade.id, (now.network.nodes.clone(), more.clone()));
-        let undone = upgrade.undoes.as_ref().and_then(|of| before.get(of)).cloned();
-        for (index, node) in now
-            .network
-            .nodes
-            .iter_mut()
-            .enumerate()
-            .filter(|(_, node)| moves(&node.name))
-        {
-            if let Some((nodes, settings)) = &undone {
+        before.insert(&upgrade.id, (now.network.nodes.clone(), extra.clone()));
+        let undone = upgrade.undoes.as_ref().and_then(|of| before.get(of));
+        let nodes = now.network.nodes.iter_mut().enumerate();
+        for (index, node) in nodes.filter(|(_, node)| includes(upgrade, &node.name)) {
+            let settings = extra.entry(node.name.clone()).or_default();
+            if let Some((nodes, extra)) = undone {
                 node.clone_from(&nodes[index]);
-                let settings = settings.get(&node.name).cloned().unwrap_or_default();
-                more.insert(node.name.clone(), settings);
+                *settings = extra.get(&node.name).cloned().unwrap_or_default();
             } else {
-                let Settings { config, env, args } = upgrade.settings.clone();
                 node.version.clone_from(&upgrade.to);
-                node.config.extend(config);
-                let settings = more.entry(node.name.clone()).or_default();
-                settings.env.extend(env);
-                settings.args.extend(args);
+                node.config.extend(upgrade.settings.config.clone());
+                settings.env.extend(upgrade.settings.env.clone());
+                settings.args.extend(upgrade.settings.args.clone());
             }
             if let Some(key) = halt_key {
-                let halts = |after: &dyn Fn(usize) -> bool| {
-                    let mut all = plan.upgrades().filter(|(at, _)| after(at.index));
-                    all.find_map(|(_, other)| other.halt.filter(|_| other.nodes().any(|name| *name == node.name)))
+                let first_halt_from = |first_step: usize| {
+                    let mut later = plan.upgrades().filter(|(at, _)| at.index >= first_step);
+                    later.find_map(|(_, other)| other.halt.filter(|_| includes(other, &node.name)))
                 };
                 // If no step halts the node, the scenario's own value of the key is kept.
-                match (halts(&|at| at > step.index), halts(&|_| true)) {
+                match (first_halt_from(step.index + 1), first_halt_from(0)) {
                     (Some(height), _) => drop(node.config.insert(key.to_owned(), height.into())),
                     (None, Some(_)) => drop(node.config.remove(key)),
                     (None, None) => {}
@@ -244,9 +232,11 @@ pub fn render_upgrades(
             let keys = (nodes[from].key_owner().clone(), nodes[to].key_owner().clone());
             (nodes[to].signs_as, nodes[from].signs_as) = (Some(keys.0), Some(keys.1));
         }
-        keep(&upgrade.id, &render(&now)?.nodes, &more, &moves);
+        for spec in render(&now)?.nodes.iter().filter(|spec| includes(upgrade, &spec.name)) {
+            store(&upgrade.id, spec, extra.get(&spec.name));
+        }
     }
-    Ok(all)
+    Ok(specs)
 }
 
 /// Returns the in-cluster observer, if the scenario requests one.
@@ -268,10 +258,9 @@ pub fn observer(plan: &Plan, chain: &dyn Chain, rendered: &Rendered) -> Option<O
 }
 
 pub(crate) fn observer_config(plan: &Plan, keys: &ExternalKeys, targets: Vec<observe::Target>) -> observe::Config {
-    let interval = plan.poll_interval();
     observe::Config {
         targets,
-        interval,
+        interval: plan.poll_interval(),
         timeout: Ms::secs(2),
         validators: validators(plan, keys),
         depth: effects::finality_depth(plan),

@@ -201,7 +201,7 @@ where
 }
 
 /// Polls like [`poll_until`], but an inconclusive attempt extends the timeout (see [`Attempts`]).
-async fn poll_probe<T, Fut>(timeout: Ms, mut attempt: impl FnMut() -> Fut) -> Result<T, ProbeFailure>
+pub(crate) async fn poll_probe<T, Fut>(timeout: Ms, mut attempt: impl FnMut() -> Fut) -> Result<T, ProbeFailure>
 where
     Fut: Future<Output = Result<T, ProbeFailure>>,
 {

@@ -19,7 +19,7 @@ use crate::prepare::{Prepared, RenderInputs};
 
 /// A client that acts on a running network. Dropping it does not affect the network.
 pub struct SessionClient {
-    network: Network,
+    network: Arc<Network>,
 }
 
 impl Drop for SessionClient {
@@ -49,7 +49,9 @@ impl SessionClient {
             ..Prepared::default()
         };
         let network = Network::new(plan, chain, engine, ops, prepared, faults, CancellationToken::new())?;
-        Ok(Self { network })
+        Ok(Self {
+            network: network.into(),
+        })
     }
 
     /// Performs the action of a step (a fault, `start`, `tx` or `evict`), and returns when its effect is verified.
@@ -67,11 +69,8 @@ impl SessionClient {
     pub async fn heal(&self, mut ids: Vec<String>) -> Result<(), InfraError> {
         ids.reverse();
         let message = format!("cannot heal {}", ids.join(", "));
-        self.network
-            .faults
-            .heal(ids)
-            .await
-            .context(InfraCode::RevertFailed, message)
+        let healed = self.network.faults.heal(ids).await;
+        healed.context(InfraCode::RevertFailed, message)
     }
 
     /// Returns the active faults.

@@ -24,11 +24,10 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::{Record, StepState};
 use trialnet_model::verdict::Class;
 use trialnet_model::{
-    Action, BLOCKED_DRAIN_TIME, Condition, Expect, Fault, Ms, NodeName, Removal, StartCondition, Step, Tx, Window,
+    Action, BLOCKED_DRAIN_TIME, Condition, Expect, Fault, Ms, NodeName, Removal, StartCondition, Step, Window,
 };
 
 pub(crate) use self::load::LoadTracker;
-use self::load::SubmitError;
 pub(crate) use self::repeat::Series;
 pub(crate) use self::upgrade::Revisions;
 use crate::backend::KubeNodeDisruption;
@@ -47,73 +46,58 @@ pub(crate) enum Abort {
     InfraError(InfraError),
 }
 
-impl From<InfraError> for Abort {
-    fn from(error: InfraError) -> Self {
-        Self::InfraError(error)
-    }
+/// The failure of a step's action or of its `when` condition.
+#[derive(Debug)]
+pub(crate) struct StepFailure {
+    cause: Cause,
+    expected: String,
+    observed: String,
 }
 
-/// The failure of a step.
-#[derive(Debug)]
-pub(crate) enum StepFailure {
-    /// The judge has already reported the failure as a finding.
-    Judged,
+/// Which side caused a [`StepFailure`].
+#[derive(Clone, Copy, Debug)]
+enum Cause {
     /// Trialnet could not perform the action.
-    Infra {
-        code: InfraCode,
-        expected: String,
-        observed: String,
-    },
-    /// The chain did not do what the step requires.
-    Chain {
-        code: &'static str,
-        class: Class,
-        expected: String,
-        observed: String,
-    },
+    Infra(InfraCode),
+    /// The chain did not do what the step requires. The string is the finding's code.
+    Chain(&'static str, Class),
 }
 
 impl StepFailure {
-    fn infra(code: InfraCode, expected: String, error: impl ToString) -> Self {
-        Self::Infra {
-            code,
+    fn new(cause: Cause, expected: String, observed: impl ToString) -> Self {
+        let observed = observed.to_string();
+        Self {
+            cause,
             expected,
-            observed: error.to_string(),
+            observed,
         }
+    }
+
+    fn infra(code: InfraCode, expected: String, error: impl ToString) -> Self {
+        Self::new(Cause::Infra(code), expected, error)
     }
 
     /// Creates the failure for an expectation that was not met.
     pub(crate) fn unmet(code: &'static str, expected: String, observed: impl ToString) -> Self {
-        Self::Chain {
-            code,
-            class: Class::ExpectationFailed,
-            expected,
-            observed: observed.to_string(),
-        }
+        Self::new(Cause::Chain(code, Class::ExpectationFailed), expected, observed)
+    }
+
+    fn is_infra(&self) -> bool {
+        matches!(self.cause, Cause::Infra(_))
     }
 }
 
 impl From<StepFailure> for StepState {
     fn from(failure: StepFailure) -> Self {
-        let (code, class, expected, observed) = match failure {
-            StepFailure::Judged => return Self::Ended,
-            StepFailure::Infra {
-                code,
-                expected,
-                observed,
-            } => (code.as_str(), Class::Infrastructure, expected, observed),
-            StepFailure::Chain {
-                code,
-                class,
-                expected,
-                observed,
-            } => (code, class, expected, observed),
+        let (code, class) = match failure.cause {
+            Cause::Infra(code) => (code.as_str(), Class::Infrastructure),
+            Cause::Chain(code, class) => (code, class),
         };
         Self::Failed {
             code: code.to_owned(),
             class,
-            expected,
-            observed,
+            expected: failure.expected,
+            observed: failure.observed,
         }
     }
 }
@@ -121,21 +105,11 @@ impl From<StepFailure> for StepState {
 /// Converts the failure for an interactive session, which has no judge and reports it as the command's error.
 impl From<StepFailure> for InfraError {
     fn from(failure: StepFailure) -> Self {
-        let (code, expected, observed) = match failure {
-            StepFailure::Judged => return bug("a session cannot evaluate expectations".to_owned()),
-            StepFailure::Infra {
-                code,
-                expected,
-                observed,
-            } => (code, expected, observed),
-            StepFailure::Chain {
-                code,
-                expected,
-                observed,
-                ..
-            } => (InfraCode::FaultFailed, expected, format!("{observed} ({code})")),
-        };
-        Self::new(code, format!("expected: {expected}; observed: {observed}"))
+        let message = format!("expected: {}; observed: {}", failure.expected, failure.observed);
+        match failure.cause {
+            Cause::Infra(code) => Self::new(code, message),
+            Cause::Chain(code, _) => Self::new(InfraCode::FaultFailed, format!("{message} ({code})")),
+        }
     }
 }
 
@@ -143,8 +117,8 @@ impl From<StepFailure> for InfraError {
 type Background = AbortOnDropHandle<Result<(), Abort>>;
 
 async fn join_background(id: &str, step: Background) -> Result<(), Abort> {
-    step.await
-        .map_err(|error| bug(format!("the background step {id} did not complete: {error}")))?
+    let failed = |error| bug(format!("the background step {id} did not complete: {error}"));
+    step.await.map_err(failed).map_err(Abort::InfraError)?
 }
 
 impl Network {
@@ -163,7 +137,7 @@ impl Network {
                 background.insert(id, AbortOnDropHandle::new(task));
             } else {
                 Box::pin(self.run_step(step)).await?;
-                self.repeat(step, &mut series);
+                self.repeat(step, &mut series).await;
             }
         }
         for (id, task) in background {
@@ -176,7 +150,7 @@ impl Network {
 
     /// Runs a `join` step: waits for the background step `id`. `task` is `None` if an earlier `join` has awaited it.
     async fn join(&self, step: &Step, id: &str, within: Ms, task: Option<Background>) -> Result<(), Abort> {
-        self.record_step(step, StepState::Began);
+        self.record_step(step.index, StepState::Began);
         let joining = OptionFuture::from(task.map(|task| join_background(id, task)));
         let Ok(ended) = tokio::time::timeout(within.duration(), joining).await else {
             let failure = StepFailure::unmet(
@@ -186,62 +160,58 @@ impl Network {
             );
             return self.fail_step(step, failure);
         };
-        self.record_step(step, StepState::Ended);
+        self.record_step(step.index, StepState::Ended);
         ended.unwrap_or(Ok(()))
     }
 
     /// Waits for a step's `when`, then runs the step.
-    pub(crate) async fn run_step(&self, step: &Step) -> Result<(), Abort> {
+    pub(crate) async fn run_step(self: &Arc<Self>, step: &Step) -> Result<(), Abort> {
         if let Some(when) = &step.when {
-            self.record_step(step, StepState::Waiting);
+            self.record_step(step.index, StepState::Waiting);
             if let Err(failure) = self.wait_for_condition(when).await {
                 return self.fail_step(step, failure);
             }
         }
-        self.record_step(step, StepState::Began);
-        if let Err(failure) = Box::pin(self.act(step)).await {
-            if let (Action::Tx(tx), StepFailure::Infra { .. }) = (&step.action, &failure) {
+        self.record_step(step.index, StepState::Began);
+        let mut passed = true;
+        if let Action::Expect(expect) = &step.action {
+            passed = Box::pin(self.expect(step.index, expect)).await;
+        } else if let Err(failure) = Box::pin(self.act(step)).await {
+            if let Action::Tx(tx) = &step.action
+                && failure.is_infra()
+            {
                 // If the node is unreachable for the observer too, report that rather than the failed request.
                 let (node, since) = (tx.node.clone(), self.engine.call(|dispatcher| dispatcher.last).await);
-                self.engine
-                    .wait_until(REACHABILITY_TIMEOUT, move |judge| {
-                        judge.is_failure_resolved(&node, since)
-                    })
-                    .await;
+                let is_resolved = move |judge: &Judge| judge.is_failure_resolved(&node, since);
+                self.engine.wait_until(REACHABILITY_TIMEOUT, is_resolved).await;
             }
             return self.fail_step(step, failure);
         }
-        self.record_step(step, StepState::Ended);
+        self.record_step(step.index, StepState::Ended);
         // The judge decides the result of a load after it has ended.
         if matches!(step.action, Action::Load(_)) && !step.continue_on_failure {
-            self.wait_for_judgment(step.index).await.map_err(|_| Abort::Recorded)?;
+            passed = self.wait_for_judgment(step.index).await;
         }
-        Ok(())
+        let continues = passed || step.continue_on_failure;
+        continues.then_some(()).ok_or(Abort::Recorded)
     }
 
     /// Records the failure of a step; returns an error if the run must end.
     fn fail_step(&self, step: &Step, failure: StepFailure) -> Result<(), Abort> {
-        self.record_step(step, failure.into());
-        if step.continue_on_failure {
-            Ok(())
-        } else {
-            Err(Abort::Recorded)
-        }
+        self.record_step(step.index, failure.into());
+        step.continue_on_failure.then_some(()).ok_or(Abort::Recorded)
     }
 
-    fn record_step(&self, step: &Step, state: StepState) {
-        self.engine.record(Record::Step {
-            step: step.index,
-            state,
-        });
+    pub(crate) fn record_step(&self, step: usize, state: StepState) {
+        self.engine.record(Record::Step { step, state });
     }
 
-    /// Waits until the judge's result for a step is final.
-    async fn wait_for_judgment(&self, step: usize) -> Result<(), StepFailure> {
+    /// Waits until the judge's result for a step is final. Returns `false` if the step has failed.
+    async fn wait_for_judgment(&self, step: usize) -> bool {
         let judged = self.engine.wait_for(move |judge| match judge.step_outcome(step) {
             StepOutcome::Pending(_) => None,
-            StepOutcome::Met(_) | StepOutcome::Inconclusive(_) => Some(Ok(())),
-            StepOutcome::Failed(_) => Some(Err(StepFailure::Judged)),
+            StepOutcome::Met(_) | StepOutcome::Inconclusive(_) => Some(true),
+            StepOutcome::Failed(_) => Some(false),
         });
         judged.await
     }
@@ -251,26 +221,18 @@ impl Network {
             StartCondition::After(duration) => tokio::time::sleep(duration.duration()).await,
             StartCondition::Moved { of, nodes, within } => {
                 let expected = format!("{of} upgrades {nodes} nodes, and they pass its health check, within {within}");
-                if !self
-                    .engine
-                    .wait_until(within, move |judge| judge.upgraded_count(&of) >= nodes)
-                    .await
-                {
+                let is_upgraded = move |judge: &Judge| judge.upgraded_count(&of) >= nodes;
+                if !self.engine.wait_until(within, is_upgraded).await {
                     return Err(StepFailure::unmet("run/when", expected, "fewer nodes have passed it"));
                 }
             }
             StartCondition::Height { height, within } => {
-                if !self
-                    .engine
-                    .wait_until(within, move |judge| judge.quorum_height() >= height)
-                    .await
-                {
-                    return Err(StepFailure::Chain {
-                        code: "run/when",
-                        class: Class::LivenessFailed,
-                        expected: format!("the quorum reaches height {height} within {within}"),
-                        observed: format!("the quorum is at height {}", self.quorum_height().await),
-                    });
+                let is_reached = move |judge: &Judge| judge.quorum_height() >= height;
+                if !self.engine.wait_until(within, is_reached).await {
+                    let expected = format!("the quorum reaches height {height} within {within}");
+                    let observed = format!("the quorum is at height {}", self.quorum_height().await);
+                    let cause = Cause::Chain("run/when", Class::LivenessFailed);
+                    return Err(StepFailure::new(cause, expected, observed));
                 }
             }
         }
@@ -281,31 +243,26 @@ impl Network {
         self.engine.query(Judge::quorum_height).await
     }
 
-    /// Performs the action of a step.
-    pub(crate) async fn act(&self, step: &Step) -> Result<(), StepFailure> {
+    /// Performs the action of a step. Does nothing for `join` and `expect`, which only wait.
+    pub(crate) async fn act(self: &Arc<Self>, step: &Step) -> Result<(), StepFailure> {
         match &step.action {
             Action::Fault(fault) => self.inject(fault).await?,
             Action::Start { nodes } => {
-                let started = async {
-                    self.faults
-                        .start(nodes.clone(), self.state_sync_specs(nodes).await?)
-                        .await
-                };
                 let expected = format!("the started nodes ({}) respond to RPC", nodes.join(", "));
-                started
-                    .await
-                    .map_err(|error| StepFailure::infra(InfraCode::StartFailed, expected, error))?;
+                let failed = |error| StepFailure::infra(InfraCode::StartFailed, expected.clone(), error);
+                let specs = self.state_sync_specs(nodes).await;
+                let specs = specs.map_err(|error| failed(FaultError::from(error)))?;
+                self.faults.start(nodes.clone(), specs).await.map_err(failed)?;
             }
             Action::Heal { faults } => {
                 let expected = format!("{} healed", faults.join(", "));
-                self.heal(faults)
-                    .await
-                    .map_err(|error| StepFailure::infra(InfraCode::RevertFailed, expected, error))?;
+                let failed = |error| StepFailure::infra(InfraCode::RevertFailed, expected, error);
+                self.heal(faults).await.map_err(failed)?;
             }
             Action::Wait(duration) => tokio::time::sleep(duration.duration()).await,
             Action::Load(load) => self.load(load).await,
-            Action::Tx(tx) => self.submit_tx(tx).await.map_err(|error| tx_failure(tx, &error))?,
-            Action::Join { .. } => {}
+            Action::Tx(tx) => self.submit_tx(tx).await?,
+            Action::Join { .. } | Action::Expect(_) => {}
             Action::Evict { nodes, drain } => {
                 for node in nodes {
                     self.expect_blocked_eviction(step, node, *drain).await?;
@@ -322,16 +279,15 @@ impl Network {
             }
             Action::Upgrade(upgrade) => self.upgrade(upgrade).await?,
             Action::Membership(membership) => self.change_membership(membership).await?,
-            Action::Expect(expect) => self.expect(step.index, expect).await?,
         }
         Ok(())
     }
 
-    /// Collects the evidence for an expectation until the judge has decided it.
-    async fn expect(&self, step: usize, expect: &Expect) -> Result<(), StepFailure> {
+    /// Collects the evidence for an expectation until the judge has decided it. Returns `false` if it has failed.
+    async fn expect(&self, step: usize, expect: &Expect) -> bool {
         // `never` is judged at the end of the run, and logs are searched from their first line.
         if expect.window == Window::Never && !matches!(expect.condition, Condition::Halt { .. }) {
-            return Ok(());
+            return true;
         }
         let reading = self.logs.as_ref().map(|logs| logs.read_at_deadline(step, expect));
         tokio::select! {
@@ -346,10 +302,8 @@ impl Network {
     async fn expect_blocked_eviction(&self, step: &Step, node: &NodeName, drain: bool) -> Result<(), StepFailure> {
         let id = format!("refused-{}", step.index + 1);
         let (action, evicted, restored) = if drain {
-            let (nodes, disruption) = (
-                std::slice::from_ref(node),
-                KubeNodeDisruption::Drain(BLOCKED_DRAIN_TIME),
-            );
+            let nodes = std::slice::from_ref(node);
+            let disruption = KubeNodeDisruption::Drain(BLOCKED_DRAIN_TIME);
             let drained = async { self.ops.cluster()?.disrupt_kube_nodes(&id, nodes, disruption).await }.await;
             let restored = async { self.ops.cluster()?.restore_kube_nodes(&id).await }.await;
             (format!("drain of {node} for {BLOCKED_DRAIN_TIME}"), drained, restored)
@@ -375,22 +329,14 @@ impl Network {
         if let Some(proposal) = fault.proposal() {
             return self.halt(fault, proposal).await;
         }
-        let injected = async {
-            self.faults
-                .inject(fault.clone(), self.resolve_targets(fault).await?)
-                .await
-        };
-        injected.await.map_err(|error: FaultError| {
+        let failed = |error: FaultError| {
             let expected = format!("the effect of {} ({}) is verified", fault.id, fault.keyword());
             StepFailure::infra(InfraCode::FaultFailed, expected, error)
-        })
-    }
-}
-
-fn tx_failure(tx: &Tx, error: &SubmitError) -> StepFailure {
-    let expected = format!("{} accepts the transaction", tx.node);
-    match error {
-        SubmitError::NoResponse(_) => StepFailure::infra(InfraCode::Rpc, expected, error),
-        SubmitError::Refused(_) => StepFailure::unmet("expect/tx-refused", expected, error),
+        };
+        let targets = self
+            .resolve_targets(fault)
+            .await
+            .map_err(|error| failed(error.into()))?;
+        self.faults.inject(fault.clone(), targets).await.map_err(failed)
     }
 }

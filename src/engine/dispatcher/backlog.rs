@@ -32,7 +32,7 @@ pub(super) enum Input {
 
 /// Whether the dispatcher holds back the host's inputs until the in-cluster observer has caught up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum State {
+pub(super) enum State {
     /// Inputs are processed immediately: the run has no in-cluster observer, or the observer has not reported yet.
     #[default]
     Direct,
@@ -47,7 +47,7 @@ enum State {
 /// The host's records and queries that are held back until the in-cluster observer has caught up.
 #[derive(Default)]
 pub(super) struct Backlog {
-    state: State,
+    pub(super) state: State,
     /// The inputs in arrival order, with their arrival times.
     waiting: VecDeque<(Ms, Input)>,
     /// When the in-cluster observer last sent a record or a watermark.
@@ -59,25 +59,9 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    /// Returns the timestamp for a record that arrived at `at`, given the timestamp `last` of the previous record.
-    pub(super) fn stamp(&self, last: Ms, at: Ms) -> Ms {
-        if self.state == State::Frozen {
-            last
-        } else {
-            last.max(at)
-        }
-    }
-
-    /// Stops holding back inputs, because teardown has begun and observations are no longer judged.
-    pub(super) fn end(&mut self) {
-        self.state = State::Finished;
-    }
-
-    /// Returns the connection error if the observer has never reported.
-    pub(super) fn connect_error(&self) -> Option<&str> {
-        self.last_error
-            .as_deref()
-            .filter(|_| self.state == State::Direct && !self.connected)
+    /// Returns why the connection to the in-cluster observer is down; `None` if it is up or has not been tried.
+    pub(super) fn outage(&self) -> Option<&str> {
+        self.last_error.as_deref().filter(|_| !self.connected)
     }
 }
 
@@ -85,156 +69,125 @@ impl Dispatcher<'_> {
     /// Returns the time of the next tick or of the observer timeout.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         match self.backlog.state {
-            State::Direct | State::Finished => {
-                let due = self.judge.next_due()?;
-                Some(self.clock.instant(due.max(self.last + MIN_TICK_INTERVAL)))
-            }
-            State::Buffering => self
-                .backlog
-                .last_message_at
-                .map(|last_message_at| last_message_at + OBSERVER_TIMEOUT),
+            State::Direct | State::Finished => Some(self.clock.instant(self.next_tick()?)),
+            State::Buffering => Some(self.backlog.last_message_at? + OBSERVER_TIMEOUT),
             State::Frozen => None,
         }
     }
 
-    /// Handles the expiry of [`Self::next_deadline`]. Returns whether the run is over.
-    pub(super) fn on_deadline(&mut self) -> bool {
+    /// Returns when the judge next needs a [`Record::Tick`]; `None` if it has no pending deadline.
+    fn next_tick(&self) -> Option<Ms> {
+        Some(self.judge.next_due()?.max(self.last + MIN_TICK_INTERVAL))
+    }
+
+    /// Handles the expiry of [`Self::next_deadline`].
+    pub(super) fn on_deadline(&mut self) {
         if self.backlog.state != State::Buffering {
-            self.process_now(Record::Tick);
-            return false;
+            return self.process_now(Record::Tick);
         }
-        let reason = self.backlog.last_error.clone().filter(|_| !self.backlog.connected);
-        let reason = reason.unwrap_or_else(|| "the connection is up, but no data arrives".to_owned());
+        let reason = self
+            .backlog
+            .outage()
+            .unwrap_or("the connection is up, but no data arrives");
         self.on_observer_lost(format!(
             "it sent no records for {}: {reason}",
             Ms::from(OBSERVER_TIMEOUT)
-        ))
+        ));
     }
 
-    /// Queues or processes a local input. Returns whether the run is over.
-    pub(super) fn on_input(&mut self, input: Input) -> bool {
+    /// Queues or processes an input from the host.
+    pub(super) fn on_input(&mut self, input: Input) {
         let at = self.clock.now();
-        if matches!(input, Input::ReleaseObserver) {
-            return self.stop_waiting();
-        }
-        if self.backlog.state == State::Buffering {
+        match &input {
+            _ if self.backlog.state != State::Buffering => self.handle(input, at),
+            Input::ReleaseObserver => self.freeze(),
             // The observer may have been deleted too. Waiting for it would delay the cause and report its loss instead.
-            if matches!(&input, Input::Record(Record::InfraError(error)) if self.judge.ends_with_deletion(error.code()))
-            {
+            Input::Record(Record::InfraError(error)) if self.judge.ends_with_deletion(error.code()) => {
                 self.backlog.waiting.push_front((at, input));
-                return self.stop_waiting();
+                self.freeze();
             }
-            self.backlog.waiting.push_back((at, input));
-            return false;
+            _ => self.backlog.waiting.push_back((at, input)),
         }
-        self.handle(input, at)
     }
 
-    /// Handles an event from the observer's connection. Returns whether the run is over.
-    pub(super) fn on_observer_event(&mut self, event: StreamEvent) -> bool {
-        if matches!(self.backlog.state, State::Frozen | State::Finished) {
-            return false;
-        }
+    /// Handles an event from the connection to the in-cluster observer.
+    pub(super) fn on_observer_event(&mut self, event: StreamEvent) {
         match event {
+            _ if matches!(self.backlog.state, State::Frozen | State::Finished) => {}
             StreamEvent::Record(at, record) => {
-                if self.catch_up(at) {
-                    return true;
+                self.catch_up(at);
+                if !self.over {
+                    self.process(record, at);
                 }
-                self.process(record, at);
-                false
             }
             StreamEvent::Watermark(at) => self.catch_up(at),
-            StreamEvent::Connected(detail) => {
-                self.backlog.connected = true;
-                let connected = true;
-                self.on_input(Input::Record(Record::Observer { connected, detail }))
-            }
+            StreamEvent::Connected(detail) => self.set_connected(true, detail),
             StreamEvent::Disconnected(detail) => {
                 self.backlog.last_error = Some(detail.clone());
-                if !std::mem::take(&mut self.backlog.connected) {
-                    return false;
+                if self.backlog.connected {
+                    // The record is processed only after the connection recovers, so log it now.
+                    tracing::warn!(
+                        "lost the connection to the observer: {detail}; judging is suspended until it reconnects"
+                    );
+                    self.set_connected(false, detail);
                 }
-                // The record is processed only after the connection recovers, so log it now.
-                tracing::warn!(
-                    "lost the connection to the observer: {detail}; judging is suspended until it reconnects"
-                );
-                let connected = false;
-                self.on_input(Input::Record(Record::Observer { connected, detail }))
             }
             StreamEvent::Lost(reason) => self.on_observer_lost(reason),
         }
     }
 
+    fn set_connected(&mut self, connected: bool, detail: String) {
+        self.backlog.connected = connected;
+        self.on_input(Input::Record(Record::Observer { connected, detail }));
+    }
+
     /// Processes the queued inputs and the judge's ticks up to `to`, the time up to which the observer has reported.
-    fn catch_up(&mut self, to: Ms) -> bool {
+    fn catch_up(&mut self, to: Ms) {
         self.backlog.state = State::Buffering;
         self.backlog.last_message_at = Some(Instant::now());
-        loop {
-            if self.backlog.state != State::Buffering {
-                return self.flush();
-            }
+        while self.backlog.state == State::Buffering && !self.over {
             let arrived = self.backlog.waiting.front().map(|(at, _)| *at).filter(|at| *at <= to);
-            let due = self.judge.next_due().map(|due| due.max(self.last + MIN_TICK_INTERVAL));
-            match (due.filter(|due| *due <= to), arrived) {
+            match (self.next_tick().filter(|due| *due <= to), arrived) {
                 (Some(due), arrived) if arrived.is_none_or(|arrived| due < arrived) => self.process(Record::Tick, due),
                 (_, Some(_)) => {
-                    if let Some((at, input)) = self.backlog.waiting.pop_front()
-                        && self.handle(input, at)
-                    {
-                        return true;
+                    if let Some((at, input)) = self.backlog.waiting.pop_front() {
+                        self.handle(input, at);
                     }
                 }
-                (_, None) => return false,
+                (_, None) => return,
             }
         }
+        self.flush();
     }
 
-    /// Records that the observer is lost, and freezes the judge's clock.
-    fn on_observer_lost(&mut self, reason: String) -> bool {
-        if matches!(self.backlog.state, State::Frozen | State::Finished) {
-            return false;
-        }
-        self.backlog.state = State::Frozen;
+    /// Records that the observer is lost, and stops the judge's clock.
+    fn on_observer_lost(&mut self, reason: String) {
+        let message = format!("the in-cluster observer was lost: {reason}");
         // Ahead of the queued inputs, which must not be judged without the missing observations.
-        let error = InfraError::new(
-            InfraCode::ObserverLost,
-            format!("the in-cluster observer was lost: {reason}"),
-        );
-        self.process(error.into(), self.last);
-        self.flush()
+        self.process(InfraError::new(InfraCode::ObserverLost, message).into(), self.last);
+        self.freeze();
     }
 
-    /// Stops waiting for a lagging observer, and processes the queued inputs. Returns whether the run is over.
-    fn stop_waiting(&mut self) -> bool {
-        if self.backlog.state != State::Buffering {
-            return false;
-        }
+    /// Stops waiting for the observer: stops the judge's clock, and processes the queued inputs.
+    fn freeze(&mut self) {
         self.backlog.state = State::Frozen;
-        self.flush()
+        self.flush();
     }
 
-    /// Processes all queued inputs. Returns whether the run is over.
-    fn flush(&mut self) -> bool {
-        while let Some((at, input)) = self.backlog.waiting.pop_front() {
-            if self.handle(input, at) {
-                return true;
-            }
+    /// Processes all queued inputs, up to the end of the run.
+    fn flush(&mut self) {
+        while !self.over
+            && let Some((at, input)) = self.backlog.waiting.pop_front()
+        {
+            self.handle(input, at);
         }
-        false
     }
 
-    fn handle(&mut self, input: Input, at: Ms) -> bool {
+    fn handle(&mut self, input: Input, at: Ms) {
         match input {
-            Input::Call(call) => {
-                call(self);
-                false
-            }
-            Input::ReleaseObserver => false,
-            Input::Record(record) => {
-                let end = record == Record::End;
-                self.process(record, at);
-                end
-            }
+            Input::Call(call) => call(self),
+            Input::Record(record) => self.process(record, at),
+            Input::ReleaseObserver => {}
         }
     }
 }

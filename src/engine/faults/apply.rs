@@ -9,6 +9,7 @@ use futures::future::try_join_all;
 use trialnet_chain::rpc::RpcError;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::process::{NodeState, RunState};
+use trialnet_model::spec::NodeSpec;
 use trialnet_model::sync::lock;
 use trialnet_model::{
     DRAIN_TIMEOUT, Disruption, KubeNodeAction, Ms, NodeName, ProcessAction, STOP_GRACE, VolumeCondition, misbehave,
@@ -134,17 +135,21 @@ impl FaultController {
         }
         if fault.fault.stressor().is_some() {
             let stressors = ops.stressors()?;
-            for_each(nodes, |node| {
-                stressors.set_stressors(node, &desired.node(node).stressors)
-            })
-            .await?;
+            let set = |node| stressors.set_stressors(node, &desired.node(node).stressors);
+            for_each(nodes, set).await?;
         }
         Ok(())
     }
 
     /// Applies a process operation to all `nodes` concurrently.
-    pub(crate) async fn control(&self, nodes: &[NodeName], op: ProcessOp<'_>) -> Result<(), InfraError> {
+    pub(super) async fn control(&self, nodes: &[NodeName], op: ProcessOp<'_>) -> Result<(), InfraError> {
         for_each(nodes, |node| self.prober.ops.nodes.control(node, op)).await
+    }
+
+    /// Starts a stopped node with a new spec.
+    pub(crate) async fn replace(&self, spec: &NodeSpec) -> Result<(), InfraError> {
+        let nodes = &self.prober.ops.nodes;
+        nodes.control(&spec.name, ProcessOp::Replace(spec)).await
     }
 
     /// Starts a node unless an earlier attempt already has, and pauses it if another fault requires that.
@@ -178,10 +183,8 @@ impl FaultController {
             for behavior in behaviors.filter(|behavior| misbehave::name_in(behavior) != "crash") {
                 let (node, behavior) = (node.clone(), behavior.clone());
                 self.detach(|this| async move {
-                    let sent = poll_until(this.plan.timeouts.start, || {
-                        this.set_misbehavior(&node, Some(&behavior))
-                    })
-                    .await;
+                    let send = || this.set_misbehavior(&node, Some(&behavior));
+                    let sent = poll_until(this.plan.timeouts.start, send).await;
                     sent.map_err(|error| super::FaultError::Probe(error.into()))
                 });
             }

@@ -13,7 +13,7 @@ use trialnet_model::{
 use super::desired::{DesiredNode, DesiredState, directions};
 use super::state::{ActiveFault, State};
 use super::{FaultController, connects, link_ids};
-use crate::probe::{DelayedLink, Probed, SampleSize, VERIFY_TIMEOUT};
+use crate::probe::{DelayedLink, Probed, SampleSize, VERIFY_TIMEOUT, poll_probe};
 
 /// The verification timeout for delays, which a busy host can mask for a while.
 const DELAY_VERIFY_TIMEOUT: Ms = Ms::secs(10);
@@ -125,18 +125,14 @@ impl<'a> Checks<'a> {
     }
 
     fn node_effect(&self, disruption: &Disruption, occasion: Occasion) -> Vec<Check> {
-        let ActiveFault {
-            fault,
-            targets,
-            started,
-            ..
-        } = self.fault;
+        let (fault, started) = (&self.fault.fault, &self.fault.started);
         let is_injection = occasion == Occasion::Injection;
         vec![match disruption {
             Disruption::Process(ProcessAction::Kill | ProcessAction::Stop | ProcessAction::RemovePod(_)) => {
                 let stays_down = is_injection || fault.duration != FaultDuration::UntilKubeletRestart;
-                let down = targets.iter().filter(|node| stays_down && !started.contains(*node));
-                Check::Nodes(down.cloned().collect(), NodeCheck::Gone(fault.component.clone()))
+                let mut down = self.fault.targets.clone();
+                down.retain(|node| stays_down && !started.contains(node));
+                Check::Nodes(down, NodeCheck::Gone(fault.component.clone()))
             }
             // A node that another fault keeps down is not paused.
             Disruption::Process(ProcessAction::Pause) => self.on(DesiredNode::is_paused, NodeCheck::Paused),
@@ -299,14 +295,9 @@ impl<'a> Checks<'a> {
             );
             (!now.cut).then_some(DelayedLink { link, min, max })
         };
-        let delayed = self
-            .fault
-            .links(|impairment| matches!(impairment, Impairment::Delay { .. }));
-        self.desired
-            .live_links(delayed)
-            .into_iter()
-            .filter_map(bounds)
-            .collect()
+        let is_delay = |impairment| matches!(impairment, Impairment::Delay { .. });
+        let delayed = self.desired.live_links(self.fault.links(is_delay));
+        delayed.into_iter().filter_map(bounds).collect()
     }
 }
 
@@ -335,12 +326,8 @@ impl FaultController {
         let (timeout, delay_timeout) = (limit.unwrap_or(VERIFY_TIMEOUT), limit.unwrap_or(DELAY_VERIFY_TIMEOUT));
         for check in checks {
             evidence.extend(match check {
-                Check::Nodes(nodes, check) => {
-                    try_join_all(nodes.iter().map(|node| self.verify_node(node, check, timeout)))
-                        .await?
-                        .concat()
-                }
-                Check::KubeNodes(fault) => prober.verify_kube_nodes(fault, timeout).await?,
+                Check::Nodes(nodes, check) => self.verify_nodes(nodes, check, timeout).await?,
+                Check::KubeNodes(fault) => poll_probe(timeout, || prober.check_kube_nodes(fault)).await?,
                 Check::Cut(links) => prober.verify_cut(links, timeout).await?,
                 Check::Spared(links) => prober.verify_spared(links, timeout).await?,
                 Check::Open(links) if links.iter().any(|(_, bound)| *bound > Ms(0)) => {
@@ -358,22 +345,25 @@ impl FaultController {
         Ok(evidence)
     }
 
+    /// Verifies a check on all `nodes` concurrently.
+    pub(super) async fn verify_nodes(self: &Arc<Self>, nodes: &[NodeName], check: &NodeCheck, timeout: Ms) -> Probed {
+        let probes = nodes.iter().map(|node| self.verify_node(node, check, timeout));
+        Ok(try_join_all(probes).await?.concat())
+    }
+
     async fn verify_node(self: &Arc<Self>, node: &str, check: &NodeCheck, timeout: Ms) -> Probed {
         let (prober, timeouts) = (&self.prober, &self.plan.timeouts);
+        let start_components = |node: &str| self.start_components(node);
         match check {
-            NodeCheck::Gone(component) => prober.verify_gone(node, component.as_deref(), timeout).await,
-            NodeCheck::Paused => prober.verify_paused(node, timeout).await,
-            NodeCheck::Resumed => prober.verify_resumed(node, timeout).await,
-            NodeCheck::Unreachable => prober.verify_unreachable(node, timeout).await,
+            NodeCheck::Gone(component) => poll_probe(timeout, || prober.check_gone(node, component.as_deref())).await,
+            NodeCheck::Paused => poll_probe(timeout, || prober.check_paused(node)).await,
+            NodeCheck::Resumed => poll_probe(timeout, || prober.check_resumed(node)).await,
+            NodeCheck::Unreachable => poll_probe(timeout, || prober.check_unreachable(node, false)).await,
             NodeCheck::Responds => prober.wait_for_rpc(node, timeouts.start, |_| {}).await,
-            NodeCheck::Recovers => {
-                prober
-                    .wait_for_rpc(node, timeouts.start, |node| self.start_components(node))
-                    .await
-            }
+            NodeCheck::Recovers => prober.wait_for_rpc(node, timeouts.start, start_components).await,
             NodeCheck::Stressed(fault, stress) => prober.verify_stress(node, fault, *stress, timeout).await,
-            NodeCheck::Unstressed(fault) => prober.verify_stress_stopped(node, fault, timeout).await,
-            NodeCheck::ReadOnly(read_only) => prober.verify_volume(node, *read_only, timeout).await,
+            NodeCheck::Unstressed(fault) => poll_probe(timeout, || prober.check_unstressed(node, fault)).await,
+            NodeCheck::ReadOnly(read_only) => poll_probe(timeout, || prober.check_volume(node, *read_only)).await,
             NodeCheck::Misbehaves(behavior) => prober.verify_misbehavior(node, behavior, timeouts.run).await,
         }
     }

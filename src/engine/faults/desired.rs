@@ -4,6 +4,7 @@
 //! up, delivery probabilities multiply, and the lowest rate limit applies.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 use trialnet_model::link::{LinkId, LinkShape, PacketShape};
 use trialnet_model::{
@@ -35,18 +36,19 @@ pub(super) struct DesiredState {
 }
 
 /// The desired state of a node's processes. If faults disagree, the variant that is declared last wins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum DesiredRunState {
     Running,
     /// The processes may be down until Kubernetes restarts or reschedules the node.
     Restarting,
     Paused,
     Down,
-    /// Not started yet.
+    /// The node has not been started yet.
+    #[default]
     Absent,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Debug, Default)]
 pub(super) struct DesiredNode {
     pub(super) run: DesiredRunState,
     /// The node's stressors, by fault ID.
@@ -62,53 +64,32 @@ pub(super) struct DesiredNode {
     awaits_revert: bool,
 }
 
-static ABSENT: DesiredNode = DesiredNode::new(DesiredRunState::Absent);
+static ABSENT: LazyLock<DesiredNode> = LazyLock::new(DesiredNode::default);
 
 impl DesiredNode {
-    const fn new(run: DesiredRunState) -> Self {
-        Self {
-            run,
-            stressors: BTreeMap::new(),
-            read_only: false,
-            misbehaviors: Vec::new(),
-            write_blocked: false,
-            displaced: false,
-            awaits_revert: false,
-        }
-    }
-
     fn add(&mut self, name: &str, fault: &ActiveFault) {
+        let mut require = |run| self.run = self.run.max(run);
         for disruption in fault.fault.disruptions() {
-            let run = match disruption {
-                _ if fault.auto_restarts => DesiredRunState::Restarting,
-                Disruption::Process(ProcessAction::Kill | ProcessAction::Stop) if fault.started.contains(name) => {
-                    continue;
-                }
+            match disruption {
+                _ if fault.auto_restarts => require(DesiredRunState::Restarting),
+                Disruption::Process(ProcessAction::Kill | ProcessAction::Stop) if fault.started.contains(name) => {}
                 Disruption::Process(ProcessAction::Kill | ProcessAction::Stop)
-                | Disruption::KubeNode(KubeNodeAction::Fail(_)) => DesiredRunState::Down,
-                Disruption::Process(ProcessAction::Pause) => DesiredRunState::Paused,
+                | Disruption::KubeNode(KubeNodeAction::Fail(_)) => require(DesiredRunState::Down),
+                Disruption::Process(ProcessAction::Pause) => require(DesiredRunState::Paused),
                 Disruption::Process(ProcessAction::RemovePod(_)) | Disruption::KubeNode(KubeNodeAction::Drain) => {
-                    DesiredRunState::Restarting
+                    require(DesiredRunState::Restarting);
                 }
                 Disruption::Stress { .. } | Disruption::Volume(VolumeCondition::Fill(_)) => {
                     let stressor = fault.fault.stressor().unwrap_or_default();
                     self.stressors.insert(fault.id().to_owned(), stressor);
-                    continue;
                 }
-                Disruption::Volume(VolumeCondition::ReadOnly) => {
-                    self.read_only = true;
-                    continue;
-                }
-                Disruption::Misbehave { behavior, .. } => {
-                    self.misbehaviors.push(behavior.clone());
-                    continue;
-                }
+                Disruption::Volume(VolumeCondition::ReadOnly) => self.read_only = true,
+                Disruption::Misbehave { behavior, .. } => self.misbehaviors.push(behavior.clone()),
                 Disruption::Process(ProcessAction::Restart | ProcessAction::Upgrade)
                 | Disruption::KubeNode(KubeNodeAction::Cordon)
                 | Disruption::Link(..)
-                | Disruption::Halt(_) => continue,
-            };
-            self.run = self.run.max(run);
+                | Disruption::Halt(_) => {}
+            }
         }
         self.write_blocked |= fault.impact.blocks_writes;
         self.displaced |= fault.auto_restarts || fault.impact.on_kube_nodes && fault.impact.terminates_processes;
@@ -143,9 +124,8 @@ impl DesiredNode {
     }
 
     fn has_misbehavior(&self, names: &[&str]) -> bool {
-        self.misbehaviors
-            .iter()
-            .any(|behavior| names.contains(&misbehave::name_in(behavior)))
+        let is_named = |behavior: &String| names.contains(&misbehave::name_in(behavior));
+        self.misbehaviors.iter().any(is_named)
     }
 }
 
@@ -198,7 +178,7 @@ impl DesiredState {
     }
 
     fn node_mut(&mut self, name: &str) -> &mut DesiredNode {
-        self.nodes.entry(name.to_owned()).or_insert_with(|| ABSENT.clone())
+        self.nodes.entry(name.to_owned()).or_default()
     }
 
     fn shape_mut(&mut self, link: &LinkId, fault: &ActiveFault) -> &mut LinkShape {

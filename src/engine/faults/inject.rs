@@ -6,7 +6,7 @@ use futures::future::{join_all, try_join_all};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::evidence::Evidence;
 use trialnet_model::process::{NodeState, RunState};
-use trialnet_model::record::{FaultState, NodeEvent, Record};
+use trialnet_model::record::{FaultState, NodeEvent};
 use trialnet_model::sync::lock;
 use trialnet_model::{
     App, Disruption, Fault, Ms, NodeName, OnRestart, ProcessAction, REMOVAL_TIMEOUT, Removal, STOP_GRACE,
@@ -21,7 +21,7 @@ use super::routes::RouteCheck;
 use super::state::ActiveFault;
 use super::{FaultController, FaultError, Outcome};
 use crate::backend::ProcessOp;
-use crate::probe::{ProbeFailure, Probed, poll_until};
+use crate::probe::{ProbeFailure, Probed, VERIFY_TIMEOUT, poll_probe, poll_until};
 
 /// How long a node's consensus process may take to exit after a fault has killed its ABCI application.
 const CORE_EXIT_TIMEOUT: Ms = Ms::secs(3);
@@ -76,7 +76,8 @@ impl FaultController {
         _change: Option<Change>,
     ) -> Result<(), FaultError> {
         let fault = &injection.fault;
-        let unverified = |failure| self.report_unverified(fault, failure);
+        let unverified = |failure| self.report_unverified(&fault.fault, &fault.targets, failure);
+        let report = |error| self.report(error);
         let ticket = ticket.wait().await;
         // Detecting a replacement requires the earlier state.
         let replaced = if fault.auto_restarts || fault.impact.removes_pods {
@@ -84,21 +85,17 @@ impl FaultController {
         } else {
             &[]
         };
-        let before = self
-            .read_states(replaced)
-            .await
-            .map_err(|error| unverified(error.into()))?;
+        let before = self.prober.states(replaced).await;
+        let before = before.map_err(|error| unverified(error.into()))?;
         // After an error the fault may be partly applied, so it stays active and is reverted as usual.
-        self.apply(fault, &injection.desired)
-            .await
-            .map_err(|error| self.report(error))?;
+        self.apply(fault, &injection.desired).await.map_err(report)?;
         drop(ticket);
         self.record(fault, FaultState::Injected, "");
         let mut evidence = self.verify_injection(&injection, &before).await.map_err(unverified)?;
-        self.wipe(fault).await.map_err(|error| self.report(error))?;
+        self.wipe(fault).await.map_err(report)?;
         if self.plan.network.app.is_some() && fault.fault.component.as_deref() == Some(App::COMPONENT) {
             let killed = try_join_all(fault.targets.iter().map(|node| self.ensure_core_exits(node))).await;
-            evidence.extend(killed.map_err(|error| self.report(error))?.into_iter().flatten());
+            evidence.extend(killed.map_err(report)?.into_iter().flatten());
         }
         if fault.masked {
             evidence = vec![Evidence::Masked {
@@ -152,27 +149,23 @@ impl FaultController {
         }
         let (new_pod, component) = (fault.impact.removes_pods, fault.fault.component.as_deref());
         let nodes = fault.targets.iter().zip(before);
-        let probes = nodes.map(|(node, before)| self.prober.verify_replaced(node, before, new_pod, component, timeout));
+        let probes = nodes.map(|(node, before)| {
+            poll_probe(timeout, move || {
+                self.prober.check_replaced(node, before, new_pod, component)
+            })
+        });
         Ok(try_join_all(probes).await?.concat())
-    }
-
-    pub(crate) async fn read_states(&self, nodes: &[NodeName]) -> Result<Vec<NodeState>, InfraError> {
-        try_join_all(nodes.iter().map(|node| self.prober.ops.nodes.state(node))).await
     }
 
     /// Records that a probe contradicted a new fault's effect. An inconclusive probe is recorded only for a fault of
     /// the chaos schedule, because a step reports that failure for its own fault.
-    fn report_unverified(&self, fault: &ActiveFault, failure: ProbeFailure) -> FaultError {
-        self.record_mismatch(fault, &failure);
+    fn report_unverified(&self, fault: &Fault, targets: &[NodeName], failure: ProbeFailure) -> FaultError {
+        let Fault { id, .. } = fault;
+        self.record_mismatch(id, targets, &failure);
         let mut schedule = self.plan.chaos.iter().flat_map(|chaos| &chaos.schedule);
-        if failure.state().is_none() && schedule.any(|scheduled| scheduled.fault.id == fault.id()) {
-            let message = format!(
-                "cannot verify the effect of the {} fault {:?}",
-                fault.fault.keyword(),
-                fault.id()
-            );
-            self.engine
-                .record(InfraError::new(InfraCode::FaultFailed, message).caused_by(failure.clone()));
+        if failure.state().is_none() && schedule.any(|scheduled| scheduled.fault.id == *id) {
+            let message = format!("cannot verify the effect of the {} fault {id:?}", fault.keyword());
+            self.report(InfraError::new(InfraCode::FaultFailed, message).caused_by(failure.clone()));
         }
         failure.into()
     }
@@ -219,11 +212,8 @@ impl FaultController {
             })
             .await?;
         }
-        for node in fault.targets.iter().cloned() {
-            self.engine.record(Record::Node {
-                node,
-                event: NodeEvent::Wiped,
-            });
+        for node in &fault.targets {
+            self.engine.record_node(node, NodeEvent::Wiped);
         }
         Ok(())
     }
@@ -248,28 +238,20 @@ impl FaultController {
     ///
     /// # Errors
     /// Another fault affects one of the nodes.
-    pub(crate) fn spawn_restart<T, Job>(
+    pub(crate) fn spawn_restart<T: Send + 'static>(
         self: &Arc<Self>,
         action: &'static str,
         nodes: Vec<NodeName>,
-        job: impl FnOnce(Arc<Self>) -> Job,
-    ) -> Result<Outcome<T>, FaultError>
-    where
-        T: Send + 'static,
-        Job: Future<Output = T> + Send + 'static,
-    {
+        job: impl Future<Output = T> + Send + 'static,
+    ) -> Result<Outcome<T>, FaultError> {
         let mut state = lock(&self.state);
-        if let Some(node) = state
-            .desired()
-            .select(&nodes, |node| !node.is_running())
-            .into_iter()
-            .next()
-        {
+        let desired = state.desired();
+        if let Some(node) = nodes.iter().find(|node| !desired.node(node).is_running()).cloned() {
             return Err(FaultError::Affected { action, node });
         }
         let (change, ticket) = (self.changes.begin(), state.queues.enter_nodes(&nodes));
         drop(state);
-        let job = Box::pin(job(Arc::clone(self)));
+        let job = Box::pin(job);
         Ok(self.spawn(|this| async move {
             drop(ticket.wait().await);
             let result = job.await;
@@ -281,7 +263,8 @@ impl FaultController {
 
     /// Stops and starts the targets, and records each fault state from `Planned` to `RevertVerified`.
     fn restart(self: &Arc<Self>, fault: ActiveFault) -> Outcome {
-        let restarting = self.spawn_restart("restart", fault.targets.clone(), |this| this.run_restart(fault.clone()));
+        let job = Arc::clone(self).run_restart(fault.clone());
+        let restarting = self.spawn_restart("restart", fault.targets.clone(), job);
         // If the fault belongs to a step, the step reports this.
         if let Err(error) = &restarting
             && self.plan.faults().all(|(_, planned)| planned.id != fault.id())
@@ -291,16 +274,23 @@ impl FaultController {
         Box::pin(async { restarting?.await? })
     }
 
+    /// Stops the targets of a restart or an upgrade, and verifies that they are gone. The outer error means that the
+    /// backend could not stop them, the inner one that the verification failed.
+    pub(crate) async fn stop_targets(
+        self: &Arc<Self>,
+        fault: &Fault,
+        targets: &[NodeName],
+    ) -> Result<Result<Vec<Evidence>, FaultError>, FaultError> {
+        let stopped = self.control(targets, ProcessOp::Stop(STOP_GRACE)).await;
+        stopped.map_err(|error| self.report(error))?;
+        self.engine.record_fault(&fault.id, FaultState::Injected, targets, "");
+        let gone = self.verify_nodes(targets, &NodeCheck::Gone(None), VERIFY_TIMEOUT).await;
+        Ok(gone.map_err(|failure| self.report_unverified(fault, targets, failure)))
+    }
+
     async fn run_restart(self: Arc<Self>, fault: ActiveFault) -> Result<(), FaultError> {
         let (targets, report) = (&fault.targets, |error| self.report(error));
-        self.control(targets, ProcessOp::Stop(STOP_GRACE))
-            .await
-            .map_err(report)?;
-        self.record(&fault, FaultState::Injected, "");
-        let gone = self
-            .verify(&[Check::Nodes(targets.clone(), NodeCheck::Gone(None))], None)
-            .await;
-        let gone = gone.map_err(|failure| self.report_unverified(&fault, failure));
+        let gone = self.stop_targets(&fault.fault, targets).await?;
         if let Ok(evidence) = &gone {
             self.wipe(&fault).await.map_err(report)?;
             self.record_evidence(&fault, FaultState::Verified, evidence.clone());

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt as _;
 use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -32,19 +33,13 @@ const POSTPONE_DELAY: Ms = Ms::secs(1);
 const MIN_FAILURES: u32 = 2;
 
 /// Counts changes to nodes and links, so that a recheck can tell whether one overlapped it. Clones share the counters.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Changes(watch::Sender<Count>);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Count {
     begun: u64,
     ended: u64,
-}
-
-impl Default for Changes {
-    fn default() -> Self {
-        Self(watch::Sender::new(Count::default()))
-    }
 }
 
 impl Changes {
@@ -151,22 +146,17 @@ impl FaultController {
     ) -> Outcome {
         let state = lock(&self.state);
         let changes = self.changes.stable_count();
-        let faults = state
+        let mut rechecks = Vec::new();
+        for fault in state
             .active
             .iter()
-            .filter(|fault| fault.verified && selected(fault.id()));
-        let rechecks = faults.map(|fault| {
-            let (routes, checks) = (
-                RouteCheck::new(&state, fault),
-                Checks::of_effect(&state, fault, occasion),
-            );
-            Arc::clone(self).recheck_fault(fault.clone(), routes, checks, changes, timeout)
-        });
-        let rechecks = join_all(rechecks);
-        self.spawn(|_| async {
-            rechecks.await;
-            Ok(())
-        })
+            .filter(|fault| fault.verified && selected(fault.id()))
+        {
+            let routes = RouteCheck::new(&state, fault);
+            let checks = Checks::of_effect(&state, fault, occasion);
+            rechecks.push(Arc::clone(self).recheck_fault(fault.clone(), routes, checks, changes, timeout));
+        }
+        self.spawn(|_| join_all(rechecks).map(|_| Ok(())))
     }
 
     /// Records a failure if a fault's effect has vanished or has spread to other nodes. `changes` is the value of
@@ -183,7 +173,7 @@ impl FaultController {
         if let Some(routes) = routes
             && let Err(failure) = routes.recheck(&self.prober).await
         {
-            return self.record_mismatch(&fault, &failure);
+            return self.record_mismatch(fault.id(), &fault.targets, &failure);
         }
         if changes.is_none() {
             return;
@@ -199,7 +189,7 @@ impl FaultController {
         if failure.collateral.is_empty() {
             failure.observed = format!("the fault's effect vanished while it was active: {failure}");
         }
-        self.record_mismatch(&fault, &failure);
+        self.record_mismatch(fault.id(), &fault.targets, &failure);
     }
 }
 

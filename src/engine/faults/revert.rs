@@ -41,11 +41,8 @@ struct Revert {
 impl FaultController {
     /// Checks faults one last time, then reverts them in order. The future resolves when all reverts are verified.
     pub(crate) fn heal(self: &Arc<Self>, ids: Vec<String>) -> Outcome {
-        let rechecks = self.recheck(
-            |id| ids.iter().any(|healed| healed == id),
-            Occasion::Final,
-            VERIFY_TIMEOUT,
-        );
+        let is_healed = |id: &str| ids.iter().any(|healed| healed == id);
+        let rechecks = self.recheck(is_healed, Occasion::Final, VERIFY_TIMEOUT);
         self.spawn(|this| async move {
             rechecks.await?;
             this.revert(&ids).await
@@ -90,22 +87,15 @@ impl FaultController {
     /// Removes a fault from the active ones, and queues its revert.
     fn begin_revert(&self, state: &mut State, id: &str) -> Option<Revert> {
         let Some(fault) = state.remove(id) else {
-            let targets = self
-                .plan
-                .fault(id)
-                .map(|fault| fault.targets.nodes())
-                .unwrap_or_default();
+            let targets = self.plan.fault(id).map_or(&[][..], |fault| fault.targets.nodes());
             self.engine.record_fault(id, FaultState::AlreadyEnded, targets, "");
             return None;
         };
         // Chaos faults and manual faults are not required to have an effect.
         if fault.masked && self.plan.faults().any(|(_, planned)| planned.id == id) {
             let reason = describe_masking(&fault.masked_nodes());
-            self.record(
-                &fault,
-                FaultState::NoEffect,
-                format!("the fault had no effect while it was active: {reason}"),
-            );
+            let detail = format!("the fault had no effect while it was active: {reason}");
+            self.record(&fault, FaultState::NoEffect, detail);
         }
         let desired = state.desired();
         if fault.impact.misbehaves {
@@ -123,18 +113,11 @@ impl FaultController {
         })
     }
 
-    async fn run_revert(
-        self: &Arc<Self>,
-        Revert {
-            fault,
-            desired,
-            ticket,
-            misbehaving,
-        }: Revert,
-    ) -> Result<(), InfraError> {
-        let _ticket = ticket.wait().await;
+    async fn run_revert(self: &Arc<Self>, revert: Revert) -> Result<(), InfraError> {
+        let (fault, misbehaving) = (revert.fault, revert.misbehaving);
+        let _ticket = revert.ticket.wait().await;
         let result = retry_revert(fault.id(), || async {
-            self.restore(&fault, &fault.targets, &desired).await?;
+            self.restore(&fault, &fault.targets, &revert.desired).await?;
             self.clear_misbehavior(&misbehaving).await
         });
         let result = result.await;
@@ -204,11 +187,8 @@ impl FaultController {
     /// Ends a fault when Kubernetes has restarted its targets, or failed to in time.
     pub(super) fn end_after_auto_restart(self: &Arc<Self>, fault: ActiveFault) {
         self.detach(|this| async move {
-            let checks = [Check::Nodes(
-                fault.targets.clone(),
-                NodeCheck::after_auto_restart(&fault),
-            )];
-            let restarted = this.verify(&checks, None).await;
+            let check = NodeCheck::after_auto_restart(&fault);
+            let restarted = this.verify_nodes(&fault.targets, &check, VERIFY_TIMEOUT).await;
             // A heal may have ended the fault already, and waits for the same restart.
             this.update(|state| match (state.remove(fault.id()), restarted) {
                 (None, _) => {}
@@ -231,12 +211,8 @@ impl FaultController {
             let fault = state.get_mut(id)?;
             fault.dropped.insert(node.clone());
             let fault = fault.clone();
-            self.engine.record_evidence(
-                id,
-                FaultState::Dropped,
-                &nodes,
-                vec![Evidence::Replaced { node, replacement }],
-            );
+            let evidence = vec![Evidence::Replaced { node, replacement }];
+            self.engine.record_evidence(id, FaultState::Dropped, &nodes, evidence);
             Some((self.changes.begin(), state.ticket(&fault), state.desired(), fault))
         });
         let Some((change, ticket, desired, fault)) = queued else {
@@ -253,18 +229,12 @@ impl FaultController {
             };
             drop(ticket);
             if fault.remaining_targets().is_empty() || fault.impact.on_links && fault.links(|_| true).is_empty() {
-                let checks = [Check::Nodes(
-                    fault.dropped.iter().cloned().collect(),
-                    NodeCheck::Responds,
-                )];
-                if let Err(failure) = this.verify(&checks, None).await {
-                    tracing::debug!(
-                        "{} has ended, but not all targets have recovered: {failure}",
-                        fault.id()
-                    );
+                let (id, dropped) = (fault.id(), Vec::from_iter(fault.dropped.clone()));
+                if let Err(failure) = this.verify_nodes(&dropped, &NodeCheck::Responds, VERIFY_TIMEOUT).await {
+                    tracing::debug!("{id} has ended, but not all targets have recovered: {failure}");
                 }
                 if !fault.ended.is_cancelled() {
-                    drop(this.revert(&[fault.id().to_owned()]));
+                    drop(this.revert(&[id.to_owned()]));
                 }
             }
             // The revert tries again, and reports a failure.
@@ -280,20 +250,15 @@ impl FaultController {
             state.present.extend(nodes.iter().cloned());
             let mut ended = Vec::new();
             for fault in state.active.iter_mut().filter(|fault| fault.keeps_down()) {
-                fault
-                    .started
-                    .extend(nodes.iter().filter(|node| fault.targets.contains(node)).cloned());
+                let started = nodes.iter().filter(|node| fault.targets.contains(node));
+                fault.started.extend(started.cloned());
                 if fault.targets.iter().all(|target| fault.started.contains(target)) {
                     ended.push(fault.id().to_owned());
                 }
             }
             let ended: Vec<ActiveFault> = ended.iter().filter_map(|id| state.remove(id)).collect();
-            (
-                self.changes.begin(),
-                state.queues.enter_nodes(&nodes),
-                state.desired(),
-                ended,
-            )
+            let ticket = state.queues.enter_nodes(&nodes);
+            (self.changes.begin(), ticket, state.desired(), ended)
         });
         self.spawn(|this| async move {
             let (_change, ticket) = (change, ticket.wait().await);
@@ -307,13 +272,8 @@ impl FaultController {
                 this.record(fault, FaultState::Reverted, "");
             }
             // On Kubernetes each gets a new pod, which other changes need not wait for.
-            let processes = &this.prober.ops.nodes;
-            let replaced = try_join_all(
-                specs
-                    .iter()
-                    .map(|spec| processes.control(&spec.name, ProcessOp::Replace(spec))),
-            );
-            replaced.await.map_err(|error| this.report(error))?;
+            let replaced = try_join_all(specs.iter().map(|spec| this.replace(spec))).await;
+            replaced.map_err(|error| this.report(error))?;
             let checks = [
                 Check::Nodes(desired.select(&nodes, DesiredNode::is_paused), NodeCheck::Paused),
                 Check::Nodes(desired.select(&nodes, |node| !node.is_paused()), NodeCheck::Responds),

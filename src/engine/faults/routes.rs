@@ -128,16 +128,10 @@ impl RouteCheck {
 
     fn reject_bypass(&self, traffic: &Traffic) -> Result<(), ProbeFailure> {
         let mut bypasses = traffic.bypasses.iter().filter(|bypass| self.is_relevant(bypass));
-        let Some(Bypass {
-            from,
-            to,
-            transport,
-            address,
-        }) = bypasses.next()
-        else {
+        let Some(bypass @ Bypass { to, address, .. }) = bypasses.next() else {
             return Ok(());
         };
-        let route = match (from, transport) {
+        let route = match (&bypass.from, &bypass.transport) {
             (Some(from), Transport::Tcp) => {
                 format!("{from} is connected to {to} at {address}, bypassing the proxy of the link {from} -> {to}")
             }
@@ -146,10 +140,7 @@ impl RouteCheck {
             }
             (None, _) => format!("short connections reach {to} at {address}, bypassing the proxies of its links"),
         };
-        let more = match bypasses.count() {
-            0 => String::new(),
-            more => format!(" (and {more} more)"),
-        };
+        let more = describe_rest(bypasses.count());
         Err(ProbeFailure::certain(format!("{PROBLEM}: {route}{more}; {REMEDY}")))
     }
 
@@ -179,9 +170,14 @@ impl RouteCheck {
             self.usable.iter().collect()
         };
         let (LinkId { from, to, .. }, rest) = unused.split_first()?;
-        Some(match rest.len() {
-            0 => format!("the link {from} -> {to}"),
-            more => format!("the link {from} -> {to} (and {more} more)"),
-        })
+        Some(format!("the link {from} -> {to}{}", describe_rest(rest.len())))
+    }
+}
+
+/// Returns the suffix for a message that omits `count` further cases.
+fn describe_rest(count: usize) -> String {
+    match count {
+        0 => String::new(),
+        more => format!(" (and {more} more)"),
     }
 }

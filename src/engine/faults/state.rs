@@ -171,14 +171,10 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn new(plan: Arc<Plan>, FaultSet { on, present }: FaultSet) -> Self {
-        let resume = |StoredFault {
-                          fault,
-                          targets,
-                          started,
-                      }| ActiveFault {
-            started,
+        let resume = |stored: StoredFault| ActiveFault {
+            started: stored.started,
             verified: true,
-            ..ActiveFault::new(&plan, fault, targets)
+            ..ActiveFault::new(&plan, stored.fault, stored.targets)
         };
         Self {
             active: on.into_iter().map(resume).collect(),

@@ -16,7 +16,7 @@ const DELAY_SAMPLE_TIME: Ms = Ms(500);
 const DELAY_ATTEMPTS: (usize, usize) = (3, 5);
 /// How many times slower than a direct connection a connection through a link proxy may be on a busy host, without any
 /// injected delay. The proxy adds two more waits for the CPU.
-pub(super) const BASELINE_FACTOR: u64 = 4;
+const BASELINE_FACTOR: u64 = 4;
 /// The shortest delay that can be measured.
 pub(super) const MIN_MEASURABLE_DELAY: Ms = Ms(10);
 /// A connection counts as too slow if it takes this much longer than 1.5 times the expected delay.
@@ -85,6 +85,11 @@ impl Prober {
     }
 }
 
+/// Returns whether the direct connection, which bypasses the link, was so fast that a busy host cannot explain `time`.
+pub(super) fn baseline_beats(LinkEvidence { baseline, .. }: &LinkEvidence, time: Ms) -> bool {
+    baseline.is_some_and(|baseline| baseline.0 * BASELINE_FACTOR < time.0)
+}
+
 /// Returns the number of attempts needed to verify delays, given the longest of them.
 fn delay_attempts(longest: Ms) -> usize {
     let attempts = usize::try_from(DELAY_SAMPLE_TIME.0 / longest.0.max(1)).unwrap_or(DELAY_ATTEMPTS.1);
@@ -100,10 +105,7 @@ fn conclusive_delays<'a>(now: impl Iterator<Item = (&'a LinkEvidence, Ms)>) -> R
     let mut times = Vec::new();
     for (evidence, least) in now {
         let (from, to) = (&evidence.link.to, &evidence.link.from);
-        let conclusive = least < MIN_MEASURABLE_DELAY
-            || evidence
-                .baseline
-                .is_some_and(|baseline| baseline.0 * BASELINE_FACTOR < least.0);
+        let conclusive = least < MIN_MEASURABLE_DELAY || baseline_beats(evidence, least);
         match evidence.first_byte {
             Some(time) if time < least => {
                 return Err(ProbeFailure::mismatch(format!(
@@ -118,6 +120,7 @@ fn conclusive_delays<'a>(now: impl Iterator<Item = (&'a LinkEvidence, Ms)>) -> R
 }
 
 /// The accumulated latency measurements of a delay probe.
+#[derive(Default)]
 struct DelayTracker {
     delays: Vec<DelayedLink>,
     /// The longest acceptable time to first byte, by link. For an undelayed link, this is the shortest requested delay.
@@ -146,11 +149,7 @@ impl DelayTracker {
         Self {
             bounds: bounds.collect(),
             delays,
-            within_bound: BTreeSet::new(),
-            late: BTreeMap::new(),
-            slow: 0,
-            times: Vec::new(),
-            too_fast: 0,
+            ..Self::default()
         }
     }
 
@@ -175,17 +174,11 @@ impl DelayTracker {
     /// # Errors
     /// The delays are not confirmed yet, or are contradicted.
     fn add_attempt(&mut self, now: &[LinkEvidence], enough: usize) -> Result<(), ProbeFailure> {
-        for LinkEvidence {
-            link,
-            first_byte,
-            baseline,
-            ..
-        } in now
-        {
+        for evidence @ LinkEvidence { link, first_byte, .. } in now {
             let Some(&bound) = self.bounds.get(link) else { continue };
             if first_byte.is_some_and(|time| time <= bound) {
                 self.within_bound.insert(link.clone());
-            } else if baseline.is_some_and(|baseline| baseline.0 * BASELINE_FACTOR < bound.0) {
+            } else if baseline_beats(evidence, bound) {
                 let time = first_byte.map_or_else(|| "never arrived".to_owned(), |time| format!("took {time}"));
                 let text = format!(
                     "a byte from {} to {} {time}, but the requested delay explains at most {bound}",
@@ -195,31 +188,19 @@ impl DelayTracker {
                 *late = (late.0 + 1, text);
             }
         }
-        let least = |link: &LinkId| {
-            self.delays
-                .iter()
-                .find(|delay| delay.link == *link)
-                .map(|delay| delay.min)
-        };
-        let result = conclusive_delays(
-            now.iter()
-                .filter_map(|evidence| Some((evidence, least(&evidence.link)?))),
-        );
-        match result {
-            Err(failure) => {
-                (self.slow, self.times) = (0, Vec::new());
-                self.too_fast += 1;
-                return Err(ProbeFailure {
-                    mismatches: self.too_fast,
-                    ..failure
-                });
-            }
-            Ok(more) => {
-                self.too_fast = 0;
-                self.slow += usize::from(!more.is_empty());
-                self.times.extend(more);
-            }
-        }
+        let delayed = now.iter().filter_map(|evidence| {
+            let delay = self.delays.iter().find(|delay| delay.link == evidence.link)?;
+            Some((evidence, delay.min))
+        });
+        let times = conclusive_delays(delayed).map_err(|mut failure| {
+            (self.slow, self.times) = (0, Vec::new());
+            self.too_fast += 1;
+            failure.mismatches = self.too_fast;
+            failure
+        })?;
+        self.too_fast = 0;
+        self.slow += usize::from(!times.is_empty());
+        self.times.extend(times);
         if self.slow < enough {
             return Err(ProbeFailure::inconclusive(format!(
                 "the host is too busy: a direct connection took under a quarter of the delay in only {} of {enough} \

@@ -1,13 +1,15 @@
 //! Probes of whether links deliver bytes.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use itertools::Itertools as _;
 use trialnet_model::error::InfraError;
 use trialnet_model::evidence::Evidence;
 use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions};
 use trialnet_model::{Ms, NodeName};
 
-use super::delay::{BASELINE_FACTOR, MIN_MEASURABLE_DELAY};
+use super::delay::{MIN_MEASURABLE_DELAY, baseline_beats};
 use super::{Attempts, ProbeFailure, Probed, Prober, sample_evenly};
 
 /// The timeout for the first byte of a new connection over a link.
@@ -77,13 +79,9 @@ impl Prober {
         timeout: Ms,
     ) -> Result<(usize, Option<Evidence>), ProbeFailure> {
         let bounds: BTreeMap<LinkId, Ms> = sample_evenly(links, MAX_LINKS).into_iter().collect();
-        let is_slow = |evidence: &LinkEvidence| {
-            let bound = bounds
-                .get(&evidence.link)
-                .filter(|bound| **bound >= MIN_MEASURABLE_DELAY);
-            evidence
-                .first_byte
-                .is_none_or(|time| bound.is_some_and(|bound| time >= *bound))
+        let is_slow = |LinkEvidence { link, first_byte, .. }: &LinkEvidence| {
+            let bound = bounds.get(link).filter(|bound| **bound >= MIN_MEASURABLE_DELAY);
+            first_byte.is_none_or(|time| bound.is_some_and(|bound| time >= *bound))
         };
         let mut missing: Vec<LinkId> = bounds.keys().cloned().collect();
         let (mut attempts, mut byte_timeout, mut late) = (Attempts::new(timeout), FIRST_BYTE_TIMEOUT, false);
@@ -154,25 +152,18 @@ fn explain_slow_links(slow: &[LinkEvidence]) -> Option<ProbeFailure> {
 
 /// Returns whether a late or missing byte is due to the link rather than the node or a busy host, because a direct
 /// (baseline) connection was much faster.
-fn is_caused_by_link(
-    LinkEvidence {
-        first_byte, baseline, ..
-    }: &LinkEvidence,
-) -> bool {
-    baseline.is_some_and(|baseline| first_byte.is_none_or(|time| baseline.0 * BASELINE_FACTOR < time.0))
+fn is_caused_by_link(evidence: &LinkEvidence) -> bool {
+    let is_much_faster = |time| baseline_beats(evidence, time);
+    evidence.first_byte.map_or(evidence.baseline.is_some(), is_much_faster)
 }
 
 /// Returns the end nodes of these links, most frequent first.
 pub(super) fn endpoints_by_count<'a>(links: impl Iterator<Item = &'a LinkId>) -> Vec<NodeName> {
-    let mut counts = BTreeMap::<&NodeName, usize>::new();
-    for LinkId { from, to, .. } in links {
-        for end in [from, to] {
-            *counts.entry(end).or_default() += 1;
-        }
-    }
-    let mut ends: Vec<_> = counts.into_iter().collect();
-    ends.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-    ends.into_iter().map(|(name, _)| name.clone()).collect()
+    let counts = links.flat_map(|link| [&link.from, &link.to]).counts();
+    let ends = counts
+        .into_iter()
+        .sorted_by_key(|&(name, count)| (Reverse(count), name));
+    ends.map(|(name, _)| name.clone()).collect()
 }
 
 /// Checks that no bytes were transferred between two probes of the same links.

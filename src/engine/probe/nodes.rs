@@ -1,11 +1,14 @@
 //! Probes of a node's processes, RPC, stressors, volume and cluster node.
+//!
+//! A `check_*` method makes one attempt, which the caller repeats with [`poll_probe`].
 
+use futures::future::try_join_all;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::evidence::{Evidence, RpcState};
 use trialnet_model::process::{ComponentState, NodeState, Replacement, RunState, StressEvidence, StressUsage};
 use trialnet_model::record::RpcFailure;
 use trialnet_model::volume::VolumeEvidence;
-use trialnet_model::{Ms, Stress, format_size, misbehave};
+use trialnet_model::{Ms, NodeName, Stress, format_size, misbehave};
 
 use super::{Attempts, ProbeFailure, Probed, Prober, poll_probe, poll_until};
 
@@ -26,138 +29,108 @@ pub(crate) enum StartFailure {
 }
 
 impl Prober {
-    /// Verifies that a node's processes are gone and its RPC port is closed, or that the process of one component is
-    /// gone.
-    pub(crate) async fn verify_gone(&self, node: &str, component: Option<&str>, timeout: Ms) -> Probed {
-        poll_probe(timeout, || async {
-            let state = self.component_state(node, component).await?;
-            require_state(node, &state, RunState::Gone)?;
-            if component.is_some() {
-                return Ok(processes(node, &state, RunState::Gone, None));
-            }
-            match self.request_status(node, LONG_RPC_TIMEOUT).await {
-                Err((RpcFailure::Refused, _)) => Ok(processes(node, &state, RunState::Gone, Some(RpcState::Closed))),
-                // A busy host or a broken port-forward.
-                Err((_, detail)) => Err(ProbeFailure::inconclusive(format!(
-                    "cannot tell whether the RPC port of {node} is closed: {detail}"
-                ))),
-                Ok(_) => Err(ProbeFailure::mismatch(format!("{node} still responds to RPC"))),
-            }
-        })
-        .await
+    /// Checks that a node's processes are gone and its RPC port is closed, or that the named component is gone.
+    pub(crate) async fn check_gone(&self, node: &str, component: Option<&str>) -> Probed {
+        let state = self.component_state(node, component).await?;
+        require_state(node, &state, RunState::Gone)?;
+        if component.is_some() {
+            return Ok(processes(node, &state, RunState::Gone, None));
+        }
+        match self.require_rpc_failure(node, LONG_RPC_TIMEOUT).await? {
+            (RpcFailure::Refused, _) => Ok(processes(node, &state, RunState::Gone, Some(RpcState::Closed))),
+            // A busy host or a broken port-forward.
+            (_, detail) => Err(ProbeFailure::inconclusive(format!(
+                "cannot tell whether the RPC port of {node} is closed: {detail}"
+            ))),
+        }
     }
 
-    /// Verifies that a node's pod or containers were replaced since `before`. With `new_pod`, the pod must be new or
+    /// Checks that a node's pod or containers were replaced since `before`. With `new_pod`, the pod must be new or
     /// gone; otherwise each component (or the named one) must be in a new container or gone.
-    pub(crate) async fn verify_replaced(
+    pub(crate) async fn check_replaced(
         &self,
         node: &str,
         before: &NodeState,
         new_pod: bool,
         component: Option<&str>,
-        timeout: Ms,
     ) -> Probed {
-        poll_probe(timeout, || async {
-            let mut evidence = Vec::new();
-            for now in &self.component_state(node, component).await?.components {
-                let Some(old) = before.components.iter().find(|old| old.name == now.name) else {
-                    continue;
-                };
-                let replacement = replacement(old, now, new_pod).ok_or_else(|| {
-                    ProbeFailure::mismatch(format!("{} of {node} is still {}", now.name, describe_location(now)))
-                })?;
-                evidence.push(Evidence::Replaced {
-                    node: node.to_owned(),
-                    replacement,
-                });
-            }
-            evidence.dedup();
-            if evidence.is_empty() {
-                return Err(ProbeFailure::inconclusive(format!(
-                    "the state of the containers of {node} is unknown"
-                )));
-            }
-            Ok(evidence)
-        })
-        .await
-    }
-
-    /// Verifies the state of a fault's cluster nodes.
-    pub(crate) async fn verify_kube_nodes(&self, fault: &str, timeout: Ms) -> Probed {
-        poll_probe(timeout, || async {
-            match self.ops.cluster()?.probe_kube_nodes(fault).await {
-                Ok(states) => Ok(states.into_iter().map(Evidence::KubeNode).collect()),
-                Err(error) if matches!(error.code(), InfraCode::KubeNodeState | InfraCode::KubeNodeMissing) => {
-                    Err(ProbeFailure::mismatch(error.to_string()))
-                }
-                Err(error) => Err(error.into()),
-            }
-        })
-        .await
-    }
-
-    /// Verifies that a node does not respond, for any reason.
-    pub(crate) async fn verify_unreachable(&self, node: &str, timeout: Ms) -> Probed {
-        poll_probe(timeout, || async {
-            let Err((cause, detail)) = self.request_status(node, SHORT_RPC_TIMEOUT).await else {
-                return Err(ProbeFailure::mismatch(format!("{node} still responds")));
+        let mut evidence = Vec::new();
+        for now in &self.component_state(node, component).await?.components {
+            let Some(old) = before.components.iter().find(|old| old.name == now.name) else {
+                continue;
             };
-            Ok(vec![Evidence::Unreachable {
-                node: node.to_owned(),
-                cause,
-                detail,
-            }])
-        })
-        .await
+            let replacement = replacement(old, now, new_pod).ok_or_else(|| {
+                ProbeFailure::mismatch(format!("{} of {node} is still {}", now.name, describe_location(now)))
+            })?;
+            let node = node.to_owned();
+            evidence.push(Evidence::Replaced { node, replacement });
+        }
+        evidence.dedup();
+        if evidence.is_empty() {
+            let observed = format!("the state of the containers of {node} is unknown");
+            return Err(ProbeFailure::inconclusive(observed));
+        }
+        Ok(evidence)
     }
 
-    /// Verifies that a node's processes are paused and its RPC does not respond.
-    pub(crate) async fn verify_paused(&self, node: &str, timeout: Ms) -> Probed {
-        poll_probe(timeout, || async {
-            let state = self.ops.nodes.state(node).await?;
-            require_state(node, &state, RunState::Paused)?;
-            let rpc = match self.request_status(node, SHORT_RPC_TIMEOUT).await {
-                Err((RpcFailure::Timeout, _)) => RpcState::Silent(SHORT_RPC_TIMEOUT),
-                // It was paused before it began to listen.
-                Err((RpcFailure::Refused, _)) => RpcState::Closed,
-                Err((_, detail)) => {
-                    let observed =
-                        format!("an RPC request to the paused {node} failed instead of timing out: {detail}");
-                    return Err(ProbeFailure::inconclusive(observed));
-                }
-                Ok(_) => return Err(ProbeFailure::mismatch(format!("{node} still responds to RPC"))),
-            };
-            Ok(processes(node, &state, RunState::Paused, Some(rpc)))
-        })
-        .await
-    }
-
-    /// Verifies that no process of a node is paused.
-    pub(crate) async fn verify_resumed(&self, node: &str, timeout: Ms) -> Probed {
-        poll_probe(timeout, || async {
-            match find_in_state(&self.ops.nodes.state(node).await?, RunState::Paused) {
-                Some(paused) => Err(unexpected_state(node, paused)),
-                None => Ok(Vec::new()),
+    /// Checks that a fault's cluster nodes are disrupted or, after its revert, schedulable.
+    pub(crate) async fn check_kube_nodes(&self, fault: &str) -> Probed {
+        match self.ops.cluster()?.probe_kube_nodes(fault).await {
+            Ok(states) => Ok(states.into_iter().map(Evidence::KubeNode).collect()),
+            Err(error) if matches!(error.code(), InfraCode::KubeNodeState | InfraCode::KubeNodeMissing) => {
+                Err(ProbeFailure::mismatch(error.to_string()))
             }
-        })
-        .await
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Checks that a node does not respond to RPC. With `hangs`, only a timeout is conclusive.
+    pub(crate) async fn check_unreachable(&self, node: &str, hangs: bool) -> Probed {
+        let (cause, detail) = self.require_rpc_failure(node, SHORT_RPC_TIMEOUT).await?;
+        if hangs && cause != RpcFailure::Timeout {
+            return Err(ProbeFailure::inconclusive(detail));
+        }
+        let node = node.to_owned();
+        Ok(vec![Evidence::Unreachable { node, cause, detail }])
+    }
+
+    /// Checks that a node's processes are paused and its RPC does not respond.
+    pub(crate) async fn check_paused(&self, node: &str) -> Probed {
+        let state = self.ops.nodes.state(node).await?;
+        require_state(node, &state, RunState::Paused)?;
+        let rpc = match self.require_rpc_failure(node, SHORT_RPC_TIMEOUT).await? {
+            (RpcFailure::Timeout, _) => RpcState::Silent(SHORT_RPC_TIMEOUT),
+            // It was paused before it began to listen.
+            (RpcFailure::Refused, _) => RpcState::Closed,
+            (_, detail) => {
+                let observed = format!("an RPC request to the paused {node} failed instead of timing out: {detail}");
+                return Err(ProbeFailure::inconclusive(observed));
+            }
+        };
+        Ok(processes(node, &state, RunState::Paused, Some(rpc)))
+    }
+
+    /// Checks that no process of a node is paused.
+    pub(crate) async fn check_resumed(&self, node: &str) -> Probed {
+        match find_in_state(&self.ops.nodes.state(node).await?, RunState::Paused) {
+            Some(paused) => Err(unexpected_state(node, paused)),
+            None => Ok(Vec::new()),
+        }
     }
 
     /// Verifies a fault's stressor in each component of a node. A CPU-limited container may allocate memory or disk
     /// space slowly, so the timeout restarts as long as usage keeps growing.
     pub(crate) async fn verify_stress(&self, node: &str, fault: &str, requested: Stress, timeout: Ms) -> Probed {
         let stressors = self.ops.stressors()?;
-        let (mut attempts, mut most, mut growing) = (Attempts::new(timeout), None, false);
+        let (mut attempts, mut peak, mut growing) = (Attempts::new(timeout), None, false);
         loop {
             let measured = stressors.probe_stress(node, fault).await.map_err(ProbeFailure::from);
             let checked = measured.and_then(|measured| {
                 let progress = stress_progress(&measured, requested);
-                growing |= most.is_some_and(|most| progress > most);
-                most = most.max(Some(progress));
-                measured
-                    .iter()
-                    .map(|one| check_stress(node, one, requested))
-                    .collect::<Probed>()
+                growing |= peak.is_some_and(|peak| progress > peak);
+                peak = peak.max(Some(progress));
+                let check = |evidence| check_stress(node, evidence, requested);
+                measured.iter().map(check).collect::<Probed>()
             });
             let Err(failure) = checked else { return checked };
             if let Err(failure) = attempts.retry(failure).await {
@@ -169,22 +142,19 @@ impl Prober {
         }
     }
 
-    /// Verifies that a fault's stressors in a node have stopped.
-    pub(crate) async fn verify_stress_stopped(&self, node: &str, fault: &str, timeout: Ms) -> Probed {
-        poll_probe(timeout, || async {
-            let measured = self.ops.stressors()?.probe_stress(node, fault).await?;
-            let Some(StressEvidence { component, .. }) = measured.iter().find(|one| one.observed.is_some()) else {
-                return Ok(Vec::new());
-            };
-            Err(ProbeFailure::mismatch(format!(
-                "the stressor is still running in {component} of {node}"
-            )))
-        })
-        .await
+    /// Checks that a fault's stressors in a node have stopped.
+    pub(crate) async fn check_unstressed(&self, node: &str, fault: &str) -> Probed {
+        let measured = self.ops.stressors()?.probe_stress(node, fault).await?;
+        let Some(StressEvidence { component, .. }) = measured.iter().find(|stressor| stressor.observed.is_some())
+        else {
+            return Ok(Vec::new());
+        };
+        let observed = format!("the stressor is still running in {component} of {node}");
+        Err(ProbeFailure::mismatch(observed))
     }
 
-    /// Verifies that a node's volume is read-only or writable, by its mount flags and by creating a file.
-    pub(crate) async fn verify_volume(&self, node: &str, read_only: bool, timeout: Ms) -> Probed {
+    /// Checks that a node's volume is read-only or writable, by its mount flags and by creating a file.
+    pub(crate) async fn check_volume(&self, node: &str, read_only: bool) -> Probed {
         let check = |VolumeEvidence { component, observed }| {
             if observed.read_only != read_only || observed.write_error.is_some() != read_only {
                 return Err(ProbeFailure::mismatch(format!(
@@ -199,16 +169,8 @@ impl Prober {
                 write_error: observed.write_error,
             })
         };
-        poll_probe(timeout, || async {
-            self.ops
-                .mounts()?
-                .probe_volume(node)
-                .await?
-                .into_iter()
-                .map(check)
-                .collect()
-        })
-        .await
+        let volumes = self.ops.mounts()?.probe_volume(node).await?;
+        volumes.into_iter().map(check).collect()
     }
 
     /// Waits until all components of a node run and it responds. Calls `on_down` whenever a component is down.
@@ -252,10 +214,8 @@ impl Prober {
                 }));
             }
             let version = self.read_version(node).await?;
-            Ok(Ok((
-                processes(node, &state, RunState::Running, Some(RpcState::Responds)),
-                version,
-            )))
+            let evidence = processes(node, &state, RunState::Running, Some(RpcState::Responds));
+            Ok(Ok((evidence, version)))
         });
         outcome.await.map_err(|error| StartFailure::Unreachable(error.into()))?
     }
@@ -263,20 +223,20 @@ impl Prober {
     /// Returns how many times the node's most often started component has been started.
     pub(crate) async fn generation(&self, node: &str) -> Result<u32, InfraError> {
         let components = self.ops.nodes.state(node).await?.components;
-        Ok(components
-            .iter()
-            .map(|component| component.generation)
-            .max()
-            .unwrap_or(0))
+        let generations = components.iter().map(|component| component.generation);
+        Ok(generations.max().unwrap_or(0))
+    }
+
+    /// Reads the state of the processes of all `nodes`.
+    pub(crate) async fn states(&self, nodes: &[NodeName]) -> Result<Vec<NodeState>, InfraError> {
+        try_join_all(nodes.iter().map(|node| self.ops.nodes.state(node))).await
     }
 
     /// Waits for the height at which a devnode's misbehavior begins. Then verifies a `crash` or `hang`; a probe cannot
     /// observe the other misbehaviors.
     pub(crate) async fn verify_misbehavior(&self, node: &str, behavior: &str, timeout: Ms) -> Probed {
-        let begins = behavior
-            .split_once('@')
-            .and_then(|(_, height)| height.parse().ok())
-            .unwrap_or(0);
+        let (_, begins) = behavior.split_once('@').unwrap_or_default();
+        let begins: u64 = begins.parse().unwrap_or(0);
         // Get the height from the other nodes, because this one may lie.
         let height = poll_until(timeout, || async {
             let mut highest = 0;
@@ -295,20 +255,9 @@ impl Prober {
             Ok(highest)
         })
         .await?;
-        let hangs = || async {
-            match self.request_status(node, SHORT_RPC_TIMEOUT).await {
-                Err((cause @ RpcFailure::Timeout, detail)) => Ok(vec![Evidence::Unreachable {
-                    node: node.to_owned(),
-                    cause,
-                    detail,
-                }]),
-                Err((_, detail)) => Err(ProbeFailure::inconclusive(detail)),
-                Ok(_) => Err(ProbeFailure::mismatch(format!("{node} still responds to RPC"))),
-            }
-        };
         match misbehave::name_in(behavior) {
-            "crash" => self.verify_gone(node, None, MISBEHAVIOR_TIMEOUT).await,
-            "hang" => poll_probe(MISBEHAVIOR_TIMEOUT, hangs).await,
+            "crash" => poll_probe(MISBEHAVIOR_TIMEOUT, || self.check_gone(node, None)).await,
+            "hang" => poll_probe(MISBEHAVIOR_TIMEOUT, || self.check_unreachable(node, true)).await,
             // The judge detects the other misbehaviors; a probe can only confirm that the command was accepted.
             _ => Ok(vec![Evidence::Misbehaving {
                 node: node.to_owned(),
@@ -332,14 +281,19 @@ impl Prober {
 
     /// Returns the version that a node reports. The failure distinguishes an invalid response from no response.
     async fn read_version(&self, node: &str) -> Result<String, ProbeFailure> {
-        self.request_status(node, LONG_RPC_TIMEOUT)
-            .await
-            .map_err(|(cause, detail)| {
-                ProbeFailure::mismatch(match cause {
-                    RpcFailure::InvalidResponse => format!("the RPC response of {node} is invalid: {detail}"),
-                    _ => format!("{node} does not respond to RPC: {detail}"),
-                })
+        let version = self.request_status(node, LONG_RPC_TIMEOUT).await;
+        version
+            .map_err(|(cause, detail)| match cause {
+                RpcFailure::InvalidResponse => format!("the RPC response of {node} is invalid: {detail}"),
+                _ => format!("{node} does not respond to RPC: {detail}"),
             })
+            .map_err(ProbeFailure::mismatch)
+    }
+
+    /// Checks that a status request to a node fails, and returns the kind of failure and its description.
+    async fn require_rpc_failure(&self, node: &str, timeout: Ms) -> Result<(RpcFailure, String), ProbeFailure> {
+        let failure = self.request_status(node, timeout).await.err();
+        failure.ok_or_else(|| ProbeFailure::mismatch(format!("{node} still responds to RPC")))
     }
 
     /// Requests a node's status over a new connection, and returns its version.
@@ -371,12 +325,8 @@ fn unexpected_state(node: &str, ComponentState { name, pid, run, .. }: &Componen
     })
 }
 
-fn processes(
-    node: &str,
-    NodeState { components }: &NodeState,
-    state: RunState,
-    rpc: Option<RpcState>,
-) -> Vec<Evidence> {
+fn processes(node: &str, observed: &NodeState, state: RunState, rpc: Option<RpcState>) -> Vec<Evidence> {
+    let components = &observed.components;
     vec![Evidence::Processes {
         node: node.to_owned(),
         components: components.iter().map(|component| component.name.clone()).collect(),
@@ -391,11 +341,8 @@ fn stress_progress(observed: &[StressEvidence], requested: Stress) -> u64 {
     let percent = requested.fill.map_or(0, |fill| fill.percent);
     let steps =
         |observed: StressUsage| (observed.memory.min(requested.memory) >> 20) + u64::from(observed.full.min(percent));
-    observed
-        .iter()
-        .filter_map(|evidence| evidence.observed)
-        .map(steps)
-        .sum()
+    let usages = observed.iter().filter_map(|evidence| evidence.observed);
+    usages.map(steps).sum()
 }
 
 /// Checks that the measured usage of a stressor is as requested.

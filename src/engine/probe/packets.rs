@@ -35,40 +35,26 @@ impl Prober {
             SampleSize::Full => flows.iter().map(|flow| datagram_count(flow.loss)).max().unwrap_or(0),
             SampleSize::Quick => QUICK_DATAGRAMS,
         };
-        let sample = |keep: &dyn Fn(f64) -> bool| {
-            sample_flows(flows, MAX_LOSS_PAIRS / 2, |flow| flow.rate.is_none() && keep(flow.loss))
-        };
-        let is_measurable = |loss| samples == SampleSize::Full || loss > tolerance(loss, count);
-        let chosen = [
-            sample(&|loss| loss > 0.0 && is_measurable(loss)),
-            sample(&|loss| loss <= 0.0),
-        ]
-        .concat();
+        let is_measurable = |loss| loss > 0.0 && (samples == SampleSize::Full || loss > tolerance(loss, count));
+        let max = MAX_LOSS_PAIRS / 2;
+        let mut chosen = sample_flows(flows, max, |flow| flow.rate.is_none() && is_measurable(flow.loss));
+        chosen.extend(sample_flows(flows, max, is_unimpaired));
         if chosen.is_empty() {
             return Ok(Vec::new());
         }
-        let (mut attempts, mut burst) = (
-            Attempts::new(timeout),
-            ProbeBurst {
-                count,
-                size: 0,
-                spread: None,
-            },
-        );
+        let (mut attempts, mut spread) = (Attempts::new(timeout), None);
         loop {
-            let failure = match self.send_burst(&chosen, burst).await {
-                Ok(results) => match check_loss(count, &results) {
-                    Ok(evidence) => return Ok(evidence),
-                    Err(failure) => failure,
-                },
-                Err(error) => {
-                    if error.code() == InfraCode::Prober {
-                        burst.spread = Some(SLOW_BURST_TIME);
-                    }
-                    error.into()
-                }
-            };
-            attempts.retry(failure).await?;
+            let results = self.send_burst(&chosen, ProbeBurst { count, size: 0, spread }).await;
+            if results.as_ref().is_err_and(|error| error.code() == InfraCode::Prober) {
+                spread = Some(SLOW_BURST_TIME);
+            }
+            match results
+                .map_err(ProbeFailure::from)
+                .and_then(|results| check_loss(count, &results))
+            {
+                Ok(evidence) => return Ok(evidence),
+                Err(failure) => attempts.retry(failure).await?,
+            }
         }
     }
 
@@ -96,7 +82,7 @@ impl Prober {
 
     /// Verifies that throughput on unimpaired flows exceeds a former limit.
     pub(crate) async fn verify_unthrottled(&self, flows: &[PacketShape], limit: u64, timeout: Ms) -> Probed {
-        let chosen = sample_flows(flows, MAX_RATE_PAIRS, |flow| flow.rate.is_none() && flow.loss <= 0.0);
+        let chosen = sample_flows(flows, MAX_RATE_PAIRS, is_unimpaired);
         if chosen.is_empty() {
             return Ok(Vec::new());
         }
@@ -131,6 +117,10 @@ impl Prober {
         rules.extend(self.rules.candidates());
         Ok(flows.iter().map(|flow| flow_range(&rules, flow)).zip(results).collect())
     }
+}
+
+fn is_unimpaired(flow: &PacketShape) -> bool {
+    flow.rate.is_none() && flow.loss <= 0.0
 }
 
 /// Returns at most `max` evenly spaced flows that satisfy `keep`.
@@ -182,13 +172,13 @@ fn flow_range<'a>(
         }
     };
     // Unlimited ranks above any limit.
-    let most = |rate: &Option<u64>| rate.unwrap_or(u64::MAX);
+    let rank = |rate: &Option<u64>| rate.unwrap_or(u64::MAX);
     let all = states.into_iter().map(of);
     all.reduce(|one, other| FlowRange {
         loss: (one.loss.0.min(other.loss.0), one.loss.1.max(other.loss.1)),
         rate: (
-            std::cmp::min_by_key(one.rate.0, other.rate.0, most),
-            std::cmp::max_by_key(one.rate.1, other.rate.1, most),
+            std::cmp::min_by_key(one.rate.0, other.rate.0, rank),
+            std::cmp::max_by_key(one.rate.1, other.rate.1, rank),
         ),
     })
     .unwrap_or_default()
@@ -274,13 +264,7 @@ fn volumes(evidence: &PacketEvidence, burst: ProbeBurst, limit: u64) -> (u64, u6
 /// # Errors
 /// The throughput exceeds the limit or is below an eighth of it, or too few bytes were sent to tell.
 fn check_rate(evidence: &PacketEvidence, burst: ProbeBurst, range: &FlowRange) -> Result<u64, ProbeFailure> {
-    let PacketEvidence {
-        from,
-        to,
-        counted,
-        took,
-        ..
-    } = evidence;
+    let PacketEvidence { from, to, counted, .. } = evidence;
     let (sent, received, allowed) = volumes(evidence, burst, range.rate.1.unwrap_or(0));
     let arrived = format!("{received} of {sent} bytes from {from} to {to} arrived within {counted}");
     if let Some(limit) = range.rate.1 {
@@ -297,7 +281,8 @@ fn check_rate(evidence: &PacketEvidence, burst: ProbeBurst, range: &FlowRange) -
             )));
         }
     }
-    let least = range.rate.0.map_or(sent, |rate| sent.min(rate / 8 * took.0 / 1000));
+    let took = evidence.took.0;
+    let least = range.rate.0.map_or(sent, |rate| sent.min(rate / 8 * took / 1000));
     // With packet loss as well, there is no lower bound.
     if range.loss.1 == 0.0 && received * 8 < least {
         return Err(ProbeFailure::mismatch(format!(
@@ -305,7 +290,7 @@ fn check_rate(evidence: &PacketEvidence, burst: ProbeBurst, range: &FlowRange) -
             least / 8
         )));
     }
-    Ok(received * 8 * 1000 / took.0.max(1))
+    Ok(received * 8 * 1000 / took.max(1))
 }
 
 /// Checks that a flow's throughput exceeds the reverted `limit`, and returns the throughput in bits per second.

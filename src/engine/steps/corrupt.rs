@@ -7,7 +7,7 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 use sha2::{Digest as _, Sha256};
 use trialnet_model::Corrupt;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::record::{NodeEvent, Record};
+use trialnet_model::record::NodeEvent;
 use trialnet_model::volume::{Damage, Digest};
 
 use super::StepFailure;
@@ -50,15 +50,13 @@ impl Network {
             let Some(now) = now.filter(|now| now.sha256 != sha256) else {
                 return failed(format!("{file} is unchanged"));
             };
-            self.engine.record(Record::Node {
-                node: node.to_owned(),
-                event: NodeEvent::Damaged {
-                    file,
-                    offsets,
-                    before: sha256,
-                    after: now.sha256.clone(),
-                },
-            });
+            let event = NodeEvent::Damaged {
+                file,
+                offsets,
+                before: sha256,
+                after: now.sha256.clone(),
+            };
+            self.engine.record_node(node, event);
         }
         Ok(())
     }

@@ -4,18 +4,19 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::rpc::{Committed, Rpc, RpcError};
-use trialnet_chain::{Balances, Chain, SENDERS, tx_bytes};
+use trialnet_chain::{Balances, SENDERS, tx_bytes};
+use trialnet_model::error::InfraCode;
 use trialnet_model::record::{BalancesResult, Record, TxEvent};
 use trialnet_model::sync::lock;
-use trialnet_model::{Condition, Expect, Load, Ms, NodeName, Plan, Tx, TxBody, effects};
+use trialnet_model::{Condition, Expect, Load, Ms, NodeName, Tx, TxBody, effects};
 
+use super::StepFailure;
 use super::membership::Refusal;
-use crate::dispatcher::EngineHandle;
 use crate::network::Network;
 
 /// The interval for querying a transaction on a node that has not committed it.
@@ -37,73 +38,90 @@ const TRACK_TIMEOUT: Ms = Ms::secs(60);
 /// The state of polling for the commits of one load's transactions.
 #[derive(Clone)]
 pub(crate) struct LoadTracker {
+    load: Arc<Load>,
     /// One permit per tracked transaction.
     slots: Arc<Semaphore>,
     /// Cancelled when polling first finds one of the load's transactions committed.
     first_commit: CancellationToken,
 }
 
-/// The reason why a transaction was not submitted.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum SubmitError {
-    /// The node rejected the transaction, or trialnet did not send it.
-    #[error(transparent)]
-    Refused(#[from] Refusal),
-    /// The node did not respond, so it may or may not have the transaction.
-    #[error(transparent)]
-    NoResponse(RpcError),
-}
-
 impl Network {
     /// Sends a transaction, and then tracks it on every node.
-    pub(super) async fn submit_tx(&self, tx: &Tx) -> Result<(), SubmitError> {
+    pub(super) async fn submit_tx(self: &Arc<Self>, tx: &Tx) -> Result<(), StepFailure> {
+        let expected = || format!("{} accepts the transaction", tx.node);
+        let refused = |refusal: Refusal| StepFailure::unmet("expect/tx-refused", expected(), refusal);
+        let (rpc, bytes) = self.prepare_tx(tx).await.map_err(refused)?;
+        let node = tx.node.clone();
+        let hash = match rpc.send_tx(&bytes).await {
+            Ok(hash) => hash,
+            // The node did not respond, so it may or may not have the transaction.
+            Err(error @ RpcError::Failed { .. }) => return Err(StepFailure::infra(InfraCode::Rpc, expected(), error)),
+            Err(error) => {
+                let reason = error.to_string();
+                self.record_tx(&tx.id, TxEvent::Refused { node, reason });
+                return Err(refused(error.into()));
+            }
+        };
+        if let TxBody::Power { validator, power } = &tx.body {
+            lock(&self.pending_powers).insert(validator.clone(), *power);
+        }
+        self.record_tx(
+            &tx.id,
+            TxEvent::Accepted {
+                node,
+                hash: hash.clone(),
+            },
+        );
+        // One task per node, so that a node that does not respond delays no other.
+        for (node, rpc) in self.rpc.clone() {
+            self.spawn(Arc::clone(self).track_tx(tx.id.clone(), hash.clone(), node, rpc));
+        }
+        Ok(())
+    }
+
+    /// Encodes a transaction, and waits until it is safe to send. Returns the receiving node's client and the bytes.
+    async fn prepare_tx(&self, tx: &Tx) -> Result<(&Rpc, Vec<u8>), Refusal> {
         let rpc = self.rpc.get(&tx.node).ok_or(Refusal::NoNode)?;
         let version = self.version_of(&tx.node);
-        let bytes = tx_bytes(self.chain, &self.plan, &lock(&self.keys), tx, &version).map_err(Refusal::from)?;
+        let bytes = tx_bytes(self.chain, &self.plan, &lock(&self.keys), tx, &version)?;
         if let TxBody::Power { validator, power } = &tx.body {
             self.wait_for_pending_power(validator).await?;
             if *power == 0 {
                 self.check_removable(rpc, validator).await?;
             }
         }
-        let record = |event| {
-            self.engine.record(Record::Tx {
-                id: tx.id.clone(),
-                event,
-            })
-        };
-        match rpc.send_tx(&bytes).await {
-            Ok(hash) => {
-                if let TxBody::Power { validator, power } = &tx.body {
-                    lock(&self.pending_powers).insert(validator.clone(), *power);
+        Ok((rpc, bytes))
+    }
+
+    fn record_tx(&self, id: &str, event: TxEvent) {
+        let id = id.to_owned();
+        self.engine.record(Record::Tx { id, event });
+    }
+
+    /// Returns whether a transaction's block has enough confirmations that it can no longer be replaced.
+    fn is_final(&self, tx: &Committed) -> bool {
+        tx.confirmations >= effects::finality_depth(&self.plan)
+    }
+
+    /// Polls one node until the transaction is final there, and then keeps checking that it still is.
+    async fn track_tx(self: Arc<Self>, id: String, hash: String, node: NodeName, rpc: Rpc) {
+        let mut committed = false;
+        loop {
+            let node = node.clone();
+            match rpc.tx(&hash).await {
+                Ok(Some(tx @ Committed { height, code, .. })) if !committed && self.is_final(&tx) => {
+                    committed = true;
+                    self.record_tx(&id, TxEvent::Committed { node, height, code });
                 }
-                record(TxEvent::Accepted {
-                    node: tx.node.clone(),
-                    hash: hash.clone(),
-                });
-                // One task per node, so that a node that does not respond delays no other.
-                let depth = effects::finality_depth(&self.plan);
-                for (node, rpc) in &self.rpc {
-                    let tracking = track_tx(
-                        tx.id.clone(),
-                        hash.clone(),
-                        node.clone(),
-                        rpc.clone(),
-                        depth,
-                        self.engine.clone(),
-                    );
-                    tokio::spawn(self.over.clone().run_until_cancelled_owned(tracking));
+                // A node that was wiped or has not caught up does not know it either, so only one that had it counts.
+                Ok(None) if committed => {
+                    committed = false;
+                    self.record_tx(&id, TxEvent::Lost { node });
                 }
-                Ok(())
+                _ => {}
             }
-            Err(error @ RpcError::Failed { .. }) => Err(SubmitError::NoResponse(error)),
-            Err(error) => {
-                record(TxEvent::Refused {
-                    node: tx.node.clone(),
-                    reason: error.to_string(),
-                });
-                Err(SubmitError::Refused(error.into()))
-            }
+            let wait = if committed { RECHECK_INTERVAL } else { POLL_INTERVAL };
+            tokio::time::sleep(wait.duration()).await;
         }
     }
 
@@ -118,7 +136,7 @@ impl Network {
                 .wait_for(move |judge| judge.quorum_height().checked_sub(depth).filter(|height| *height > 0));
             let height = final_height.await;
             let nodes = self.rpc.iter();
-            join_all(nodes.map(|(node, rpc)| self.record_balances(step, node, rpc, (height, depth)))).await;
+            join_all(nodes.map(|(node, rpc)| self.record_balances(step, node, rpc, height))).await;
         }
         if let Condition::Tx { of } = &expect.condition {
             join_all(self.rpc.iter().map(|(node, rpc)| self.refresh_tx(of, node, rpc))).await;
@@ -131,25 +149,20 @@ impl Network {
         loop {
             let tx = (id.to_owned(), node.clone());
             if let Some(hash) = self.engine.query(move |judge| judge.stale_tx(&tx.0, &tx.1)).await
-                && let Ok(Some(Committed {
-                    height,
-                    code,
-                    confirmations,
-                })) = rpc.tx(&hash).await
-                && confirmations >= effects::finality_depth(&self.plan)
+                && let Ok(Some(tx @ Committed { height, code, .. })) = rpc.tx(&hash).await
+                && self.is_final(&tx)
             {
-                let (id, node) = (id.to_owned(), node.clone());
-                let event = TxEvent::Committed { node, height, code };
-                self.engine.record(Record::Tx { id, event });
+                let node = node.clone();
+                self.record_tx(id, TxEvent::Committed { node, height, code });
             }
             tokio::time::sleep(POLL_INTERVAL.duration()).await;
         }
     }
 
-    async fn record_balances(&self, step: usize, node: &NodeName, rpc: &Rpc, (height, depth): (u64, u64)) {
+    async fn record_balances(&self, step: usize, node: &NodeName, rpc: &Rpc, height: u64) {
         let mut last = None;
         loop {
-            let result = match final_balances(self.chain, &self.plan, rpc, height, depth).await {
+            let result = match self.final_balances(rpc, height).await {
                 Ok(Balances { sum, supply }) => BalancesResult::Known {
                     sum: sum.to_string(),
                     supply: supply.to_string(),
@@ -175,84 +188,112 @@ impl Network {
         }
     }
 
+    /// Returns a node's balances at a height, once that block is final on the node.
+    async fn final_balances(&self, rpc: &Rpc, height: u64) -> Result<Balances, RpcError> {
+        if rpc.status().await?.height < height + effects::finality_depth(&self.plan) {
+            let message = format!("block {height} is not final yet");
+            return Err(RpcError::Refused { code: 0, message });
+        }
+        let queries = self.chain.capabilities().balances;
+        let queries = queries.ok_or_else(|| RpcError::unsupported("balances"))?;
+        queries.balances(&self.plan, rpc, height).await
+    }
+
     /// Sends transactions at the load's rate, for its duration plus at most [`CATCH_UP`], or until all other steps have
     /// finished.
-    pub(super) async fn load(&self, load: &Load) {
+    pub(super) async fn load(self: &Arc<Self>, load: &Load) {
         let mut tick = tokio::time::interval(interval(load.rate));
         tick.set_missed_tick_behavior(MissedTickBehavior::Burst);
         let mut end = load.duration.map(|duration| Instant::now() + duration.duration());
         let mut counts = Counts::default();
         let mut sending = JoinSet::new();
         let tracker = LoadTracker {
+            load: Arc::new(load.clone()),
             slots: Arc::new(Semaphore::new(TRACKED.1.into())),
             first_commit: CancellationToken::new(),
         };
         lock(&self.loads).push(tracker.clone());
         let mut last_report = Instant::now();
-        let targets: Vec<Rpc> = load
-            .nodes
-            .iter()
-            .filter_map(|node| self.rpc.get(node))
-            .cloned()
-            .collect();
+        let targets: Vec<&Rpc> = load.nodes.iter().filter_map(|node| self.rpc.get(node)).collect();
         let mut assigner = TxAssigner::new(load.rate, targets.len());
         while !targets.is_empty() && self.wait_until_due(&mut tick, &mut end).await {
-            while sending.len() >= IN_FLIGHT {
-                counts.add(sending.join_next().await);
+            while sending.len() >= IN_FLIGHT
+                && let Some(done) = sending.join_next().await
+            {
+                counts.add(done);
             }
             while let Some(done) = sending.try_join_next() {
-                counts.add(Some(done));
+                counts.add(done);
             }
-            let n = counts.sent;
-            let (target, tracked) = assigner.assign(n);
+            let (target, tracked) = assigner.assign(counts.sent);
             let rpc = targets[target].clone();
-            let (plan, of) = (Arc::clone(&self.plan), load.clone());
-            let LoadTracker { slots, first_commit } = tracker.clone();
-            let (chain, engine, over) = (self.chain, self.engine.clone(), self.over.clone());
+            sending.spawn(Arc::clone(self).send_load_tx(tracker.clone(), rpc, counts.sent, tracked));
             counts.sent += 1;
-            sending.spawn(async move {
-                let begun = Instant::now();
-                let sent = match chain.capabilities().transactions {
-                    Some(transactions) => transactions.send_load(&plan, &of, &rpc, n).await,
-                    None => Err(RpcError::unsupported("transactions")),
-                };
-                let slot = slots.try_acquire_owned().ok().filter(|_| tracked);
-                if let (Ok(hash), Some(slot)) = (&sent, slot) {
-                    let tracking = track_load_tx(
-                        of.id,
-                        hash.clone(),
-                        rpc,
-                        effects::finality_depth(&plan),
-                        (begun, slot),
-                        first_commit,
-                        engine,
-                    );
-                    // The load does not wait for it.
-                    tokio::spawn(async move { over.run_until_cancelled(tracking).await });
-                }
-                sent.is_ok()
-            });
             if last_report.elapsed() >= Ms::secs(1).duration() {
                 last_report = Instant::now();
                 self.engine.record(counts.record(&load.id));
             }
         }
         while let Some(done) = sending.join_next().await {
-            counts.add(Some(done));
+            counts.add(done);
         }
         self.engine.record(counts.record(&load.id));
+    }
+
+    /// Sends a load's `n`th transaction, and returns whether the node accepted it. If `tracked`, spawns a task that
+    /// polls for the commit.
+    async fn send_load_tx(self: Arc<Self>, tracker: LoadTracker, rpc: Rpc, n: u64, tracked: bool) -> bool {
+        let begun = Instant::now();
+        let Some(transactions) = self.chain.capabilities().transactions else {
+            return false;
+        };
+        let Ok(hash) = transactions.send_load(&self.plan, &tracker.load, &rpc, n).await else {
+            return false;
+        };
+        if tracked && let Ok(slot) = Arc::clone(&tracker.slots).try_acquire_owned() {
+            let network = Arc::clone(&self);
+            self.spawn(async move {
+                network.track_load_tx(&tracker, &hash, &rpc, begun).await;
+                drop(slot);
+            });
+        }
+        true
+    }
+
+    /// Polls the node that accepted a load transaction until the commit is final, and records the time since `begun`.
+    async fn track_load_tx(&self, tracker: &LoadTracker, hash: &str, rpc: &Rpc, begun: Instant) {
+        let (id, mut counted) = (tracker.load.id.clone(), false);
+        // A load may be sent into a halt of any length.
+        while begun.elapsed() < TRACK_TIMEOUT.duration() || counted && !tracker.first_commit.is_cancelled() {
+            let response = rpc.tx(hash).await;
+            // Tracking is impossible on a node without a transaction index.
+            if response.is_ok() && !counted {
+                counted = true;
+                self.engine.record(Record::Followed { id: id.clone() });
+            }
+            if let Ok(Some(tx)) = response
+                && self.is_final(&tx)
+            {
+                // A transaction that failed in execution does not count.
+                if tx.code == 0 {
+                    let after = Ms::from(begun.elapsed());
+                    self.engine.record(Record::Committed { id, after });
+                    tracker.first_commit.cancel();
+                }
+                return;
+            }
+            // Back off: 10 % precision is enough, and a halted chain is not flooded with queries.
+            tokio::time::sleep(POLL_INTERVAL.duration().max(begun.elapsed() / 10)).await;
+        }
     }
 
     /// Waits up to `timeout` until each load has had a transaction committed, or is no longer polling for any commit.
     pub(crate) async fn wait_for_loads(&self, timeout: Ms) {
         let loads = lock(&self.loads).clone();
         let known = async {
-            for LoadTracker { slots, first_commit } in loads {
-                drop(
-                    first_commit
-                        .run_until_cancelled(slots.acquire_many(TRACKED.1.into()))
-                        .await,
-                );
+            for tracker in loads {
+                let none_tracked = tracker.slots.acquire_many(TRACKED.1.into());
+                drop(tracker.first_commit.run_until_cancelled(none_tracked).await);
             }
         };
         let _known = tokio::time::timeout(timeout.duration(), known).await;
@@ -270,27 +311,6 @@ impl Network {
         let due = self.over.run_until_cancelled(due).await;
         due.is_some_and(|due| due.is_ok_and(|due| due < end)) && Instant::now() < end + CATCH_UP.duration()
     }
-}
-
-/// Returns a node's balances at a height, once that block is final on the node.
-async fn final_balances(
-    chain: &dyn Chain,
-    plan: &Plan,
-    rpc: &Rpc,
-    height: u64,
-    depth: u64,
-) -> Result<Balances, RpcError> {
-    if rpc.status().await?.height < height + depth {
-        return Err(RpcError::Refused {
-            code: 0,
-            message: format!("block {height} is not final yet"),
-        });
-    }
-    let queries = chain
-        .capabilities()
-        .balances
-        .ok_or_else(|| RpcError::unsupported("balances"))?;
-    queries.balances(plan, rpc, height).await
 }
 
 /// Assigns a load's transactions to nodes and selects those to track. Each node gets the same share, evenly spaced
@@ -339,91 +359,20 @@ struct Counts {
 }
 
 impl Counts {
-    fn add(&mut self, done: Option<Result<bool, tokio::task::JoinError>>) {
-        match done {
-            Some(Ok(true)) => self.accepted += 1,
-            Some(_) => self.refused += 1,
-            None => {}
+    fn add(&mut self, accepted: Result<bool, tokio::task::JoinError>) {
+        match accepted {
+            Ok(true) => self.accepted += 1,
+            Ok(false) | Err(_) => self.refused += 1,
         }
     }
 
     fn record(&self, id: &str) -> Record {
-        let Self {
-            sent,
-            accepted,
-            refused,
-        } = *self;
         Record::Load {
             id: id.to_owned(),
-            sent,
-            accepted,
-            refused,
+            sent: self.sent,
+            accepted: self.accepted,
+            refused: self.refused,
         }
-    }
-}
-
-/// Polls the node that accepted a load transaction until the commit is final, and records the latency.
-async fn track_load_tx(
-    id: String,
-    hash: String,
-    rpc: Rpc,
-    depth: u64,
-    (begun, _slot): (Instant, OwnedSemaphorePermit),
-    first_commit: CancellationToken,
-    engine: EngineHandle,
-) {
-    let mut counted = false;
-    // A load may be sent into a halt of any length.
-    while begun.elapsed() < TRACK_TIMEOUT.duration() || counted && !first_commit.is_cancelled() {
-        let response = rpc.tx(&hash).await;
-        // Tracking is impossible on a node without a transaction index.
-        if response.is_ok() && !counted {
-            counted = true;
-            engine.record(Record::Followed { id: id.clone() });
-        }
-        if let Ok(Some(Committed {
-            confirmations, code, ..
-        })) = response
-            && confirmations >= depth
-        {
-            // A transaction that failed in execution does not count.
-            if code != 0 {
-                return;
-            }
-            let after = Ms::from(begun.elapsed());
-            engine.record(Record::Committed { id, after });
-            return first_commit.cancel();
-        }
-        // Back off: 10 % precision is enough, and a halted chain is not flooded with queries.
-        tokio::time::sleep(POLL_INTERVAL.duration().max(begun.elapsed() / 10)).await;
-    }
-}
-
-/// Polls one node until the transaction is final there, and then keeps checking that it still is.
-async fn track_tx(id: String, hash: String, node: NodeName, rpc: Rpc, depth: u64, engine: EngineHandle) {
-    let record = |event| engine.record(Record::Tx { id: id.clone(), event });
-    let mut committed = false;
-    loop {
-        let node = node.clone();
-        match rpc.tx(&hash).await {
-            // With fewer confirmations, its block may still be replaced.
-            Ok(Some(Committed {
-                height,
-                code,
-                confirmations,
-            })) if !committed && confirmations >= depth => {
-                committed = true;
-                record(TxEvent::Committed { node, height, code });
-            }
-            // A node that was wiped or has not caught up does not know it either, so only one that had it counts.
-            Ok(None) if committed => {
-                committed = false;
-                record(TxEvent::Lost { node });
-            }
-            _ => {}
-        }
-        let wait = if committed { RECHECK_INTERVAL } else { POLL_INTERVAL };
-        tokio::time::sleep(wait.duration()).await;
     }
 }
 

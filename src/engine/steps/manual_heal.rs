@@ -24,27 +24,20 @@ pub enum HealError {
 
 /// A handle that heals a run's faults early, like a `heal` step. Clones address the same run.
 #[derive(Clone, Debug)]
-pub struct Healer {
-    requests: mpsc::UnboundedSender<HealRequest>,
-}
+pub struct Healer(mpsc::UnboundedSender<HealRequest>);
 
 /// The receiving end of a [`Healer`].
 #[derive(Debug)]
-pub struct HealRequests {
-    requests: mpsc::UnboundedReceiver<HealRequest>,
-}
+pub struct HealRequests(mpsc::UnboundedReceiver<HealRequest>);
 
-#[derive(Debug)]
-struct HealRequest {
-    fault: String,
-    reply: oneshot::Sender<Result<(), HealError>>,
-}
+/// The ID of a fault to heal, and the channel for the result.
+type HealRequest = (String, oneshot::Sender<Result<(), HealError>>);
 
 /// Creates the sending and the receiving end of a run's channel for manual heal requests.
 #[must_use]
 pub fn heal_channel() -> (Healer, HealRequests) {
     let (sender, receiver) = mpsc::unbounded_channel();
-    (Healer { requests: sender }, HealRequests { requests: receiver })
+    (Healer(sender), HealRequests(receiver))
 }
 
 impl Healer {
@@ -54,10 +47,8 @@ impl Healer {
     /// The fault is not active, or could not be healed.
     pub async fn heal(&self, fault: &str) -> Result<(), HealError> {
         let (reply, response) = oneshot::channel();
-        let fault = fault.to_owned();
-        self.requests
-            .send(HealRequest { fault, reply })
-            .map_err(|_| HealError::Finished)?;
+        // If the run is over, this drops `reply`.
+        drop(self.0.send((fault.to_owned(), reply)));
         response.await.map_err(|_| HealError::Finished)?
     }
 }
@@ -67,12 +58,10 @@ impl Network {
     pub(crate) async fn serve_heal_requests(self: Arc<Self>, mut requests: HealRequests) {
         // Dropping the set tells pending requesters that the run is over.
         let mut healing = JoinSet::new();
-        while let Some(HealRequest { fault, reply }) = requests.requests.recv().await {
+        while let Some((fault, reply)) = requests.0.recv().await {
             let network = Arc::clone(&self);
-            healing.spawn(async move {
-                // The requester may have gone.
-                drop(reply.send(network.heal_manually(fault).await));
-            });
+            // The requester may have gone.
+            healing.spawn(async move { drop(reply.send(network.heal_manually(fault).await)) });
         }
         while healing.join_next().await.is_some() {}
     }

@@ -69,10 +69,8 @@ impl Network {
             let Some(height) = height else {
                 let (within, change) = (membership.within, describe_change(change));
                 let expected = format!("within {within}, the chain's validator set shows that {change}");
-                let (validators, height) = (
-                    self.engine.query(Judge::describe_validators).await,
-                    self.quorum_height().await,
-                );
+                let validators = self.engine.query(Judge::describe_validators).await;
+                let height = self.quorum_height().await;
                 let observed = format!("the validators are {validators}; the quorum is at height {height}");
                 return Err(StepFailure::unmet("membership/not-in-force", expected, observed));
             };
@@ -180,14 +178,9 @@ impl Network {
             );
             match rpc.send_tx(&bytes?).await {
                 Ok(_) => return Ok(vec![node.clone()]),
-                Err(
-                    error @ RpcError::Failed {
-                        cause: RpcFailure::Refused,
-                        ..
-                    },
-                ) => refusal = Refusal::on_node(node, error),
-                // It may still have arrived; the validator set will show that.
-                Err(RpcError::Failed { .. }) => return Ok(vec![node.clone()]),
+                // The request may still have arrived; the validator set will show that.
+                Err(RpcError::Failed { cause, .. }) if cause != RpcFailure::Refused => return Ok(vec![node.clone()]),
+                Err(error @ RpcError::Failed { .. }) => refusal = Refusal::on_node(node, error),
                 Err(refused) => return Err(Refusal::on_node(node, refused)),
             }
         }
@@ -201,7 +194,7 @@ impl Network {
     pub(super) async fn check_removable(&self, rpc: &Rpc, validator: &str) -> Result<(), Refusal> {
         let address = self.address_of(validator)?;
         let set = rpc.validators(None).await?;
-        if set.validators.iter().any(|one| one.address == address) {
+        if set.validators.iter().any(|member| member.address == address) {
             return Ok(());
         }
         Err(Refusal::NotAValidator {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use futures::future::{join, join_all};
+use futures::future::join_all;
 use trialnet_chain::rpc::Rpc;
 use trialnet_chain::{RPC, TrustOptions};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
@@ -89,17 +89,14 @@ async fn majority_block(nodes: Vec<(&NodeName, &Rpc)>) -> Result<(u64, String, V
         return Err(TrustError::NoBlock);
     }
     let mut by_hash: BTreeMap<String, Vec<NodeName>> = BTreeMap::new();
-    let responses = nodes
-        .iter()
-        .map(|(node, rpc)| join(std::future::ready(*node), rpc.headers(height, height)));
-    for (node, headers) in join_all(responses).await {
+    let responses = join_all(nodes.iter().map(|(_, rpc)| rpc.headers(height, height))).await;
+    for (&(node, _), headers) in nodes.iter().zip(responses) {
         if let Some(header) = headers.ok().and_then(|headers| headers.into_iter().next()) {
             by_hash.entry(header.hash).or_default().push(node.clone());
         }
     }
     let all: usize = by_hash.values().map(Vec::len).sum();
-    let most = by_hash.into_iter().max_by_key(|(_, nodes)| nodes.len());
-    let most = most.filter(|(_, nodes)| 2 * nodes.len() > all);
-    let (hash, nodes) = most.ok_or(TrustError::NoMajority(height))?;
+    let majority = by_hash.into_iter().find(|(_, nodes)| 2 * nodes.len() > all);
+    let (hash, nodes) = majority.ok_or(TrustError::NoMajority(height))?;
     Ok((height, hash, nodes))
 }

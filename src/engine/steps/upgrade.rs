@@ -3,6 +3,7 @@
 mod replace;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::future::join_all;
 use trialnet_chain::validator_key;
@@ -12,7 +13,7 @@ use trialnet_model::record::{Record, UpgradeState};
 use trialnet_model::spec::NodeSpec;
 use trialnet_model::sync::lock;
 use trialnet_model::upgrade::{Batch, Gate, KeyMove, OnFailure, Upgrade};
-use trialnet_model::{Fault, Ms, NodeName, Plan};
+use trialnet_model::{Fault, Ms, NodeName};
 
 use super::StepFailure;
 use crate::dispatcher::EngineHandle;
@@ -29,7 +30,9 @@ const EXITED: &str = "upgrade/exited";
 const ROLLBACK_FAILED: &str = "upgrade/rollback-failed";
 
 /// The versions that the nodes run, and ran before their upgrades.
+#[derive(Default)]
 pub(crate) struct Revisions {
+    /// The revision of each node that an upgrade has restarted.
     current: BTreeMap<NodeName, Revision>,
     /// The revision that a node ran before an upgrade, by upgrade ID and node. An automatic rollback removes the entry.
     previous: BTreeMap<(String, NodeName), Revision>,
@@ -41,24 +44,6 @@ struct Revision {
     version: String,
     /// The ID of the upgrade that installed the version, or [`INITIAL`].
     upgrade: String,
-}
-
-impl Revisions {
-    pub(crate) fn initial(plan: &Plan) -> Self {
-        let initial = |node: &trialnet_model::Node| {
-            (
-                node.name.clone(),
-                Revision {
-                    version: node.version.clone(),
-                    upgrade: INITIAL.to_owned(),
-                },
-            )
-        };
-        Self {
-            current: plan.network.nodes.iter().map(initial).collect(),
-            previous: BTreeMap::new(),
-        }
-    }
 }
 
 /// The version change of one node.
@@ -77,8 +62,8 @@ struct NodeUpgrade {
     spec: NodeSpec,
     /// The signing state files that move with the consensus key; `None` unless the upgrade swaps two nodes' keys.
     key_files: Option<&'static [&'static str]>,
-    /// The signing state files that a rollback must not overwrite; `None` unless a rollback restores a snapshot.
-    snapshot: Option<&'static [&'static str]>,
+    /// Whether a snapshot is saved before the upgrade, and restored on rollback.
+    snapshot: bool,
 }
 
 /// The halt that a node must reach on its own before it is upgraded.
@@ -129,7 +114,7 @@ pub(super) struct FailedCheck {
 
 impl Network {
     /// Upgrades the nodes, and rolls back on failure if the scenario requests it.
-    pub(super) async fn upgrade(&self, upgrade: &Upgrade) -> Result<(), StepFailure> {
+    pub(super) async fn upgrade(self: &Arc<Self>, upgrade: &Upgrade) -> Result<(), StepFailure> {
         if let Some(proposal) = &upgrade.proposal {
             self.pass_proposal(&upgrade.id, proposal, &Vec::from_iter(upgrade.nodes()))
                 .await?;
@@ -145,7 +130,7 @@ impl Network {
             done.push(batch);
             match Box::pin(self.run_batch(upgrade, batch, false)).await {
                 Ok(()) => upgrade.keys.iter().for_each(|keys| self.swap_known_keys(keys)),
-                Err(failure @ StepFailure::Chain { .. }) if upgrade.on_failure != OnFailure::Stop => {
+                Err(failure) if !failure.is_infra() && upgrade.on_failure != OnFailure::Stop => {
                     // Stop at the first failed rollback, because taking more nodes down could cost the quorum.
                     for batch in done.iter().rev() {
                         Box::pin(self.run_batch(upgrade, batch, true)).await?;
@@ -162,8 +147,16 @@ impl Network {
 
     /// Returns the version that a node runs now.
     pub(super) fn version_of(&self, node: &str) -> String {
-        let current = &lock(&self.revisions).current;
-        current.get(node).map(|now| now.version.clone()).unwrap_or_default()
+        self.revision_of(node).version
+    }
+
+    fn revision_of(&self, name: &str) -> Revision {
+        let upgraded = lock(&self.revisions).current.get(name).cloned();
+        let planned = self.plan.network.nodes.iter().find(|node| node.name == name);
+        upgraded.unwrap_or_else(|| Revision {
+            version: planned.map(|node| node.version.clone()).unwrap_or_default(),
+            upgrade: INITIAL.to_owned(),
+        })
     }
 
     /// Returns whether a `rollback` step can skip a batch, because its nodes were never upgraded or are already rolled
@@ -184,11 +177,9 @@ impl Network {
         }
         let mut pending = lock(&self.pending_powers);
         let powers = [(to, pending.remove(from)), (from, pending.remove(to))];
-        pending.extend(
-            powers
-                .into_iter()
-                .filter_map(|(node, power)| Some((node.clone(), power?))),
-        );
+        for (node, power) in powers {
+            pending.extend(power.map(|power| (node.clone(), power)));
+        }
     }
 
     /// Returns the expected halt at `height`. Its timeout is three block times per block, plus `timeouts.start`.
@@ -200,16 +191,13 @@ impl Network {
     }
 
     /// Upgrades a batch or rolls it back, and records the result for each node.
-    async fn run_batch(&self, upgrade: &Upgrade, batch: &Batch, rollback: bool) -> Result<(), StepFailure> {
+    async fn run_batch(self: &Arc<Self>, upgrade: &Upgrade, batch: &Batch, rollback: bool) -> Result<(), StepFailure> {
         let infra = |error: FaultError| {
             let expected = format!("the nodes of {} are upgraded to version {}", upgrade.id, upgrade.to);
             StepFailure::infra(InfraCode::FaultFailed, expected, error)
         };
-        let nodes: Result<Vec<_>, _> = batch
-            .nodes()
-            .iter()
-            .map(|node| self.plan_node(upgrade, node, rollback))
-            .collect();
+        let plan_node = |node| self.plan_node(upgrade, node, rollback);
+        let nodes: Result<Vec<_>, _> = batch.nodes().iter().map(plan_node).collect();
         let nodes = nodes.map_err(|error| infra(error.into()))?;
         let halt = match upgrade.halt_height().filter(|_| !rollback) {
             Some(height) => Some(self.expect_halt(height, upgrade.halt.is_some()).await),
@@ -237,20 +225,12 @@ impl Network {
                         .wait_until(EXIT_RECORD_TIMEOUT, move |judge| judge.has_exited(&name))
                         .await;
                 }
-                let FailedCheck {
-                    code,
-                    expected,
-                    observed,
-                    ..
-                } = failure.clone();
-                node.record(
-                    &self.engine,
-                    UpgradeState::Failed {
-                        code: code.to_owned(),
-                        expected,
-                        observed,
-                    },
-                );
+                let state = UpgradeState::Failed {
+                    code: failure.code.to_owned(),
+                    expected: failure.expected.clone(),
+                    observed: failure.observed.clone(),
+                };
+                node.record(&self.engine, state);
             }
         }
         Err(batch_failure(failures))
@@ -258,50 +238,41 @@ impl Network {
 
     /// Plans the upgrade or the rollback of a node, and stores its new version in [`Revisions`].
     fn plan_node(&self, upgrade: &Upgrade, node: &NodeName, rollback: bool) -> Result<NodeUpgrade, InfraError> {
+        let from = self.revision_of(node);
         let (mut revisions, key) = (lock(&self.revisions), (upgrade.id.clone(), node.clone()));
-        let from = revisions.current.get(node).cloned().unwrap_or_default();
         let (to, expected_version) = if rollback {
             let to = revisions.previous.get(&key).cloned().unwrap_or_default();
             let version = self.plan.versions.get(&to.version);
             (to, version.and_then(|version| version.reported_version.clone()))
         } else {
             revisions.previous.insert(key, from.clone());
-            (
-                Revision {
-                    version: upgrade.to.clone(),
-                    upgrade: upgrade.id.clone(),
-                },
-                Some(upgrade.expect_version.clone()),
-            )
+            let to = Revision {
+                version: upgrade.to.clone(),
+                upgrade: upgrade.id.clone(),
+            };
+            (to, Some(upgrade.expect_version.clone()))
         };
         revisions.current.insert(node.clone(), to.clone());
-        let spec_of = |revision: &Revision| {
-            self.prepared
-                .upgrade_specs
-                .get(&(node.clone(), revision.upgrade.clone()))
+        let (specs, reports) = (&self.prepared.upgrade_specs, self.chain.capabilities().genesis_reports);
+        let spec_of = |revision: &Revision| specs.get(&(node.clone(), revision.upgrade.clone()));
+        let genesis_of = |revision: &Revision| reports?.configured_genesis(spec_of(revision)?);
+        let Some(spec) = spec_of(&to).cloned() else {
+            let message = format!("no configuration was generated for {node} at version {}", to.version);
+            return Err(InfraError::new(InfraCode::Render, message));
         };
-        let genesis_of = |revision: &Revision| {
-            self.chain
-                .capabilities()
-                .genesis_reports?
-                .configured_genesis(spec_of(revision)?)
-        };
-        let missing = || {
-            InfraError::new(
-                InfraCode::Render,
-                format!("no configuration was generated for {node} at version {}", to.version),
-            )
-        };
-        let info = self.chain.info();
         Ok(NodeUpgrade {
             id: upgrade.id.clone(),
             node: node.clone(),
             rollback,
             expected_version,
             genesis: genesis_of(&to).filter(|genesis| Some(genesis) != genesis_of(&from).as_ref()),
-            spec: spec_of(&to).ok_or_else(missing)?.clone(),
-            key_files: info.files_moved_with_key.filter(|_| upgrade.keys.is_some()),
-            snapshot: (upgrade.on_failure == OnFailure::Restore).then(|| info.signing_state_files.unwrap_or_default()),
+            spec,
+            key_files: self
+                .chain
+                .info()
+                .files_moved_with_key
+                .filter(|_| upgrade.keys.is_some()),
+            snapshot: upgrade.on_failure == OnFailure::Restore,
             from: from.version,
             to: to.version,
         })
@@ -309,7 +280,7 @@ impl Network {
 
     /// Restarts the nodes of a batch with their new specs, and waits for the batch's health check.
     async fn replace_batch(
-        &self,
+        self: &Arc<Self>,
         fault: &Fault,
         nodes: &[NodeUpgrade],
         halt: Option<ExpectedHalt>,
@@ -318,32 +289,17 @@ impl Network {
         // Wait for nodes that concurrent faults keep down.
         let (names, timeout) = (fault.targets.nodes().to_vec(), self.plan.timeouts.start);
         let unaffected = names.clone();
-        if !self
-            .engine
-            .wait_until(timeout, move |judge| judge.are_free(&unaffected))
-            .await
-        {
+        let are_free = move |judge: &Judge| judge.are_free(&unaffected);
+        if !self.engine.wait_until(timeout, are_free).await {
             let message = format!("{} did not recover from other faults in time", names.join(", "));
             return Err(InfraError::new(InfraCode::FaultFailed, message).into());
         }
-        let replacement = replace::Replacement {
-            id: fault.id.clone(),
-            nodes: nodes.to_vec(),
-            halt,
-            timeout,
-            engine: self.engine.clone(),
-        };
-        self.faults
-            .spawn_restart("upgrade", names, |faults| replacement.run(faults))?
-            .await??;
+        let restart = Arc::clone(self).restart_batch(fault.clone(), nodes.to_vec(), halt);
+        self.faults.spawn_restart("upgrade", names, restart)?.await??;
         // Check the gate first, because it best explains why a node does not respond.
         let height = self.wait_for_gate(fault, gate).await?;
-        require_none(
-            join_all(nodes.iter().map(|node| self.check_genesis(node)))
-                .await
-                .into_iter()
-                .flatten(),
-        )?;
+        let checked = join_all(nodes.iter().map(|node| self.check_genesis(node))).await;
+        require_none(checked.into_iter().flatten())?;
         for node in nodes {
             node.record(&self.engine, UpgradeState::Gated { height });
         }
@@ -362,11 +318,8 @@ impl Network {
             Ok(reported) => format!("the node reports this genesis: {reported}"),
             Err(error) => format!("the node does not report its genesis: {error}"),
         };
-        Some(node.failure(
-            "upgrade/genesis",
-            format!("runs with the new genesis: {configured}"),
-            observed,
-        ))
+        let expected = format!("runs with the new genesis: {configured}");
+        Some(node.failure("upgrade/genesis", expected, observed))
     }
 
     /// Waits for a batch's health check: its nodes catch up, and the chain commits `blocks` more blocks. Returns the
@@ -376,11 +329,8 @@ impl Network {
         let status = move |judge: &Judge| judge.gate_status(&id, from.saturating_add(blocks));
         let current = status.clone();
         let is_final = |status: &GateStatus| !matches!(status, GateStatus::Waiting(..));
-        let status = match self
-            .engine
-            .wait_within(within, move |judge| Some(status(judge)).filter(is_final))
-            .await
-        {
+        let decided = move |judge: &Judge| Some(status(judge)).filter(is_final);
+        let status = match self.engine.wait_within(within, decided).await {
             Some(status) => status,
             None => self.engine.query(current).await,
         };
@@ -460,11 +410,8 @@ impl ExpectedHalt {
                 observed,
             })
         };
-        join_all(nodes.iter().cloned().map(check_node))
-            .await
-            .into_iter()
-            .flatten()
-            .collect()
+        let checked = join_all(nodes.iter().cloned().map(check_node)).await;
+        checked.into_iter().flatten().collect()
     }
 }
 

@@ -8,36 +8,27 @@ use trialnet_model::evidence::Evidence;
 use trialnet_model::process::NodeState;
 use trialnet_model::record::{FaultState, UpgradeState};
 use trialnet_model::volume::SnapshotOp;
-use trialnet_model::{Ms, NodeName, STOP_GRACE};
+use trialnet_model::{Fault, NodeName};
 
 use super::{BatchError, EXITED, ExpectedHalt, FailedCheck, NodeUpgrade, require_none};
-use crate::backend::ProcessOp;
-use crate::dispatcher::EngineHandle;
 use crate::faults::FaultController;
-use crate::probe::{ProbeFailure, Prober, StartFailure, VERIFY_TIMEOUT, poll_until};
-use crate::steps::snapshots::save_or_restore;
+use crate::network::Network;
+use crate::probe::{ProbeFailure, StartFailure, VERIFY_TIMEOUT, poll_until};
 
-/// The job that restarts one batch of an upgrade's nodes with their new version or settings.
-pub(super) struct Replacement {
-    /// The ID of the fault that represents this batch in the records.
-    pub(super) id: String,
-    pub(super) nodes: Vec<NodeUpgrade>,
-    /// The halt that the nodes must reach before they are stopped; `None` if they are stopped at once.
-    pub(super) halt: Option<ExpectedHalt>,
-    /// How long a node may take to respond.
-    pub(super) timeout: Ms,
-    pub(super) engine: EngineHandle,
-}
-
-impl Replacement {
-    /// Stops the nodes, starts them with the new version, and waits until they respond and report it. Records the
-    /// fault's states along the way.
-    pub(super) async fn run(self, faults: Arc<FaultController>) -> Result<(), BatchError> {
-        let Self { id, nodes, engine, .. } = &self;
-        let (prober, report) = (&faults.prober, |error| faults.report(error));
+impl Network {
+    /// Stops a batch's nodes, starts them with their new specs, and waits until they respond and report their new
+    /// version. With `halt`, first waits until they halt. Records the states of `fault`, which represents the batch.
+    pub(super) async fn restart_batch(
+        self: Arc<Self>,
+        fault: Fault,
+        nodes: Vec<NodeUpgrade>,
+        halt: Option<ExpectedHalt>,
+    ) -> Result<(), BatchError> {
+        let (id, engine, faults) = (&fault.id, &self.engine, &self.faults);
         let names: Vec<NodeName> = nodes.iter().map(|node| node.node.clone()).collect();
+        let record_all = |state: UpgradeState| nodes.iter().for_each(|node| node.record(engine, state.clone()));
         // Until the nodes halt, the chain is judged as usual.
-        let not_halted = match self.halt {
+        let not_halted = match halt {
             Some(halt) => halt.check(engine, &names).await,
             None => Vec::new(),
         };
@@ -46,94 +37,51 @@ impl Replacement {
             _ => "swap consensus keys".to_owned(),
         };
         engine.record_fault(id, FaultState::Planned, &names, change);
-        self.record_all(&UpgradeState::Begun);
+        record_all(UpgradeState::Begun);
         require_none(not_halted)?;
 
-        let before = faults.read_states(&names).await?;
-        faults
-            .control(&names, ProcessOp::Stop(STOP_GRACE))
-            .await
-            .map_err(report)?;
-        engine.record_fault(id, FaultState::Injected, &names, "");
-        let gone = try_join_all(names.iter().map(|node| prober.verify_gone(node, None, VERIFY_TIMEOUT))).await;
-        if let Some((failure, state)) = gone
-            .as_ref()
-            .err()
-            .and_then(|failure| Some((failure, failure.state()?)))
-        {
-            engine.record_fault(id, state, &names, failure);
-        }
-        engine.record_evidence(id, FaultState::Verified, &names, gone?.concat());
+        let before = faults.prober.states(&names).await?;
+        let gone = faults.stop_targets(&fault, &names).await??;
+        engine.record_evidence(id, FaultState::Verified, &names, gone);
 
-        for node in nodes.iter() {
-            if let Some(signed) = node.snapshot {
-                save_or_restore(
-                    &prober.ops,
-                    engine,
-                    &node.node,
-                    &node.id,
-                    node.rollback.then_some(signed),
-                )
-                .await?;
+        for node in &nodes {
+            if node.snapshot {
+                self.save_or_restore(&node.node, &node.id, node.rollback).await?;
             }
         }
         let started = match &nodes[..] {
-            [from, to] if from.key_files.is_some() => swap_keys(prober, from, to).await,
-            _ => try_join_all(nodes.iter().map(|node| node.start(prober)))
+            [from, to] if from.key_files.is_some() => swap_keys(faults, from, to).await,
+            _ => try_join_all(nodes.iter().map(|node| faults.replace(&node.spec)))
                 .await
                 .map(drop),
         };
-        started.map_err(report)?;
+        started.map_err(|error| faults.report(error))?;
         engine.record_fault(id, FaultState::Reverted, &names, "");
-        self.record_all(&UpgradeState::Replaced);
+        record_all(UpgradeState::Replaced);
 
         // Wait for every node even if one has failed, so that the state of the whole batch is known.
-        let verified = join_all(
-            nodes
-                .iter()
-                .zip(&before)
-                .map(|(node, before)| self.verify(prober, node, before)),
-        )
-        .await;
+        let restarted = nodes.iter().zip(&before);
+        let verified = join_all(restarted.map(|(node, before)| self.verify_upgraded(node, before))).await;
         require_none(verified.iter().filter_map(|result| result.as_ref().err().cloned()))?;
-        engine.record_evidence(
-            id,
-            FaultState::RevertVerified,
-            &names,
-            verified.into_iter().flatten().flatten().collect(),
-        );
+        let evidence = verified.into_iter().flatten().flatten().collect();
+        engine.record_evidence(id, FaultState::RevertVerified, &names, evidence);
         Ok(())
     }
 
-    fn record_all(&self, state: &UpgradeState) {
-        for node in &self.nodes {
-            node.record(&self.engine, state.clone());
-        }
-    }
-
     /// Waits until a node has restarted, and checks the version that it reports.
-    async fn verify(
-        &self,
-        prober: &Prober,
-        node: &NodeUpgrade,
-        before: &NodeState,
-    ) -> Result<Vec<Evidence>, FailedCheck> {
-        let restarted = prober.wait_for_restart(&node.node, before, self.timeout).await;
+    async fn verify_upgraded(&self, node: &NodeUpgrade, before: &NodeState) -> Result<Vec<Evidence>, FailedCheck> {
+        let timeout = self.plan.timeouts.start;
+        let restarted = self.faults.prober.wait_for_restart(&node.node, before, timeout).await;
         let (evidence, reported_version) = restarted.map_err(|failure| {
             let code = match failure {
                 StartFailure::Exited { .. } => EXITED,
                 StartFailure::Unreachable(_) => "upgrade/unreachable",
             };
-            node.failure(
-                code,
-                format!("runs version {} and responds within {}", node.to, self.timeout),
-                failure.to_string(),
-            )
+            let expected = format!("runs version {} and responds within {timeout}", node.to);
+            node.failure(code, expected, failure.to_string())
         })?;
-        if let Some(version) = node
-            .expected_version
-            .as_ref()
-            .filter(|version| **version != reported_version)
+        if let Some(version) = &node.expected_version
+            && *version != reported_version
         {
             let expected = format!("reports {version}, as expected of version {}", node.to);
             return Err(node.failure(
@@ -147,22 +95,12 @@ impl Replacement {
     }
 }
 
-impl NodeUpgrade {
-    async fn start(&self, prober: &Prober) -> Result<(), InfraError> {
-        prober
-            .ops
-            .nodes
-            .control(&self.node, ProcessOp::Replace(&self.spec))
-            .await
-    }
-}
-
 /// Restarts two stopped nodes with each other's consensus keys, and copies the signing state of `from` to `to`.
 ///
 /// To prevent double signing, `from` keeps its signing state and starts first. `to` starts only if `from` has started
 /// exactly once, which shows that `from` did not run with its old key after the copy.
-async fn swap_keys(prober: &Prober, from: &NodeUpgrade, to: &NodeUpgrade) -> Result<(), InfraError> {
-    let volumes = prober.ops.volumes()?;
+async fn swap_keys(faults: &FaultController, from: &NodeUpgrade, to: &NodeUpgrade) -> Result<(), InfraError> {
+    let (prober, volumes) = (&faults.prober, faults.prober.ops.volumes()?);
     let refused = |reason: String| {
         let message = format!(
             "cannot move the consensus key of {} to {}: {reason}",
@@ -173,10 +111,8 @@ async fn swap_keys(prober: &Prober, from: &NodeUpgrade, to: &NodeUpgrade) -> Res
             .on_node(&from.node)
             .with_help(help)
     };
-    let before = prober
-        .generation(&from.node)
-        .await
-        .map_err(|error| refused(error.to_string()))?;
+    let before = prober.generation(&from.node).await;
+    let before = before.map_err(|error| refused(error.to_string()))?;
     for file in from.key_files.unwrap_or_default() {
         let text = volumes.read(&from.node, file).await?;
         let write = SnapshotOp::Write {
@@ -188,7 +124,7 @@ async fn swap_keys(prober: &Prober, from: &NodeUpgrade, to: &NodeUpgrade) -> Res
             return Err(refused(format!("{file} differs on {}", to.node)));
         }
     }
-    from.start(prober).await?;
+    faults.replace(&from.spec).await?;
     let starts = poll_until(VERIFY_TIMEOUT, || async {
         match prober.generation(&from.node).await?.saturating_sub(before) {
             0 => Err(ProbeFailure::mismatch(format!("{} has not started", from.node))),
@@ -196,7 +132,7 @@ async fn swap_keys(prober: &Prober, from: &NodeUpgrade, to: &NodeUpgrade) -> Res
         }
     });
     match starts.await.map_err(|error| refused(error.to_string()))? {
-        1 => to.start(prober).await,
+        1 => faults.replace(&to.spec).await,
         starts => Err(refused(format!(
             "the key's old owner has started {starts} times since it was stopped"
         ))),
