@@ -72,13 +72,6 @@ struct AppliedState {
 }
 
 impl AppliedState {
-    /// Returns whether a fault on the pod `uid` depends on a node agent: the pod has rules, or a container has started.
-    fn needs_agent(&self, view: &NamespaceView, uid: &str) -> bool {
-        let pod = view.pods.values().filter(|pod| pod.uid == uid);
-        let mut containers = pod.flat_map(watch::Pod::main_containers);
-        self.rules.contains_key(uid) || containers.any(|container| !container.id.is_empty())
-    }
-
     /// Notes that the node agent on `host` has applied the rules in `pods`, except for the `absent` pods. Returns the
     /// UID of each pod whose earlier rules had lapsed in the meantime, with the cause.
     fn record_ack(
@@ -379,11 +372,6 @@ impl Inner {
         for (pod, (host, rules)) in rules {
             commands.entry(host).or_default().push(PodRules { pod, rules });
         }
-        // A pod that moves to another cluster node may be scheduled long before a node agent runs there.
-        commands.retain(|host, pods| {
-            self.agents.with_view(|view| agent(view, host).is_some())
-                || (self.pods).with_view(|view| pods.iter().any(|sent| state.needs_agent(view, &sent.pod)))
-        });
         self.send_rules(state, commands, limit).await
     }
 
@@ -553,15 +541,6 @@ mod tests {
     fn creating() -> watch::State {
         let (reason, message) = ("ContainerCreating".to_owned(), String::new());
         watch::State::Waiting { reason, message }
-    }
-
-    #[test]
-    fn a_pod_needs_an_agent_once_it_has_started_or_has_rules() {
-        let (mut state, pending) = (AppliedState::default(), view_of("", creating()));
-        assert!(!state.needs_agent(&pending, "uid"));
-        assert!(state.needs_agent(&view_of("id", watch::State::Running), "uid"));
-        state.rules.insert("uid".to_owned(), PlacedRules::default());
-        assert!(state.needs_agent(&pending, "uid"));
     }
 
     #[test]
