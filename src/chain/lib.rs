@@ -69,8 +69,8 @@ pub trait Chain: Send + Sync {
     /// Returns the ports, volumes and components (processes) that each node has.
     fn layout(&self, network: &Network) -> NodeLayout;
 
-    /// Returns the peer links as (dialer, listener) pairs of indices into `nodes`. By default, up to 12 nodes form a
-    /// full mesh, and two peers dial each other.
+    /// Returns the peer links as (dialer, listener) pairs of indices into `nodes`. By default, each link is listed in
+    /// both directions; up to 12 nodes form a full mesh, and in larger networks each node has only some as peers.
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
         let both_ways = |(one, other)| [(one, other), (other, one)];
         topology::pairs(nodes).into_iter().flat_map(both_ways).collect()

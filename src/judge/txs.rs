@@ -20,8 +20,8 @@ pub(crate) struct TxTrack {
     stale: BTreeSet<usize>,
     /// A description of two nodes that reported different heights or result codes for the transaction.
     conflict: Option<String>,
-    /// The nodes that may lack the transaction after a state sync: they started after it, or their data was deleted
-    /// since.
+    /// The nodes that started or lost their data after the transaction was sent. Such a node may skip the
+    /// transaction's block through state sync, and then cannot report the transaction.
     pub(crate) late_nodes: Vec<usize>,
 }
 

@@ -103,7 +103,7 @@ pub struct Options {
     pub dedicated: BTreeSet<NodeName>,
     /// The hostname labels of the cluster nodes reserved for the `dedicated` nodes; empty if not chosen yet.
     pub reserved_kube_nodes: Vec<String>,
-    /// The host name of the cluster node to which all pods are restricted; see [`crate::storage::Pin`].
+    /// The host name of the cluster node to which all pods are restricted, because only it has writable volumes.
     pub pinned_to: Option<String>,
     /// The `kubernetes.io/arch` that all pods must select; see [`images::Images::required_arch`].
     pub arch: Option<String>,

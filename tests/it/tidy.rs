@@ -56,6 +56,7 @@ const RETIRED: &[(&str, &str)] = &[
 const ALLOWED: &[&str] = &[
     "achine-readable",
     "ELF machine",
+    "state machine",
     "ElfError::Machine",
     "Machine(u16)",
     "e_machine",

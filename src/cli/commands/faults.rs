@@ -63,7 +63,12 @@ impl ClusterFeature {
             | Disruption::Volume(VolumeCondition::ReadOnly) => Self::Agents,
             Disruption::KubeNode(KubeNodeAction::Drain | KubeNodeAction::Cordon) => Self::Drains,
             Disruption::KubeNode(KubeNodeAction::Fail(_)) => Self::Outages,
-            _ => Self::Nothing,
+            Disruption::Process(_)
+            | Disruption::Link(_, Impairment::Cut | Impairment::Delay { .. })
+            | Disruption::Stress { .. }
+            | Disruption::Volume(VolumeCondition::Fill(_))
+            | Disruption::Misbehave { .. }
+            | Disruption::Halt(_) => Self::Nothing,
         }
     }
 

@@ -26,7 +26,8 @@ enum LeaderError {
 }
 
 impl Network {
-    /// Returns a fault's targets. For a leader, waits until the proposer is one of the candidates.
+    /// Returns a fault's targets. With `pick = "leader"`, waits until one of the nodes that the fault selects is the
+    /// block proposer, and returns that node.
     pub(super) async fn resolve_targets(&self, fault: &Fault) -> Result<Vec<NodeName>, InfraError> {
         let Targets::Leader { among } = &fault.targets else {
             return Ok(fault.targets.nodes().to_vec());

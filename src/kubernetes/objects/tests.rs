@@ -385,7 +385,7 @@ fn trialnet_is_installed_into_images_without_it() {
     let mut specs = specs();
     let mut options = options(&specs);
     let pod = pod_of(&network_of(&specs, &options).unwrap(), "validator-0");
-    assert_eq!(pod["initContainers"][0]["command"][4], "supervise-install");
+    assert_eq!(pod["initContainers"][0]["command"][1], "supervise-install");
     let mounts = |index: usize| {
         let mounts = pod["containers"][index]["volumeMounts"].as_array().unwrap();
         mounts.iter().any(|mount| mount["mountPath"] == "/trialnet/bin")

@@ -125,7 +125,10 @@ pub async fn delete_created(name: &str) -> Result<(), InfraError> {
     }
     let kubeconfig = kubeconfig_of(name)?;
     // kind writes the kubeconfig once all cluster nodes exist. Without it, docker may still be creating one.
-    let settled = Instant::now() + SETTLE_TIME * u32::from(!kubeconfig.exists());
+    let mut settled = Instant::now();
+    if !kubeconfig.exists() {
+        settled += SETTLE_TIME;
+    }
     let deleted = Box::pin(delete_until(name, &kubeconfig.to_string_lossy(), settled)).await;
     for path in [kubeconfig.with_extension("kubeconfig.lock"), kubeconfig] {
         fs_err::remove_file(path).ok();

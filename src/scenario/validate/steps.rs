@@ -100,8 +100,14 @@ impl Checker<'_> {
             ..StepContext::new(id, keyword, key)
         };
         self.check_modifiers(&ctx, step);
-        let when = step.when.as_ref().and_then(|when| self.when(&ctx, when));
-        let Some(action) = self.action(&ctx, step) else {
+        let elapsed_before = self.timeline.elapsed;
+        let when = step.when.as_ref().and_then(|when| self.when(when));
+        let action = self.action(&ctx, step);
+        if ctx.background {
+            // The step's own delay applies to its choice of nodes, but later steps do not wait for it.
+            self.timeline.elapsed = elapsed_before;
+        }
+        let Some(action) = action else {
             self.rejected_actions.insert(keyword);
             return;
         };
@@ -178,7 +184,7 @@ impl Checker<'_> {
         }
     }
 
-    fn when(&mut self, ctx: &StepContext, when: &At<raw::When>) -> Option<StartCondition> {
+    fn when(&mut self, when: &At<raw::When>) -> Option<StartCondition> {
         let has = |key: &str| when.present.has(key);
         let on_upgrade = when.present.has_any(&["progress_of", "nodes_done"]);
         let message = match (has("height"), has("within"), has("after")) {
@@ -194,7 +200,7 @@ impl Checker<'_> {
             }
             (false, false, true) => {
                 let after = self.positive_duration(&when.after)?;
-                self.advance_time(ctx, after);
+                self.timeline.elapsed = self.timeline.elapsed + after;
                 return Some(StartCondition::After(after));
             }
             (true, false, false) => "`when.height` requires a timeout in `within`",

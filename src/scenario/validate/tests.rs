@@ -45,6 +45,23 @@ fn the_delay_of_a_background_step_does_not_end_earlier_faults() {
 }
 
 #[test]
+fn a_background_step_selects_its_nodes_after_its_delay() {
+    let text = scenario(
+        r#"
+        [[steps]]
+        kill = { nodes = ["validator-0"], down = "5s" }
+        [[steps]]
+        upgrade = { env = { LEVEL = "debug" } }
+        when = { after = "30s" }
+        background = true
+        "#,
+    );
+    let plan = load(&text).unwrap();
+    let (_, upgrade) = plan.upgrades().next().unwrap();
+    assert!(upgrade.nodes().any(|node| node == "validator-0"));
+}
+
+#[test]
 fn an_unordered_schedule_entry_is_located_after_an_invalid_one() {
     let text = scenario(
         r#"
@@ -52,7 +69,7 @@ fn an_unordered_schedule_entry_is_located_after_an_invalid_one() {
         wait = "1s"
         [chaos]
         schedule = [
-            { at = "1s", pause = { nodes = ["nobody"], for = "1s" } },
+            { at = "1s", pause = { nodes = ["unknown-0"], for = "1s" } },
             { at = "9s", pause = { nodes = ["full-0"], for = "1s" } },
             { at = "5s", pause = { nodes = ["full-0"], for = "1s" } },
         ]

@@ -209,6 +209,7 @@ impl Checker<'_> {
                 .collect(),
             on_failure: OnFailure::Stop,
             expect_version,
+            keys: None,
             ..undone
         };
         self.advance_by_pauses(ctx, &upgrade);
