@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-/// The path of the agent in its image and in every container. It is the same for all builds of the agent.
+/// The path of the `trialnet-agent` binary in its image and in every container. All builds use this path.
 pub const AGENT_PATH: &str = "/trialnet/bin/trialnet-agent";
 
 /// Resolves a binary as a path if it contains a slash, otherwise on PATH. Returns `None` if no executable is found.

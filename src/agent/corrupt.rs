@@ -22,8 +22,8 @@ pub fn digests(root: &Path, pattern: &str) -> Result<Vec<Digest>, InfraError> {
     digests.context(InfraCode::Home, format!("cannot read {pattern}"))
 }
 
-/// Inverts the bytes that `damages` lists in files under `root`. Skips a file that no longer has the hash in its
-/// damage, so that a repeated request does not restore the bytes.
+/// Inverts the bytes that `damages` lists in files under `root`. Skips a file whose SHA-256 differs from the one that
+/// its `Damage` expects, so that a repeated request does not invert the bytes back.
 pub(crate) fn corrupt_files(root: &Path, damages: &[Damage]) -> Result<(), InfraError> {
     let corrupt = |damage| flip_bytes(root, damage).context(InfraCode::Home, format!("cannot corrupt {}", damage.file));
     damages.iter().try_for_each(corrupt)

@@ -13,7 +13,7 @@ use trialnet_model::error::{InfraCode, InfraError};
 
 use crate::process_table;
 
-/// A file system counts as full below this many free bytes, because most reject writes before the last block is used.
+/// A file system counts as full below this many free bytes, because writes usually fail before the last block is used.
 const MIN_FREE_BYTES: u128 = 1 << 20;
 /// A process exit is attributed to the OOM killer if an OOM kill was observed at most this long before the exit.
 const OOM_WINDOW: Duration = Duration::from_secs(3);
@@ -56,7 +56,8 @@ impl Capacity {
         })
     }
 
-    /// Returns two texts for an error message: what has run out, and the current usage; `None` if nothing has.
+    /// Describes a full file system for an error message, as the problem (no space or no inodes left) and the usage
+    /// figures; `None` if the file system is not full.
     fn shortage(self) -> Option<(&'static str, String)> {
         if self.free_bytes < MIN_FREE_BYTES.min(self.bytes / 100) {
             let (free, total) = (self.free_bytes >> 10, self.bytes >> 10);
@@ -84,7 +85,7 @@ pub fn check_write_error(directory: &Path, error: &io::Error) -> Option<InfraErr
 fn disk_full(directory: &Path, state: &str, details: &str) -> InfraError {
     let mount = mount_point(directory);
     let (mount, directory) = (mount.display(), directory.display());
-    let message = format!("the file system {mount} {state}; {details}; trialnet writes to it in {directory}");
+    let message = format!("the file system {mount} {state}; {details}; it holds trialnet's directory {directory}");
     InfraError::new(InfraCode::DiskFull, message).with_help("free up disk space, or choose another --run-dir")
 }
 
@@ -98,7 +99,10 @@ fn mount_point(path: &Path) -> PathBuf {
 }
 
 /// Returns an error if the file system of one of `directories` is full, or if a process has reached its limit of open
-/// files. It checks this process and, given the local supervisor's PID and run ID, the supervisor and its descendants.
+/// files.
+///
+/// Checks the calling process and, if `supervisor` (a PID and a run ID) is set, that local supervisor and its
+/// descendants.
 pub async fn check(directories: Vec<PathBuf>, supervisor: Option<(u32, String)>) -> Option<InfraError> {
     let measure = move || {
         let disk = directories.iter().find_map(|directory| check_disk(directory));
@@ -112,7 +116,8 @@ pub async fn check(directories: Vec<PathBuf>, supervisor: Option<(u32, String)>)
     tokio::task::spawn_blocking(measure).await.ok().flatten()
 }
 
-/// Returns an error if process `pid` has reached its limit of open files. `node` returns the name of its node, if any.
+/// Returns an error if process `pid` has reached its limit of open files. The callback `node` returns the name of the
+/// node that the process belongs to, if any.
 fn check_descriptors(pid: u32, node: impl FnOnce() -> Option<String>) -> Option<InfraError> {
     let details = match reached_descriptor_limit(pid) {
         Ok(limit) => format!("process {pid} has reached its limit of {} open files", limit?),
@@ -125,7 +130,8 @@ fn check_descriptors(pid: u32, node: impl FnOnce() -> Option<String>) -> Option<
     Some(error.with_help("raise the limit with `ulimit -n`"))
 }
 
-/// Builds the error for a resource that `node`, or trialnet if `None`, has run out of. `message` receives its name.
+/// Builds the error for a resource that `node` has run out of, or trialnet itself if `node` is `None`. The callback
+/// `message` formats the text, given the node's name or "trialnet".
 fn exhausted(code: InfraCode, node: Option<&str>, message: impl FnOnce(&str) -> String) -> InfraError {
     match node {
         Some(node) => InfraError::new(code, message(node)).on_node(node),

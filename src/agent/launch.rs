@@ -64,8 +64,8 @@ pub(super) fn report_not_found(reason: impl std::fmt::Display) -> u8 {
     NOT_FOUND_CODE
 }
 
-/// Keeps `command` from inheriting the environment variables whose names start with one of `prefixes`. Call it before
-/// setting the command's own variables, or it removes those too.
+/// Keeps `command` from inheriting the environment variables whose names start with one of `prefixes`. Call this before
+/// setting the command's own variables, or the matching ones are removed as well.
 pub(super) fn unset_inherited(command: &mut Command, prefixes: &[String]) {
     for (name, _) in std::env::vars_os() {
         if (prefixes.iter()).any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes())) {
@@ -74,7 +74,7 @@ pub(super) fn unset_inherited(command: &mut Command, prefixes: &[String]) {
     }
 }
 
-/// The absolute path of `binary` in this container. The current directory must still be the image's.
+/// Returns the absolute path of `binary` in this container. Call it before leaving the image's working directory.
 ///
 /// # Errors
 /// If there is no such executable. The error lists the places searched, and the scenario key to set in `table`.
@@ -93,7 +93,7 @@ pub(super) fn find_binary(binary: &Path, env: &BTreeMap<String, String>, table: 
         if let Some((path, owner)) = denied {
             let help = match owner {
                 0 => "rebuild the image so that all users may access it, since pods never run as root".to_owned(),
-                _ => format!("set `user = {owner}` for the version"),
+                _ => format!("set `user = {owner}` in the scenario's table for this version"),
             };
             let (user, path) = (getuid(), path.display());
             reason = format!("{reason}. User {user} may not access {path}; if the binary is there, {help}");
@@ -102,8 +102,8 @@ pub(super) fn find_binary(binary: &Path, env: &BTreeMap<String, String>, table: 
     })
 }
 
-/// Finds the executable `binary`. A name without a slash is searched in `path`, then in `working_dir` and `/`. On
-/// failure, returns the first path to which this user was denied access, if any, with its owner's UID.
+/// Finds the executable `binary`. A name without a slash is searched in `path`, then in `working_dir` and `/`. The
+/// error holds the first path that this user may not access and the UID of its owner; `None` if access was not denied.
 fn search(binary: &Path, path: &std::ffi::OsStr, working_dir: &Path) -> Result<PathBuf, Option<(PathBuf, u32)>> {
     let mut directories = vec![working_dir.to_owned()];
     if binary.components().count() == 1 {

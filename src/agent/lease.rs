@@ -5,9 +5,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 use trialnet_model::Ms;
 
-/// The time added to a lease that expired while the host was stalled, so that trialnet's next renewal can still arrive.
+/// The time added to a lease that expired while the host was overloaded or suspended, so that trialnet's next renewal
+/// can still arrive.
 const STALL_EXTENSION: Duration = Duration::from_secs(3);
-/// If the expiry timer fires later than this, the host is assumed to have stalled, and trialnet's renewals with it.
+/// If the lease's expiry timer fires more than this long after its deadline, the host is assumed to have stalled, which
+/// would also have delayed trialnet's renewals.
 const STALL_THRESHOLD: Duration = Duration::from_millis(100);
 
 /// The deadline at which active faults are reverted. Each renewal postpones it.
@@ -15,7 +17,7 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(100);
 pub struct Lease {
     /// The expiry time; `None` if the lease has expired or was never acquired.
     deadline: Option<Instant>,
-    /// Whether the lease was extended because the host stalled. That happens at most once between renewals.
+    /// Whether the lease was extended because its expiry timer fired late. That happens at most once between renewals.
     extended: bool,
 }
 
@@ -42,8 +44,8 @@ impl Lease {
         std::future::pending().await
     }
 
-    /// Handles the deadline, and returns whether the lease has expired. If the call is late because the host stalled,
-    /// the lease is extended once instead.
+    /// Expires the lease, whose deadline has passed, and returns `true`. If the call comes late because the host
+    /// stalled, extends the lease instead and returns `false`, at most once between renewals.
     pub fn try_expire(&mut self) -> bool {
         let late = self.deadline.take().is_some_and(|due| due.elapsed() > STALL_THRESHOLD);
         if late && !self.extended {

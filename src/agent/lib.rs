@@ -51,7 +51,8 @@ pub const INSTALL: &str = "supervise-install";
 /// The arguments that start an in-cluster observer, followed by the path of its [`trialnet_model::spec::ObserverFile`].
 pub const OBSERVE: [&str; 2] = ["observe-pod", "--config"];
 
-/// Keeps `command` from inheriting the run, node and component variables, so that its process is not taken for a node.
+/// Keeps `command` from inheriting the environment variables that name the run, the node and the component, so that its
+/// process is not mistaken for a node.
 fn remove_markers(command: &mut Command) -> &mut Command {
     command
         .env_remove(RUN_VARIABLE)

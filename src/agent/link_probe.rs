@@ -18,8 +18,8 @@ use super::proxy::connect;
 /// The maximum number of links probed concurrently, which limits file descriptor use.
 const MAX_CONCURRENT_PROBES: usize = 200;
 
-/// A function that returns the source IP for a probe of the given address, so that probes can be told apart from the
-/// nodes' connections. If it returns `None`, the OS chooses the source.
+/// A function that returns the source IP from which to probe a given address; `None` lets the OS choose. The source IP
+/// distinguishes probe connections from the nodes' connections.
 pub(crate) type Source = fn(SocketAddr) -> Option<IpAddr>;
 
 /// The addresses and handshake bytes needed to test whether data crosses the link from one node to another.
@@ -29,12 +29,13 @@ pub struct LinkProbe {
     pub link: LinkId,
     /// The address that the dialing node connects to.
     pub address: SocketAddr,
-    /// The dialed node's own `host:port`, to measure a baseline that bypasses the link's faults; `None` to skip that.
+    /// The dialed node's own `host:port`. The probe also connects there, bypassing the link's faults, to get a time for
+    /// comparison. `None` skips that connection.
     pub direct: Option<String>,
     /// The handshake bytes that make the dialed node respond.
     pub handshake: Vec<u8>,
-    /// The dialed node's listen address and the source IP of the link's connections as that node sees them, used to
-    /// read the byte counters at its end; `None` if its sockets cannot be inspected.
+    /// Identifies the link's connections at the dialed node, to read their byte counters: the node's listen address and
+    /// the source IP that the node sees. `None` if the node's sockets cannot be inspected.
     pub accepts: Option<(SocketAddr, IpAddr)>,
 }
 
@@ -109,7 +110,7 @@ async fn time_to_first_byte(address: SocketAddr, source: Option<IpAddr>, handsha
     matches!(result, Ok(Ok(_))).then(|| began.elapsed().into())
 }
 
-/// Returns all established connections except probes; `None` if they cannot be listed.
+/// Returns all established TCP connections except those of link probes; `None` if they cannot be listed.
 fn connections(source: Source) -> Option<Vec<Socket>> {
     #[cfg(target_os = "linux")]
     {

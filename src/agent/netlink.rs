@@ -77,7 +77,7 @@ pub(super) fn message(kind: u16, flags: u16, number: u32, body: &[u8]) -> Vec<u8
     .concat()
 }
 
-/// Parses the responses in one datagram. Returns whether they acknowledge sequence number `number`.
+/// Returns whether `datagram` contains the kernel's acknowledgment of the message with sequence number `number`.
 pub(super) fn acknowledged(datagram: &[u8], number: u32) -> io::Result<bool> {
     let is_acknowledgment = |message: &Message<'_>| message.kind == NLMSG_ERROR && message.sequence == number;
     Ok(parse(datagram)?.iter().any(is_acknowledgment))

@@ -1,7 +1,7 @@
-//! Starts the process that cleans up after a run in its own process group, where the terminal's Ctrl-C cannot reach it.
+//! Starts a run's cleanup process in a separate process group, where the terminal's Ctrl-C cannot reach it.
 //!
-//! A child joins its new group shortly after the fork. A signal sent to the old group in between would terminate it, so
-//! such signals stay blocked until the child can discard them.
+//! A child joins its new group shortly after the fork. A signal sent to the old group in between would terminate the
+//! child, so termination signals stay blocked until the child can discard them.
 
 use std::io;
 use std::process::ExitCode;

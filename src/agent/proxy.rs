@@ -36,13 +36,14 @@ use trialnet_model::{Ms, NodeName};
 
 use super::supervise::protocol::SpecLink;
 
-/// The buffer limit in bytes for one direction of a delayed connection. Allows 40 MB/s at 100 ms.
+/// How many bytes a proxy may buffer in each direction of a delayed connection. Allows 40 MB/s at a delay of 100 ms.
 const DELAYED_LIMIT: usize = 4 << 20;
-/// The buffer limit in bytes for one direction of a connection without delay, reached when the receiver is slow.
+/// How many bytes a proxy may buffer for a slow receiver in each direction of a connection that has no delay.
 const DIRECT_LIMIT: usize = 256 << 10;
 /// The maximum number of bytes that a proxy buffers from a client before it has connected to the dialed node.
 const EARLY_LIMIT: usize = 64 << 10;
-/// The bytes that each queued chunk counts in addition to its data, so that many small chunks also fill the buffer.
+/// The bytes added to each queued chunk's size when it is counted against the buffer limit, so that many small chunks
+/// also reach the limit.
 const CHUNK_OVERHEAD: usize = 64;
 /// The timeout for a proxy's connection to the dialed node.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -67,17 +68,20 @@ pub struct LinkDef {
     pub target: SocketAddr,
     /// The source IP from which the proxy connects to the dialed node; `None` lets the OS choose.
     pub source: Option<IpAddr>,
-    /// The addresses with which trialnet measures this link's throughput; `None` if the host has only 127.0.0.1.
+    /// The addresses with which trialnet measures this link's throughput; `None` if the host has no loopback address
+    /// other than 127.0.0.1.
     pub throughput_probe: Option<ThroughputProbe>,
 }
 
-/// The addresses with which trialnet measures a link's throughput. The proxy delays and limits a connection from `from`
-/// like a node's, but forwards it to `to`, at the port number that the connection comes from.
+/// The addresses with which trialnet measures a link's throughput.
+///
+/// The proxy applies the link's faults to a connection from the IP `from`, but forwards it back to trialnet instead of
+/// to the node. The destination is the IP `to`, with the connection's source port as its port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ThroughputProbe {
     /// The IP address from which trialnet connects to the proxy for the measurement.
     pub from: IpAddr,
-    /// The IP address at which trialnet accepts the connection that the proxy forwards.
+    /// The IP address at which trialnet accepts its own measurement connection after the proxy has forwarded it.
     pub to: IpAddr,
 }
 
@@ -148,7 +152,7 @@ impl Pacer {
         lock(&self.0).map_or(now, |free| free.max(now))
     }
 
-    /// Forgets the data that was charged to the rate limit, so that new data can be sent immediately.
+    /// Resets the rate limiter, so that new data does not wait for earlier data.
     fn clear(&self) {
         *lock(&self.0) = None;
     }
@@ -171,19 +175,19 @@ impl Direction {
         }
     }
 
-    /// Returns when to deliver `bytes` that arrive now, and charges them to the rate limit.
+    /// Returns when to deliver `bytes` bytes that arrive now, and counts them against the rate limit.
     fn due(&self, state: Shape, bytes: usize) -> Instant {
         let left = self.rate(state).map(|rate| self.pacer.reserve(bytes, rate));
         state.due(left.unwrap_or_else(Instant::now))
     }
 
-    /// Returns the time by which all data that is already queued must be delivered under the link faults `state`.
+    /// Returns the latest delivery time that the link faults `state` allow for data that is already queued.
     fn latest_due(&self, state: Shape) -> Instant {
         let left = self.rate(state).map(|_| self.pacer.next_free());
         state.latest_due(left.unwrap_or_else(Instant::now))
     }
 
-    /// Returns how many bytes the proxy may read from the sending node at once, while `queued` bytes await delivery.
+    /// Returns how many bytes the proxy may read next from the sending node, given that `queued` bytes await delivery.
     fn read_budget(&self, state: Shape, queued: usize) -> usize {
         let Some(rate) = self.rate(state) else {
             let limit = if state.is_delayed() {
@@ -207,7 +211,7 @@ impl Direction {
 pub(crate) struct Links {
     runtime: Handle,
     links: BTreeMap<LinkId, Link>,
-    /// One rate limiter per (sender, receiver) pair of nodes, shared by the links that either of them dials.
+    /// One rate limiter per (sender, receiver) pair of nodes, shared by all links between the two nodes.
     pacers: BTreeMap<(NodeName, NodeName), Arc<Pacer>>,
 }
 
@@ -239,8 +243,10 @@ impl Links {
         self.add(def.link, def.listen, route)
     }
 
-    /// Opens the proxy of a link to a host name, which is resolved for each connection. Until the dialed node is first
-    /// reached, the proxy retries and keeps clients waiting, because a refused client may back off for seconds.
+    /// Opens the proxy of a link whose target is a host name, which is resolved for each connection.
+    ///
+    /// Until the proxy has reached the target once, it retries and keeps its clients waiting instead of disconnecting
+    /// them, because a disconnected node may wait seconds before it reconnects.
     pub(crate) fn open_named(&mut self, link: SpecLink) -> Result<(), InfraError> {
         let route = Route {
             target: (link.host, link.port),
@@ -357,12 +363,13 @@ struct Route {
     target: (String, u16),
     source: Option<IpAddr>,
     throughput_probe: Option<ThroughputProbe>,
-    /// Whether the dialed node is known to exist. Until then, the proxy retries a failed connection to it.
+    /// Whether the dialed node is known to be reachable. While this is `false`, the proxy retries failed connections.
     reached: AtomicBool,
 }
 
 impl Route {
-    /// Returns the address to forward `client` to if it is trialnet's throughput measurement; `None` if it is a node.
+    /// If the connection from `client` is trialnet's throughput measurement, returns the address to forward it to.
+    /// Returns `None` for a node's connection.
     fn probe_target(&self, client: SocketAddr) -> Option<SocketAddr> {
         let probe = self.throughput_probe.filter(|probe| probe.from == client.ip())?;
         Some(SocketAddr::new(probe.to, client.port()))
@@ -424,8 +431,10 @@ async fn proxy_connection(
     }
 }
 
-/// Waits until the proxy may dial for a new client: the link is not cut, and its delay or the retry time `next` has
-/// passed. Meanwhile, reads the client's data into `early`, and returns `None` if the client disconnects.
+/// Waits until the proxy may connect a new client to the dialed node: the link is not cut, and the retry time `next`
+/// (or, without one, the link's delay) has passed.
+///
+/// Meanwhile, buffers the client's data in `early`. Returns `None` if the client disconnects.
 async fn wait_for_link(
     client: &TcpStream,
     shape: &mut watch::Receiver<Shape>,
@@ -501,7 +510,8 @@ pub(super) async fn connect(target: SocketAddr, source: Option<IpAddr>) -> io::R
     Ok(stream)
 }
 
-/// The socket from which the proxy reads one direction of a connection, with any data that it has read early.
+/// The read side of one direction of a proxied connection: the socket, and any data that the proxy read from it before
+/// connecting to the dialed node.
 struct Sender<'a> {
     /// Data that the proxy read from the client before it had connected to the dialed node.
     early: Vec<u8>,
@@ -568,8 +578,10 @@ async fn forward(
     }
 }
 
-/// Reads up to `budget` bytes from `from`, and returns whether it reached EOF. `due` maps the byte count to the time
-/// until which the data is queued; if it returns `None`, the data is written to `to` as soon as possible.
+/// Reads up to `budget` bytes from `from` and forwards them to `to`. Returns whether `from` has reached EOF.
+///
+/// `due` gets the number of bytes read and returns their delivery time, until which they wait in `queued`; `None` means
+/// as soon as possible.
 fn read_and_forward(
     from: &mut Sender<'_>,
     to: &WriteHalf<'_>,

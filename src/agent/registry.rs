@@ -32,7 +32,8 @@ pub struct RunEntry {
     pub scenario: String,
     /// The trialnet process that started the run.
     pub owner: ProcessId,
-    /// The process that cleans up after the run: the local supervisor, or on Kubernetes the namespace's reaper.
+    /// The process that cleans up after the run: the local supervisor or, on Kubernetes, the reaper, which deletes the
+    /// run's namespace.
     pub supervisor: ProcessId,
     /// The directory with the run's plan, records, logs and reports.
     pub run_dir: PathBuf,
@@ -57,8 +58,8 @@ pub struct RunEntry {
 pub struct ClusterLocation {
     /// The kubeconfig file that the user named; `None` for `$KUBECONFIG` or `~/.kube/config`.
     pub kubeconfig: Option<PathBuf>,
-    /// The absolute paths of the kubeconfig files that the run used, so that `gc` finds the same cluster from any
-    /// shell. If empty, the files follow from `kubeconfig`.
+    /// The absolute paths of the kubeconfig files that the run used, so that `trialnet gc` finds the same cluster from
+    /// any shell. If the list is empty, the field `kubeconfig` determines the files.
     #[serde(default)]
     pub kubeconfig_files: Vec<PathBuf>,
     /// The name of the kubeconfig context through which the run reaches its cluster.
@@ -178,8 +179,10 @@ impl GcReport {
     }
 }
 
-/// Removes the processes, node homes and registry entry of every run whose trialnet process and local supervisor have
-/// both exited. Skips Kubernetes runs and anything not marked with the run ID.
+/// Removes the processes, node home directories and registry entry of every run whose trialnet process and local
+/// supervisor have both exited.
+///
+/// Skips Kubernetes runs, and any process or directory that is not marked with the run ID.
 #[must_use]
 pub fn gc(dry_run: bool) -> GcReport {
     match state_dir() {
@@ -231,11 +234,13 @@ pub fn gc_in(state_dir: &Path, dry_run: bool) -> GcReport {
     GcReport { done, left: failures }
 }
 
-/// Returns the registry directory, creating it if needed: [`STATE_DIR`], else `trialnet` in `XDG_RUNTIME_DIR`,
-/// else `/tmp/trialnet-<uid>`.
+/// Returns the registry directory, creating it if needed.
+///
+/// The directory is the value of the environment variable [`STATE_DIR`] if set, otherwise `$XDG_RUNTIME_DIR/trialnet`,
+/// or `/tmp/trialnet-<uid>` as a last resort.
 ///
 /// # Errors
-/// If it cannot be created or belongs to another user.
+/// If the directory cannot be created or belongs to another user.
 pub fn state_dir() -> io::Result<PathBuf> {
     let named = |variable: &str| std::env::var_os(variable).filter(|value| !value.is_empty());
     let runtime_dir = named("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|dir| dir.is_dir());
@@ -297,7 +302,7 @@ pub(crate) fn create_homes(homes: &Path, run: &str) -> io::Result<()> {
     std::fs::write(homes.join(MARKER), run)
 }
 
-/// Removes the node homes directory, if it exists. Fails unless it is marked with the run ID.
+/// Removes `homes`, the parent of the nodes' home directories, if it exists. Fails unless its marker file holds `run`.
 fn remove_homes(homes: &Path, run: &str) -> io::Result<()> {
     if !homes.exists() {
         return Ok(());

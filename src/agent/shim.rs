@@ -58,8 +58,8 @@ pub fn run(ShimArgs { supervisor, command }: ShimArgs) -> ExitCode {
     fail(CANNOT_RUN, &format!("cannot run {}: {error}", binary.display()))
 }
 
-/// Returns the parent's PID according to `/proc`. Unlike `getppid`, this works for a parent in an outer PID namespace,
-/// if `/proc` is that namespace's.
+/// Returns the parent's PID according to `/proc`. Unlike `getppid`, this also works if the parent is in an outer PID
+/// namespace, provided that `/proc` was mounted in that namespace.
 fn outer_parent() -> Option<i32> {
     process_table::read_stat("self")?.parent.try_into().ok()
 }

@@ -28,8 +28,10 @@ const MESSAGE: usize = 72;
 const BYTES_RECEIVED: usize = 128;
 /// The offset of `idiag_inode` in `struct inet_diag_msg`.
 const INODE: usize = 68;
-/// The offsets of `SK_MEMINFO_RMEM_ALLOC` and `SK_MEMINFO_FWD_ALLOC` in a socket's memory statistics. UDP has no byte
-/// counter, but their sum stays above 0 once a datagram has arrived (`udp_rmem_release` in `net/ipv4/udp.c`).
+/// The offsets of `SK_MEMINFO_RMEM_ALLOC` and `SK_MEMINFO_FWD_ALLOC` in a socket's memory statistics.
+///
+/// They show whether a UDP socket, which has no byte counter, has received data: the sum of the two values stays above
+/// 0 once a datagram has arrived (`udp_rmem_release` in `net/ipv4/udp.c`).
 const RECEIVE_MEMORY: [usize; 2] = [0, 16];
 
 /// All established TCP connections of this network namespace.

@@ -28,7 +28,7 @@ pub struct StressArgs {
     /// The target usage of the working directory's file system, in percent
     #[arg(long, requires = "size")]
     pub fill: Option<u8>,
-    /// The expected size in bytes of the file system that `--fill` fills; a much larger one is refused
+    /// The expected size in bytes of the file system that `--fill` fills; the command fails if it is much larger
     #[arg(long)]
     pub size: Option<u64>,
     /// The ID of a container on this cluster node to run the threads in; only `--cpu` applies

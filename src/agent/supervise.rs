@@ -1,8 +1,8 @@
 //! The supervisor: starts, signals and restarts node processes on request, proxies their links, and reverts all faults
-//! when its lease expires. It makes no other decisions.
+//! when trialnet stops renewing the fault lease.
 //!
-//! One core (`supervisor`, `node`) has two front ends: [`container`] is PID 1 of a component's container, and [`local`]
-//! is one process for all nodes of a run on the host.
+//! There are two kinds, which share the modules `supervisor` and `node`: [`container`] is PID 1 of a component's
+//! container, and [`local`] is one process for all nodes of a run on the host.
 //!
 //! One loop on the main thread owns all state and starts every child, because the parent-death signal is tied to the
 //! spawning thread. The link proxies have their own thread, so that traffic never delays the loop.

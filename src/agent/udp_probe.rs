@@ -23,15 +23,16 @@ const MAGIC: &[u8; 8] = b"trialnet";
 const READ_SIZE: usize = 64;
 /// The time after which a probe's UDP or TCP listener closes by itself.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(20);
-/// The number of datagrams that a loss probe sends to each address per `PAUSE`. To catch up after a delay, it sends up
-/// to `MAX_BURST`, which still fits into every queue on the path.
+/// The number of datagrams that a packet loss probe sends to each address in every `PAUSE` interval.
 const BURST: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(4);
+/// The most datagrams that a packet loss probe sends to an address at once when it is behind schedule. This many still
+/// fit into every queue on the network path.
 const MAX_BURST: u32 = 4 * BURST;
 /// The receive buffer size of a listener, in bytes.
 const BUFFER: usize = 8 << 20;
-/// The number of sockets that take turns sending in a bandwidth probe. A single socket would block when the rate
-/// limit's queue fills, so the probe would never exceed the limit.
+/// The number of sockets that take turns sending in a bandwidth probe. A single socket would block as packets queue up
+/// at the rate limit, so the probe could never send faster than the limit.
 const SOCKETS: usize = 64;
 
 /// One operation of a packet loss measurement between pods: listen, send datagrams, or read the counts.

@@ -14,8 +14,8 @@ const SAMPLE_WINDOW: Duration = Duration::from_millis(300);
 /// The length in milliseconds of the clock tick in which `/proc` reports CPU time (`USER_HZ` is 100).
 const TICK: u64 = 10;
 
-/// Measures a process's CPU and memory usage, and how full its working directory's file system is; `None` unless the
-/// process is still running after [`SAMPLE_WINDOW`].
+/// Measures a process's CPU and memory usage, and how full the file system of its working directory is. Takes
+/// [`SAMPLE_WINDOW`], and returns `None` if the process is not running at the end.
 pub(crate) async fn measure(id: ProcessId) -> Option<StressUsage> {
     let process = Process::new(id.pid.try_into().ok()?).ok()?;
     let start = Instant::now();

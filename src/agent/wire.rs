@@ -1,9 +1,9 @@
-//! The wire protocol between trialnet and all of its helper processes: the supervisors, the prober, the node agent and
-//! the reaper.
+//! The wire protocol between trialnet and its helper processes: the supervisors, the prober (which verifies faults),
+//! the node agent, and the reaper (which deletes a run's namespace).
 //!
 //! Each message is one line of JSON. The client sends a [`Call`]; the server sends a [`Message`], which is a response
-//! or an event. Responses may arrive in any order. Each server has its own request type, whose variants document the
-//! type of their reply; a request without such a note returns `()`.
+//! or an event. Responses may arrive in any order. Each server has its own request enum. A variant's documentation
+//! names the type of its reply; if it names none, the reply is `()`.
 
 mod client;
 mod helper;
@@ -33,7 +33,7 @@ pub use self::server::{Responder, Server};
 
 /// The version of the protocol, including every server's requests and the supervisor's spec.
 pub const VERSION: u32 = 9;
-/// The maximum length of a line in bytes. A longer one closes the connection.
+/// The maximum length in bytes of a message, which is one line of JSON. A longer message closes the connection.
 const MAX_LINE: usize = 64 << 20;
 /// How long [`Outbox::flush`] waits for a peer that does not read.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);

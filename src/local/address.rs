@@ -1,8 +1,8 @@
 //! Assigns the loopback addresses of a local run.
 //!
-//! On Linux all of 127.0.0.0/8 is local without any setup. A run claims a slot S from 1 to 126. Node i (from 0) listens
-//! on 127.S.0.(i+1) at the chain's default ports, and its link to node j is at 127.S.(i+1).(j+1). Other systems use
-//! free ports on 127.0.0.1.
+//! On Linux, all of 127.0.0.0/8 is local without any setup. Each run reserves a slot, which is the range 127.N.0.0/16
+//! for an N from 1 to 126. Node i (counted from 0) listens on 127.N.0.(i+1) at the chain's default ports. The proxy
+//! through which it connects to node j listens on 127.N.(i+1).(j+1). Other systems use free ports on 127.0.0.1.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +19,8 @@ use super::{Local, REQUEST_TIMEOUT, blocking};
 
 /// The maximum number of nodes in a slot, the loopback range 127.N.0.0/16 that a run reserves.
 const MAX_NODES: usize = 254;
-/// The number of the attempt from which a port that is in use is replaced. Earlier attempts try another loopback range.
+/// How many loopback ranges a run tries with the chain's default ports. In the last of them, a port that is in use is
+/// replaced with a free one.
 const SLOTS_TRIED: usize = 3;
 /// The increment between candidate ports when one is in use.
 const PORT_STEP: u16 = 1000;
@@ -37,15 +38,15 @@ fn in_same_slot(ip: IpAddr, third: u8, fourth: u8) -> Option<IpAddr> {
     (slot != 0).then_some([127, slot, third, fourth].into())
 }
 
-/// Returns the source IP from which link proxies forward the connections of the node at `node`. It differs from the
-/// node's IP, so that these connections never occupy a port on which the node listens.
+/// Returns the source IP that link proxies use when they forward connections from the node whose IP is `node`. It
+/// differs from the node's IP, so that these connections never occupy a port on which the node listens.
 pub(super) fn link_source(node: IpAddr) -> Option<IpAddr> {
     let IpAddr::V4(ip) = node else { return None };
     in_same_slot(node, 255, ip.octets()[3])
 }
 
-/// Returns the source IP for trialnet's probes of the proxy at `link`, by which they are told apart from the nodes'
-/// connections; `None` if the run has only 127.0.0.1.
+/// Returns the source IP for trialnet's probes of the proxy at `link`; `None` if the run uses only 127.0.0.1. The
+/// source IP distinguishes probe connections from the nodes' connections.
 pub(super) fn probe_source(link: SocketAddr) -> Option<IpAddr> {
     in_same_slot(link.ip(), 0, 255)
 }
@@ -90,7 +91,7 @@ pub(super) async fn choose(local: &Local, requests: &[NodeRequest], links: &[Lin
 fn validate(requests: &[NodeRequest], links: &[LinkId]) -> Result<(), InfraError> {
     if requests.len() > MAX_NODES {
         let message = format!(
-            "the network has {} nodes, but one host holds at most {MAX_NODES}",
+            "the network has {} nodes, but the local backend supports at most {MAX_NODES}",
             requests.len()
         );
         return Err(InfraError::new(InfraCode::TooManyNodes, message));

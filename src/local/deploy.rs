@@ -22,7 +22,7 @@ use super::{Local, REQUEST_TIMEOUT, SLOW_REQUEST_TIMEOUT, address, blocking, hom
 const TEARDOWN_SLACK: Duration = Duration::from_millis(1500);
 
 impl Local {
-    /// Returns the operations on the nodes.
+    /// Returns the interface through which the engine controls this run's nodes, links and volumes.
     #[must_use]
     pub fn ops(&self) -> NodeOps {
         let this = Arc::new(self.clone());

@@ -48,8 +48,10 @@ pub(super) fn resolve_binary(program: &Program, exe: &Path) -> Result<PathBuf, I
     find_binary(name).ok_or_else(|| not_found(format!("{name} is {problem}: {hint}")))
 }
 
-/// Builds the complete environment of a node or job: trialnet's `PATH`, `HOME` and `TMPDIR` set to `home`, the
-/// variables in `own`, and the variables that identify the run and the node.
+/// Builds the complete environment of a node or job.
+///
+/// It contains trialnet's own `PATH`, the directory `home` as both `HOME` and `TMPDIR`, the variables in `own`, and the
+/// variables that identify the run and the node.
 pub(super) fn environment(
     run: &str,
     node: Option<&str>,
@@ -98,8 +100,8 @@ fn join_inside(home: &Path, path: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Returns the end of the error message for a failed job: the cause and the last lines from its two output files. If
-/// both files have them, the first is used.
+/// Explains why a job failed, for an error message: the cause found in its output, and the output's last lines.
+/// `outputs` are the job's two output files; the first takes precedence.
 pub(super) fn explain_job_failure(outputs: [&Path; 2]) -> String {
     let logs = outputs.map(|path| ExitLog::from_file(path, 0).unwrap_or_default());
     let tail = logs.iter().map(ExitLog::tail).find(|tail| !tail.is_empty());

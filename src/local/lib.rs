@@ -43,7 +43,7 @@ const SUPERVISOR: &str = "local supervisor";
 const SUPERVISOR_LOG: &str = "trialnet.supervisor.log";
 /// Timeout for requests that the local supervisor handles immediately.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for starting all nodes or rewriting a volume, on a host that may be busy.
+/// The timeout for slow requests to the local supervisor, such as starting all nodes or rewriting a volume.
 const SLOW_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The local backend's settings for a run.
@@ -65,7 +65,7 @@ pub struct LocalOptions {
 }
 
 impl LocalOptions {
-    /// Creates options with the default lease of ten seconds and the default registry.
+    /// Creates options with a fault lease of ten seconds and the default directory for the run registry.
     #[must_use]
     pub fn new(exe: PathBuf, run_dir: PathBuf, run_id: String) -> Self {
         Self {
@@ -109,7 +109,7 @@ struct Shared {
     options: LocalOptions,
     records: mpsc::UnboundedSender<Record>,
     supervisor: OnceCell<Helper<LocalRequest>>,
-    /// The reserved addresses, and the connections that existed before the run.
+    /// The addresses of the nodes and link proxies, and the host's unrelated connections, which traffic checks ignore.
     network: OnceLock<(Addresses, traffic::Baseline)>,
     nodes: Mutex<BTreeMap<NodeName, TrackedNode>>,
     /// Whether the nodes' home directories may be written; `false` from teardown on. Writers hold the lock, so that
@@ -223,7 +223,7 @@ impl Local {
         lock(&self.shared.nodes).get(node).map(read).ok_or_else(unknown)
     }
 
-    /// Stores the specs of new nodes and replaces those of known nodes, without forgetting the known nodes' processes.
+    /// Adds or replaces the specs of the tracked nodes. A node that is already tracked keeps its recorded processes.
     fn track(&self, specs: &[NodeSpec]) {
         let mut nodes = lock(&self.shared.nodes);
         for spec in specs.iter().cloned() {
@@ -284,8 +284,8 @@ impl Shared {
         }
     }
 
-    /// Kills the run's remaining processes, and removes its directories and registry entry. Returns a description of
-    /// each one that remains. Blocks.
+    /// Kills the run's remaining processes, and removes its registry entry and, unless `keep_homes` is set, the nodes'
+    /// home directories. Returns a description of each process or directory that remains. Blocks.
     fn sweep(&self, keep_homes: bool) -> Vec<String> {
         let options = &self.options;
         // Kill the known processes first, since the process table may not show which run a process belongs to.

@@ -153,7 +153,7 @@ impl Links for Local {
 
 #[async_trait]
 impl Volumes for Local {
-    /// Deletes a node's data without the local supervisor, because that work would block its other requests.
+    /// Deletes a node's data in trialnet's own process. In the local supervisor, this would block other requests.
     async fn wipe(&self, node: &str) -> Result<(), InfraError> {
         if self.with_node(node, |tracked| tracked.live_processes().next().is_some())? {
             let message = "the node is running; stop it before wiping its data";

@@ -19,8 +19,8 @@ use super::address;
 /// How long a throughput measurement waits to connect, and then for the first byte, before the link counts as broken.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Sends the probe burst from the first node of each pair to the second, and counts the bytes that arrive within its
-/// duration, starting at the first byte.
+/// Measures the throughput from the first node of each pair to the second: sends the test data `burst` through their
+/// link proxy, and counts the bytes that arrive within the burst's duration after the first byte.
 ///
 /// # Errors
 /// If no byte arrives, or the nodes have no link.
@@ -86,7 +86,7 @@ async fn connect_pair(link: SocketAddr) -> io::Result<(TcpStream, TcpStream)> {
 
 struct Measurement {
     bytes: u64,
-    /// The time that the transfer took, not counting the wait for the first byte.
+    /// The estimated time that the bytes took to arrive, without the link's latency.
     took: Duration,
     /// The time from the start of sending to the end of the measurement.
     since: Duration,

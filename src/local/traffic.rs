@@ -11,12 +11,12 @@ use trialnet_model::traffic::{Bypass, Socket, Traffic, Transport, direct_routes}
 
 use super::address::{link_source, port_address, probe_source, throughput_probe};
 
-/// The number of closed direct connections to a node's peer port that counts as bypassing the link proxies. Fewer may
-/// come from a launcher script that waits for the port.
+/// How many closed connections directly to a node's peer-to-peer port show that the link proxies were bypassed. A
+/// smaller number may come from a start script that waits for the port to open.
 const CLOSED_CONNECTIONS: usize = 3;
 
-/// The (local, remote) addresses of connections that are not this run's, and are ignored. The kernel still lists the
-/// closed connections of an earlier run at the same addresses for a minute.
+/// The (local, remote) addresses of connections that do not belong to this run and must be ignored. The kernel lists
+/// closed connections for a minute, including those of an earlier run that used the same addresses.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Baseline(BTreeSet<(SocketAddr, SocketAddr)>);
 
@@ -26,7 +26,8 @@ impl Baseline {
         Self::read_where(|_| true)
     }
 
-    /// Records only this host's closed connections, for use when the nodes already run and have open ones. Blocks.
+    /// Records only this host's closed connections. Use it if the nodes are already running, so that their open
+    /// connections are not ignored later. Blocks.
     pub(super) fn read_closed() -> Self {
         Self::read_where(|socket| socket.inode == 0)
     }

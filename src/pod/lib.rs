@@ -1,5 +1,7 @@
-//! The subcommands that run in pods. The small `trialnet-agent` binary has only these. The `trialnet` binary includes
-//! them, so that it can run local nodes and can replace the agent in a cluster of its own architecture.
+//! The subcommands that run in pods. The small `trialnet-agent` binary has only these.
+//!
+//! The `trialnet` binary includes them too. It needs them to run local nodes, and it can stand in for `trialnet-agent`
+//! in a cluster with the same CPU architecture.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -60,8 +62,8 @@ impl Command {
 
 /// Returns the command line of this process.
 ///
-/// In the image of a dynamically linked binary, [`AGENT_PATH`] is a script that starts the binary. The kernel then
-/// inserts the script's path as the first argument, which this function removes.
+/// If the binary is dynamically linked, [`AGENT_PATH`] in its container image is a script whose `#!` line starts the
+/// binary. The kernel then inserts the script's path as the first argument, which this function removes.
 #[must_use]
 pub fn args() -> Vec<OsString> {
     let mut args: Vec<OsString> = std::env::args_os().collect();

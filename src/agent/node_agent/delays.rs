@@ -28,13 +28,14 @@ pub(super) const QUEUE: u16 = 20_900;
 const MAX_QUEUED: u32 = 10_000;
 /// The receive buffer size, in bytes, of the netlink socket on which the kernel announces queued packets.
 const BUFFER: usize = 8 << 20;
-/// The length of an IPv4 header in bytes. `SENDER` is the offset of the source address in it.
+/// The length of an IPv4 header in bytes.
 const HEADER: u32 = 20;
+/// The offset of the source address in an IPv4 header.
 const SENDER: usize = 12;
 /// How often the thread that delays a pod's packets checks whether the delay was removed or has expired.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The netfilter subsystem ID of NFQUEUE (`NFNL_SUBSYS_QUEUE`). The next three constants are its message types.
+/// The netfilter subsystem ID of NFQUEUE (`NFNL_SUBSYS_QUEUE`).
 const SUBSYSTEM: u16 = 3;
 const PACKET: u16 = 0;
 const VERDICT: u16 = 1;
@@ -47,16 +48,17 @@ const COPY: u8 = 2;
 const GSO: u32 = 4;
 const ACCEPT: u32 = 1;
 
-/// The delays of each pod that has a thread for delaying its packets. The key is the pod's UID and network namespace.
+/// The packet delays that currently apply, by pod UID and network namespace. One thread per entry releases the packets.
 #[derive(Clone, Default)]
 pub(super) struct Delays(Arc<Mutex<BTreeMap<String, DelayConfig>>>);
 
-/// The delays that a queue thread applies to a pod's incoming packets, and when they expire.
+/// The delays for a pod's incoming packets, and when they expire.
 #[derive(Clone, Debug)]
 struct DelayConfig {
     by_sender: BTreeMap<Ipv4Addr, (Ms, Ms)>,
     until: Instant,
-    /// Whether the pod has no packet rules left, so that its nf_tables table is removed after the last delayed packet.
+    /// Whether all packet rules of the pod were removed. If so, its nf_tables table is deleted once the last delayed
+    /// packet has been released.
     no_rules: bool,
 }
 
@@ -88,7 +90,8 @@ impl Delays {
         nft::set(rules, lease, all.contains_key(pod))
     }
 
-    /// Releases each of a pod's queued packets after its delay, until none is left and the delay has ended.
+    /// Releases each of a pod's queued packets after its delay. Returns once the queue is empty and the pod's delay
+    /// rules were removed or have expired.
     fn serve(&self, pod: &str, queue: Queue) {
         let mut delayed = DelayedPackets::default();
         loop {

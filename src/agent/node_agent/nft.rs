@@ -14,7 +14,7 @@ use super::protocol::{DelayRule, EgressLimit, LossRule, Rules};
 use super::{delays, tc};
 use crate::netlink::{self, Attributes, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE};
 
-/// The name of trialnet's nf_tables table. `IN` and `OUT` name its rule chains.
+/// The name of trialnet's nf_tables table.
 const TABLE: &str = "trialnet";
 const IN: &str = "in";
 const OUT: &str = "out";
@@ -37,8 +37,8 @@ const NEW_SET_ELEMENTS: u16 = 12;
 /// The netfilter protocol family of IPv4 (`NFPROTO_IPV4`).
 const IPV4: u8 = 2;
 /// The netfilter hook for incoming packets (`NF_INET_LOCAL_IN`) and the offset of the source address in the IP header.
-/// `LOCAL_OUT` is the hook for outgoing packets and the offset of the destination address.
 const LOCAL_IN: (u32, u32) = (1, 12);
+/// The netfilter hook for outgoing packets and the offset of the destination address in the IP header.
 const LOCAL_OUT: (u32, u32) = (3, 16);
 /// The metadata key of a packet's priority, which selects its traffic class (`NFT_META_PRIORITY`).
 const META_PRIORITY: u32 = 2;
@@ -54,8 +54,10 @@ const SET_TIMEOUT: u32 = 0x10;
 /// The `nft` tool's ID for the type `ipv4_addr`; opaque to the kernel.
 const TYPE_IPV4: u32 = 7;
 
-/// Replaces trialnet's rules in this thread's network namespace with `rules`, which expire after `lease`. Empty rules
-/// remove the table, unless `has_queue` says that delayed packets may be queued: removing it would drop them.
+/// Replaces trialnet's rules in this thread's network namespace with `rules`, which expire after `lease`.
+///
+/// If `rules` is empty, also deletes trialnet's nf_tables table, unless `has_queue` is set. `has_queue` means that
+/// delayed packets may still be queued, which deleting the table would drop.
 pub(super) fn set(rules: &Rules, lease: Ms, has_queue: bool) -> io::Result<()> {
     let commit = |queueing| {
         let batch = batch(rules, lease, has_queue, queueing);

@@ -34,7 +34,7 @@ pub(super) struct Pauses(Mutex<BTreeMap<String, Tracer>>);
 /// A thread that keeps a pod's containers paused with ptrace. The kernel resumes them when the thread exits.
 struct Tracer {
     containers: Vec<String>,
-    /// Sends the thread a new lease duration. Dropping this sender makes the thread exit.
+    /// Sends a new lease duration to the thread that keeps the containers paused. Dropping it makes that thread exit.
     renew: Sender<Duration>,
     thread: JoinHandle<()>,
 }
@@ -145,7 +145,7 @@ fn threads(containers: &[String]) -> io::Result<Vec<i32>> {
     Ok(threads)
 }
 
-/// Reaps the paused processes that have exited. Their parents are notified only after the tracer has done so.
+/// Reaps the paused processes that have exited. Under ptrace, a parent learns of an exit only after this call.
 fn reap() {
     let all = WaitPidFlag::WNOHANG | WaitPidFlag::__WALL | WaitPidFlag::__WNOTHREAD;
     loop {

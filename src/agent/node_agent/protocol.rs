@@ -1,4 +1,4 @@
-//! The requests to the node agent, which serves one at a time on each connection.
+//! The requests that trialnet sends to the node agent. The agent serves one request at a time on each connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -26,8 +26,8 @@ pub enum AgentRequest {
         /// The [`token`] that authorizes this run to act on these pods.
         token: String,
     },
-    /// Applies packet and process rules to pods until `lease` has passed. Returns the UIDs of the pods that were
-    /// skipped because they have no running process.
+    /// Applies each pod's rules (packet loss, delay, rate limits, pauses and CPU stress) until `lease` has passed.
+    /// Returns the UIDs of the pods that were skipped because they have no running process.
     Apply {
         /// The time after which the rules expire and paused processes resume.
         lease: Ms,
@@ -73,8 +73,10 @@ pub enum AgentRequest {
         /// How long to wait for each connection to be established.
         timeout: Ms,
     },
-    /// Remounts a volume read-only or read-write in a pod's containers, until they exit. Fails if a file on the volume
-    /// is open for writing. Returns an empty list, or a list of the pod's UID if no container has this mount.
+    /// Remounts a volume read-only or read-write in a pod's containers; the change lasts until they exit.
+    ///
+    /// Returns a list of skipped pods, which holds the pod's UID if no container has this mount and is otherwise empty.
+    /// Fails if a file on the volume is open for writing.
     Mount {
         /// The UID of the pod whose volume is remounted.
         pod: String,
@@ -117,7 +119,7 @@ pub struct PodRules {
     pub rules: Rules,
 }
 
-/// The packet and process rules of a pod. The default has no effect.
+/// The faults to apply to a pod: packet loss, delay, rate limits, pauses and CPU stress. The default has no effect.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Rules {
     /// Loss rules for incoming packets, applied in order.
@@ -133,7 +135,8 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// Returns whether there is a delay, pause or stressor. Unlike the other rules, these end if the node agent exits.
+    /// Returns whether there is a delay, a pause or a CPU stressor. These end when the node agent exits, whereas the
+    /// kernel keeps loss and rate limit rules until they expire.
     #[must_use]
     pub const fn ends_with_agent(&self) -> bool {
         !self.delays.is_empty() || !self.paused.is_empty() || !self.stressors.is_empty()
@@ -163,7 +166,7 @@ pub struct OpenConnection {
     pub received: u64,
 }
 
-/// A CPU stressor: busy threads in a container, subject to its limits.
+/// A CPU stressor: busy-looping threads that run in a container and count against the container's CPU limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CpuStressor {
     /// The ID of the container to run the threads in.
@@ -232,7 +235,8 @@ pub enum Feature {
 pub struct ConnectionReport {
     /// The connect time to each destination, in request order; `None` on failure or timeout.
     pub connect_times: Vec<Option<Ms>>,
-    /// The time to connect over the pod's loopback, which shows how busy the cluster node is; `None` on failure.
+    /// The time to connect to the pod's own loopback address; `None` on failure. No fault affects this connection, so a
+    /// long time means that the cluster node is busy.
     pub loopback: Option<Ms>,
     /// The pod's established connections; `None` if the kernel does not list them.
     pub open: Option<Vec<OpenConnection>>,

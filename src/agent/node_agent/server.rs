@@ -190,7 +190,8 @@ impl Agent {
         }
     }
 
-    /// Applies each pod's packet and pause rules, and returns the UIDs of the pods that have no process. Blocks.
+    /// Applies each pod's packet and pause rules. Returns the UIDs of the pods that were skipped because they have no
+    /// process. Blocks.
     fn apply_rules(&self, lease: Ms, pods: &[PodRules]) -> io::Result<Vec<String>> {
         let uids: Vec<&str> = pods.iter().map(|pod| pod.pod.as_str()).collect();
         let found = pods::processes(&uids)?;

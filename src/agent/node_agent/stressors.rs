@@ -85,10 +85,10 @@ impl Stressors {
         lock(&self.0).retain(|_, stressor| stressor.until > Instant::now());
     }
 
-    /// Measures the resource usage of a fault's stressor in each container.
+    /// Measures the resource usage of a fault's stressor in each container; `None` where no stressor is running.
     ///
     /// # Errors
-    /// If a stressor has not started its worker yet.
+    /// If a stressor process has not yet started its child process inside the container.
     pub(super) async fn measure(&self, containers: &[String], fault: &str) -> io::Result<Vec<Option<StressUsage>>> {
         let mut usages = Vec::new();
         for container in containers {

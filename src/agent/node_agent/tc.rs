@@ -1,9 +1,9 @@
 //! Limits the egress rate of a network namespace with an HTB qdisc that has one class per receiver, over rtnetlink
 //! (`linux/rtnetlink.h`, `linux/pkt_sched.h`).
 //!
-//! A packet's priority selects its class (`man tc-htb`), and `nft` sets the priority only while the lease lasts. Other
-//! packets are not shaped, so leftover classes have no effect. An interface that already has another qdisc is not
-//! modified.
+//! A packet's priority selects its class (`man tc-htb`). The nf_tables rules that set the priority (module `nft`)
+//! expire with the fault lease. Packets without that priority are not limited, so leftover classes have no effect. An
+//! interface that already has another qdisc is not modified.
 
 use std::io;
 
@@ -32,7 +32,7 @@ const ETHERNET: u8 = 1;
 /// The bytes that an HTB class may send per round: more than any packet, but below the kernel's warning threshold.
 const QUANTUM: u32 = 100_000;
 
-/// Returns the HTB class ID for a pod's rate limit number `index`, from 0.
+/// Returns the HTB class ID for the rate limit at position `index` in a pod's list of rate limits.
 pub(super) const fn class(index: u32) -> u32 {
     HANDLE | (index + 1)
 }

@@ -1,9 +1,9 @@
 //! The supervisor that runs as PID 1 of a component's container. It also starts the processes that cause stress and
 //! that verify faults.
 //!
-//! State that must outlive the container is stored in a file: a restarted container continues the counters, keeps a
-//! killed process down and restores link faults. It starts a new lease, because renewal was impossible while the
-//! container was down.
+//! The supervisor saves its state to a file. After a container restart, it therefore continues its start counts and
+//! event numbers, keeps a killed process down and restores link faults. It starts a new fault lease, because trialnet
+//! could not renew the old one while the container was down.
 //!
 //! A process that exits on its own stays down until a start is requested. The exit is reported as an event and never
 //! causes a restart loop.
@@ -51,8 +51,8 @@ pub struct InstallArgs {
     pub to: PathBuf,
 }
 
-/// The practically unlimited time for the node to exit after the container's stop signal. The kubelet enforces the
-/// pod's termination grace period instead.
+/// The grace period that the supervisor gives the node when the container is stopped. It is practically unlimited,
+/// because the kubelet enforces the pod's termination grace period.
 const UNLIMITED_GRACE: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The exit code if the supervisor itself fails.
 const CANNOT_RUN: u8 = 125;
@@ -290,7 +290,7 @@ impl ContainerSupervisor {
         self.core.terminate_all(None);
     }
 
-    /// Returns the supervisor's exit code; `None` until it has to exit and the node's process has exited.
+    /// Returns the code with which the supervisor must exit now; `None` if no exit is planned or the node still runs.
     fn exit_code(&self) -> Option<u8> {
         let Exit { code, signal } = match self.exit_plan.filter(|_| !self.core.is_running())? {
             ExitPlan::With(code) => return Some(code),

@@ -175,8 +175,8 @@ impl LocalSupervisor {
         responder.respond(result);
     }
 
-    /// Turns the run into a session: listens on the run's Unix socket, and removes the network after `time`. The fault
-    /// lease also lasts `time`, because no process stays to renew it.
+    /// Turns the run into a session: listens on the run's Unix socket, and removes the network after `time`. Also sets
+    /// the fault lease's duration to `time`, because trialnet exits and can no longer renew the lease.
     fn detach(&mut self, time: Ms) -> Result<(), InfraError> {
         let path = registry::socket_path(&self.core.platform.setup.state_dir, &self.entry.run);
         let failure = format!("cannot listen on {}", path.display());
@@ -238,7 +238,8 @@ impl LocalSupervisor {
     }
 }
 
-/// Runs a job in the background. Teardown finds its leftover processes by the run ID.
+/// Runs a setup job in the background, and sends its result to `responder` when it ends. At teardown, any leftover
+/// processes are found by the run ID in their environment.
 fn run_job(exe: &Path, job: JobDef, responder: Responder) {
     // Spawn from the main thread, as for nodes.
     let spawn = || {
@@ -266,7 +267,8 @@ fn run_job(exe: &Path, job: JobDef, responder: Responder) {
     });
 }
 
-/// The [`Platform`] of the local supervisor. It runs nodes on the host, and finds their processes by their environment.
+/// The [`Platform`] of the local supervisor. It runs nodes on the host, and identifies their processes by the run ID
+/// and node name in their environment variables.
 struct Host {
     setup: Setup,
     /// The byte offset in each log file at which the output of the most recently started process begins.
@@ -329,8 +331,8 @@ impl Platform for Host {
     }
 }
 
-/// Opens a log, appends the line `marker`, and returns the offset after it. The process writes to the file directly, so
-/// there is no pipe to drain and no output is lost in a crash.
+/// Opens a log file for a process's output and appends the line `marker`. Returns the file and the offset after that
+/// line. The process writes to the file directly, so no output is lost in a crash.
 fn open_log(path: &Path, marker: &str) -> io::Result<(File, u64)> {
     let mut log = OpenOptions::new().create(true).append(true).read(true).open(path)?;
     let length = log.seek(SeekFrom::End(0))?;

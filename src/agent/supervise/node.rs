@@ -125,7 +125,7 @@ impl Node {
         self.processes.iter().filter_map(Process::group)
     }
 
-    /// Returns the PIDs among `members` that belong to this node but have left its components' process groups.
+    /// Returns the PIDs among `members` that belong to this node but are not in the process group of any component.
     fn detached<'a>(&'a self, members: &'a [Member]) -> impl Iterator<Item = u32> {
         let own = members
             .iter()
@@ -134,7 +134,7 @@ impl Node {
             .map(|member| member.pid)
     }
 
-    /// Sends `signal` to each of the node's processes, and only once, because many nodes abort on a second SIGTERM.
+    /// Sends `signal` to each of the node's processes exactly once, because many nodes abort on a second SIGTERM.
     fn signal(&self, signal: Signal, members: &[Member]) {
         self.groups()
             .for_each(|group| process_table::signal_group(group, signal));
@@ -201,8 +201,8 @@ impl Node {
         }
     }
 
-    /// Marks the coming exit of the component with index `which`, or of all components, as requested rather than a
-    /// crash. Call it before signalling, so that the mark is saved even if the container exits with the process.
+    /// Marks the next exit of the component with index `which` (of all components if `None`) as requested, not a crash.
+    /// Call this before sending the signal, so that the mark is saved even if the container exits with the process.
     fn expect_exit(&mut self, which: Option<usize>, platform: &mut impl Platform) {
         for process in self.selected(which) {
             process.exit_requested |= process.has_live_leader();
@@ -259,9 +259,10 @@ impl Node {
         }
     }
 
-    /// Reports the exit of each component whose processes have all exited. If a main process has exited and no grace
-    /// period is running, kills the rest of its process group. Once no main process is left, also kills the node's
-    /// other processes.
+    /// Sends an exit event for each component whose processes have all exited, and kills leftover processes.
+    ///
+    /// When a component's main process has exited, the rest of its process group is killed after any grace period. When
+    /// all main processes have exited, the node's processes outside those groups are killed too.
     pub(super) async fn report_exits(&mut self, members: &[Member], platform: &mut impl Platform) {
         for index in 0..self.processes.len() {
             let process = self.processes[index];

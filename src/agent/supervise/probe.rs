@@ -29,10 +29,10 @@ const IDLE: Duration = Duration::from_secs(10);
 /// A request to the prober, the child process that verifies faults. The supervisor forwards the reply to trialnet.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum ProberRequest {
-    /// Reads whether a process is running, paused or gone. The fields are the process (`None` if it was never started)
-    /// and its number of starts, which is copied to the reply.
+    /// Reads whether a process is running, paused or gone. The first field is the process, or `None` if it was never
+    /// started. The second is its start count, which the reply repeats.
     State(Option<ProcessId>, u32),
-    /// Probes links, with this timeout for the first byte on a new connection.
+    /// Tests whether data crosses these links. The second field is the timeout for the first byte on a new connection.
     Links(Vec<LinkProbe>, Ms),
     /// Lists the component's sockets, to find out whether its connections go through the link proxies.
     Sockets {
@@ -76,7 +76,7 @@ async fn handle_request(request: ProberRequest, listeners: &ProbeListeners) -> R
         ProberRequest::Sockets { main_pid, links } => encode(socket_report(main_pid, links)),
         ProberRequest::Digests { root, pattern } => encode(corrupt::digests(&root, &pattern)?),
         ProberRequest::Volume(root) => {
-            encode(check_writable(&root).context(InfraCode::Prober, "cannot probe the volume")?)
+            encode(check_writable(&root).context(InfraCode::Prober, "cannot test whether the volume is writable")?)
         }
         #[cfg(target_os = "linux")]
         ProberRequest::MeasureStress(Some(process)) => encode(crate::usage::measure(process).await),
@@ -147,10 +147,17 @@ impl Prober {
     ) -> Result<impl Future<Output = Response> + use<>, InfraError> {
         let client = match self.client.take().filter(|client| !client.is_closed()) {
             Some(client) => client,
-            None => self.spawn().context(InfraCode::Prober, "cannot start the prober")?,
+            None => self
+                .spawn()
+                .context(InfraCode::Prober, "cannot start the process that verifies faults")?,
         };
         let response = self.client.insert(client).send(request);
-        let exited = |_| InfraError::new(InfraCode::Prober, "the prober exited before responding");
+        let exited = |_| {
+            InfraError::new(
+                InfraCode::Prober,
+                "the process that verifies faults exited before responding",
+            )
+        };
         Ok(async move { response.await.map_err(exited)? })
     }
 

@@ -1,8 +1,8 @@
-//! The supervisor's spec, requests and events.
+//! The supervisor's configuration file, requests and events.
 //!
 //! In a container, the supervisor listens on a loopback port, which only the pod's own containers and a port-forward
-//! can reach. Any number of connections may be open, and each receives all events. The node under test shares that
-//! loopback, so a connection must begin with the run's token; the pod contains only its digest.
+//! can reach. Any number of connections may be open, and each receives all events. The node under test can reach the
+//! port too, so each connection must begin with the run's secret token. The pod stores only the token's digest.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -71,7 +71,8 @@ pub struct Spec {
     pub control: u16,
     /// The [`token_digest`] of the token that clients must send in [`SupervisorRequest::Hello`].
     pub token_digest: String,
-    /// The directory for the supervisor's state, such as start counts and events. Outlives the container, not the pod.
+    /// The directory for the supervisor's state, such as start counts and events. It survives a container restart, but
+    /// not the deletion of the pod.
     pub state: PathBuf,
     /// Whether the supervisor starts the process in a new pod at once; if `false`, it waits for a start request.
     pub started: bool,
@@ -111,7 +112,8 @@ pub struct SpecLink {
 /// The connections of a component, from which trialnet finds out whether its traffic goes through the link proxies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SocketReport {
-    /// The links whose proxy the node has used: it has an open or recently closed connection that is not the prober's.
+    /// The links whose proxy has an open or recently closed connection from the node. Connections of probes do not
+    /// count.
     pub proxied: Vec<LinkId>,
     /// The sockets of the component's processes, except those on loopback addresses.
     pub external: Vec<Socket>,
@@ -145,7 +147,8 @@ pub struct ComponentDef {
     pub env: BTreeMap<String, String>,
 }
 
-/// A request to the supervisor of a node. The local supervisor serves only the variants from `Start` to [`Self::Read`].
+/// A request to the supervisor of a node. The local supervisor accepts only the requests that start, signal or stop a
+/// node or access its files: the variants from `Start` to [`Self::Read`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SupervisorRequest {
     /// Starts the node's components that are not running. Fails if all are running.
@@ -172,8 +175,8 @@ pub enum SupervisorRequest {
     /// Authenticates the client; must be the first request on a connection. Returns a [`Hello`]. The supervisor then
     /// sends the errors that no client has acknowledged, and the events whose sequence number is above `after`.
     Hello {
-        /// The sequence number of the last event that the client has received; 0 to get all events. A number above the
-        /// latest event's also gets all events, because it comes from a pod that was since replaced.
+        /// The sequence number of the last event that the client has received; 0 to get all events. A number that
+        /// exceeds the latest sequence number comes from an earlier pod of this node, and is treated as 0.
         after: u64,
         /// The run's token. A wrong one returns `infra/supervisor-refused` and closes the connection.
         token: String,
@@ -191,8 +194,8 @@ pub enum SupervisorRequest {
     Shape(Vec<LinkShape>),
     /// Runs these stressors, by fault ID, until the fault lease expires. Stressors not listed are stopped.
     Stress(BTreeMap<String, Stress>),
-    /// Tells the supervisor whether a fault has made the node's data volume read-only. If it has, the container exits
-    /// when the fault lease expires, because only a new container gets a writable mount again.
+    /// Tells the supervisor whether a fault has made the node's data volume read-only. If `true`, the supervisor exits
+    /// when the fault lease expires, because a container restart makes the volume writable again.
     MarkReadOnly(bool),
 
     // The prober, a child process of the supervisor, serves the following requests.
@@ -247,10 +250,11 @@ pub enum Event {
         number: u64,
         /// The node whose process has started or exited.
         node: NodeName,
-        /// The event, which describes the start or exit. Its `generation` counts the process's starts in this pod only.
+        /// The details of the start or exit. Its `generation` counts only the process's starts in this pod.
         event: NodeEvent,
     },
-    /// An infrastructure error, such as an expired lease. It is repeated until it is acknowledged.
+    /// An infrastructure error, such as an expired fault lease. A supervisor in a container sends it on every new
+    /// connection until a client acknowledges it.
     Error {
         /// The ID with which a client acknowledges the error. Unique within the pod.
         id: u64,

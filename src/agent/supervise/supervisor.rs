@@ -91,7 +91,8 @@ impl<P: Platform> Supervisor<P> {
         Ok(())
     }
 
-    /// Handles a request about a node's processes or files. `component` narrows a kill to that component.
+    /// Handles a request about the processes or files of node `name`. If `component` is set, a kill affects only that
+    /// component.
     pub(super) fn handle(&mut self, name: &str, component: Option<&str>, request: SupervisorRequest, to: Responder) {
         let Some(node) = self.nodes.get_mut(name) else {
             return to.fail(InfraError::new(InfraCode::Io, "the supervisor has no node with this name").on_node(name));
@@ -191,7 +192,7 @@ impl<P: Platform> Supervisor<P> {
         self.next_poll = is_exiting.then(|| Instant::now() + POLL_INTERVAL);
     }
 
-    /// Starts or extends the lease, because a fault was injected.
+    /// Starts or extends the fault lease. Called when a fault is injected.
     pub(super) fn acquire_lease(&mut self) {
         self.lease.renew(self.lease_duration);
     }
@@ -204,7 +205,7 @@ impl<P: Platform> Supervisor<P> {
     }
 
     /// Handles an expired fault lease: removes all link faults, resumes paused nodes, and reports an error that lists
-    /// the reverted faults, if any. `also` describes further faults that the caller reverts, for that list.
+    /// the reverted faults, if any. `also` adds the faults that the caller reverts itself to the error's list.
     pub(super) fn revert_faults(&mut self, also: Vec<String>) {
         let list = |label: &str, selects: fn(&Node) -> bool| {
             let nodes = self.nodes.values().filter(|node| selects(node));
@@ -230,8 +231,8 @@ impl<P: Platform> Supervisor<P> {
         }
     }
 
-    /// Restarts all stopped components of each node that a fault keeps down. If a node is still exiting or cannot
-    /// start, a new fault lease begins, and the restart is tried again when it expires.
+    /// Restarts the nodes that a fault has killed or stopped. If a node is still exiting or cannot start, starts a new
+    /// fault lease, so that the restart is tried again when that lease expires.
     pub(super) fn restart_held(&mut self) {
         for node in self.nodes.values_mut().filter(|node| is_held_by_fault(node)) {
             if let Err(error) = node.start(&mut self.platform)

@@ -1,5 +1,5 @@
-//! Makes the fault injectors report success without acting, by rewriting trialnet's requests to them. The probes and
-//! the judge must detect what really happened.
+//! Makes the fault injectors report success without acting, by rewriting trialnet's requests to them. Tests use this to
+//! check that trialnet detects a fault that had no effect or was not reverted.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 /// `heal-nothing` (link faults are not reverted), `pause-nothing` or `resume-nothing`.
 pub const VARIABLE: &str = "TRIALNET_TAMPER";
 
-/// Returns `request` as JSON, or a request without effect if [`VARIABLE`] selects a malfunction that applies to it.
+/// Serializes `request` to JSON. If the environment variable [`VARIABLE`] disables this kind of request, returns a
+/// request that does nothing instead.
 pub(crate) fn rewrite(request: &impl Serialize) -> Value {
     let request = serde_json::to_value(request).unwrap_or_default();
     let has = |variant: &str| request.get(variant).is_some();

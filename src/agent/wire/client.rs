@@ -1,4 +1,4 @@
-//! The client side: sending requests and matching their responses.
+//! The client side of the wire protocol: sends requests and matches responses to them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -29,8 +29,8 @@ impl Outbox {
 }
 
 impl Connection {
-    /// Sends a request and waits for its response, discarding other messages. For a handshake, or for a server without
-    /// events.
+    /// Sends a request and waits for its response, discarding any other messages. Use it only for a handshake, or with
+    /// a server that sends no events.
     ///
     /// # Errors
     /// If no response arrives. The connection must then be dropped, because the response may still arrive.
@@ -109,7 +109,9 @@ impl<Q: Serialize> Client<Q> {
     }
 
     /// Makes `connection` the current connection, and resends the unanswered requests in order, calling `on_send` for
-    /// each. A request whose caller no longer waits is dropped, because it could overwrite newer state.
+    /// each.
+    ///
+    /// Discards any request whose caller has stopped waiting, because it could undo a later request.
     pub fn attach(&self, connection: &Connection, mut on_send: impl FnMut(&Q)) {
         let mut state = lock(&self.0);
         state.pending.retain(|_, (_, caller)| !caller.is_closed());
@@ -156,8 +158,10 @@ impl<Q: Serialize> Client<Q> {
         lock(&self.0).pending.values().any(|(request, _)| matches(request))
     }
 
-    /// Reads one message from `connection`, and returns it if it is an event. If it is a response, passes it to the
-    /// caller of [`Self::send`] and returns `None`, so that events and responses are handled in order. Cancel safe.
+    /// Reads one message from `connection`. Returns an event as `Some`. Delivers a response to the caller of
+    /// [`Self::send`] and returns `None`. Cancel safe.
+    ///
+    /// Returning after each message lets the caller handle events and responses in their order of arrival.
     ///
     /// # Errors
     /// If the connection is broken or the message is invalid.

@@ -30,7 +30,7 @@ pub struct Helper<Q: Serialize> {
     pid: u32,
     client: Client<Q>,
     exit_expected: CancellationToken,
-    /// Cancelled once the process has exited and its exit was handled.
+    /// A token that is cancelled once the helper process has exited and any unexpected exit has been reported.
     exited: CancellationToken,
 }
 
@@ -38,8 +38,8 @@ impl<Q: Serialize + Send + 'static> Helper<Q> {
     /// Starts `command` in its own [process group](process_group), connected by its standard input and output. `name`
     /// is used in messages.
     ///
-    /// `on_event` receives each event, or the error for an invalid one. If the process exits unexpectedly, `on_exit`
-    /// receives that error; it may block, and requests fail only after it has returned.
+    /// `on_event` receives each event, or an error for an invalid message. `on_exit` is called with an error if the
+    /// process exits unexpectedly. `on_exit` may block, and pending requests fail only after it has returned.
     ///
     /// # Errors
     /// If the process cannot be started.
@@ -163,7 +163,7 @@ impl<Q: Serialize + Send + 'static> Helper<Q> {
         self.exit_expected.cancel();
     }
 
-    /// Waits for the helper process to exit. Kills it after the time `patience`, or at once if that is `None`.
+    /// Waits for the helper process to exit. Kills it if it still runs after `patience`, or at once if that is `None`.
     pub async fn wait_or_kill(&self, patience: Option<Duration>) {
         let waited = tokio::time::timeout(patience.unwrap_or_default(), self.exited.cancelled()).await;
         if waited.is_err() {

@@ -1,4 +1,4 @@
-//! The server side: reading, authenticating and answering requests.
+//! The server side of the wire protocol: reads, authenticates and answers requests.
 
 use std::io;
 use std::time::Duration;
@@ -68,8 +68,8 @@ impl Connection {
     /// Reads the first request of an untrusted client and passes it to `check`.
     ///
     /// # Errors
-    /// The error of `check`, or an error with `code` if no valid request arrives in time. The error was sent to the
-    /// client, and the caller must [close](Self::close) the connection.
+    /// The error of `check`, or an error with `code` if no valid request arrives in time. This method sends the error
+    /// to the client, and the caller must then [close](Self::close) the connection.
     pub async fn authenticate<Q: DeserializeOwned, T>(
         &mut self,
         code: InfraCode,

@@ -56,7 +56,8 @@ impl Log {
         }
     }
 
-    /// Ends a partial line with [`CONTINUED`] so that the container runtime logs it, unless `pipe` soon has more.
+    /// If the log ends in a partial line and no more output arrives on `pipe` soon, ends the line with [`CONTINUED`].
+    /// The container runtime logs only complete lines.
     fn flush_if_idle(&self, pipe: &PipeReader) {
         let wait = {
             let out = lock(&self.0);

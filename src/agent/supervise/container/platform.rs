@@ -39,7 +39,7 @@ pub(super) struct Container {
     pub(super) last_exit: Exit,
     child_signals: Signal,
     log: Log,
-    /// The captured output of the latest process; `None` before the first start, and once [`Self::exit_log`] took it.
+    /// The captured output of the latest process; `None` before the first start and after a call of [`Self::exit_log`].
     output: Option<Output>,
     /// The container's OOM kill count when the component's process was last started.
     oom_kills: usize,
@@ -107,7 +107,8 @@ impl Container {
         }
     }
 
-    /// Creates the component's home directory and writes its files, except on a volume that a fault made read-only.
+    /// Creates the component's home directory and writes its files. Skips files on a volume that a fault made
+    /// read-only.
     fn write_files(&self) -> Result<(), InfraError> {
         fs_err::create_dir_all(&self.spec.home).context(InfraCode::Home, "cannot create the home directory")?;
         for file in &self.spec.files {

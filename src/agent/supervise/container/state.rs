@@ -29,8 +29,8 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Loads a component's state from `dir`. In a new pod, which has no state file yet, `started` says whether to start
-    /// the component's process, and `links` are the initial link faults.
+    /// Loads a component's state from `dir`. A new pod has no saved state, so the initial values apply: `started`
+    /// (whether to start the component's process) and `links` (the link faults).
     pub(super) fn open(dir: &Path, component: &str, started: bool, links: &[LinkShape]) -> io::Result<Self> {
         fs_err::create_dir_all(dir)?;
         let path = dir.join(format!("{component}.json"));
@@ -69,8 +69,8 @@ impl State {
         self.events.back().map_or(0, |(number, _)| *number)
     }
 
-    /// Returns the events whose sequence number is above `number`. If `number` is above the latest event's, the client
-    /// got it from a pod that was since replaced, and all events are returned.
+    /// Returns the events whose sequence number is above `number`. Returns all events if `number` exceeds the latest
+    /// sequence number, because such a number comes from an earlier pod of this node.
     pub(super) fn events_after(&self, number: u64) -> impl Iterator<Item = &(u64, NodeEvent)> {
         let number = if number > self.last_event_number() { 0 } else { number };
         self.events.iter().filter(move |(own, _)| *own > number)

@@ -76,7 +76,8 @@ impl Stressors {
         self.running.values().any(|(stress, _)| stress.fill.is_some())
     }
 
-    /// Forgets a reaped child. If it was a stressor that should still be running, returns the ID of its fault.
+    /// Records that the child `pid` has exited. If it was a stressor that should still be running, returns its fault
+    /// ID.
     pub(super) fn forget(&mut self, pid: u32) -> Option<String> {
         self.pids.remove(&pid);
         let (fault, _) = self.running.iter().find(|(_, (_, process))| process.pid == pid)?;

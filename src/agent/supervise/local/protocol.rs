@@ -25,9 +25,10 @@ pub fn log_path(run_dir: &Path, node: &str, component: &str) -> PathBuf {
 pub enum LocalRequest {
     /// Identifies the run. Must be the first request.
     Setup(Setup),
-    /// Reserves a free loopback range 127.N.0.0/16 instead of the run's current one. Returns N; `None` if none is free.
+    /// Reserves a free loopback range 127.N.0.0/16 for the run, replacing any range that it reserved earlier. Returns
+    /// N, or `None` if no range is free.
     Claim {
-        /// The values of N to skip, because ports in those loopback ranges are in use.
+        /// The ranges 127.N.0.0/16 to skip, by their N, because ports that the nodes need are in use there.
         except: Vec<u8>,
     },
     /// Opens the proxies of these links.
@@ -57,7 +58,7 @@ pub enum LocalRequest {
     /// Turns the run into a session that lasts at most this long: the supervisor keeps running after trialnet exits,
     /// and accepts requests on a Unix socket.
     Detach(Ms),
-    /// Makes this connection receive events. Returns a [`ComponentProcess`] for each component that has started.
+    /// Subscribes this connection to events. Returns a [`ComponentProcess`] for each component that has started.
     Attach,
     /// Stops all nodes, removes the run's resources and exits. Returns a description of each resource that remains.
     Teardown {
