@@ -30,7 +30,7 @@ pub struct ChainCapabilities {
     pub state_sync: Option<StateSync>,
     /// Queries the token balances and supply for `expect.balances`.
     pub balances: Option<&'static dyn BalanceQueries>,
-    /// Describes a node's genesis settings, so that trialnet can check that an upgrade changed them.
+    /// Reads a node's configured and active genesis settings, so that trialnet can check that an upgrade applied them.
     pub genesis_reports: Option<&'static dyn GenesisReports>,
 }
 
@@ -54,13 +54,15 @@ pub trait Configuration: Send + Sync {
         Ok(())
     }
 
-    /// Returns an error for each dotted key that cannot be set in its file, such as `genesis.json`. `own` holds a
-    /// node's overrides of the network's keys. Keys that depend on a setup job's output are checked during rendering.
+    /// Returns an error for each dotted key whose path is invalid in the file that it modifies, such as `genesis.json`.
+    ///
+    /// `own` holds a node's overrides of the network's keys. Paths into the output of a setup job are checked later,
+    /// when the nodes' files are generated.
     fn check_paths(&self, _plan: &Plan, _own: &BTreeMap<String, serde_json::Value>) -> Vec<PathError> {
         Vec::new()
     }
 
-    /// Returns the height of the network's first block, or `None` if it is unknown before the nodes start.
+    /// Returns the height of the network's first block, or `None` if it cannot be determined before the nodes start.
     fn initial_height(&self, _network: &Network) -> Option<u64> {
         Some(1)
     }
@@ -119,7 +121,7 @@ pub trait Jailing: Send + Sync {
 
 /// Queries of the balances and the supply of the chain's native token.
 pub trait BalanceQueries: Send + Sync {
-    /// Returns whether a node that reports this version can return the sum of all balances.
+    /// Returns whether the sum of all balances can be queried from a node whose reported version is `version`.
     fn reports_balances(&self, version: &str) -> bool;
 
     /// Queries a node for the sum of all balances and the supply after the block at `height`.
@@ -137,7 +139,8 @@ pub struct Balances {
 
 /// Descriptions of the genesis settings that an upgrade can change.
 pub trait GenesisReports: Send + Sync {
-    /// Describes the upgradable genesis settings in a node's rendered files; `None` if the files have none.
+    /// Describes the genesis settings that an upgrade can change, as a node's generated files set them; `None` if the
+    /// files have no such settings.
     fn configured_genesis(&self, spec: &NodeSpec) -> Option<String>;
 
     /// Describes the genesis settings that a running node reports, in the format of [`Self::configured_genesis`].

@@ -1,13 +1,16 @@
-//! CometBFT 0.37, 0.38 and 1.0, with the built-in kvstore application or an external application in a
-//! second component.
+//! CometBFT 0.37, 0.38 and 1.0, with the built-in key-value application (kvstore) or an external application that runs
+//! as a second process.
 //!
-//! Trialnet generates all node files. Peers are fixed, and both sides of a pair dial, so that a restarted node
-//! reconnects at once (a dialer retries only every 5 to 8 seconds). The address book and peer exchange are disabled, so
-//! the links are exactly those of the plan. A node never dials the address that an inbound peer reports, because it is
-//! not a persistent peer (`p2p/transport.go`, `wrapPeer`). All traffic therefore stays on the reserved links.
+//! Trialnet generates all node files. Each node has a fixed list of peers. CometBFT retries a lost peer only every 5 to
+//! 8 seconds, so both nodes of a pair list each other, and a restarted node reconnects at once.
 //!
-//! After a cut, a link recovers at once if its connection survived (CometBFT closes it after 60 s + 45 s without a
-//! pong), and otherwise within about 8 s. Only cuts longer than about 8 minutes reach the dialer's exponential backoff.
+//! All P2P traffic uses the addresses that the backend reserved for the plan's links. The address book and peer
+//! exchange are disabled, and a node never connects to the address that an inbound peer reports, because an inbound
+//! peer does not count as persistent (`p2p/transport.go`, `wrapPeer`).
+//!
+//! When a fault that cut a link is reverted, the link recovers at once if its TCP connection is still open, and
+//! otherwise within about 8 s. CometBFT closes a connection after 105 s without a response (60 s until a ping, 45 s for
+//! the pong). Its reconnect attempts back off exponentially only after about 8 minutes.
 
 pub(crate) mod config;
 
@@ -204,8 +207,8 @@ impl Configuration for Cometbft {
 }
 
 impl SetupJobs for Cometbft {
-    /// With `keys = "in-place"`, returns jobs that create each validator's key in its home directory, unless one
-    /// exists, and print the public key.
+    /// Returns the jobs for `keys = "in-place"`. For each validator, they create a consensus key in its home directory
+    /// if there is none, and print the public key.
     fn prepare(&self, plan: &Plan, addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
         let mut jobs = Vec::new();
         for node in validators_in_place(plan) {
@@ -242,7 +245,8 @@ impl SetupJobs for Cometbft {
 }
 
 impl PowerTransactions for Cometbft {
-    /// Encodes a power change for the kvstore application. Its prefix is `val:` in 0.37 and `val=ed25519!` later.
+    /// Encodes a voting power change for the key-value application. The transaction starts with `val:` in CometBFT 0.37
+    /// and with `val=ed25519!` in later versions.
     fn power_tx(&self, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey, version: &str) -> Vec<u8> {
         let old = family_of(plan, version) == Family::V0_37;
         kvstore_tx(if old { "val:" } else { "val=ed25519!" }, plan, id, change, key)
@@ -284,9 +288,9 @@ const CONSENSUS_OVERHEAD_MS: u64 = 60;
 /// Returns the configuration key and the milliseconds of each consensus timeout.
 ///
 /// `timeout_commit`, the pause after a block, is `block_time` minus the time that consensus itself takes. With a block
-/// time of one second or more, the other timeouts are CometBFT's defaults. For faster chains they shrink, down to what
-/// a busy host needs, so that a dead proposer costs about four block times instead of four seconds. `[network.config]`
-/// overrides all of them.
+/// time of one second or more, the other timeouts are CometBFT's defaults. For faster chains they are shorter, but
+/// still long enough for a busy host, so that the chain skips an offline proposer sooner than after the default four
+/// seconds. `[network.config]` overrides the computed values.
 fn consensus_timeouts(network: &Network) -> [(&'static str, u64); 7] {
     let block = network.block_time.0;
     let timeout = |key: &'static str, default: u64| {
@@ -352,8 +356,8 @@ pub(super) fn key_files(plan: &Plan, node: &Node) -> Vec<File> {
     files
 }
 
-/// Builds the process that runs a node's external ABCI application. Its socket file is deleted before each start,
-/// because a file left by a killed process would prevent listening.
+/// Builds the spec of the process that runs a node's external ABCI application. The application's socket file is
+/// deleted before each start, because it cannot listen on a file that a killed process left behind.
 fn app_component(context: &NodeContext<'_>, app: &App) -> Result<Component, ChainError> {
     let socket = socket(context)?;
     let source = app.binary.as_deref().or(app.image.as_deref());

@@ -16,7 +16,7 @@ pub struct ConfigProblem {
     pub message: String,
     /// A suggested fix.
     pub help: Option<String>,
-    /// Whether the problem is the key itself rather than its value.
+    /// `true` if the key itself is not allowed, `false` if its value is invalid.
     pub key: bool,
 }
 
@@ -36,7 +36,7 @@ impl ConfigProblem {
         }
     }
 
-    /// Reports that `key` takes an `expected` kind of value instead of `value`.
+    /// Creates the error "`key` takes `expected`, not `value`", where `expected` is a phrase such as "a string".
     pub(crate) fn wrong_value(key: &str, expected: &str, value: &Value) -> Self {
         Self::of_value(format!("`{key}` takes {expected}, not {value}"))
     }
@@ -65,7 +65,7 @@ impl ConfigProblem {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ValueKind {
     Text,
-    /// A string that the function accepts. The text describes such strings in error messages.
+    /// A string for which the function returns `true`. The first field describes such strings in error messages.
     Matching(&'static str, fn(&str) -> bool),
     OneOf(&'static [&'static str]),
     TextList,
@@ -110,10 +110,10 @@ impl ValueKind {
             }
             Self::Flag => (value.is_boolean(), "`true` or `false`".into()),
             Self::True(reason) => (*value == true, format!("only `true` ({reason})")),
-            Self::AtLeast(min) => (integer >= Some(min), format!("an integer, {min} or more")),
+            Self::AtLeast(min) => (integer >= Some(min), format!("an integer of at least {min}")),
             Self::Between(min, max) => {
                 let fits = integer.is_some_and(|integer| (min..=max).contains(&integer));
-                (fits, format!("an integer, {min} to {max}"))
+                (fits, format!("an integer from {min} to {max}"))
             }
             Self::Number => match value.as_f64() {
                 Some(number @ 0.0..) => return Ok(number.into()),

@@ -178,7 +178,7 @@ impl Configuration for CosmosSdk {
 }
 
 impl SetupJobs for CosmosSdk {
-    /// Returns the job that runs the binary's `init` command, which prints the initial state of each SDK module.
+    /// Returns the job that runs the chain binary's `init` command, which prints the initial state of each SDK module.
     fn prepare(&self, plan: &Plan, _addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
         let version = &plan.network.version;
         let missing = || {
@@ -228,7 +228,8 @@ impl PowerTransactions for CosmosSdk {
 }
 
 impl Jailing for CosmosSdk {
-    /// Returns whether the scenario sets `signed_blocks_window`. With trialnet's default, the window is 100,000 blocks.
+    /// Returns whether the scenario sets `signed_blocks_window`. Trialnet's default of 100,000 blocks is too long for
+    /// an offline validator to be jailed during a test.
     fn has_fast_jailing(&self, network: &Network) -> bool {
         network
             .config
@@ -237,7 +238,7 @@ impl Jailing for CosmosSdk {
 }
 
 impl BalanceQueries for CosmosSdk {
-    /// Returns `false` for SDK 0.45, whose bank module cannot list all token holders.
+    /// Returns `true` except for SDK 0.45, whose bank module cannot list all token holders.
     fn reports_balances(&self, version: &str) -> bool {
         !version.starts_with("0.45.")
     }
@@ -265,19 +266,19 @@ fn is_sdk_key(key: &str) -> bool {
     key == BECH32_PREFIX_KEY || key.starts_with(APP) || key.starts_with(GENESIS)
 }
 
-/// Derives the account that has this internal name, such as a step ID, from the plan's seed.
+/// Derives an account from the plan's seed and a `name` that is used only within trialnet, such as a step ID.
 fn account(plan: &Plan, name: &str) -> Account {
     let prefix = plan.network.config.get(BECH32_PREFIX_KEY).and_then(Value::as_str);
     Account::derive(plan.seed, name, prefix.unwrap_or("cosmos"))
 }
 
-/// Returns the name of the operator account that stakes for a node.
+/// Returns the name from which a node's operator account, the account that holds the node's stake, is derived.
 fn operator(node: &str) -> String {
     format!("operator of {node}")
 }
 
-/// Returns the internal names of all genesis accounts, indexed by account number: each node's operator, then the
-/// accounts from which steps send transactions and proposals.
+/// Returns the names from which the genesis accounts are derived, in order of account number. The nodes' operator
+/// accounts come first, then the accounts from which steps send transactions and proposals.
 fn accounts(plan: &Plan) -> Vec<String> {
     let mut names: Vec<String> = plan.network.nodes.iter().map(|node| operator(&node.name)).collect();
     names.extend(senders(plan));
@@ -321,7 +322,7 @@ fn app_defaults(plan: &Plan, ip: IpAddr) -> Value {
     json!(document)
 }
 
-/// Applies a configuration key to `app.toml`, unless it belongs to another file.
+/// Sets a key that starts with `app.` in `document`, the content of `app.toml`. Ignores all other keys.
 fn set_app_key(document: &mut Value, key: &str, value: &Value) -> Result<(), PathError> {
     if key.starts_with(APP) {
         toml::Value::try_from(value)
@@ -337,8 +338,8 @@ fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
     resolve_program(&CosmosSdk, plan, node, "simd", overriding_env)
 }
 
-/// Sends the transaction that `make` builds for the account sequence number `sequence`. If the node expects another
-/// number, retries once with that number.
+/// Sends the transaction that `make` builds for the account sequence number (nonce) `sequence`. If the node rejects it
+/// and names the sequence number that it expects, retries once with the expected number.
 async fn send_with_sequence(rpc: &Rpc, sequence: u64, make: impl Fn(u64) -> Vec<u8>) -> Result<String, RpcError> {
     let sent = rpc.send_tx(&make(sequence)).await;
     match sent.as_ref().err().and_then(expected_sequence) {
@@ -356,7 +357,7 @@ fn expected_sequence(error: &RpcError) -> Option<u64> {
     after.split(|char: char| !char.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// Builds a transfer of one token, with a memo, from the named account.
+/// Builds a signed transaction that transfers one token, with a memo, from the account derived from the name `from`.
 fn transfer(plan: &Plan, from: &str, sequence: u64, memo: &str) -> Vec<u8> {
     let (sender, receiver) = (account(plan, from), account(plan, &format!("to {from}")));
     sign(plan, from, &sender, sequence, &send(&sender, &receiver), memo)
@@ -372,8 +373,10 @@ fn sign(plan: &Plan, name: &str, account: &Account, sequence: u64, message: &pro
     signed_tx(message, memo, account, &of)
 }
 
-/// Builds the transaction with which the step `id` changes a validator's power: it creates the validator, delegates or
-/// undelegates the difference, or unjails. The operator of the consensus key's original node signs it.
+/// Builds the transaction with which the step `id` changes a validator's voting power.
+///
+/// The transaction creates the validator, raises or lowers its stake, or unjails it. It is signed by the operator
+/// account of the node that first had the validator's consensus key, because upgrades can move keys between nodes.
 fn staking_tx(plan: &Plan, id: &str, PowerChange { validator, power }: &PowerChange) -> Vec<u8> {
     let step_index = plan.steps.iter().position(|step| has_action_id(step, id));
     let step_index = step_index.unwrap_or(plan.steps.len());
@@ -407,7 +410,7 @@ fn staking_tx(plan: &Plan, id: &str, PowerChange { validator, power }: &PowerCha
     sign(plan, &name, &account, sequence, &message, "")
 }
 
-/// Returns how a step changes the validator set.
+/// Returns the method by which a step changes the validator set; `Request` for any step that does not choose one.
 fn change_method(step: &Step) -> ChangeMethod {
     match &step.action {
         Action::Membership(membership) => membership.by,
@@ -415,8 +418,8 @@ fn change_method(step: &Step) -> ChangeMethod {
     }
 }
 
-/// Returns the node that originally had the consensus key which `node` uses at the step with index `step`. Upgrade
-/// steps can swap the keys of two nodes.
+/// Returns the first owner of the consensus key that `node` has at the step with index `step`. The result differs from
+/// `node` only if an earlier upgrade step swapped the keys of two nodes.
 fn owner_of_key<'a>(plan: &'a Plan, node: &'a str, step: usize) -> &'a str {
     let earlier = plan.upgrades().filter(|(other, _)| other.index < step);
     let moves: Vec<&KeyMove> = earlier.filter_map(|(_, upgrade)| upgrade.keys.as_ref()).collect();

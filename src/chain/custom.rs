@@ -1,8 +1,8 @@
-//! A chain that the scenario defines (`chain = "custom"`): any binary, and how to query its nodes.
+//! A chain that the scenario defines (`chain = "custom"`) by naming any node binary and how to query it.
 //!
-//! Trialnet knows only what the scenario declares, and judges nothing else. Trialnet fills in the placeholders for
-//! listen addresses, peers and file paths. As with the other third-party chains, both sides of a pair dial, so that a
-//! restarted node reconnects at once.
+//! Trialnet checks only the properties that the scenario's queries expose. It fills in the placeholders for listen
+//! addresses, peers and file paths. Two peers each open a connection to the other, so that a restarted node reconnects
+//! at once.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -189,7 +189,7 @@ fn seconds(ms: u64) -> String {
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// Returns the binary of a node's version.
+/// Returns the binary or image that the scenario sets for the node's version.
 fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
     let version = plan.versions.get(&node.version).cloned().unwrap_or_default();
     let file_name = version.binary.as_deref().map(|path| last_segment(path).to_owned());

@@ -1,7 +1,7 @@
 //! Trialnet's built-in BFT chain, `trialnet devnode`.
 //!
-//! Of two peers, only the one that comes later in the plan dials. Devnodes redial within a second, so dialing in both
-//! directions would gain nothing.
+//! Each peer connection is opened from one side only: by the node that comes later in the plan's node list. That node
+//! reconnects within a second, so connecting from both sides would gain nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

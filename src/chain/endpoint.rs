@@ -18,7 +18,7 @@ pub struct Endpoint {
     pub address: SocketAddr,
     /// The status of the port-forward to the node, if there is one.
     pub port_forward: Option<PortForwardStatus>,
-    /// A client to use instead of the chain's own, for simulated nodes that do not listen at `address`.
+    /// Creates the RPC client of a simulated node, which does not listen at `address`. `None` uses the chain's client.
     pub client: Option<ClientFactory>,
 }
 
@@ -32,14 +32,14 @@ impl From<SocketAddr> for Endpoint {
     }
 }
 
-/// The status of a port-forward, used to attribute a broken connection to either the node or the port-forward. Clones
-/// share the status.
+/// The last connection failure of a port-forward, which shows whether the node or the port-forward caused a broken
+/// connection. Clones share the same status.
 #[derive(Clone, Debug, Default)]
 pub struct PortForwardStatus(Arc<Mutex<Option<(RpcFailure, String)>>>);
 
 impl PortForwardStatus {
-    /// Records that a connection failed or was lost: [`RpcFailure::Refused`] if nothing listens on the port,
-    /// [`RpcFailure::PortForward`] if the port-forward is broken.
+    /// Records that a connection failed or was lost. `cause` is [`RpcFailure::Refused`] if the node does not listen on
+    /// the port, and [`RpcFailure::PortForward`] if the port-forward itself is broken.
     pub fn record_failure(&self, cause: RpcFailure, detail: impl Into<String>) {
         *lock(&self.0) = Some((cause, detail.into()));
     }

@@ -1,16 +1,19 @@
 //! Standalone geth 1.12 and 1.13 with Clique proof of authority (EIP-225).
 //!
-//! Validators are the sealers, each with one vote. Trialnet generates all node files, including keys. The genesis is
-//! part of the node's configuration, and geth writes it to an empty database at startup, so no setup job is needed.
+//! Clique calls its validators sealers; each has one vote. Trialnet generates all node files, including keys. The
+//! genesis is part of the node's configuration, and geth writes it to an empty database at startup, so no setup job is
+//! needed.
 //!
-//! Peers are fixed and discovery is disabled. Both sides of a pair dial, so that a restarted node reconnects at once;
-//! geth redials a lost peer only every 35 seconds (`p2p/dial.go`). The first connection wins, and every connection uses
-//! a reserved link. All peers are trusted, which exempts them from connection limits. `MaxPeers` equals the node's peer
-//! count, because geth syncs missed blocks at once only while it has five or `MaxPeers` peers, and otherwise every ten
+//! Each node has a fixed list of peers, and discovery is disabled. Geth retries a lost peer only every 35 seconds
+//! (`p2p/dial.go`), so both nodes of a pair list each other, and a restarted node reconnects at once. Geth keeps
+//! whichever connection is established first. Every connection uses an address that the backend reserved for it.
+//!
+//! All peers are marked as trusted, which exempts them from connection limits. `MaxPeers` equals the node's peer count,
+//! because geth fetches missed blocks immediately only while it has five or `MaxPeers` peers, and otherwise every ten
 //! seconds (`eth/sync.go`).
 //!
-//! Blocks near the tip may be reorganized. A block counts as final once enough blocks for a majority of sealers are
-//! built on it ([`trialnet_model::quorum::ConsensusModel::finality_depth`]).
+//! The newest blocks may be reorganized. With n sealers, a block counts as final once n / 2 + 1 blocks are built on it
+//! ([`trialnet_model::quorum::ConsensusModel::finality_depth`]).
 
 mod config;
 mod forks;
@@ -61,11 +64,12 @@ const GENESIS_TIME: i64 = 1_735_689_600;
 const GAS_LIMIT: i64 = 30_000_000;
 /// The balance of each genesis account in wei: a million ether.
 const BALANCE: u128 = 1_000_000 * 10_u128.pow(18);
-/// The number of blocks between checkpoints that list all sealers, as EIP-225 suggests.
+/// Clique's epoch length: the number of blocks between checkpoint blocks, which list all validators. EIP-225 suggests
+/// this value.
 const EPOCH: i64 = 30_000;
 
-/// The longest time, in milliseconds, that a Clique sealer waits before it seals out of turn, per sealer in a majority
-/// (`consensus/clique/clique.go`, `wiggleTime`).
+/// The milliseconds per sealer of Clique's random delay (`wiggleTime` in `consensus/clique/clique.go`). Before it signs
+/// a block out of turn, a sealer waits for up to this time multiplied by the number of sealers that form a majority.
 const WIGGLE: u64 = 500;
 /// The interval, in milliseconds, at which a node checks for peers that are ahead of it (`eth/sync.go`,
 /// `forceSyncCycle`).
@@ -120,8 +124,9 @@ impl Chain for Ethereum {
         NodeLayout::single(COMPONENT, vec![Port::new(P2P, 30303), Port::new(RPC, 8545)])
     }
 
-    /// Returns defaults for (`max_stall`, `max_lag`). Both allow for geth's ten-second sync cycle. `max_stall` adds
-    /// three block times, the delays of out-of-turn sealers, and five seconds for a busy host.
+    /// Returns defaults for (`max_stall`, `max_lag`). Both allow ten seconds for geth to notice that its peers are
+    /// ahead. `max_stall` adds three block times, the delays of sealers that sign out of turn, and five seconds for a
+    /// busy host.
     fn default_invariants(&self, network: &Network) -> (Ms, u64) {
         let sealers = network.nodes.iter().filter(|node| node.role == Role::Validator).count();
         let majority = sealers as u64 / 2 + 1;
@@ -184,7 +189,7 @@ impl Configuration for Ethereum {
 }
 
 impl Transactions for Ethereum {
-    /// Builds a transfer with `text` as its data, between two accounts that only the step `id` uses.
+    /// Builds a transfer with `text` as its data. Its sender and recipient are accounts reserved for the step `id`.
     fn text_tx(&self, plan: &Plan, id: &str, text: &str) -> Vec<u8> {
         transfer(plan, id, 0, text.as_bytes())
     }
@@ -249,7 +254,7 @@ pub(super) fn node_key(seed: u64, node: &str) -> (String, String) {
     (key.private(), key.public())
 }
 
-/// Returns the account with which a node signs blocks if it is, or becomes, a Clique sealer.
+/// Returns the account with which a node signs blocks while it is a validator (Clique sealer).
 fn sealer(seed: u64, node: &str) -> ValidatorKey {
     let address = Key::derive(seed, Purpose::Validator, node).address().to_uppercase();
     ValidatorKey {
@@ -271,8 +276,10 @@ fn deploy_or_call(plan: &Plan, from: &str, nonce: u64, of: Option<&str>, data: &
     transaction.sign_contract_tx(&account(from))
 }
 
-/// Sends the `n`th transaction of a `load` step: a contract call, or a transfer with `load.size` bytes of data. The
-/// nonce is queried from the node, because a lost transaction would leave a gap that blocks all later ones.
+/// Sends the `n`th transaction of a `load` step: a contract call, or a transfer with `load.size` bytes of data.
+///
+/// The nonce is queried from the node instead of counted locally, because a lost transaction would leave a gap in the
+/// nonces that blocks all later transactions.
 async fn send_load(plan: &Plan, load: &Load, rpc: &Rpc, n: u64) -> Result<String, RpcError> {
     let sender = sender(load, n);
     let account = Key::derive(plan.seed, Purpose::Account, &sender).address();
@@ -294,9 +301,10 @@ fn transfer(plan: &Plan, from: &str, nonce: u64, data: &[u8]) -> Vec<u8> {
     transfer.sign_transfer(&Key::derive(plan.seed, Purpose::Account, from))
 }
 
-/// Returns the sum of balances and the supply. There are no block rewards and fees go to the sealers, so the supply is
-/// the genesis allocation minus the burned base fees. Only genesis accounts, the recipients of steps and the sealers
-/// can hold ether.
+/// Returns the sum of all balances and the expected supply after the block at `height`.
+///
+/// Clique pays no block rewards, so the supply is the genesis allocation minus the burned base fees. The sum covers the
+/// accounts that can hold ether: the genesis accounts, the recipients of transfers, and the sealers, which earn fees.
 async fn balances(plan: &Plan, rpc: &Rpc, height: u64) -> Result<Balances, RpcError> {
     let funded = funded(plan);
     let given = BALANCE * funded.len() as u128;
@@ -342,7 +350,7 @@ fn sealers(plan: &Plan) -> Vec<[u8; 20]> {
     sealers
 }
 
-/// Returns whether `key` belongs to the sealer whose turn it is at block 1. Always `false` for a sole sealer.
+/// Returns whether `key` belongs to the validator whose turn it is to sign block 1; `false` if there is only one.
 fn seals_first_block(plan: &Plan, key: &Key) -> bool {
     let sealers = sealers(plan);
     sealers.len() > 1 && sealers[1] == key.account()

@@ -27,7 +27,8 @@ pub(super) fn initial_height(config: &BTreeMap<String, Value>) -> Option<u64> {
 
 /// Applies the `genesis.*` keys of `config` to `document`, and returns an error for each key that cannot be set.
 ///
-/// CometBFT ignores unknown fields, so a path outside `app_state` must exist in `document` or in `optional`.
+/// CometBFT would silently ignore a misspelled field. A path outside `app_state` must therefore exist in `document` or
+/// in `optional`, which lists the valid fields that `document` omits.
 pub(super) fn apply(document: &mut Value, optional: &Value, config: &BTreeMap<String, Value>) -> Vec<PathError> {
     let keys = config.iter().filter(|(key, _)| key.starts_with(PREFIX));
     let mut errors: Vec<PathError> = keys

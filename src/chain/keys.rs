@@ -18,8 +18,10 @@ pub struct ValidatorKey {
     pub address: String,
 }
 
-/// Returns a node's public consensus key, from `external` or else derived from the seed. The node need not be a
-/// validator yet. Returns `None` if the plan has no such node or the chain cannot derive keys.
+/// Returns a node's public consensus key, even if the node is not a validator yet.
+///
+/// A key in `external`, which the node generated itself, takes precedence over one derived from the plan's seed.
+/// Returns `None` if the plan has no such node or the chain cannot derive keys.
 #[must_use]
 pub fn validator_key(plan: &Plan, external: &ExternalKeys, node: &str) -> Option<ValidatorKey> {
     plan.node_index(node)?;
@@ -90,8 +92,8 @@ impl Key {
         BASE64.encode(self.0.to_keypair_bytes())
     }
 
-    /// Returns the address of a validator key or the ID of a node key: the first 20 bytes of the public key's SHA-256,
-    /// in lower-case hex.
+    /// Returns the first 20 bytes of the public key's SHA-256, in lower-case hex. This is the validator address for a
+    /// consensus key, and the node ID for a P2P key.
     pub(crate) fn id(&self) -> String {
         self.validator().address.to_lowercase()
     }

@@ -69,8 +69,10 @@ pub trait Chain: Send + Sync {
     /// Returns the ports, volumes and components (processes) that each node has.
     fn layout(&self, network: &Network) -> NodeLayout;
 
-    /// Returns the peer links as (dialer, listener) pairs of indices into `nodes`. By default, each link is listed in
-    /// both directions; up to 12 nodes form a full mesh, and in larger networks each node has only some as peers.
+    /// Returns the peer connections as pairs of indices into `nodes`: (node that connects, node that accepts).
+    ///
+    /// By default, two peers each open a connection to the other. Up to 12 nodes form a full mesh, and in larger
+    /// networks each node is a peer of only some of the others.
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
         let both_ways = |(one, other)| [(one, other), (other, one)];
         topology::pairs(nodes).into_iter().flat_map(both_ways).collect()
@@ -137,11 +139,12 @@ pub struct ChainInfo {
     pub consensus: ConsensusModel,
     /// The version to use if the scenario names none.
     pub default_version: &'static str,
-    /// The version names that [`Chain::version`] accepts, as patterns for messages, such as `0.38.*`.
+    /// Describes the version names that [`Chain::version`] accepts, such as `0.38.*`. Used only in messages to the
+    /// user.
     pub versions: &'static [&'static str],
     /// The block time to use if the scenario sets none.
     pub default_block_time: Ms,
-    /// A scenario's block time must be a multiple of this duration.
+    /// The granularity of the block time: a scenario's `block_time` must be a multiple of this duration.
     pub block_time_step: Ms,
     /// Whether a version must name a binary or an image. If `false`, nodes can run trialnet's own executable.
     pub needs_binary: bool,
@@ -151,13 +154,13 @@ pub struct ChainInfo {
     pub template: Option<&'static str>,
     /// The substrings that mark a fatal error in a node's log.
     pub fatal_log_patterns: &'static [&'static str],
-    /// The configuration key that makes a node exit with code 0 at a given height, if the chain has one.
+    /// The configuration key that sets a block height at which a node exits with code 0; `None` if the chain has none.
     pub halt_key: Option<&'static str>,
-    /// The files, relative to the node's home, that record what a validator has signed. `None` means that this state
-    /// cannot be separated from the node's other data, so a validator restored from older data may double-sign.
+    /// The files, relative to the node's home, that record what a validator has signed. `None` if the chain has no
+    /// separate files for this, so a validator that is restored from older data may double-sign.
     pub signing_state_files: Option<&'static [&'static str]>,
-    /// The files that must move with a consensus key to another node. `None` forbids moving keys, because the validator
-    /// could then double-sign.
+    /// The files that must be moved too when a consensus key moves to another node. `None` if the chain does not
+    /// support moving keys, because the validator could then double-sign.
     pub files_moved_with_key: Option<&'static [&'static str]>,
     /// Whether the application can run as a separate process (`[network.app]`).
     pub supports_external_app: bool,
@@ -168,7 +171,7 @@ pub struct ChainInfo {
 }
 
 impl ChainInfo {
-    /// Returns the constants of a chain with an unknown consensus model, one block per second and no optional features.
+    /// Creates a `ChainInfo` with defaults: an unknown consensus model, one block per second and no optional features.
     #[must_use]
     pub const fn new(name: &'static str, description: &'static str, default_version: &'static str) -> Self {
         Self {
@@ -196,7 +199,7 @@ impl ChainInfo {
 /// The resources that a backend reserves for each node.
 #[derive(Clone, Debug)]
 pub struct NodeLayout {
-    /// The ports. The observer polls [`RPC`], and peer links connect to [`P2P`].
+    /// The ports that each node listens on. The observer polls [`RPC`], and peers connect to [`P2P`].
     pub ports: Vec<Port>,
     /// The names of the node's volumes, such as [`HOME`].
     pub volumes: Vec<String>,
@@ -223,7 +226,7 @@ pub struct Rendered {
     pub nodes: Vec<NodeSpec>,
     /// The public consensus keys that validators generated themselves (`keys = "in-place"`).
     pub keys: ExternalKeys,
-    /// The bytes that make each node respond on its P2P port. A node that sends data first has no entry.
+    /// The bytes that a probe sends to each node's P2P port to get a response. Nodes that send first have no entry.
     pub handshakes: Handshakes,
 }
 
@@ -241,8 +244,9 @@ fn comet_ports() -> Vec<Port> {
 /// Returns [`Chain::default_invariants`] for a Tendermint-style chain. `failed_round_ms` maps a round number to the
 /// milliseconds that the round takes if its proposer is down.
 ///
-/// With f validators down, up to f consecutive rounds may fail (rarely more than five). `max_stall` is twice the
-/// duration of these rounds, plus three block times, plus five seconds for a busy host.
+/// Each validator that is down can make one consensus round fail. The calculation assumes as many failed rounds as the
+/// network tolerates validators down, but at most five. `max_stall` is twice the duration of these rounds, plus three
+/// block times, plus five seconds for a busy host.
 fn bft_invariants(network: &Network, failed_round_ms: impl Fn(u64) -> u64) -> (Ms, u64) {
     let validators = network
         .nodes
@@ -258,8 +262,8 @@ fn bft_invariants(network: &Network, failed_round_ms: impl Fn(u64) -> u64) -> (M
     (Ms(2 * dead + 3 * block.0 + 5_000), default_lag(block))
 }
 
-/// Returns the default `max_lag`: three blocks, plus the blocks produced in two seconds, because two nodes are polled
-/// up to a second apart, or more on a busy host.
+/// Returns the default `max_lag`: three blocks, plus the number of blocks produced in two seconds. The extra blocks
+/// allow for two nodes being polled a second apart, or more on a busy host.
 fn default_lag(block_time: Ms) -> u64 {
     3 + 2_000_u64.div_ceil(block_time.0.max(1))
 }

@@ -57,10 +57,10 @@ pub fn power_tx(
     Ok(encoder.power_tx(plan, id, change, &key, version))
 }
 
-/// Encodes a power change for a kvstore application, which recognizes it by `prefix`.
+/// Encodes a voting power change as a transaction for the key-value application, which recognizes it by `prefix`.
 ///
-/// Nodes reject transactions that they have seen recently. A change that the plan repeats therefore gets leading zeros
-/// in the power, which the applications ignore.
+/// Nodes reject a transaction that they have seen recently. If the plan repeats a change, the power therefore gets one
+/// leading zero per repetition, which makes the bytes unique without changing the value.
 pub(super) fn kvstore_tx(prefix: &str, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey) -> Vec<u8> {
     let PowerChange { validator, power } = change;
     let before = (plan.power_changes())

@@ -35,7 +35,7 @@ use crate::rpc::{Client, ClientFactory, Rpc, RpcError, Status};
 /// The interval at which a node's status is recorded again although it has not changed.
 const HEARTBEAT: Ms = Ms::secs(1);
 
-/// The observer's configuration.
+/// The nodes that the observer polls, and how it polls them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Config {
     /// The nodes to poll. A node that has not started yet is recorded as unreachable.
@@ -47,24 +47,24 @@ pub struct Config {
     pub timeout: Ms,
     /// The node names by validator address (upper-case hex).
     pub validators: BTreeMap<String, NodeName>,
-    /// The number of latest blocks that a reorganization may still replace. Their headers and states are not read.
+    /// How many of the newest blocks are not final yet. The observer skips their headers and application states.
     #[serde(default)]
     pub depth: u64,
     /// The height of the chain's first block. If `None`, the observer searches each node's last 1,000 heights for it.
     pub initial_height: Option<u64>,
 }
 
-/// In networks up to this size, nodes are polled faster until their first response, to detect readiness sooner.
+/// The largest number of nodes for which the observer polls faster at startup, to detect readiness sooner.
 const EAGER_MAX_NODES: u64 = 20;
 /// The status polling interval at startup, until a node first responds.
 const EAGER_INTERVAL: Ms = Ms(20);
 /// How long after the observer starts it may poll at [`EAGER_INTERVAL`] instead of the normal interval.
 const EAGER_FOR: Duration = Duration::from_secs(5);
 
-/// A node to observe.
+/// A node that the observer polls, and how to reach its RPC port.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// The node name.
+    /// The name of the node to poll, which identifies it in the records.
     pub node: NodeName,
     /// The node's RPC endpoint, which stays the same across restarts.
     pub endpoint: Endpoint,
@@ -117,7 +117,7 @@ struct NodeView {
     height: u64,
     /// The lowest height that the node stores.
     earliest: u64,
-    /// Whether the latest poll succeeded.
+    /// Whether the node answered the latest status request.
     reachable: bool,
     /// Incremented when the node may have restarted: it was unreachable, or its height decreased.
     epoch: u32,
@@ -263,8 +263,10 @@ impl Poller {
     }
 }
 
-/// Records once per second how late the polls were, if the `worst` delay (in milliseconds) exceeds a tenth of the
-/// polling interval. This task's own delay counts too, because the host can stall while all requests are in flight.
+/// Once per second, records the longest delay of a status poll if it exceeds a tenth of the polling `interval`.
+///
+/// The polling tasks store their longest delay in `worst`, in milliseconds. A late wake-up of this task also counts as
+/// a delay, because the host can stall while every polling task is waiting for a response.
 async fn record_poll_delays(worst: Arc<AtomicU64>, interval: Ms, output: Output) -> Result<(), Closed> {
     let mut due = Instant::now();
     loop {

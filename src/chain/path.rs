@@ -13,12 +13,13 @@ pub struct PathError {
     pub key: String,
     /// Why the key cannot be set, and what would be valid.
     pub reason: String,
-    /// Whether the key failed only because a list on its path does not exist. The real file may still have that list.
+    /// Whether the only problem is that a list on the key's path does not exist. If the key was checked against a
+    /// placeholder document, it may still be valid in the real file.
     pub missing: bool,
 }
 
 impl PathError {
-    /// Creates an error with `missing` set to `false`.
+    /// Creates an error for a `key` that is invalid for a `reason` other than a missing list.
     pub(super) fn invalid(key: &str, reason: impl Into<String>) -> Self {
         Self {
             key: key.to_owned(),

@@ -45,7 +45,7 @@ pub(crate) struct NodeContext<'a> {
     pub(crate) reserved: &'a NodeAddresses,
     /// The node's home directory as its process sees it.
     pub(crate) home: String,
-    /// The peers that the node dials, each with the address at which the node must dial it.
+    /// The peers to which this node opens connections, each with the address to connect to.
     pub(crate) peers: Vec<(&'a Node, SocketAddr)>,
 }
 
@@ -109,7 +109,7 @@ impl<'a> NodeContext<'a> {
     }
 }
 
-/// Returns a file in a node's home directory that is written at each start.
+/// Describes a file in a node's home directory that the backend overwrites with `content` each time the node starts.
 pub(crate) fn file(path: &str, content: impl Into<Vec<u8>>) -> File {
     File {
         volume: HOME.into(),
@@ -138,8 +138,8 @@ pub(crate) fn last_segment(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// Returns the chain ID of a run, built from the scenario name and the seed so that nodes of different runs never peer.
-/// It has at most 50 characters, which is CometBFT's limit.
+/// Returns the chain ID of a run. It is built from the scenario name and the seed, so that nodes of runs that differ in
+/// either reject each other as peers. It has at most 50 characters, which is CometBFT's limit.
 #[must_use]
 pub fn chain_id(plan: &Plan) -> String {
     let name: String = plan
@@ -151,15 +151,15 @@ pub fn chain_id(plan: &Plan) -> String {
     format!("{name}-{:x}", plan.seed)
 }
 
-/// The time in every genesis. It is fixed so that rendering is deterministic, and in the past because nodes sleep until
-/// a future genesis time. Only the first block has this time; later blocks take theirs from votes.
+/// The `genesis_time` of every generated genesis. It is fixed so that the files are deterministic, and in the past
+/// because nodes would wait for a future time. Only the first block has this time; later blocks have the real time.
 pub(crate) const GENESIS_TIME: &str = "2025-01-01T00:00:00Z";
 
 /// The volume that holds a node's home directory. Every node has it.
 pub const HOME: &str = "home";
 
-/// Builds the spec of a node with one process, which is named `chain`. The node has the [`P2P`] and [`RPC`] ports and
-/// the [`HOME`] volume.
+/// Builds the spec of a node with one process, whose name is the value of `chain`. The node has the [`P2P`] and [`RPC`]
+/// ports and the [`HOME`] volume.
 #[must_use]
 pub fn single_component_spec(
     node: &Node,
@@ -226,7 +226,7 @@ pub fn resolve_program(
     })
 }
 
-/// Returns `[versions."VERSION"]` in backticks, for messages.
+/// Returns the name of a version's scenario table, `[versions."VERSION"]`, in backticks for use in messages.
 pub(crate) fn version_table(version: &str) -> String {
     format!("`[versions.\"{version}\"]`")
 }
@@ -236,8 +236,8 @@ pub(crate) fn named_by_version(node: &Node, program: Program) -> (String, Progra
     (format!("version {}", node.version), program)
 }
 
-/// Inserts a value at a dotted key of a TOML document. Use it only for keys that the chain knows; paths from a
-/// scenario go through [`crate::path::entry`].
+/// Inserts a value at a dotted key of a TOML document, without reporting errors. Use it only for keys that are known to
+/// be valid; [`crate::path::entry`] validates arbitrary paths from a scenario.
 pub(crate) fn insert(table: &mut toml::Table, key: &str, value: toml::Value) {
     let Some((section, rest)) = key.split_once('.') else {
         table.insert(key.to_owned(), value);
@@ -309,10 +309,10 @@ pub(crate) fn volume_path<'a>(node: &Node, reserved: &'a NodeAddresses, name: &s
     path.ok_or_else(|| not_reserved(node, &format!("volume `{name}`")))
 }
 
-/// Returns the peers that the node at `index` dials, each with the address at which the node must dial it.
+/// Returns the peers to which the plan's node number `index` opens connections, each with the address to connect to.
 ///
 /// # Errors
-/// If the backend reserved no address for one of the node's links.
+/// If the backend reserved no address for one of these connections.
 pub fn dialed_peers<'a>(
     plan: &'a Plan,
     addresses: &Addresses,

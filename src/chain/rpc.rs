@@ -115,7 +115,7 @@ pub struct Rpc {
     factory: ClientFactory,
 }
 
-/// The failure of an RPC request.
+/// The error of an RPC request: the node gave no valid response, or it responded with an error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RpcError {
     /// The node gave no valid response.
@@ -267,14 +267,14 @@ impl Rpc {
         }
     }
 
-    /// Returns a client that opens a new connection for each request, with the given timeout. A reused connection may
-    /// be dead, because a port-forward takes a second to report that the node closed it.
+    /// Returns a client that opens a new connection for each request, with the given timeout. This avoids reusing a
+    /// connection that the node has closed, which a port-forward reports only a second later.
     #[must_use]
     pub fn with_fresh_connections(&self, timeout: Ms) -> Self {
         Self::new(self.connection.unpooled(timeout), self.factory.clone())
     }
 
-    /// Returns the node's connection, from which a chain builds its concrete client for protocol-specific requests.
+    /// Returns the HTTP connection to the node, so that a chain can send requests that `NodeClient` does not offer.
     #[must_use]
     pub fn connection(&self) -> Connection {
         self.connection.clone()

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use trialnet_model::{Node, Role};
 
-/// The largest network in which every node connects to every other node.
+/// The largest number of nodes for which every node connects to every other node.
 const MAX_MESH_NODES: usize = 12;
 /// The largest number of validators that are all connected to each other.
 const MAX_MESH_VALIDATORS: usize = 20;
 
-/// Returns the pairs of nodes that are peers, lower index first.
+/// Returns the pairs of nodes that are peers, as indices into `nodes` with the lower index first.
 ///
-/// Up to 12 nodes form a full mesh. In a larger network, up to 20 validators form a full mesh; beyond 20, each
-/// validator connects to the validators 1, 2, 4, 8… positions after it. Each full node then connects to two validators
-/// and two earlier full nodes, which spreads the full nodes over the validators.
+/// Up to 12 nodes form a full mesh. In a larger network only the validators do, and if there are more than 20, each
+/// connects only to the validators 1, 2, 4, 8… positions after it. Each full node of a larger network connects to two
+/// validators, assigned round-robin, and to up to two full nodes that precede it in `nodes`.
 pub(crate) fn pairs(nodes: &[Node]) -> Vec<(usize, usize)> {
     let is_small = nodes.len() <= MAX_MESH_NODES;
     let is_core = |index: &usize| is_small || nodes[*index].role == Role::Validator;

@@ -56,15 +56,15 @@ impl Transactions for Kvstore {
     }
 }
 
-/// The number of concurrent senders of a `load` step. Each sender has one transaction in flight, always to one node.
+/// The number of concurrent senders of a `load` step. Each sends one transaction at a time, always to the same node.
 pub const SENDERS: u64 = 64;
 
-/// Returns the internal name of the account that sends the `n`th transaction of a `load` step.
+/// Returns the name from which the account that sends the `n`th transaction of a `load` step is derived.
 pub(crate) fn sender(load: &Load, n: u64) -> String {
     format!("{}/{}", load.id, n % SENDERS)
 }
 
-/// Returns the internal names of the accounts from which `tx` and `load` steps send.
+/// Returns the names from which the sending accounts of all `tx` and `load` steps are derived.
 pub(crate) fn senders(plan: &Plan) -> Vec<String> {
     let mut names = Vec::new();
     for step in &plan.steps {

@@ -37,7 +37,7 @@ const KEYS: &[(&str, ValueKind, &[Family])] = &[
     ("priv_validator_state_file", Managed(FILES), ALL),
     ("priv_validator_laddr", Managed(FILES), ALL),
     ("node_key_file", Managed(FILES), ALL),
-    ("abci", Managed("the application is built in"), ALL),
+    ("abci", Managed("the ABCI transport is not configurable"), ALL),
     ("filter_peers", Flag, ALL),
     ("rpc.laddr", Managed(LISTENS), ALL),
     ("rpc.cors_allowed_origins", TextList, ALL),

@@ -42,8 +42,8 @@ pub(super) fn check_paths(plan: &Plan) -> Vec<PathError> {
     assemble(plan, placeholder_state(), true).1
 }
 
-/// Builds the genesis with `state` as its `app_state`, and returns it with an error for each `genesis.*` key that
-/// cannot be set. If `placeholder` is set, `state` is incomplete, so missing modules and lists are not errors.
+/// Builds the genesis with `state` as its `app_state`. Also returns an error for each `genesis.*` key that cannot be
+/// set. `placeholder` means that `state` is an incomplete stand-in, so missing modules and lists are not errors.
 fn assemble(plan: &Plan, state: Value, placeholder: bool) -> (Value, Vec<PathError>) {
     let mut errors = Vec::new();
     for key in plan.network.config.keys().filter(|_| !placeholder) {
@@ -98,7 +98,7 @@ fn app_state(printed: &[u8]) -> Option<Value> {
     })
 }
 
-/// Adds the plan's accounts, balances and validators to the application state.
+/// Adds the plan's accounts, balances and validators to `state`, the `app_state` of the genesis.
 fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), ChainError> {
     let stake = |name: &String| {
         let validator = genesis_validators(plan).find(|node| operator(&node.name) == *name);

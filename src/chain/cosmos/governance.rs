@@ -14,9 +14,9 @@ use crate::{Governance, ProposalStatus, RpcFuture};
 
 /// The deposit for a proposal, equal to the SDK's default minimum.
 const DEPOSIT: u128 = 10_000_000;
-/// The default voting period, which is also written to the genesis.
+/// How long a proposal is open for votes, unless the scenario sets another period in the genesis.
 pub(super) const VOTING_PERIOD: Ms = Ms::secs(10);
-/// The genesis paths of the voting period: the first before SDK 0.47, the second since.
+/// The two possible genesis paths of the voting period: for SDK versions before 0.47, and for 0.47 and later.
 const VOTING_KEYS: [&str; 2] = [
     "app_state.gov.voting_params.voting_period",
     "app_state.gov.params.voting_period",
@@ -46,7 +46,7 @@ impl Governance for Gov {
         })
     }
 
-    /// Votes yes from the operator account of every node. An account without a stake has no weight.
+    /// Votes yes from the operator account of every node. Votes from accounts without a stake do not count.
     fn vote<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, ()> {
         Box::pin(async move {
             for node in &plan.network.nodes {
@@ -99,7 +99,8 @@ fn build_vote(voter: &Account, proposal_id: u64) -> Any {
     any("/cosmos.gov.v1beta1.MsgVote", &vote)
 }
 
-/// Returns the on-chain ID of a step's proposal. The chain numbers proposals from 1, and only trialnet submits any.
+/// Returns the on-chain ID of a step's upgrade proposal. The ID is known in advance, because the chain numbers
+/// proposals from 1 and only trialnet submits them.
 fn proposal_id(plan: &Plan, step: &str) -> u64 {
     plan.proposals().take_while(|(_, id, _)| *id != step).count() as u64 + 1
 }

@@ -1,6 +1,6 @@
 //! The Protocol Buffers messages of the Cosmos SDK, with only the fields that trialnet writes or reads.
 //!
-//! prost writes fields in tag order and omits defaults, which is the canonical encoding that the SDK signs.
+//! The `prost` crate writes fields in tag order and omits defaults, which is the encoding that SDK signatures cover.
 
 /// Declares prost messages. Each field is `name: Type = (prost's field attributes, tag)`.
 macro_rules! messages {

@@ -14,13 +14,13 @@ use crate::keys::Purpose;
 
 /// The denomination of the staking token in the SDK's own binaries.
 pub(super) const STAKE: &str = "stake";
-/// The number of tokens per unit of voting power (`DefaultPowerReduction`).
+/// The number of staked tokens per unit of voting power (the SDK's `DefaultPowerReduction`).
 pub(super) const TOKENS_PER_POWER: u128 = 1_000_000;
 
 /// The gas limit of a transaction without a memo.
 const GAS: u64 = 500_000;
 const GAS_PER_BYTE: u64 = 10;
-/// `SIGN_MODE_DIRECT`: the signature covers the bytes as they are sent.
+/// The protobuf value of `SIGN_MODE_DIRECT`, in which a signature covers the transaction's protobuf bytes.
 const DIRECT: i32 = 1;
 
 /// A Cosmos SDK account: its signing key and the chain's address prefix.
@@ -60,7 +60,7 @@ impl Account {
 #[derive(Clone, Debug)]
 pub(super) struct SignerData<'a> {
     pub(super) chain_id: &'a str,
-    /// The account number, which is 0 for genesis transactions at height 0.
+    /// The number that the chain assigned to the account. In genesis transactions at height 0, the SDK expects 0.
     pub(super) number: u64,
     /// The number of transactions that the account has already sent.
     pub(super) sequence: u64,
@@ -128,7 +128,7 @@ pub(super) struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
-    /// A validator's commission: the rate, its maximum, and its maximum daily change. The values are arbitrary.
+    /// The arbitrary commission settings of every validator: the rate, the maximum rate and the maximum daily change.
     const RATES: [&'static str; 3] = ["0.100000000000000000", "0.200000000000000000", "0.010000000000000000"];
 
     /// Builds the message that creates this validator, with `account` as its operator.
@@ -196,8 +196,8 @@ impl Candidate<'_> {
     }
 }
 
-/// Returns the tokens to stake for a voting power. Power 0 keeps one token, because the chain jails a validator without
-/// any stake, and a later delegation would not unjail it.
+/// Returns the number of tokens to stake for a voting power. For power 0 it returns one token, because the chain jails
+/// a validator that has no stake, and a later delegation would not unjail it.
 fn stake_of(power: u64) -> u128 {
     (u128::from(power) * TOKENS_PER_POWER).max(1)
 }

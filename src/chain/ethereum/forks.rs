@@ -1,8 +1,8 @@
 //! Hard fork heights: the part of the genesis that can change on a running chain.
 //!
-//! At each start, geth reads the fork heights from its genesis, provided that the genesis block is unchanged
-//! (`core/genesis.go`, `SetupGenesisBlockWithOverride`). A node that is past a changed height discards its blocks from
-//! that height on.
+//! At each start, geth reads the fork heights from its configured genesis, provided that the genesis block is unchanged
+//! (`core/genesis.go`, `SetupGenesisBlockWithOverride`). If a fork height changes and the node is already past it, the
+//! node discards its blocks from that height on.
 
 use std::collections::BTreeMap;
 
@@ -27,8 +27,8 @@ const ALWAYS: [&str; 8] = [
 /// The hard forks whose height a scenario may set, in order. Forks after London have no effect with Clique.
 const SCHEDULED: [&str; 2] = ["Berlin", "London"];
 
-/// The lowest fork height that a node may override. Activating London at 0 changes the genesis block, and geth accepts
-/// a change at height 1 without checking its existing blocks.
+/// The lowest fork height that a node may set differently from the network. A fork at height 0 can change the genesis
+/// block, and for a fork at height 1, geth does not check that its stored blocks are still valid.
 const MIN_CHANGEABLE_HEIGHT: i64 = 2;
 
 /// Returns the configuration key and height of each enabled fork. The node's keys (`own`) override the `network`'s.
@@ -39,7 +39,8 @@ pub(super) fn keys(network: &Config, own: &Config) -> Vec<(String, toml::Value)>
         .collect()
 }
 
-/// Checks that a node's fork heights (`own`) are in order and compatible with the genesis block of the `network`.
+/// Checks a node's hard fork heights: those of the `network`, overridden by the node's `own` keys. The forks must be in
+/// order, and the overrides must not change a fork at height 0 or 1.
 pub(super) fn check(network: &Config, own: &Config) -> Result<(), ConfigProblem> {
     let problem = |message, help: String| ConfigProblem::of_value(message).with_help(help);
     let now = heights(network, own);

@@ -14,7 +14,8 @@ const PADDING: usize = 100;
 /// The bytes that ECIES adds: a public key, an initialization vector and a tag.
 const ECIES_OVERHEAD: usize = 65 + 16 + 32;
 
-/// Builds the RLPx auth message that makes `node` respond on its P2P port. The sender's key belongs to no real peer.
+/// Builds the first message of an RLPx handshake with `node`, so that a connectivity probe gets a response from the
+/// node's P2P port. The message is signed with a key that no node has.
 pub(crate) fn auth(seed: u64, node: &str) -> Vec<u8> {
     let target = Key::derive(seed, Purpose::Node, node);
     let own = |what: &str| Key::derive(seed, Purpose::Account, &format!("{what} at {node}"));
@@ -35,7 +36,7 @@ pub(crate) fn auth(seed: u64, node: &str) -> Vec<u8> {
     encrypt(&ephemeral, &target, nonce, message)
 }
 
-/// Encrypts a message with go-ethereum's ECIES and prefixes its length.
+/// Encrypts a message for `target` with go-ethereum's public-key scheme (ECIES), and prefixes the result's length.
 fn encrypt(ephemeral: &Key, target: &Key, random: [u8; 32], mut message: Vec<u8>) -> Vec<u8> {
     let length = u16::try_from(message.len() + ECIES_OVERHEAD)
         .expect("the auth message is shorter than 64 KB")

@@ -14,13 +14,15 @@ use crate::keys::{Purpose, secret};
 /// of value.
 pub(super) const PASSWORD: &str = "trialnet";
 
-/// The PBKDF2 iteration count of a keystore file, chosen so that unlocking is instant.
+/// The PBKDF2 iteration count of a normal keystore file. It is minimal so that geth unlocks the key instantly.
 const ROUNDS: u32 = 1;
-/// The PBKDF2 iteration count that delays the start of one sealer by about a second: the one in turn for block 1.
+/// A high PBKDF2 iteration count, with which geth needs about a second to unlock its key. It is used to delay the
+/// validator (Clique sealer) whose turn it is to sign block 1.
 ///
-/// Every sealer seals its own block 1, and the in-turn block wins. Geth broadcasts that block only once, and a sealer
-/// discards blocks until it has unlocked its key ("Syncing, discarded propagated block"). A sealer that misses the
-/// winning block cannot seal block 2, which can halt the chain permanently. The delay lets the others start first.
+/// Every sealer signs its own block 1, and the block of the sealer whose turn it is wins. Geth broadcasts that block
+/// only once, and a sealer discards blocks until it has unlocked its key ("Syncing, discarded propagated block"). A
+/// sealer that misses the winning block cannot sign block 2, which can halt the chain permanently. The delay lets the
+/// other sealers start first.
 const SLOW_ROUNDS: u32 = 2_000_000;
 
 /// The salt of all keystore files. It is fixed so that the derived key can be precomputed.
@@ -74,7 +76,7 @@ impl Key {
         (r.into(), s.into(), recovery.is_y_odd())
     }
 
-    /// Builds a deterministic version 3 keystore file. With `slow`, geth is slow to unlock it (see [`SLOW_ROUNDS`]).
+    /// Builds geth's encrypted key file (keystore version 3). If `slow`, unlocking it takes about a second.
     pub(super) fn keystore_file(&self, slow: bool) -> Value {
         let private = self.0.to_bytes();
         let own: [u8; 32] = Sha256::digest([b"trialnet key file\0", private.as_slice()].concat()).into();
@@ -128,13 +130,14 @@ fn derived(password: &str, salt: &[u8], rounds: u32) -> [u8; 32] {
     pbkdf2::pbkdf2_hmac_array::<Sha256, 32>(password.as_bytes(), salt, rounds)
 }
 
-/// Encrypts or decrypts `bytes` in place with AES-128-CTR. The AES key is the first half of `derived`.
+/// Encrypts or decrypts `bytes` in place with AES-128-CTR. The AES key is the first half of `derived`, the key that is
+/// derived from the keystore password.
 pub(super) fn apply_aes_ctr(derived: &[u8; 32], iv: &[u8; 16], bytes: &mut [u8]) {
     let key: &[u8; 16] = derived[..16].try_into().expect("16 of 32 bytes");
     ctr::Ctr128BE::<Aes128>::new(key.into(), iv.into()).apply_keystream(bytes);
 }
 
-/// Returns the keystore MAC, which detects a wrong password.
+/// Returns the checksum (MAC) of an encrypted keystore key, by which geth detects a wrong password.
 fn mac(derived: &[u8; 32], cipher: &[u8]) -> [u8; 32] {
     keccak(&[&derived[16..], cipher].concat())
 }

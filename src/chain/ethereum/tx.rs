@@ -3,16 +3,16 @@
 use super::keys::{Key, keccak};
 use super::rlp::{big_number, bytes, list, number};
 
-/// The gas price in wei: a hundred times the first block's base fee, which only falls while blocks are empty.
+/// The gas price in wei. It is 100 times the first block's base fee (EIP-1559), to leave room for that fee to rise.
 const GAS_PRICE: u64 = 100_000_000_000;
 /// The gas that a transfer without data uses.
 const TRANSFER_GAS: u64 = 21_000;
 const GAS_PER_BYTE: u64 = 16;
-/// The gas limit of a deployment or call. It is enough for the largest contract and stays below geth's transaction fee
-/// cap.
+/// The gas limit of a contract deployment or call. It suffices to deploy a contract of the maximum size, and keeps the
+/// fee below geth's cap per transaction.
 const CONTRACT_GAS: u64 = 9_000_000;
 
-/// An unsigned transaction.
+/// An unsigned Ethereum transaction: a transfer, a contract deployment or a contract call.
 pub(super) struct Transaction<'a> {
     /// The number of transactions that the account has already sent.
     pub(super) nonce: u64,
@@ -51,7 +51,7 @@ impl Transaction<'_> {
     }
 }
 
-/// Returns the address of the contract that an account deploys with nonce 0.
+/// Returns the address of the contract that `account` deploys with its first transaction (nonce 0).
 pub(super) fn contract_address(account: &[u8; 20]) -> [u8; 20] {
     let hash = keccak(&list(&[bytes(account), number(0)].concat()));
     hash[12..].try_into().expect("20 of 32 bytes")

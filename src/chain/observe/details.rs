@@ -23,7 +23,7 @@ const REREAD_COUNT: u64 = MAX_HEADERS;
 const MAX_HEADER_REQUESTS: usize = 25;
 /// The number of attempts to read the application state at a height before that height is skipped.
 const STATE_ATTEMPTS: u32 = 3;
-/// The polling interval for `/abci_info`, when it is the only source of application state.
+/// The polling interval for the latest application hash, on nodes that cannot return the hash for a given height.
 const INFO_INTERVAL: Duration = Duration::from_millis(500);
 /// How many blocks from before the run are read if the chain's initial height is unknown.
 const HISTORY: u64 = 1000;
@@ -32,23 +32,23 @@ pub(super) struct Details {
     node: NodeName,
     rpc: Rpc,
     config: Arc<Config>,
-    /// The lowest height whose header is fetched; `None` until [`Self::find_first`] has found it.
+    /// The height from which on the node's headers are fetched; `None` until [`Self::find_first`] has determined it.
     first: Option<u64>,
-    /// The queries whose last response was invalid. Further invalid responses to them are not recorded.
+    /// The queries for which an invalid response has been recorded. No more are recorded until the query succeeds.
     failing: BTreeSet<Query>,
     output: Output,
     epoch: u32,
     /// The lowest height whose header has not been read.
     next: u64,
     hashes: HashHistory,
-    /// The next inclusive range of older heights whose headers are fetched again to detect changes.
+    /// The next older heights (first, last) whose headers will be fetched again to detect changed blocks, if any.
     older: Option<(u64, u64)>,
     last_reread: Instant,
-    /// The height up to which application states have been read.
+    /// The height up to which the node's application hashes have been fetched or skipped.
     state: u64,
     refusals: u32,
-    /// The last height from `/abci_info`, 0 at first. `None` unless the node cannot return application states by
-    /// height.
+    /// For a node that reports only its latest application hash, the height of the last such report (0 before the
+    /// first). `None` while application hashes are requested by height.
     latest_state_height: Option<u64>,
     latest_state_due: Instant,
     last_peers: Option<Peers>,
@@ -78,8 +78,9 @@ impl Details {
         }
     }
 
-    /// Polls the node whenever its status changes, and at least once per second. `pause` is the time between two rounds
-    /// of queries, and `offset` delays the first timed round.
+    /// Fetches the node's details, such as headers and peers, whenever its status changes and at least once per second.
+    /// `pause` is the minimum time between two rounds of queries. `offset` delays the start of the once-per-second
+    /// timer.
     pub(super) async fn run(
         mut self,
         mut view: watch::Receiver<NodeView>,
@@ -130,8 +131,10 @@ impl Details {
         Ok(())
     }
 
-    /// Finds by bisection the lowest of the last [`HISTORY`] heights for which the node has a header, because most RPC
-    /// protocols do not report it. Returns `None` if the node does not respond or lacks its latest header.
+    /// Returns the height of the node's oldest header within the last [`HISTORY`] heights, or `None` if the node does
+    /// not respond or lacks its latest header.
+    ///
+    /// Uses binary search, because most RPC protocols do not report where a node's history starts.
     async fn find_first(&mut self, view: NodeView) -> Result<Option<u64>, Closed> {
         let mut high = view.height;
         let mut low = high.saturating_sub(HISTORY).max(view.earliest).max(1);
@@ -151,8 +154,8 @@ impl Details {
         Ok(Some(high))
     }
 
-    /// Returns the response, or `None` if the query failed. An invalid response is recorded, unless the previous
-    /// response to `query` was invalid too.
+    /// Returns the value in `response`, or `None` if the query failed. Records an invalid response, but only the first
+    /// one since `query` last succeeded.
     async fn check<T>(&mut self, query: Query, response: Result<T, RpcError>) -> Result<Option<T>, Closed> {
         match response.as_ref().err().map(RpcError::to_failure) {
             None => drop(self.failing.remove(&query)),
@@ -166,7 +169,8 @@ impl Details {
         Ok(response.ok())
     }
 
-    /// Schedules recent headers and states to be read again, because the node may have restarted with other data.
+    /// After a possible restart of the node, now at `height`, makes the next polls fetch its recent headers and
+    /// application states again, because its data may have changed.
     fn reset(&mut self, height: u64) {
         self.rewind(height);
         self.hashes.forget_above(height);
@@ -218,8 +222,11 @@ impl Details {
         Ok(last)
     }
 
-    /// Records the application state at up to two new heights. The heights are multiples of a power of two that grows
-    /// with the number of new blocks, so that nodes are sampled at common heights even if one is catching up.
+    /// Fetches and records the node's application hash at up to two of the heights added since the last call.
+    ///
+    /// The chosen heights are multiples of a power of two, which is larger when there are more new blocks. A node that
+    /// is catching up is thus sampled at heights at which other nodes were sampled too, so their hashes can be
+    /// compared.
     async fn poll_states(&mut self, view: NodeView) -> Result<(), Closed> {
         if self.latest_state_height.is_some() {
             return Ok(());
@@ -260,7 +267,7 @@ impl Details {
         Ok(())
     }
 
-    /// Records the latest application state from `/abci_info`, for nodes that do not serve states by height.
+    /// Fetches and records the node's latest application hash, if the node cannot return the hash for a given height.
     async fn poll_latest_state(&mut self, view: NodeView) -> Result<(), Closed> {
         let Some(last) = self.latest_state_height else {
             return Ok(());
@@ -339,7 +346,8 @@ impl Details {
     }
 }
 
-/// Returns the sampling step for `heights` new blocks: the smallest power of two that selects at most two of them.
+/// Returns the distance between sampled heights when there are `heights` new blocks: the smallest power of two that has
+/// at most two multiples among them.
 fn stride(heights: u64) -> u64 {
     heights.clamp(1, 1 << 32).div_ceil(2).next_power_of_two()
 }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
-/// The number of heights whose block hash is remembered. It takes 64 KB of memory per node.
+/// The number of heights whose block hash is remembered. At this capacity, the history takes 64 KB of memory per node.
 const CAPACITY: usize = 4096;
 
 /// The recent block hashes of one node, each shortened to a 64-bit digest.
@@ -46,8 +46,8 @@ impl HashHistory {
         self.digests.truncate(usize::try_from(kept).unwrap_or(usize::MAX));
     }
 
-    /// Returns the next inclusive range of up to `count` heights below `under` whose headers should be fetched again.
-    /// Successive calls move down to the oldest remembered height, and then start again at the top.
+    /// Returns the next heights (first, last) whose headers should be fetched again: up to `count` heights below
+    /// `under`. Successive calls move down to the oldest remembered height, and then start again just below `under`.
     pub(super) fn next_reread_range(&mut self, under: u64, count: u64) -> Option<(u64, u64)> {
         let top = if self.reread_from > self.first {
             self.reread_from.min(under)

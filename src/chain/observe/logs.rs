@@ -19,13 +19,15 @@ use trialnet_model::{Ms, NodeName};
 
 use crate::clock::Clock;
 
-/// The interval at which file lengths are sampled.
+/// The interval at which the log files are checked for new content.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// How many samples of the file lengths may wait to be searched. If the queue is full, log timestamps lose precision.
+/// How many snapshots of the log files' lengths may wait for the search task. While the queue is full, the timestamps
+/// of matching lines are less precise.
 const QUEUE: usize = 512;
 /// The number of bytes read at a time.
 const CHUNK: u64 = 256 * 1024;
-/// A long line is searched in pieces, which overlap by the longest pattern plus this many bytes for color codes.
+/// A long line is searched in pieces. They overlap by the length of the longest pattern plus this many bytes, so that a
+/// match is found even if it spans two pieces and contains terminal color codes.
 const OVERLAP: usize = 4096;
 /// The maximum number of characters that are recorded of a matching log line.
 const MAX_EXCERPT: usize = 400;
@@ -34,7 +36,7 @@ const MAX_MATCHES: usize = 10;
 /// The first byte of a terminal escape sequence.
 const ESCAPE: u8 = 0x1b;
 
-/// A log file to search.
+/// A node's log file, and the patterns to search it for.
 #[derive(Clone, Debug, Default)]
 pub struct Source {
     /// The node that writes the log.
@@ -56,7 +58,7 @@ pub struct Reader {
     requests: mpsc::UnboundedSender<oneshot::Sender<Gaps>>,
 }
 
-/// The length of each log file at one moment, in bytes.
+/// A snapshot of the lengths of all log files, in bytes, with the time at which it was taken.
 struct Sample {
     at: Ms,
     lengths: Vec<io::Result<u64>>,
@@ -156,13 +158,13 @@ struct Tail {
     offset: u64,
     /// The file's unfinished last line. Only the end of a very long line is kept.
     partial: Vec<u8>,
-    /// How many bytes of `partial`, without escape sequences, have been searched.
+    /// How many bytes of the unfinished last line (`partial`) have been searched, not counting escape sequences.
     searched: usize,
-    /// Whether `partial` has grown since it was searched.
+    /// Whether the unfinished last line (`partial`) has grown since it was last searched for the patterns.
     unsearched: bool,
     /// The error of the last read of the file, if it failed. The read is retried after the next length sample.
     error: Option<String>,
-    /// Whether the file has shrunk, so that lines may have been lost.
+    /// Whether the log file has become shorter, in which case some lines may never have been searched.
     truncated: bool,
 }
 
@@ -195,8 +197,8 @@ impl Tail {
         Some((self.source.node.clone(), reason))
     }
 
-    /// Searches the file up to the `length` that it had at time `at`, and returns a record per match. An unfinished
-    /// last line is searched once the file has stopped growing, or immediately if `flush` is set.
+    /// Searches the log file up to `length`, its size at time `at`, and returns a record for each match. A last line
+    /// without a newline is searched only once the file has stopped growing, or immediately if `flush` is set.
     fn advance(&mut self, length: io::Result<u64>, at: Ms, flush: bool, cancel: &CancellationToken) -> Vec<Record> {
         let mut matches = Matches {
             at,
@@ -255,7 +257,8 @@ impl Tail {
         }
     }
 
-    /// Searches the buffered text (`partial`) and adds the matches that no earlier search has found to `matches`.
+    /// Searches the buffered log text (`partial`) for the patterns. Adds each match to `matches`, unless an earlier
+    /// search already found it.
     fn search_partial(&mut self, matches: &mut Matches) {
         let text = strip_escapes(&self.partial);
         let patterns = self.source.patterns.iter().zip(&self.finders);

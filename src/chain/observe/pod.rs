@@ -68,7 +68,7 @@ pub struct Settings {
     pub chain: String,
     /// The RPC protocol that `[network.custom]` declares; `None` for other chains.
     pub dialect: Option<Dialect>,
-    /// How to poll the nodes. Its `targets` are not serialized: they come from [`ObserverFile::targets`].
+    /// How to poll the nodes. The list of nodes is not serialized here; it comes from [`ObserverFile::targets`].
     #[serde(flatten)]
     pub config: Config,
 }
@@ -120,7 +120,7 @@ pub enum ObserverMessage {
         /// A random ID that changes if the observer loses its stored records or its clock restarts.
         observer_id: String,
     },
-    /// The response to [`ObserverRequest::Clock`].
+    /// The observer's current time, in response to [`ObserverRequest::Clock`].
     Clock {
         /// The ID of the [`ObserverRequest::Clock`] that this message answers.
         id: u64,
@@ -264,8 +264,8 @@ fn monotonic() -> Ms {
     clock_gettime(ClockId::CLOCK_MONOTONIC).map_or(Ms(0), |time| Duration::from(time).into())
 }
 
-/// Returns the observer ID that is stored in `dir`. If there is none, or the cluster node has rebooted and thereby
-/// reset the records' clock, creates a new ID. A reboot also deletes the stored records.
+/// Returns the observer ID that is stored in `dir`, or creates one if there is none. If the cluster node has rebooted,
+/// which resets the clock that timestamps the records, deletes the stored records and creates a new ID.
 fn load_or_create_id(dir: &Path) -> io::Result<String> {
     // Without a boot ID, a reboot is not detected.
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();

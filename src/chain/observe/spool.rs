@@ -1,8 +1,9 @@
-//! Stores the observer's records on disk, numbered from 1, until the reader acknowledges them.
+//! Stores the observer's records on disk, numbered from 1, until trialnet acknowledges that it has received them.
 //!
-//! Records are kept in segment files of a few megabytes, named after their first record. Each line is in wire format
-//! ([`ObserverMessage::Record`]), so a reader only copies bytes. Fully acknowledged segments are deleted. When the
-//! spool is full the writer waits, which slows the observer down but loses nothing.
+//! The records are split over files (segments) of a few megabytes, each named after its first record's number. Each
+//! line is an [`ObserverMessage::Record`] as it is sent to trialnet, so sending only copies bytes. A file is deleted
+//! once all its records are acknowledged. At the size limit the writer waits, which slows the observer down but loses
+//! nothing.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -23,7 +24,7 @@ const MAX_SIZE: u64 = 256 * 1024 * 1024;
 /// The suffix of the files that hold the records.
 const SUFFIX: &str = ".jsonl";
 
-/// An on-disk queue of records.
+/// An on-disk queue that holds the observer's records until trialnet acknowledges them.
 pub(super) struct Spool {
     dir: PathBuf,
     inner: Mutex<Inner>,
@@ -43,7 +44,8 @@ struct Inner {
     next: u64,
 }
 
-/// A point in the record sequence: no record after number `last` has a timestamp before `at`.
+/// The current time `at` and the number of the `last` stored record. All later records get a timestamp of `at` or
+/// later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Mark {
     pub(super) at: Ms,
@@ -170,8 +172,8 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Appends the next record's JSON line to `to` and returns `true`. Returns `false` instead if record number `last`,
-    /// which must already be written, has been read.
+    /// Appends the next record's JSON line to `to` and returns `true`, or returns `false` if all records up to number
+    /// `last` have been read. Record `last` must already be stored.
     pub(super) fn read(&mut self, spool: &Spool, last: u64, to: &mut Vec<u8>) -> io::Result<bool> {
         if self.next > last {
             return Ok(false);

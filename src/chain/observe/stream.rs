@@ -1,9 +1,9 @@
-//! Streams records from the in-cluster observer over one connection, reconnecting whenever it breaks. Each record is
-//! delivered exactly once.
+//! Streams records from the in-cluster observer to trialnet, and reconnects whenever the connection breaks. Each record
+//! is delivered exactly once.
 //!
-//! Timestamps are converted from the observer's clock to the run's clock. To find the offset, the client queries the
-//! observer's clock on each new connection and every ten seconds. A converted time is off by at most half the shortest
-//! round trip, plus the clock drift since the last query.
+//! Timestamps are converted from the observer's clock to the run's clock. To measure the offset between the clocks,
+//! trialnet queries the observer's clock on each new connection and every ten seconds. A converted time is off by at
+//! most half the shortest round trip, plus the clock drift since the last query.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -29,14 +29,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for the handshake and the initial clock queries.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The read and write timeout of the connection to the observer, which sends 20 messages per second even when idle.
+/// The read and write timeout of the connection to the observer. Even an idle observer sends a message every 50 ms.
 const IO_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of times that the observer's clock is queried on a new connection.
 const INITIAL_CLOCK_QUERIES: u64 = 5;
 const CLOCK_QUERY_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval between acknowledgments of received records.
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum length of a message from the observer, in bytes. A record holds at most one response of a node.
+/// The maximum length of a message from the observer, in bytes. It is enough for a record with one full RPC response.
 const MAX_LINE: usize = 2 * MAX_BODY;
 /// The observer's clock and trialnet's are assumed to drift apart by at most 1 ms in this many milliseconds.
 const DRIFT: i64 = 10_000;
@@ -48,7 +48,7 @@ pub enum StreamEvent {
     Record(Ms, Record),
     /// All records from before this time have been delivered.
     Watermark(Ms),
-    /// The observer is connected. The text, for the user, states how accurately its timestamps can be converted.
+    /// Trialnet has connected to the observer. The text tells the user how accurate the records' timestamps are.
     Connected(String),
     /// The connection to the observer failed, for the given reason. Sent again after each failed reconnect.
     Disconnected(String),
@@ -259,8 +259,8 @@ impl ObserverStream {
 struct ClockOffset {
     min: i64,
     max: i64,
-    /// The offset that conversions use. It changes only if it falls outside `min..=max`, so that the intervals between
-    /// converted timestamps stay exact.
+    /// The offset that is added to the observer's timestamps. It is adjusted only if it falls outside `min..=max`,
+    /// because each adjustment distorts the intervals between converted timestamps.
     estimate: i64,
     /// When the observer's clock was last read, on the run's clock.
     at: Ms,
@@ -280,7 +280,8 @@ impl ClockOffset {
         }
     }
 
-    /// Narrows the offset's bounds with those of the newer measurement `sample`, allowing for clock drift.
+    /// Combines this clock offset with the newer measurement `sample`. The result has the bounds that satisfy both,
+    /// allowing for clock drift.
     fn intersect(self, sample: Self) -> Self {
         let drift = 1 + signed(sample.at.since(self.at)) / DRIFT;
         let (min, max) = (sample.min.max(self.min - drift), sample.max.min(self.max + drift));

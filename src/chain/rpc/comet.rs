@@ -133,7 +133,7 @@ impl NodeClient for CometClient {
     fn app_state(&self, height: u64) -> RpcFuture<'_, Option<String>> {
         Box::pin(async move {
             let result: BlockResults = self.get("block_results", &[("height", height.to_string())]).await?;
-            check_height("the results of height", height, result.height.0)?;
+            check_height("the results of block", height, result.height.0)?;
             result.app_hash.map(bytes_as_hex).transpose()
         })
     }
@@ -242,8 +242,8 @@ impl Misbehavior for CometClient {
     }
 }
 
-/// Converts a base64 value from CometBFT to upper-case hex. A text of 40 or 64 hex digits is taken to be hex already,
-/// because as base64 it would decode to a length that no hash has.
+/// Converts a base64 hash from CometBFT to upper-case hex. A text of 40 or 64 hex digits is treated as hex instead,
+/// because as base64 it would decode to 30 or 48 bytes, which is not the length of a hash.
 fn bytes_as_hex(text: String) -> Result<String, RpcError> {
     if matches!(text.len(), 40 | 64) && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return normalize_hex(text);

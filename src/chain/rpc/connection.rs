@@ -15,7 +15,7 @@ use super::json::{from_json, quote, truncate};
 use super::{ClientFactory, Rpc, RpcError};
 use crate::endpoint::{Endpoint, PortForwardStatus};
 
-/// The HTTP clients for all nodes. Created once per run and cheap to clone.
+/// The HTTP clients that all RPC connections to nodes share. Created once per run and cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Client {
     /// The HTTP client that keeps connections open for reuse.
@@ -99,7 +99,8 @@ impl Connection {
         self.exchange(self.client.pooled.get(url), MAX_BODY, from_json).await
     }
 
-    /// Returns a copy that opens a new connection for each request, with the given timeout.
+    /// Returns a copy of this transport that opens a new TCP connection for each request, with the given request
+    /// timeout.
     pub(super) fn unpooled(&self, timeout: Ms) -> Self {
         let mut copy = self.clone();
         copy.client.pooled = self.client.unpooled.clone();

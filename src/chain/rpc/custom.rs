@@ -24,7 +24,8 @@ impl QueryClient {
         Self { connection, queries }
     }
 
-    /// Sends `query` and applies `decode` to the response value that the query selects. Returns `None` without a query.
+    /// Sends `query`, selects a value from the response with the query's JSON pointer, and applies `decode` to it.
+    /// Returns `None` if `query` is `None`.
     async fn query<T>(
         &self,
         query: Option<&RpcQuery>,
@@ -180,7 +181,7 @@ fn height_placeholder(placeholder: &str, height: Option<u64>, numbers: HeightFor
     })
 }
 
-/// Substitutes the height into JSON-RPC parameters.
+/// Replaces the `{height}` placeholders in JSON-RPC parameters with `height`, written in the format `numbers`.
 fn with_height(params: &Value, height: Option<u64>, numbers: HeightFormat) -> Value {
     let inside = |value: &Value| with_height(value, height, numbers);
     match (params, height) {

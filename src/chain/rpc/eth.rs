@@ -1,4 +1,4 @@
-//! Ethereum's JSON-RPC, as implemented by geth with Clique. Related calls are sent in one batch.
+//! The client for Ethereum's JSON-RPC, as geth serves it with Clique. Related calls are sent in one batch.
 //!
 //! Hashes and addresses are in upper-case hex without `0x`, as everywhere else in trialnet.
 
@@ -289,7 +289,7 @@ impl Block {
     }
 }
 
-/// The fee fields of a block.
+/// The fields of an Ethereum block from which its burned fees are computed.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Fees {
@@ -320,7 +320,7 @@ struct Quantity(#[serde(deserialize_with = "quantity")] u64);
 #[derive(Deserialize)]
 struct Amount(#[serde(deserialize_with = "amount")] u128);
 
-/// A hash or address. In JSON it must start with `0x`; here it is in upper case and without the prefix.
+/// A hash or address from Ethereum's JSON-RPC, which must start with `0x`. It is stored in upper case without `0x`.
 #[derive(Deserialize)]
 struct Hash(#[serde(deserialize_with = "hash")] String);
 

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use super::RpcError;
 
-/// The largest number accepted from a node. Chains use signed integers, and the limit leaves room to increment without
-/// overflow.
+/// The largest number accepted in a node's response: `i64::MAX`. Chains use signed integers, and a `u64` up to this
+/// limit can be incremented without overflow.
 pub(super) const MAX_NUMBER: u64 = i64::MAX.unsigned_abs();
 
 pub(super) fn from_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError> {
@@ -60,7 +60,7 @@ pub(super) fn request(id: usize, method: &str, params: &Value) -> Value {
     json!({ "jsonrpc": "2.0", "id": id, "method": method, "params": params })
 }
 
-/// A JSON-RPC response.
+/// The JSON-RPC envelope of a response: a result of type `T`, or an error.
 #[derive(Deserialize)]
 pub(super) struct Response<T = Value> {
     #[serde(default)]
@@ -70,7 +70,7 @@ pub(super) struct Response<T = Value> {
 }
 
 impl<T> Response<T> {
-    /// Returns the result. `None` is a `null` result, which means that the requested item does not exist.
+    /// Returns the response's result, or its error. `None` is a `null` result: the requested item does not exist.
     pub(super) fn into_result(self) -> Result<Option<T>, RpcError> {
         let Some(NodeError { code, message, data }) = self.error else {
             return Ok(self.result);
@@ -112,7 +112,7 @@ pub(super) fn number(value: &Value) -> Result<u64, RpcError> {
     number.ok_or_else(|| RpcError::invalid_value(value, "a number"))
 }
 
-/// Fails unless a node returned the height that was requested. `item` names the data in the message, such as "block".
+/// Fails unless the `received` height is the `requested` one. `item` names the data in the error, such as "block".
 pub(super) fn check_height(item: &str, requested: u64, received: u64) -> Result<(), RpcError> {
     if requested == received {
         return Ok(());
