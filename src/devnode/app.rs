@@ -65,7 +65,7 @@ pub(crate) struct App {
 }
 
 impl App {
-    /// Creates the state before the first block.
+    /// Creates the initial application state from the genesis.
     pub(crate) fn new(genesis_hash: Hash, validators: ValidatorSet) -> Self {
         Self {
             hash: digest("app", genesis_hash),
@@ -77,13 +77,14 @@ impl App {
         self.hash
     }
 
-    /// Returns the validators at a height. They are final up to two heights after the last applied block.
+    /// Returns the validator set of `height`. The result is reliable up to two heights after the last applied block; a
+    /// future transaction may still change the set of a later height.
     pub(crate) fn validators(&self, height: Height) -> &ValidatorSet {
         let index = self.sets.partition_point(|(from, _)| *from <= height);
         &self.sets[index.saturating_sub(1)].1
     }
 
-    /// Checks whether a transaction would be accepted now.
+    /// Checks whether a transaction is valid in the current state, without applying it.
     pub(crate) fn check(&self, tx: &[u8]) -> Result<(), TxError> {
         match parse(tx)? {
             None => Ok(()),
@@ -110,7 +111,7 @@ impl App {
         Ok(())
     }
 
-    /// Returns the validator set that results from applying `change` to the newest set.
+    /// Returns a copy of the latest scheduled validator set with `change` applied.
     fn set_with_change(&self, change: &Change) -> Result<ValidatorSet, TxError> {
         let newest = &self.sets.last().expect("there is always a set").1;
         let address = address_of(&change.key);

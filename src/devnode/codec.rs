@@ -32,10 +32,11 @@ pub(crate) enum Message {
     Aside(Gossip),
 }
 
-/// A broadcast to all nodes.
+/// A message for all nodes, which each node forwards to its peers once.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Flood {
-    /// A consensus message. Each rebroadcast has a new number, so that nodes forward it again.
+    /// A rebroadcast counter and a consensus message. Each rebroadcast has a new counter value, so that peers do not
+    /// drop it as a duplicate.
     Consensus(u32, Gossip),
     /// A pending transaction for the receivers' mempools.
     Tx(Tx),
@@ -49,7 +50,7 @@ pub(crate) enum Gossip {
     Proposal(Signed<Proposal>),
     /// A quorum of prevotes for the block with this hash.
     Polka(Hash, Certificate),
-    /// The votes that justify entering a round.
+    /// Votes that prove that other validators have moved on to a later round, so that the receiver can follow them.
     Round(RoundCertificateType, Certificate),
 }
 
@@ -102,7 +103,7 @@ impl From<&core::RoundCertificate<Ctx>> for Gossip {
     }
 }
 
-/// A message and the signature over its [sign bytes](crate::types::Signable).
+/// A message with its sender's signature.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Signed<T> {
     pub(crate) message: T,
@@ -202,7 +203,7 @@ enum WalEntry {
 }
 
 impl WalRecord {
-    /// Creates the record for an input, or `None` if inputs of its kind are not logged.
+    /// Creates the write-ahead log record for a consensus input; `None` for the kinds of input that are not logged.
     pub(crate) fn from_input(height: Height, input: Input<Ctx>) -> Option<Self> {
         let entry = match input {
             Input::Vote(vote) => WalEntry::Message(Gossip::Vote(vote.into())),

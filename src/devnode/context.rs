@@ -130,7 +130,7 @@ impl core::Proposal<Ctx> for Proposal {
     }
 }
 
-/// An uninhabited proposal part, because proposals are sent whole.
+/// A placeholder for Malachite's `ProposalPart` type. The devnode never splits a proposal into parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NoPart {}
 

@@ -29,7 +29,7 @@ const EMPTY_BLOCK: &[u8] = br#"{"block":{"txs":[],"#;
 /// The committed blocks and the resulting application state.
 pub(crate) struct Ledger {
     file: File,
-    /// The start offset of each line, followed by the end of the file.
+    /// The byte offset of each line in the block file, and finally the file's length.
     offsets: Vec<u64>,
     app: App,
     last: Option<Block>,

@@ -156,7 +156,7 @@ pub struct Genesis {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GenesisValidator {
-    /// The validator's name, which the RPC shows next to its address.
+    /// The validator's name, which RPC responses show next to the validator's address.
     pub name: String,
     /// The public key that verifies the validator's votes.
     pub public_key: PublicKeyText,

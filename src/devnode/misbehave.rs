@@ -10,7 +10,8 @@ use crate::types::{Hash, digest};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Misbehaviours {
     specs: Vec<Spec>,
-    /// The node's committed height. A misbehavior with a start height is active once this reaches it.
+    /// The height of the node's last committed block, which decides whether a misbehavior with a start height is
+    /// active.
     pub(crate) committed: u64,
 }
 
@@ -88,7 +89,8 @@ impl Misbehaviours {
         self.committed.saturating_sub(blocks.unwrap_or(0))
     }
 
-    /// For the `deadlock` misbehavior: the genesis indices of the two validators whose joint loss deadlocks this node.
+    /// For the `deadlock` misbehavior: the positions of two validators in `genesis.json`. This node deadlocks if it
+    /// loses its links to both at about the same time.
     pub(crate) fn deadlock_pair(&self) -> Option<(usize, usize)> {
         match self.active(Misbehaviour::Deadlock)?.value {
             Value::Pair(one, other) => Some((one, other)),

@@ -34,7 +34,7 @@ pub(crate) const MAX_FRAME: usize = 4 * 1024 * 1024;
 const MAX_HELLO: usize = 4 * 1024;
 /// The time without data after which a link is considered dead. Peers send at least once a second.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The handshake timeout, which allows for network delay.
+/// The time limit for the handshake on a new connection. It is long enough for a link with an injected delay.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The initial and maximum backoff before redialing.
 const REDIAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));

@@ -53,12 +53,12 @@ const LINGER: Duration = Duration::from_secs(1);
 /// How long a starting node waits for links to two thirds of its peers before it begins consensus anyway.
 const PEER_WAIT: Duration = Duration::from_millis(500);
 
-/// An event that the node handles.
+/// An input to the node's event loop, sent by a network or RPC task.
 #[derive(Debug)]
 pub(crate) enum Event {
     /// A handshake succeeded.
     Connected(Connected),
-    /// A link delivered the payload of a frame, or closed with an error.
+    /// A message arrived from a peer, or the connection to the peer failed.
     Received {
         from: Address,
         link: u64,
@@ -186,7 +186,7 @@ pub(crate) struct Host {
     seen_frames: SeenFrames,
     /// The consensus messages of uncommitted heights, kept to process later and to send to peers that missed them.
     recent: BTreeMap<Height, Vec<Gossip>>,
-    /// Messages of uncommitted heights that were sent to this node only.
+    /// By height: the consensus messages that a misbehaving peer sent directly to this node. They are never forwarded.
     private_messages: BTreeMap<Height, Vec<Gossip>>,
     /// The number of rebroadcasts so far. Each one carries this number, so that peers do not drop it as a duplicate.
     repeats: u32,

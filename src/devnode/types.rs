@@ -202,14 +202,14 @@ pub(crate) struct Block {
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct BlockContents {
-    /// The block's transactions. They come first, so that the ledger recognizes empty blocks without parsing.
+    /// The block's transactions. This field is serialized first, so that an empty block has a recognizable JSON prefix.
     txs: Vec<Tx>,
     header: Header,
 }
 
 impl Block {
-    /// Creates a block and computes its hash from the header. The receiver [checks](Self::data_hash) that the header
-    /// matches the transactions.
+    /// Creates a block and computes its hash from the header. Does not check that the header's `data_hash` matches
+    /// `txs`.
     pub(crate) fn new(header: Header, txs: Vec<Tx>) -> Self {
         Self {
             hash: digest("block", &header),
@@ -260,7 +260,8 @@ pub(crate) struct Vote {
     pub(crate) kind: VoteType,
     pub(crate) height: Height,
     pub(crate) round: Round,
-    /// The hash of the block that the vote is for, or nil for a vote for no block.
+    /// The hash of the block that the validator votes for; `Nil` if the validator votes to commit no block in this
+    /// round.
     pub(crate) value: NilOrVal<Hash>,
     pub(crate) voter: Address,
 }
@@ -270,7 +271,7 @@ pub(crate) struct Vote {
 pub(crate) struct Proposal {
     pub(crate) height: Height,
     pub(crate) round: Round,
-    /// The round in which the block already had a quorum of prevotes, or nil.
+    /// The proof-of-lock round: an earlier round in which the block got a quorum of prevotes; nil if there is none.
     pub(crate) pol_round: Round,
     pub(crate) block: Block,
     pub(crate) proposer: Address,

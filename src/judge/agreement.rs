@@ -1,6 +1,7 @@
 //! Compares the hashes that nodes report for each height.
 //!
-//! While the nodes agree, a height costs one hash plus one bit per node. Full headers are kept only for recent heights.
+//! While the nodes agree, only one hash and one bit per node are stored for each height. Full headers are kept only for
+//! recent heights.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,7 +83,7 @@ pub(crate) struct Conflict {
 /// The result of comparing a reported hash with the known ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum HashMatch {
-    /// The hash matches, or is the first for its height.
+    /// The hash equals the other hashes reported for its height, or is the first one reported.
     Agrees,
     /// The hash differs from another node's.
     Differs,
@@ -96,13 +97,13 @@ pub(crate) enum HashMatch {
 /// The block hashes, or the application state hashes, that the nodes reported for each height.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AgreementTable {
-    /// By height: the first reported hash. Here `members` holds every node that reported the height, with any hash.
+    /// By height: the first hash that was reported, and every node that reported the height, even with another hash.
     rows: BTreeMap<u64, Group>,
     /// Heights with more than one hash.
     pub(crate) conflicts: BTreeMap<u64, Conflict>,
     /// The number of conflicting hashes that were counted but not stored, because [`KEEP_CONFLICTS`] was reached.
     pub(crate) overflow: u64,
-    /// Every height up to this one has hashes from two nodes, or does not need them.
+    /// The height up to which every hash was either reported by two nodes or is exempt from that requirement.
     compared: u64,
 }
 
@@ -243,8 +244,8 @@ impl Conflict {
         sizes().filter(|size| Some(*size) == largest).count() > 1
     }
 
-    /// Returns the largest group and the other groups. A tie goes to the first group without a node in `suspects`, or
-    /// else to the first group.
+    /// Returns the largest group of nodes that agree on a hash, and the remaining groups. Among groups of equal size,
+    /// prefers one without a node in `suspects`, and then the one that was observed first.
     pub(crate) fn split_majority(&self, suspects: &BTreeSet<usize>) -> (&Group, Vec<&Group>) {
         let rank = |at: &usize| {
             let members = &self.groups[*at].members;

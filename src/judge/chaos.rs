@@ -11,9 +11,10 @@ use crate::faults::FaultTrack;
 use crate::findings::DraftFinding;
 
 impl Judge {
-    /// Returns why the chaos fault `id` must not be injected now; `None` if it may. It must not share a node with
-    /// another fault, exceed `max_targets`, or risk a halt. An earlier fault counts until its targets have caught up or
-    /// timed out.
+    /// Returns why the chaos fault `id` must not be injected now; `None` if injecting it is safe.
+    ///
+    /// The fault must not share a node with another fault, exceed `max_targets`, or risk a halt. A reverted fault
+    /// counts as active until its targets have caught up or its recovery timeout has expired.
     #[must_use]
     pub fn budget_conflict(&self, id: &str) -> Option<String> {
         let (chaos, tracked) = (self.plan.chaos.as_ref()?, &self.faults[self.fault_index(id)?]);
@@ -51,7 +52,8 @@ impl Judge {
         may_halt.then(|| format!("the chain could halt: {}", analysis.explanation))
     }
 
-    /// Returns the nodes that a fault affects, except those that a `start` step restarted and that have caught up.
+    /// Returns the indices of the nodes that a fault affects. A node that a `start` step has restarted is omitted once
+    /// it has caught up.
     fn affected_by(&self, tracked: &FaultTrack) -> BTreeSet<usize> {
         let mut affected = match &tracked.fault.targets {
             Targets::Nodes(_) => self.plan.affected_nodes(&tracked.fault),
@@ -68,8 +70,8 @@ impl Judge {
         !scheduled.any(|tracked| tracked.is_declared() && !tracked.has_failed())
     }
 
-    /// Returns the time by which the targets of the chaos fault at index `at` must have caught up. `None` unless the
-    /// fault is reverted, its recovery is still undecided, and the chain must make progress.
+    /// Returns the deadline by which the targets of the chaos fault at index `at` must catch up. `None` if the fault
+    /// has failed or is not reverted yet, if its recovery is already judged, or if the chain is allowed to halt.
     pub(crate) fn chaos_recovery_due(&self, at: usize) -> Option<Ms> {
         let tracked = &self.faults[at];
         let pending =

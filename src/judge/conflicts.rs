@@ -13,7 +13,7 @@ use crate::findings::{DraftFinding, FindingEntry, FindingLog};
 /// tell which node is wrong.
 const CONFLICT_WAIT: Ms = Ms(2000);
 
-/// How long the judge waits for more hashes before it reports a conflict in which no hash has the most nodes.
+/// How long the judge waits for more nodes' hashes if the most common hashes of a height are tied.
 const TIED_CONFLICT_WAIT: Ms = Ms::secs(20);
 
 /// The maximum number of stored parent hash mismatches.
@@ -37,7 +37,7 @@ pub(crate) struct Agreement {
     pub(crate) blocks: AgreementTable,
     pub(crate) states: AgreementTable,
     mismatches: Vec<ParentMismatch>,
-    /// Whether a new hash conflict, or new evidence for one, is waiting to be returned by [`Judge::feed`].
+    /// Whether a conflicting hash was observed that `Judge::feed` has not returned as a finding yet.
     changed: bool,
     /// The code and node of each finding that [`Judge::feed`] has already returned.
     announced: BTreeSet<(String, Option<usize>)>,
@@ -83,7 +83,7 @@ impl Judge {
         self.track_conflict(&result);
     }
 
-    /// If a reported hash did not match, schedules its finding and stores the active faults in the new conflict.
+    /// Unless `result` is a match, marks a hash conflict as waiting to be reported and notes which faults are active.
     fn track_conflict(&mut self, result: &HashMatch) {
         if *result == HashMatch::Agrees {
             return;
@@ -108,8 +108,8 @@ impl Judge {
         entries
     }
 
-    /// Whether a hash conflict is ready to be reported: all reachable nodes have reported its height, or its deadline
-    /// has passed.
+    /// Whether a hash conflict can be reported: every reachable node has sent its hash for the disputed height, or the
+    /// wait for those hashes has timed out.
     fn is_conflict_reportable(&self) -> bool {
         let is_missing = |i: usize, conflict: &Conflict| {
             !self.is_rpc_excused(i) && !conflict.groups.iter().any(|group| group.members.contains(i))
@@ -123,8 +123,8 @@ impl Judge {
         self.conflicts().any(is_due) || self.parent_mismatches().any(is_decided)
     }
 
-    /// Returns when the judge next stops waiting for more nodes' hashes and reports a conflict; `None` if none is
-    /// pending.
+    /// Returns the next time at which a hash conflict is reported even if some nodes' hashes are missing; `None` if no
+    /// conflict is waiting to be reported.
     pub(crate) fn conflict_due(&self) -> Option<Ms> {
         let conflicts = self.conflicts().map(conflict_deadline);
         let links = self.parent_mismatches().map(|link| link.since + CONFLICT_WAIT);
@@ -138,7 +138,8 @@ impl Judge {
         conflicts.filter(|conflict| conflict.is_between_nodes())
     }
 
-    /// Returns the parent hash mismatches. One that follows a fork at the previous height is omitted as a consequence.
+    /// Returns the headers whose parent hash is wrong, except where a fork at the previous height explains the
+    /// mismatch.
     fn parent_mismatches(&self) -> impl Iterator<Item = &ParentMismatch> {
         let undisputed = |link: &&ParentMismatch| !self.agreement.blocks.conflicts.contains_key(&(link.height - 1));
         self.agreement.mismatches.iter().filter(undisputed)

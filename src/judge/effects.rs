@@ -9,16 +9,16 @@ pub(crate) fn in_flight_blocks(net: &NetworkModel) -> u64 {
         .max_trailing_blocks(net.powers.iter().filter(|power| **power > 0).count())
 }
 
-/// Returns the plan's network for the quorum analysis. `powers` has one extra entry, for the voting power of validators
-/// that are not nodes of the plan.
+/// Returns the plan's network as input for the quorum analysis. The result's `powers` has one entry per node, and a
+/// last entry for the validators that trialnet does not run.
 pub(crate) fn net_of(plan: &Plan) -> NetworkModel {
     let mut net = effects::net_of(plan, plan.network.consensus);
     net.powers.push(0);
     net
 }
 
-/// Returns how a fault affects the quorum analysis. If it targets the leader, and the leader is not known yet, any one
-/// candidate may be down.
+/// Converts a fault into input for the quorum analysis. A fault that takes down a leader that is not known yet is
+/// modeled as taking down any one of the nodes that it may choose from.
 pub(crate) fn effects_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Vec<Effect> {
     let resolve = |effect| match (effect, &fault.targets, targets) {
         (Effect::Down(_), Targets::Leader { among }, []) => Effect::SomeDown {
@@ -53,7 +53,7 @@ pub(crate) fn sides(net: &NetworkModel, effects: &[Effect]) -> Vec<Side> {
         .collect()
 }
 
-/// Whether these nodes hold a quorum.
+/// Whether `nodes` together have enough voting power to commit blocks.
 pub(crate) fn holds_quorum(net: &NetworkModel, nodes: &[usize]) -> bool {
     let max_weight = if net.consensus.has_equal_votes() { 1 } else { u64::MAX };
     let weight = |power: &u64| u128::from(max_weight.min(*power));

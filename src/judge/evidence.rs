@@ -8,14 +8,15 @@ use crate::nodes::NodeTrack;
 use crate::steps::StepTrack;
 use crate::{Judge, MAX_GAP, StepOutcome, format_duration};
 
-/// A run with at least this many blocks must have observed an application state. A shorter one may fall between polls.
+/// The number of blocks from which a run is inconclusive if no node has reported an application state hash. A shorter
+/// run may end before the first such poll.
 const APP_STATE_MIN_BLOCKS: u64 = 10;
 
 const UNCONFIRMED: &str = "the run ended without the result of the probe";
 
 impl Judge {
-    /// Returns (count, lowest) of the heights whose block hash fewer than two nodes have reported; `None` if there are
-    /// none. It ignores heights that fewer than two healthy nodes have reached.
+    /// Counts the heights whose block hash fewer than two nodes have reported, and returns (count, lowest such height);
+    /// `None` if there are none. Only heights that two healthy nodes have reached are considered.
     pub(crate) fn uncompared_heights(&self) -> Option<(u64, u64)> {
         let free = |(i, node): (usize, &NodeTrack)| {
             (node.started && !node.has_infra_error && !self.is_taken_out(i)).then_some(node.max_height)
@@ -27,8 +28,8 @@ impl Judge {
         uncompared.filter(|_| !self.is_disabled(Invariant::Coverage))
     }
 
-    /// Returns the height up to which block hashes must be compared: the quorum height when the last step ended. For an
-    /// aborted run it is the quorum height two seconds before the end, because headers are fetched with a delay.
+    /// Returns the height up to which block hashes must be compared: the quorum height at the end of the last step. An
+    /// aborted run uses the quorum height two seconds before its end, because headers are fetched with a delay.
     fn coverage_height(&self) -> Option<u64> {
         let q = self.settle.coverage_goal.or_else(|| {
             let end = self.run.closed.unwrap_or(self.now);

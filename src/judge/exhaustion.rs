@@ -22,8 +22,8 @@ const DETECTION_DELAY: Ms = Ms::secs(5);
 pub(crate) struct Exhaustion {
     /// When a resource first ran out without a fault consuming it, and the message that showed this.
     first: Option<(Ms, String)>,
-    /// The latest out-of-resource error of each node and resource. It becomes a finding if the run then fails, and is
-    /// discarded if the node recovers.
+    /// The latest out-of-resource error for each node and resource. An error becomes a finding if the run fails
+    /// afterwards, and is discarded if the node recovers.
     reported: Vec<DraftFinding>,
 }
 

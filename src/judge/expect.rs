@@ -21,11 +21,12 @@ use crate::{Judge, MAX_GAP, StepOutcome, format_duration};
 /// How long an expectation without a time window waits for a complete observation.
 const NOW_TIMEOUT: Ms = Ms(5000);
 
-/// A node's state at most this long before a deadline counts as its state at the deadline. It spans a few polls.
+/// How long before a deadline a node may last have been polled for the result to count as its state at the deadline.
 const POLL_TOLERANCE: Ms = Ms(600);
 
 impl Judge {
-    /// Evaluates every started, undecided expectation. `moment` is when the request behind the latest record was sent.
+    /// Evaluates every `expect` step that has started and is undecided. `moment` is when the poll that produced the
+    /// latest record was sent, or the current time for other records.
     pub(crate) fn evaluate_expectations(&mut self, moment: Ms) {
         if self.run.infra_lost {
             return;
@@ -174,7 +175,8 @@ impl Judge {
         self.decide(step, StepOutcome::Met(observed));
     }
 
-    /// Marks the expectation as failed on `node`, or on the network. `when` describes its window.
+    /// Marks the expectation as failed on `node`, or on the whole network if `node` is `None`. `when` is the time
+    /// window as text for the finding, such as "for 2s".
     fn mark_failed(&mut self, step: usize, expect: &Expect, node: Option<usize>, when: &str) {
         let (code, condition) = define(&expect.condition);
         let height = node.map_or(Some(self.heights.quorum), |i| self.nodes[i].height());
@@ -202,7 +204,8 @@ impl Judge {
         self.mark_inconclusive(step, draft);
     }
 
-    /// Returns a node whose port-forward is down, unless the other nodes suffice to prove that the expectation failed.
+    /// Returns a node that trialnet cannot observe because its port-forward is down, which leaves the expectation
+    /// undecided. `None` if there is no such node, or if the reachable nodes already prove that the expectation failed.
     fn disconnected_node(&self, expect: &Expect, step: usize, nodes: &[usize], deadline: Ms) -> Option<usize> {
         let is_disconnected = |i: &usize| self.nodes[*i].is_disconnected();
         match expect.condition {
@@ -236,7 +239,7 @@ impl Judge {
             describe_condition(expect)
         );
         let (late, observed) = (format_duration(late), self.describe(expect, step));
-        let observed = format!("trialnet polled up to {late} late; {observed}");
+        let observed = format!("trialnet's polls were up to {late} late; {observed}");
         self.mark_inconclusive(step, DraftFinding::new("evidence/starved", since, expected, observed));
     }
 

@@ -35,7 +35,7 @@ pub(crate) struct FaultTrack {
     pub(crate) verified: Option<Ms>,
     pub(crate) reverted: Option<Ms>,
     pub(crate) revert_verified: Option<Ms>,
-    /// When a probe found that the fault had no effect, had lost it, or affected more than it declares.
+    /// When a probe found that the fault's effect was absent, had disappeared, or went beyond the declared effect.
     pub(crate) no_effect: Option<Ms>,
     /// Whether the fault had side effects, for example on nodes that it does not target.
     pub(crate) exceeded_scope: bool,
@@ -44,11 +44,11 @@ pub(crate) struct FaultTrack {
     /// For a fault that blocks disk writes: each target's height before the fault, by node index. Later blocks may be
     /// lost.
     pub(crate) persisted_heights: BTreeMap<usize, u64>,
-    /// When a target's pod or process was first replaced, which ends the fault for that target.
+    /// The first time that a target's pod or process was replaced during the fault. The replacement is not affected.
     pub(crate) dropped: Option<Ms>,
     /// The targets whose pod or process was replaced during the fault, and when.
     pub(crate) dropped_targets: BTreeMap<usize, Ms>,
-    /// Targets that a `start` step has restarted while the fault still holds others down.
+    /// The indices of the targets that a `start` step has restarted, and that the fault therefore no longer applies to.
     pub(crate) released: BTreeSet<usize>,
     /// When the revert began. From then on, the fault is no longer certainly in effect.
     pub(crate) ending: Option<Ms>,
@@ -58,12 +58,12 @@ pub(crate) struct FaultTrack {
     pub(crate) manual_heal: Option<Ms>,
     /// For an upgrade batch: when it passed the health check after its upgrade, or was rolled back.
     pub(crate) gated: Option<Ms>,
-    /// For an upgrade batch: when it failed. The failure has its own finding.
+    /// For a batch of nodes being upgraded: when the batch's upgrade failed. A separate finding reports the failure.
     pub(crate) failed: Option<Ms>,
     /// How long the targets may take to catch up after the revert: the `expect.recovery` timeout, or `timeouts.settle`.
     pub(crate) recovery_timeout: Ms,
-    /// Set when the revert is verified: the height that the targets must pass to count as recovered, and by node index,
-    /// the number of consecutive polls in which the node was caught up.
+    /// The targets' progress in catching up; `None` until the revert is verified. Holds the height that they must
+    /// exceed, and for each node index the number of consecutive polls in which the node was caught up.
     pub(crate) recovery: Option<(u64, BTreeMap<usize, u32>)>,
     pub(crate) recovered: Option<Ms>,
     /// Why the fault was skipped instead of injected; `None` if it was not.
@@ -169,13 +169,13 @@ impl FaultTrack {
         self.repeat_of.is_some() && self.verified.is_none() && self.skipped.is_none() && !self.has_failed()
     }
 
-    /// Whether the fault, while active, still applies to this node.
+    /// Whether `node` is a target that was neither replaced nor restarted by a `start` step during the fault.
     pub(crate) fn applies_to(&self, node: usize) -> bool {
         self.targets.contains(&node) && !self.dropped_targets.contains_key(&node) && !self.released.contains(&node)
     }
 
     /// Whether the fault accounts for failures of `node`. If the node's pod or process was replaced during the fault,
-    /// it does so only for `recovery_timeout`, which gives the replacement time to start.
+    /// failures are accepted only for `recovery_timeout` after the replacement, so that the new process can start.
     fn explains(&self, node: usize, now: Ms) -> bool {
         let left = self.dropped_targets.get(&node);
         let targeted = self.targets.contains(&node) && !self.released.contains(&node);
@@ -229,8 +229,8 @@ impl FaultTrack {
             && self.certain_until().is_none_or(|until| now < until)
     }
 
-    /// Whether the fault need not be reverted before the run ends. This holds for a process that was stopped and never
-    /// restarted, and for a halt at an upgrade height.
+    /// Whether the fault may still be active when the run ends. That is allowed for a node that was stopped and never
+    /// restarted, and for a node that halted at an upgrade height.
     pub(crate) fn may_persist(&self) -> bool {
         let dead = self.impact.keeps_dead || self.impact.halts_for_upgrade;
         let held = matches!(
@@ -240,14 +240,14 @@ impl FaultTrack {
         dead && held && self.reverted.is_none()
     }
 
-    /// Whether the fault acts only once on a whole node, like a kill, so that it cannot explain an exit after the
-    /// restart.
+    /// Whether the fault is a single action on a whole node, such as a kill. Such a fault does not explain a second
+    /// exit after the node has restarted.
     const fn is_one_shot(&self) -> bool {
         self.impact.one_shot && self.fault.component.is_none()
     }
 
-    /// Whether trialnet may stop or start a target's process for this fault. That includes a misbehavior, which may
-    /// need a restart to clear.
+    /// Whether trialnet may stop or start a target's process because of this fault. This is also true for a
+    /// misbehavior, because clearing one may require a restart.
     pub(crate) const fn restarts_processes(&self) -> bool {
         self.impact.explains_exit || self.impact.misbehaves
     }
@@ -269,7 +269,8 @@ impl FaultTrack {
         }
     }
 
-    /// Returns when the targets could begin to recover: the time of the verified revert, else of the revert, else 0.
+    /// Returns when the targets could begin to recover: when the revert was verified or, failing that, performed.
+    /// Returns 0 if the fault is not reverted.
     pub(crate) fn recovery_start(&self) -> Ms {
         self.revert_verified.or(self.reverted).unwrap_or_default()
     }
@@ -412,8 +413,8 @@ impl Judge {
         self.views_stale = true;
     }
 
-    /// Whether the step's failure with this `code` only repeats an existing finding about its fault or the fault's
-    /// targets.
+    /// Whether the failure of `step` with this `code` needs no finding, because an existing finding about the step's
+    /// fault or about one of the fault's targets reports the cause.
     pub(crate) fn is_explained_by_fault(&self, code: &str, step: usize) -> bool {
         let action = &self.plan.steps[step].action;
         let healed =
@@ -428,7 +429,7 @@ impl Judge {
         })
     }
 
-    /// Records that a node's process has started, which ends the faults that leave its restart to Kubernetes.
+    /// Records that a node's process has started. This ends each fault that waits for Kubernetes to restart the node.
     pub(crate) fn record_restart(&mut self, node: usize) {
         for tracked in &mut self.faults {
             if tracked.auto_restarts && tracked.is_declared() && tracked.targets.contains(&node) {
@@ -461,12 +462,13 @@ impl Judge {
         self.faults.iter().position(|tracked| tracked.fault.id == id)
     }
 
-    /// Returns a fault and its repetitions.
+    /// Returns every injection of the fault `id`: the first one and all repetitions.
     pub(crate) fn repetitions(&self, id: &str) -> impl Iterator<Item = &FaultTrack> {
         self.faults.iter().filter(move |tracked| tracked.matches_id(id))
     }
 
-    /// Returns the indices of a fault and its repetitions, except skipped ones.
+    /// Returns the indices in `faults` of every injection of the fault `id`, including repetitions, unless it was
+    /// skipped.
     pub(crate) fn series(&self, id: &str) -> Vec<usize> {
         let of = |at: &usize| self.faults[*at].matches_id(id) && self.faults[*at].skipped.is_none();
         (0..self.faults.len()).filter(of).collect()

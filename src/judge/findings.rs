@@ -83,7 +83,7 @@ pub(crate) struct FindingEntry {
     pub(crate) faults: Vec<String>,
     /// How many more times the same problem occurred after the first.
     pub(crate) repeats: u64,
-    /// The height of the last repetition.
+    /// The block height at which the problem last recurred, if known.
     pub(crate) last_height: Option<u64>,
 }
 
@@ -94,7 +94,7 @@ type Cause = (Cow<'static, str>, Option<usize>, Option<usize>);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FindingLog {
     pub(crate) entries: Vec<FindingEntry>,
-    /// The index of the entry for each cause.
+    /// The index in `entries` for each distinct combination of code, node and step.
     keys: BTreeMap<Cause, usize>,
     /// How many of `entries` have already been returned by [`Judge::feed`](crate::Judge::feed) as new findings.
     pub(crate) announced: usize,
@@ -144,7 +144,8 @@ impl FindingLog {
             .any(|draft| draft.code == code && draft.step == Some(step))
     }
 
-    /// Assigns a matching finding that has no step to `step`. Returns `false` if there is none.
+    /// Attributes to `step` an existing finding that has this `code` and `node` but no step. Returns `false` if there
+    /// is no such finding.
     pub(crate) fn assign_to_step(&mut self, code: &str, node: Option<usize>, step: usize) -> bool {
         let mut drafts = self.entries.iter_mut().map(|entry| &mut entry.draft);
         let found = drafts.find(|draft| draft.code == code && draft.node == node && draft.step.is_none());

@@ -16,7 +16,7 @@ const CONSEQUENCES: [&str; 4] = [
     "infra/exit-at-start",
 ];
 
-/// The codes of errors that report an external deletion or eviction of a pod or the namespace.
+/// The error codes for a pod or the run's namespace being deleted or evicted by something other than trialnet.
 const DELETIONS: [InfraCode; 3] = [InfraCode::PodDeleted, InfraCode::PodEvicted, InfraCode::NamespaceGone];
 
 /// The errors that mean that trialnet has lost control of the nodes, so that liveness can no longer be judged.
@@ -51,14 +51,14 @@ impl Judge {
         }
     }
 
-    /// Whether an error with this code is an external deletion that ends the run.
+    /// Whether `code` means that something other than trialnet removed a pod or the namespace, and the run must end.
     #[must_use]
     pub fn ends_with_deletion(&self, code: InfraCode) -> bool {
         DELETIONS.contains(&code) && !self.accepts_deletion(code)
     }
 
-    /// Whether the error is a pod deletion that the scenario tolerates. A scenario that attaches to existing pods
-    /// declares this by disabling the `restarts` invariant.
+    /// Whether `code` reports a pod deletion that the scenario tolerates. A scenario tolerates pod deletions if it
+    /// attaches to existing pods and disables the `restarts` invariant.
     fn accepts_deletion(&self, code: InfraCode) -> bool {
         code == InfraCode::PodDeleted && self.plan.network.attach.is_some() && self.is_disabled(Invariant::Restarts)
     }

@@ -1,14 +1,14 @@
-//! The judge: a pure fold from records to findings. It has no clock and no I/O, so live and offline results are
-//! identical.
+//! The judge: computes a run's findings and verdict from its records. It has no clock and no I/O, so judging a stored
+//! run gives the same result as judging it live.
 //!
 //! All times come from the records: [`TimedRecord::at`] is when a record was received, and `sent` is when a node was
 //! polled. Late responses are ordered by `sent`. The *quorum height* is the height that a quorum of nodes has reached;
 //! the *max height* is the highest on any node. Neither ever decreases.
 //!
-//! The judge keeps two conservative views of the faults, so that it reports no failure without proof. Liveness uses the
-//! faults that *may* be in effect: from the start of the step until their targets have caught up or the recovery
-//! timeout expires. The check that a side without a quorum does not grow uses the faults that are *certainly* active:
-//! from verification until the revert begins.
+//! The exact time at which a fault starts or ends is unknown, so each check makes the assumption that favors the chain.
+//! Liveness checks consider the faults that *may* be in effect: from the start of the step until the targets have
+//! caught up or the recovery timeout expires. The check that nodes without a quorum commit no blocks considers only the
+//! faults that are *certainly* active: from verification until the revert begins.
 
 mod agreement;
 mod chaos;
@@ -157,8 +157,10 @@ impl Judge {
         }
     }
 
-    /// Processes one record and returns the new findings. Each cause is returned once; [`Judge::report`] counts the
-    /// repetitions, and may name a different node if later evidence shows which one was wrong.
+    /// Processes one record and returns the new findings.
+    ///
+    /// A recurring problem is returned only the first time. [`Judge::report`] counts the repetitions, and may blame a
+    /// different node for a hash conflict if later records show which node was wrong.
     pub fn feed(&mut self, record: &TimedRecord) -> Vec<Finding> {
         self.now = self.now.max(record.at);
         self.refresh_views();
@@ -178,8 +180,10 @@ impl Judge {
         self.take_new_findings()
     }
 
-    /// Returns the next deadline at which an outcome or a finding can change without a new record; the engine feeds a
-    /// tick then. It is always later than the last record. `None` if no deadline is pending.
+    /// Returns the next deadline at which a step's outcome or a finding can change even if nothing is observed.
+    ///
+    /// The engine must feed a tick record at that time. The deadline is always later than the last record; `None` means
+    /// that no deadline is pending.
     #[must_use]
     pub fn next_due(&self) -> Option<Ms> {
         if self.run.closed.is_some() {
@@ -224,16 +228,16 @@ impl Judge {
         self.waiting_for_ready().is_none()
     }
 
-    /// Whether every running node is within `max_lag` of the quorum height, or that invariant is disabled. The quorum
-    /// does not wait for a pod that starts late, so initial lag is not the node's failure.
+    /// Whether every running node is within `max_lag` blocks of the quorum height; always `true` if `max_lag` is
+    /// disabled. At startup, a node may lag only because its pod started later than the others.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
         let mut started = self.nodes.iter().filter(|node| node.alive == Some(true));
         self.is_disabled(Invariant::MaxLag) || started.all(|node| self.has_joined(node.max_height))
     }
 
-    /// Whether startup is over, so that a process exit counts against the chain. Also true while `Ready` only waits for
-    /// a lagging node.
+    /// Whether startup is over, so that a process exit counts as a failure of the chain. Startup is over once the
+    /// network is ready, or once the chain has a block and every started node has responded.
     fn is_past_startup(&self) -> bool {
         let responded = self.nodes.iter().all(|node| !node.started || node.last.is_some());
         self.run.ready.is_some() || self.heights.quorum > 0 && responded
@@ -423,7 +427,7 @@ impl Judge {
     }
 }
 
-/// Returns the node that a record is an observation of.
+/// Returns the name of the node that `record` describes; `None` if the record is not an observation of a node.
 fn observed_node(record: &Record) -> Option<&str> {
     match record {
         Record::Sample(Sample { node, .. })
@@ -449,7 +453,7 @@ const fn sent_at(record: &Record) -> Option<Ms> {
     }
 }
 
-/// Formats a duration, truncated to tenths of a second from one second up.
+/// Formats a duration for a message. A duration of a second or more is rounded down to tenths of a second.
 fn format_duration(time: Ms) -> String {
     if time.0 < 1000 {
         time.to_string()

@@ -16,10 +16,10 @@ const LAG_SAMPLES: u32 = 3;
 /// How long a node that no fault targets may fail RPC requests before it is reported. It exceeds the timeout of one
 /// request (two seconds).
 const RPC_FAILURE_TIMEOUT: Ms = Ms(3000);
-/// How long a port-forward may be down while trialnet reopens it. An unreachable API server is detected sooner
-/// (`infra/cluster-unreachable`).
+/// How long a broken port-forward may stay down before the judge reports it. The limit is longer than the time needed
+/// to detect an unreachable API server, so that `infra/cluster-unreachable` is reported first.
 const FORWARD_LOST_TIMEOUT: Ms = Ms(15_000);
-/// How long a busy but responsive cluster may take to open a port-forward while trialnet retries.
+/// How long trialnet may keep trying to open a port-forward on a slow cluster before the judge reports a failure.
 const FORWARD_OPEN_TIMEOUT: Ms = Ms(30_000);
 
 /// The longest allowed stall across several faults, as a multiple of `max_stall`. Every injection or revert restarts
@@ -27,13 +27,15 @@ const FORWARD_OPEN_TIMEOUT: Ms = Ms(30_000);
 const MAX_STALL_FACTOR: u64 = 3;
 
 impl Judge {
-    /// Returns the longest stall that is currently allowed.
+    /// Returns how long the chain may currently go without a block: `max_stall` plus an allowance for delayed links.
     pub(crate) fn stall_limit(&self) -> Ms {
         self.plan.invariants.max_stall + self.liveness_view.delay_allowance
     }
 
-    /// Returns the running stall timers as (start, timeout); none if the chain need not make progress. The first
-    /// restarts whenever the faults change. The second does not, and is [`MAX_STALL_FACTOR`] times longer.
+    /// Returns the two timers that detect a stall, as (start, timeout), or none if the chain is allowed to halt.
+    ///
+    /// The first timer restarts whenever the set of active faults changes. The second timer keeps running across such
+    /// changes, and its timeout is [`MAX_STALL_FACTOR`] times longer.
     fn stall_spans(&self) -> impl Iterator<Item = (Ms, Ms)> {
         let judged = self.heights.stalled != Reported::Yes
             && !self.run.infra_lost
@@ -79,8 +81,11 @@ impl Judge {
         self.heights.stalled = self.report_unless_starved(draft.at_height(q), from, timeout);
     }
 
-    /// Returns the time until which the quorum height certainly did not grow: when enough nodes to block a quorum were
-    /// last seen at or below it. A dead process counts as seen now. `None` if too few nodes were seen.
+    /// Returns the latest time at which the quorum height provably had not grown; `None` if too few nodes were
+    /// observed.
+    ///
+    /// The proof is a set of nodes, large enough to block a quorum, that were observed without a newer block. A node
+    /// whose process has exited counts as observed now.
     #[must_use]
     pub fn stall_confirmed_until(&self) -> Option<Ms> {
         let unchanged_until = |(node, power): (&NodeTrack, &u64)| {
@@ -99,7 +104,7 @@ impl Judge {
         times[..times.partition_point(is_blocked)].last().copied()
     }
 
-    /// Processes a failed status request.
+    /// Records a failed status poll of node `i`, and reports the node if its polls have been failing for too long.
     pub(crate) fn on_rpc_failure(&mut self, i: usize, sent: Ms, cause: RpcFailure, detail: &str) {
         self.record_poll(i, sent);
         let excused = self.is_rpc_excused(i) || self.run.infra_lost;
@@ -175,8 +180,8 @@ impl Judge {
         streak.is_some_and(|streak| streak.reported == Reported::Yes) || self.has_crashed(i)
     }
 
-    /// Whether the engine can stop waiting after `node` failed a request at `since`: the node has responded again, or a
-    /// finding reports that it is down.
+    /// Whether the outcome of a request to `node` that failed at `since` is clear: either the node has responded again,
+    /// or a finding reports that the node is down. The engine waits for this.
     #[must_use]
     pub fn is_failure_resolved(&self, node: &str, since: Ms) -> bool {
         let is_resolved = |i: usize| self.is_reported_down(i) || self.nodes[i].sample_since(since).is_some();
@@ -191,8 +196,8 @@ impl Judge {
         code == "infra/rpc" && self.node_index(&tx.node).is_some_and(|i| self.is_reported_down(i))
     }
 
-    /// Reports a node that keeps returning a validator set without voting power. Runs on each sample, so at least once
-    /// a second.
+    /// Reports node `i` if it keeps returning a validator set whose total voting power is zero. Called on each status
+    /// poll.
     pub(crate) fn check_zero_power(&mut self, i: usize, sent: Ms) {
         let excused = self.is_rpc_excused(i) || self.run.infra_lost || self.run.ready.is_none();
         let node = &mut self.nodes[i];
@@ -234,7 +239,7 @@ impl Judge {
         }
         let heights = self.describe_heights();
         let expected = format!("at most {max} blocks behind the quorum");
-        let observed = format!("{behind} blocks behind in {LAG_SAMPLES} consecutive samples; {heights}");
+        let observed = format!("{behind} blocks behind in {LAG_SAMPLES} consecutive polls; {heights}");
         let draft = DraftFinding::new("liveness/lag", since, expected, observed);
         let draft = draft.on_node(i).at_height(height);
         // The node fell behind before that was observed, possibly while it was starved of CPU.
@@ -245,20 +250,20 @@ impl Judge {
         }
     }
 
-    /// Returns the longest time by which a poll was behind schedule after `since`, if it exceeds `tolerance`.
+    /// Returns the longest delay of any poll since the time `since`; `None` if no delay exceeded `tolerance`.
     pub(crate) fn late_polls(&self, since: Ms, tolerance: Ms) -> Option<Ms> {
         let late = self.poll_delays.iter().rev().take_while(|(at, _)| *at >= since);
         late.map(|(_, by)| *by).max().filter(|by| *by > tolerance)
     }
 
-    /// Returns how late polls were after `since`, if by more than a fifth of `timeout`. The host was then too
-    /// overloaded for an expired timeout to prove anything about the chain.
+    /// Returns the longest delay of any poll since the time `since`, if that delay exceeds a fifth of `timeout`. Such a
+    /// delay means that the host was overloaded, so that an expired `timeout` proves nothing about the chain.
     pub(crate) fn starvation_delay(&self, since: Ms, timeout: Ms) -> Option<Ms> {
         self.late_polls(since, tolerable_delay(timeout))
     }
 
-    /// Returns the start of a failure's timeout, normally `from`. If the failure was already reported as inconclusive
-    /// because polls were late, the timeout restarts after the last late poll.
+    /// Returns the time from which `timeout` is counted for an ongoing failure, normally `from`. If late polls have
+    /// made the failure inconclusive, the count restarts after the last late poll.
     fn timer_start(&self, reported: Reported, from: Ms, timeout: Ms) -> Ms {
         let is_excessive = |(_, by): &&(Ms, Ms)| *by > tolerable_delay(timeout);
         let last = self.poll_delays.iter().rev().find(is_excessive);
@@ -275,14 +280,14 @@ impl Judge {
         };
         let (tolerable, late) = (format_duration(tolerable_delay(timeout)), format_duration(late));
         let expected = format!("polls at most {tolerable} late, to check liveness ({})", draft.expected);
-        let observed = format!("trialnet polled up to {late} late; {}", draft.observed);
+        let observed = format!("trialnet's polls were up to {late} late; {}", draft.observed);
         let starved = DraftFinding::new("evidence/starved", draft.since, expected, observed);
         self.add_finding(starved.on_node(draft.node).at_height(draft.height));
         Reported::Inconclusive
     }
 }
 
-/// Returns the longest poll delay that is tolerable when judging this timeout.
+/// Returns how late a poll may be before the expiry of `timeout` is blamed on an overloaded host instead of the chain.
 const fn tolerable_delay(timeout: Ms) -> Ms {
     Ms(timeout.0 / 5)
 }

@@ -1,4 +1,4 @@
-//! Checks that a `load` step sends its transactions, and that the chain accepts and commits some.
+//! Checks that a `load` step sends its transactions, and that the chain accepts and commits at least one of them.
 
 use trialnet_model::record::Record;
 use trialnet_model::{Action, Load, Ms, Step};
@@ -23,7 +23,7 @@ impl LoadTrack {
         self.counts.map(describe).unwrap_or_default()
     }
 
-    /// Describes the counts and the commit latencies.
+    /// Describes how many of the load's transactions were sent, accepted and committed, and their commit latencies.
     pub(crate) fn describe(&self) -> String {
         let counts = self.describe_counts();
         if self.counts.is_none() || self.tracked == 0 {
@@ -79,7 +79,8 @@ impl Judge {
         }
     }
 
-    /// Reports each load that has no committed tracked transaction at the end of the run.
+    /// At the end of the run, reports each `load` step for which none of the transactions that trialnet watched
+    /// committed.
     pub(crate) fn check_load_commits(&mut self) {
         for step in 0..self.steps.len() {
             let load = &self.steps[step].load;

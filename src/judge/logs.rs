@@ -1,5 +1,5 @@
-//! Tracks the matching log lines, and how far the logs have been read: a line counts as absent only from a log that was
-//! read to its end.
+//! Tracks the log lines that match an `expect.log` or a fatal error pattern, and whether each log was read to its end.
+//! Only a completely read log proves that a line is absent.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +19,9 @@ pub(crate) struct Logs {
     matches: BTreeMap<(String, usize), (Ms, String)>,
     /// The lines that match a fatal pattern, as (time, node, line).
     fatal_lines: Vec<(Ms, usize, String)>,
-    /// The finished log searches, by step (`None` for the search at the end of the run). Each maps the nodes with
-    /// incomplete logs to the reason. The field is `None` if the run does not record its searches.
+    /// The completed log searches; `None` if the run does not record log searches. The outer key is the step index, or
+    /// `None` for the search at the end of the run. The inner map gives the reason for each node whose log is
+    /// incomplete.
     pub(crate) reads: Option<BTreeMap<Option<usize>, BTreeMap<NodeName, String>>>,
 }
 
@@ -29,15 +30,15 @@ pub(crate) struct Logs {
 pub(crate) enum LogStatus {
     /// The logs have not been searched to their end yet, so a matching line may still be found.
     Pending,
-    /// Every line has been searched, there is no `expect.log`, or the run does not record log searches.
+    /// No matching line can have been missed. Also used if there is no `expect.log`, or log searches are not recorded.
     Complete,
     /// Lines may have been missed, for this reason.
     Incomplete(String),
 }
 
 impl Judge {
-    /// Stores a log line of node `i` that matched `pattern`. Unless an `expect.log` searches for the pattern, it is one
-    /// of the chain's patterns for fatal errors.
+    /// Stores a log line of node `i` that matched `pattern`. A pattern that no `expect.log` uses comes from the chain
+    /// adapter and indicates a fatal error.
     pub(crate) fn on_log_line(&mut self, i: usize, pattern: &str, line: &str, at: Ms) {
         let mut expectations = (0..self.steps.len()).filter_map(|step| self.expectation(step));
         let is_expected =
@@ -48,7 +49,7 @@ impl Judge {
         self.logs.matches.insert((pattern.to_owned(), i), (at, line.to_owned()));
     }
 
-    /// Returns the node's last line with this text, if it is recent enough to count for the step.
+    /// Returns the last log line of node `i` with the text `contains`, unless the line is too old to count for `step`.
     pub(crate) fn log_line(&self, contains: &str, step: usize, i: usize) -> Option<&str> {
         let (at, line) = self.logs.matches.get(&(contains.to_owned(), i))?;
         (*at >= self.steps[step].logs_since).then_some(line)
@@ -66,8 +67,8 @@ impl Judge {
         found.join("; ")
     }
 
-    /// Returns the finding's "observed" text, with a fatal error from the node's log in place of the log tail if there
-    /// is one. An upgrade finding quotes the first such line, and a liveness finding the last.
+    /// Returns the finding's "observed" text. If the node logged a fatal error, that line replaces the last log lines
+    /// in the text. An upgrade finding quotes the first fatal error, and a liveness finding quotes the last.
     pub(crate) fn with_fatal_line(&self, draft: &DraftFinding) -> String {
         let observed = draft.observed.as_str();
         let mut matching = self.logs.fatal_lines.iter().filter(|(_, i, _)| Some(*i) == draft.node);

@@ -70,8 +70,8 @@ impl Judge {
         }
     }
 
-    /// Reports validators that lost their power without a step that removes it. The chain has jailed them, which
-    /// invalidates the earlier quorum analysis.
+    /// Reports validators that the chain has jailed: they lost their voting power although no step removes it. The
+    /// quorum analysis of the scenario is then no longer valid.
     fn check_jailed(&mut self) {
         if !self.plan.network.jails || self.run.power_mismatch {
             return;
@@ -141,7 +141,7 @@ impl Judge {
         self.plan.memberships().find(has_id).map(|(step, _)| step.index)
     }
 
-    /// Ends the period in which earlier validator set changes must halt the chain, if `action` may let it resume.
+    /// Stops requiring a halt after earlier validator set changes, if `action` may give the chain a quorum again.
     pub(crate) fn end_membership_halts(&mut self, action: &Action) {
         let changes = match action {
             Action::Start { .. } | Action::Heal { .. } | Action::Membership(_) => true,
@@ -155,8 +155,8 @@ impl Judge {
         }
     }
 
-    /// For the fault or validator set change `id`, returns the height at which it may have halted the chain, and when
-    /// it ends if that is known. `None` if it has not taken effect.
+    /// Returns the chain's height when the fault or validator set change `id` took effect, and the time from which the
+    /// chain may resume, if known. `None` if `id` has not taken effect.
     pub(crate) fn cut_of(&self, id: &str) -> Option<(&CutBaseline, Option<Ms>)> {
         if let Some(tracked) = self.fault_index(id).map(|at| &self.faults[at]) {
             return Some((tracked.cut.as_ref()?, tracked.certain_until()));
@@ -165,8 +165,8 @@ impl Judge {
         Some((changed.cut.as_ref()?, changed.until))
     }
 
-    /// Renames the entries of a validator set after the nodes that hold the keys now. The observer names each key after
-    /// its original node, even after a step has moved it.
+    /// Returns `powers` keyed by the node that holds each validator key now. The observer reports each key under the
+    /// name of its original node, even after a step has moved the key to another node.
     pub(crate) fn by_key_holder(&self, powers: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
         let holder = |name: &String| match self.node_index(name) {
             Some(i) => self.nodes[self.nodes[i].key_holder].name.clone(),
@@ -175,7 +175,8 @@ impl Judge {
         powers.iter().map(|(name, power)| (holder(name), *power)).collect()
     }
 
-    /// Swaps the keys of two nodes. The chain's validator set is unchanged, so the observer does not report it again.
+    /// Records that two nodes have exchanged their validator keys, and updates the stored validator sets. The observer
+    /// sends no update, because the set on the chain is unchanged.
     pub(crate) fn swap_keys(&mut self, from: &str, to: &str) {
         let (Some(a), Some(b)) = (self.node_index(from), self.node_index(to)) else {
             return;
@@ -202,8 +203,8 @@ impl Judge {
         Some((reported.0, &reported.1))
     }
 
-    /// Returns the latest height at which `node` was reported with this voting power; `None` unless most nodes report
-    /// it.
+    /// Returns the latest height at which a reported validator set gives `node` this voting power. `None` unless the
+    /// validator set that most nodes report does so too.
     #[must_use]
     pub fn power_applied_at(&self, node: &str, power: u64) -> Option<u64> {
         let counts = self.net.powers.get(self.node_index(node)?) == Some(&power);

@@ -1,4 +1,4 @@
-//! Tracks the state of each node, the quorum height and the max height.
+//! Tracks the state of each node, the height that a quorum of nodes has reached, and the highest height on any node.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,7 +13,7 @@ use crate::{Judge, MAX_GAP, format_duration};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeTrack {
     pub(crate) name: String,
-    /// The name of the version that the node currently runs.
+    /// The scenario's name for the software version that the node currently runs.
     pub(crate) version: String,
     /// The index of the node that now holds this node's original consensus key.
     pub(crate) key_holder: usize,
@@ -49,24 +49,24 @@ pub(crate) struct NodeTrack {
     pub(crate) last_polled: Option<Ms>,
     /// When polling of the node last resumed after a break of more than `MAX_GAP`.
     pub(crate) gap: Option<Ms>,
-    /// The last period (from, to) longer than `MAX_GAP` in which the node did not respond. `unexplained_outage` is the
-    /// last one that no fault caused.
+    /// The start and end of the node's last outage: a period longer than `MAX_GAP` without a response. The next field
+    /// holds the last outage that no fault caused.
     outage: Option<(Ms, Ms)>,
     unexplained_outage: Option<(Ms, Ms)>,
     /// The number of consecutive polls in which the node exceeded `max_lag`, and when the first of them was sent.
     pub(crate) behind: (u32, Ms),
-    /// The number of consecutive polls after the last step in which the node had a new block and was within `max_lag`.
+    /// After the last step: the number of consecutive polls in which the node had caught up with the other nodes.
     pub(crate) settled: u32,
     pub(crate) peers: Option<u64>,
     /// The highest peer count so far.
     pub(crate) max_peers: Option<u64>,
     pub(crate) validators: Option<(u64, BTreeMap<String, u64>)>,
-    /// Since when the node has reported a validator set without voting power, and whether a finding reports this.
+    /// Set while the node reports a validator set with no voting power: (when this began, whether it has a finding).
     pub(crate) zero_power: Option<(Ms, bool)>,
     /// How often the node's process exited or restarted unexpectedly, that is, without a step or a fault causing it.
     pub(crate) restarts: u64,
-    /// For a node that a step started: the time by which it must catch up. Until then, lag and RPC failures are
-    /// ignored.
+    /// The deadline by which a newly started node must catch up; `None` once it has caught up or the deadline has
+    /// passed. While the deadline is set, the judge ignores the node's lag and RPC failures.
     pub(crate) join_by: Option<Ms>,
     /// Whether an infrastructure error occurred on this node.
     pub(crate) has_infra_error: bool,
@@ -76,7 +76,7 @@ pub(crate) struct NodeTrack {
     pub(crate) pending_states: BTreeMap<u64, String>,
 }
 
-/// The state of a node whose files were deliberately corrupted, until it shows that it can recover.
+/// Whether a node's files were deliberately corrupted, and whether the node has been started since.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Corruption {
     #[default]
@@ -90,7 +90,7 @@ pub(crate) enum Corruption {
 /// Consecutive failed status requests to one node.
 #[derive(Clone, Debug)]
 pub(crate) struct FailureStreak {
-    /// When the first failed request was sent, or the last one that a fault accounts for.
+    /// When the failures began: the time of the first failed request, or of the latest failure that a fault explains.
     pub(crate) since: Ms,
     /// When the last failed request was sent.
     pub(crate) last: Ms,
@@ -104,7 +104,8 @@ pub(crate) struct FailureStreak {
 pub(crate) enum Reported {
     #[default]
     No,
-    /// The failure was reported as inconclusive because polls were late. It is reported again if it persists.
+    /// The failure has an inconclusive finding, because trialnet's polls were late. If the failure persists, it gets a
+    /// second finding.
     Inconclusive,
     Yes,
 }
@@ -130,14 +131,14 @@ impl NodeTrack {
         self.last_polled > Some(since)
     }
 
-    /// Returns the latest sample if it was requested after `since` and no request has failed since.
+    /// Returns the node's latest status response, if it was requested after `since` and no later request has failed.
     pub(crate) fn sample_since(&self, since: Ms) -> Option<&Sample> {
         let last = self.last.as_ref();
         last.filter(|sample| sample.sent > since && self.rpc_failure.is_none())
     }
 
-    /// Whether the node failed to respond for longer than `MAX_GAP` after `since`. Outages that a fault caused count
-    /// only if `explained` is `true`.
+    /// Whether the node failed to respond for longer than `MAX_GAP` after the time `since`. `explained` selects whether
+    /// to include outages that a fault caused.
     pub(crate) fn had_outage(&self, since: Ms, explained: bool) -> bool {
         let outage = if explained {
             self.outage
@@ -188,18 +189,18 @@ pub(crate) const fn describe_cause(cause: RpcFailure) -> &'static str {
 pub(crate) struct Heights {
     /// The height that a quorum of nodes has reached.
     pub(crate) quorum: u64,
-    /// The first nonzero quorum height.
+    /// The first height that a quorum of nodes was observed to have reached; 0 until then.
     first_quorum: u64,
     /// When the quorum height last grew.
     pub(crate) quorum_grew: Ms,
-    /// The recent increases of the quorum height, as (time, height), to compare a late response with the height back
-    /// then.
+    /// The recent values of the quorum height, as (time reached, height). A delayed response is compared with the
+    /// quorum height at the time of its request.
     pub(crate) recent: VecDeque<(Ms, u64)>,
     /// The highest height that any node has reported.
     pub(crate) max: u64,
     /// When the highest height on any node last grew.
     pub(crate) max_grew: Ms,
-    /// Whether the current stall of the quorum height has a finding.
+    /// Whether the chain's current stall has already been reported as a finding.
     pub(crate) stalled: Reported,
 }
 
@@ -259,8 +260,8 @@ impl Judge {
         self.blocks_behind(self.heights.quorum_at(sample.sent), sample.height)
     }
 
-    /// Returns how many blocks a node at `height` lacks to reach `target`. Nodes report height 0 before their first
-    /// block, whatever the chain's initial height is.
+    /// Returns how many blocks a node at `height` is behind `target`. Height 0 means that the node has no block yet, so
+    /// the count then starts at the chain's initial height.
     pub(crate) fn blocks_behind(&self, target: u64, height: u64) -> u64 {
         if height > 0 {
             return target.saturating_sub(height);
@@ -326,7 +327,8 @@ impl Judge {
         }
     }
 
-    /// Raises the quorum height if enough voting power has reached a greater height. Nodes that are down count too.
+    /// Recomputes the highest height that a quorum of nodes has reached. A node that is down counts with its last
+    /// height.
     pub(crate) fn update_quorum_height(&mut self, at: Ms) {
         let heights = self.nodes.iter().map(|node| node.max_height);
         let above: BTreeSet<u64> = heights.filter(|height| *height > self.heights.quorum).collect();

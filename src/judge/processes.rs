@@ -94,11 +94,11 @@ impl Judge {
         if self.is_disabled(Invariant::Restarts) || self.run.infra_lost {
             return;
         }
-        let observed = format!("a process was restarted and has now started {generation} times");
+        let observed = format!("a process of the node was restarted ({generation} starts in total)");
         self.report_process_event(i, "liveness/restart", "no unexpected restart", &observed);
     }
 
-    /// Reports an exit that trialnet requested on a node that no step or fault targets.
+    /// Handles an exit of node `i` that trialnet caused, and reports it if no step or fault targets the node.
     fn on_requested_exit(&mut self, i: usize) {
         if self.is_restart_excused(i) || self.run.ready.is_none() || self.run.interrupted {
             return;
@@ -115,7 +115,7 @@ impl Judge {
         self.nodes[i].crashed && !self.is_disabled(Invariant::Restarts)
     }
 
-    /// Adds a finding about a node's process at its highest height.
+    /// Adds a finding about an exit or restart of node `i`, labeled with the highest height that the node has reported.
     fn report_process_event(&mut self, i: usize, code: &'static str, expected: &str, observed: &str) {
         let draft = DraftFinding::new(code, self.now, expected, observed);
         self.add_finding(draft.on_node(i).at_height(self.nodes[i].max_height));

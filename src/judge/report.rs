@@ -113,14 +113,15 @@ impl Judge {
         }
     }
 
-    /// Returns the milliseconds since the network became ready, or relative to the last record if it has not.
+    /// Converts `at` to milliseconds after the network became ready; negative for earlier times. If the network has not
+    /// become ready, the time of the last record is used as zero.
     pub(crate) fn since_ready(&self, at: Ms) -> i64 {
         let signed = |ms: Ms| i64::try_from(ms.0).unwrap_or(i64::MAX);
         signed(at) - signed(self.run.ready.unwrap_or(self.now))
     }
 
-    /// Returns why an `expect` step's result is invalid: a fault active during it did not work or could not be
-    /// reverted.
+    /// Returns why the result of an `expect` step is invalid: a fault that overlapped the step did not work or could
+    /// not be reverted. `None` if the result is valid.
     pub(crate) fn taint_reason(&self, step: usize) -> Option<String> {
         let track = self.steps.get(step)?;
         let began = track.began.filter(|_| self.is_expect(step))?;

@@ -19,14 +19,14 @@ pub(crate) struct Settle {
 }
 
 impl Judge {
-    /// Whether the network has recovered after the last step: faults are reverted, nodes have caught up, and block
-    /// hashes are compared.
+    /// Whether the network has recovered after the last step: all faults are reverted, all nodes have caught up, and
+    /// the nodes' block hashes have been compared.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.unmet_recovery().is_empty()
     }
 
-    /// Describes what the recovery after the last step still waits for; empty if it is complete.
+    /// Describes what is missing before the network counts as recovered after the last step; empty if nothing is.
     pub(crate) fn describe_unsettled(&self) -> String {
         join_list(self.unmet_recovery().into_iter().map(|(_, text)| text))
     }

@@ -39,11 +39,12 @@ pub(crate) struct StepTrack {
     /// The faults during which the step's expectation must be met, and the blocks committed during them; `None` if
     /// none.
     pub(crate) scope: Option<FaultScope>,
-    /// The earliest time of a log line that an `expect.log` accepts: the start of the last step before it that is not
-    /// an `expect`. For a `never` expectation it is the start of the run.
+    /// For an `expect.log` step: the time from which log lines count. This is the start of the most recent step that is
+    /// not an `expect`, or the start of the run for a `never` expectation.
     pub(crate) logs_since: Ms,
     pub(crate) load: LoadTrack,
-    /// The height and the balance totals that each node reported.
+    /// For an `expect.balances` step, by node index: the height that was read, and the sum of balances and total
+    /// supply.
     pub(crate) balances: BTreeMap<usize, (u64, BalancesResult)>,
 }
 

@@ -74,7 +74,7 @@ impl Judge {
         }
     }
 
-    /// Adds node `i` to the `late_nodes` of every transaction so far, if a fault has deleted its data.
+    /// If a fault has deleted the data of node `i`, records that the node may be unable to report earlier transactions.
     pub(crate) fn mark_wiped_after_txs(&mut self, i: usize) {
         if (self.faults.iter()).any(|tracked| tracked.fault.wipe && tracked.is_declared() && tracked.applies_to(i)) {
             self.txs.values_mut().for_each(|tx| tx.late_nodes.push(i));

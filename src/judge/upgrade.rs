@@ -21,9 +21,10 @@ const MIN_HALT_TIME: Ms = Ms::secs(3);
 pub enum GateStatus {
     /// The upgraded nodes have caught up and the chain has grown. Holds the current quorum height.
     Passed(u64),
-    /// This node's process has exited, so its batch can no longer pass the health check.
+    /// The named node's process has exited, so the batch of upgraded nodes can no longer pass its health check.
     Exited(NodeName),
-    /// The batch has not passed yet. Holds the node that has not caught up, if any, and the observed heights.
+    /// The upgraded nodes are not healthy yet. Holds a node that is still behind, if any, and all nodes' heights as
+    /// text.
     Waiting(Option<NodeName>, String),
 }
 
@@ -44,7 +45,7 @@ pub(crate) struct Upgrades {
     /// Passed upgrade proposals whose height has not been reached, as (step ID, height).
     pub(crate) proposals: Vec<(String, u64)>,
     nodes: Vec<NodeUpgrade>,
-    /// The periods in which the nodes ran different versions.
+    /// The periods during an upgrade in which the network ran more than one version.
     pub(crate) mixed_periods: Vec<MixedReport>,
 }
 
@@ -160,8 +161,8 @@ impl Judge {
         self.upgrades.nodes.iter().rposition(matches)
     }
 
-    /// Records that node `i` passed its health check after an upgrade or rollback. Once all nodes of its batch have,
-    /// the batch ends, and so does any earlier failed batch of these nodes.
+    /// Records that node `i` passed its health check after an upgrade or rollback. When the last node of a batch
+    /// passes, marks the batch as finished, together with any failed batch of the same nodes.
     fn on_gate_passed(&mut self, step: usize, i: usize, rollback: bool) {
         let now = self.now;
         for at in self.batches_of(step, i, rollback) {
@@ -184,7 +185,8 @@ impl Judge {
         self.views_stale = true;
     }
 
-    /// Returns the fault indices of the step's upgrade or rollback batches that contain the node.
+    /// Returns the indices in `faults` of the step's upgrade batches that contain node `i`, or of its rollback batches
+    /// if `rollback` is set. The judge tracks each batch of nodes as a fault.
     fn batches_of(&self, step: usize, i: usize, rollback: bool) -> Vec<usize> {
         let upgrades = self.plan.upgrades().filter(|(of, _)| of.index == step);
         let batches = upgrades.flat_map(|(_, upgrade)| &upgrade.batches);
@@ -258,8 +260,8 @@ impl Judge {
         self.faults.iter().filter(other).any(|tracked| tracked.holds_down(i))
     }
 
-    /// If node `i` exited cleanly at an upgrade's halt height, marks its upgrade batch as begun, so that the exit is
-    /// expected. A node may reach that height before the `upgrade` step starts.
+    /// If node `i` exited cleanly at an upgrade's halt height, marks the node's upgrade as begun, so that the exit is
+    /// not reported as a crash. A node may reach the halt height before the `upgrade` step starts.
     pub(crate) fn attribute_halt_exit(&mut self, i: usize) {
         let name = &self.nodes[i].name;
         let upgrades = self.plan.upgrades().map(|(_, upgrade)| upgrade);
@@ -271,7 +273,7 @@ impl Judge {
         self.mark_started(&ids);
     }
 
-    /// Marks the faults with these IDs as begun, because their nodes have halted for an upgrade on their own.
+    /// Marks the upgrade batches with these fault IDs as begun, because their nodes have halted at the upgrade height.
     fn mark_started(&mut self, ids: &[String]) {
         for tracked in self.faults.iter_mut().filter(|tracked| ids.contains(&tracked.fault.id)) {
             tracked.halted_early |= tracked.planned.is_none();
@@ -294,7 +296,8 @@ impl Judge {
         self.exit_status(i)
     }
 
-    /// Returns `Deviated` for a node that exited unexpectedly during an upgrade, or `Waiting` if a fault stopped it.
+    /// Classifies an exit that is not the expected upgrade halt: `Waiting` if a fault stopped node `i`, else
+    /// `Deviated`.
     fn exit_status(&self, i: usize) -> HaltStatus {
         if self.is_held_down(i) {
             return HaltStatus::Waiting;
@@ -303,8 +306,8 @@ impl Judge {
         HaltStatus::Deviated(format!("{exit}; last height {}", self.nodes[i].max_height))
     }
 
-    /// Marks an upgrade as begun once the chain reaches the height in its governance proposal, so that the halt is
-    /// expected.
+    /// Marks an on-chain upgrade as begun once the chain reaches the height in the upgrade's governance proposal, so
+    /// that the resulting halt is not reported as a stall.
     pub(crate) fn attribute_plan_halts(&mut self) {
         let is_reached = |(_, height): &mut (String, u64)| *height <= self.heights.max;
         let reached: Vec<_> = self.upgrades.proposals.extract_if(.., is_reached).collect();
@@ -369,7 +372,7 @@ impl Judge {
         Some(self.nodes[self.node_index(node)?].restarts)
     }
 
-    /// Describes the result of an upgrade briefly.
+    /// Summarizes an upgrade step, for example `3 of 4 nodes upgraded to v2`.
     pub(crate) fn describe_upgrade(&self, step: usize, upgrade: &Upgrade) -> String {
         let moved = self.upgraded_count(&upgrade.id);
         let is_rolled_back = |report: &&MoveReport| report.rollback && report.gated_ms.is_some();

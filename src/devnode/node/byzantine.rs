@@ -14,11 +14,11 @@ use super::{Host, RECENT_LIMITS};
 use crate::codec::{Flood, Gossip, Message, Signed};
 use crate::types::{Address, Block, Hash, Header, Height, Proposal, Vote, address_of};
 
-/// How long the `fork` misbehavior delays its votes to the other peers, so that its victims (the peers that it names)
-/// commit a different block first.
+/// How long a node with the `fork` misbehavior withholds its real votes, so that the peers that it deceives commit a
+/// different block first.
 const VICTIM_COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// By how many blocks the `fork` misbehavior overstates the node's height. Lagging peers then sync from this node,
-/// which ignores them, and so do not learn of the other branch.
+/// By how many blocks a node with the `fork` misbehavior overstates its height. Lagging peers then ask this node for
+/// blocks and get no answer, which keeps them from learning of the other branch of the fork.
 const CLAIMED_LEAD: u64 = 3;
 
 /// The run-time state of the node's misbehaviors, such as delayed messages and leaked memory.
@@ -33,13 +33,14 @@ pub(super) struct Byzantine {
     /// The memory that `leak-memory` has leaked.
     pub(super) leaked: Vec<Vec<u8>>,
     delayed: Vec<DelayedMessage>,
-    /// For `fork`: maps each block that a colluding node proposed at this height to the block shown to the victims.
+    /// For the `fork` misbehavior: maps the hash of each block that a forking node proposed at the current height to
+    /// the hash of the substitute block that the deceived peers receive.
     pub(super) forged: HashMap<Hash, Hash>,
 }
 
 struct DelayedMessage {
     due: Instant,
-    /// For the `fork` misbehavior: the message is sent before `due` once the deceived peers have committed this height.
+    /// For the `fork` misbehavior: the message is sent early, as soon as the deceived peers have committed this height.
     release_height: Option<Height>,
     to: Address,
     message: Message,
@@ -79,8 +80,8 @@ impl Host {
         }
     }
 
-    /// Handles a lost link. With the `deadlock` misbehavior, deadlocks if the links to both named validators were lost
-    /// within a second.
+    /// Handles the loss of the link to a peer. Under the `deadlock` misbehavior, stops consensus if the links to both
+    /// validators in the misbehavior's argument were lost within one second.
     pub(super) fn on_link_lost(&mut self, from: Address) {
         let Some((one, other)) = self.misbehaviours.deadlock_pair() else {
             return;
@@ -187,9 +188,10 @@ impl Host {
         }
     }
 
-    /// Sends a consensus message as the `fork` misbehavior requires. The victims (the peers that the misbehavior names)
-    /// get a different block and votes for it. The other peers get the real votes, but only after the victims have
-    /// committed. Returns `false`, and sends nothing, if the message is not about a block that a forking node proposed.
+    /// Sends a consensus message under the `fork` misbehavior, which deceives the peers named in its argument.
+    ///
+    /// The deceived peers receive a substitute block and votes for that block. The other peers receive the real votes
+    /// after a delay. Returns `false`, and sends nothing, unless the message concerns a forking node's proposal.
     fn collude(&mut self, gossip: &Gossip) -> bool {
         let forged = &self.byzantine.forged;
         let (for_victims, delay) = match gossip {
@@ -270,8 +272,8 @@ impl Host {
         }
     }
 
-    /// Queues a consensus message that was sent only to this node. If it is a proposal and this node has the `fork`
-    /// misbehavior, the sender is forking too, so this node also starts to deceive its victims about that block.
+    /// Queues a consensus message that a misbehaving peer sent directly to this node. Under the `fork` misbehavior, a
+    /// proposal received this way comes from an accomplice, so this node also forges a substitute for its block.
     pub(super) fn feed_private_message(&mut self, gossip: Gossip) {
         if let Gossip::Proposal(proposal) = &gossip
             && proposal.message.height == self.current_height
@@ -303,7 +305,7 @@ impl Host {
         }
     }
 
-    /// Signs another vote for the height and round of `vote`.
+    /// Returns a signed vote with the given `kind` and `value`, for the same height and round as `vote`.
     fn revote(&self, vote: &Vote, kind: VoteType, value: NilOrVal<Hash>) -> Gossip {
         Gossip::Vote(self.identity.sign(Vote { kind, value, ..*vote }).into())
     }

@@ -131,7 +131,7 @@ impl Host {
         let Some(block) = self.blocks.get(&certificate.value_id).cloned() else {
             self.fatal = Some(Error::Consensus {
                 height: height.0,
-                problem: format!("block {} was decided but never seen", certificate.value_id),
+                problem: format!("the decided block {} is unknown to this node", certificate.value_id),
             });
             return;
         };
@@ -174,7 +174,7 @@ impl Host {
     }
 }
 
-/// Returns an all-zero signature. Consensus drops a message that carries it, which is how a misbehavior stays silent.
+/// Returns an all-zero signature. A message with this signature is dropped, which lets a misbehavior withhold it.
 fn unsigned() -> Signature {
     Signature::from_bytes([0; 64])
 }

@@ -11,7 +11,7 @@ use crate::codec::{Flood, Gossip, Message};
 use crate::net::{Connected, Frame, Link};
 use crate::types::{Address, Height, Tx, sha256};
 
-/// The maximum number of links.
+/// The maximum number of peers that a node is connected to at once.
 const MAX_LINKS: usize = 256;
 /// Two links to one peer that open within this window count as a simultaneous dial from both sides.
 const SIMULTANEOUS: Duration = Duration::from_secs(2);
@@ -183,20 +183,22 @@ impl Host {
         }
     }
 
-    /// Returns whether a message is for an uncommitted height and, as far as this node can know, from validators.
+    /// Whether a message is for an uncommitted height and all its signers are validators. The signers are not checked
+    /// if the validator set of that height is not known yet.
     pub(super) fn is_plausible(&self, gossip: &Gossip) -> bool {
         let (height, committed) = (gossip.height(), self.ledger.height());
         // The validator sets are final up to two heights ahead.
         height > committed && (height.0 > committed.0 + 2 || gossip.is_from(self.ledger.app().validators(height)))
     }
 
-    /// Whether the message is at most `RECENT_LIMITS.0` heights above the committed height, and so worth storing.
+    /// Whether the message's height is close enough to the committed height for the node to store the message for
+    /// later.
     pub(super) fn is_near(&self, gossip: &Gossip) -> bool {
         gossip.height().0 <= self.ledger.height().0 + RECENT_LIMITS.0
     }
 }
 
-/// The hashes of recently forwarded broadcasts, to drop duplicates. When `current` is full, it replaces `previous`.
+/// The hashes of recent broadcasts, used to drop duplicates. The older half is discarded when the newer half is full.
 #[derive(Default)]
 pub(super) struct SeenFrames {
     hasher: RandomState,
@@ -205,7 +207,7 @@ pub(super) struct SeenFrames {
 }
 
 impl SeenFrames {
-    /// Records a frame. Returns `false` if it was already recorded.
+    /// Remembers a broadcast's payload. Returns `false` if the same payload was seen recently.
     pub(super) fn insert(&mut self, payload: &[u8]) -> bool {
         let hash = self.hasher.hash_one(payload);
         if self.previous.contains(&hash) || !self.current.insert(hash) {

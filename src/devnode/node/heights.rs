@@ -36,7 +36,7 @@ impl Host {
             || self.misbehaves(Misbehaviour::Lag)
     }
 
-    /// Starts the first height after startup.
+    /// Starts consensus on the height after the last committed block. Only the first call has an effect.
     pub(super) fn begin_first_height(&mut self) {
         if self.start_at.take().is_some() {
             self.begin_height(self.ledger.next_height());
@@ -109,7 +109,8 @@ impl Host {
         falsify_if(diverges, "diverged", self.ledger.app().hash())
     }
 
-    /// Returns the time of the last block, which the next block must exceed.
+    /// Returns the last block's timestamp in Unix milliseconds, or the genesis time. The next block must have a later
+    /// one.
     pub(super) fn last_time(&self) -> u64 {
         self.ledger
             .last()
@@ -182,7 +183,8 @@ impl Host {
         }
     }
 
-    /// Queues a proposal with the validity of its block, if it comes from the expected proposer.
+    /// Validates a proposed block and queues the proposal for the consensus core. Ignores a proposal that the round's
+    /// proposer did not sign.
     pub(super) fn feed_proposal(&mut self, signed: SignedProposal<Ctx>) {
         let proposal = &signed.message;
         let set = self.ledger.app().validators(proposal.height);

@@ -24,7 +24,8 @@ type RpcResult<T = Value> = Result<T, RpcError>;
 pub(crate) enum Method {
     /// One of CometBFT's methods.
     Comet(fn(&mut Node, &Arguments) -> RpcResult),
-    /// A method that lists, enables or clears misbehaviors. It works even under `hang`, and returns the enabled ones.
+    /// A method that lists, enables or clears misbehaviors. Its response lists the enabled misbehaviors, and is sent
+    /// even under the `hang` misbehavior.
     Control(fn(&mut Host, &Arguments) -> RpcResult<()>),
 }
 

@@ -38,7 +38,7 @@ pub(super) struct SyncState {
 }
 
 impl SyncState {
-    /// Forgets which peers sent blocks that this node rejected.
+    /// Resumes block sync with all peers, including peers that sent invalid blocks earlier.
     pub(super) fn forgive_peers(&mut self) {
         self.paused_until = None;
         self.avoided.clear();
@@ -152,7 +152,7 @@ impl Host {
         self.queue.push_back(Input::SyncValueResponse(response));
     }
 
-    /// Validates the block in `syncing` after the core has verified its certificate.
+    /// Validates a block fetched from a peer, once the consensus core has verified the block's commit certificate.
     pub(super) fn on_synced(&mut self, response: &ValueResponse<Ctx>, proposer: Address) {
         let Some(block) = self.syncing.clone() else {
             return;
@@ -193,7 +193,7 @@ impl Host {
     }
 }
 
-/// Returns a placeholder peer ID for the core. This node tracks the senders of blocks itself.
+/// Returns a dummy peer ID. The consensus core requires one for each synced block, but the node tracks senders itself.
 fn core_peer() -> PeerId {
     // An empty identity multihash.
     PeerId::from_bytes(&[0, 0]).expect("a valid multihash")

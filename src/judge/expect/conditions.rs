@@ -93,8 +93,8 @@ impl Judge {
         }
     }
 
-    /// Returns the node that a failed expectation's finding names. A node that can never meet the condition comes
-    /// first.
+    /// Returns the node to blame for a failed expectation, preferring a node that can never meet the condition over one
+    /// that has not met it yet. `None` if no single node can be blamed.
     pub(crate) fn failing_node(&self, expect: &Expect, step: usize, nodes: &[usize]) -> Option<usize> {
         let check = |i: &usize| self.check_node(expect, step, *i);
         // Every node is wrong, or no sum has a majority, so no single node can be named.

@@ -1,7 +1,7 @@
 //! Expectations that start while a fault is active.
 //!
-//! Once a fault is reverted, even a chain that tolerates no fault grows again, catches up and reconnects. So an
-//! expectation that starts while a fault is active has to be met before that fault ends.
+//! Such an expectation must be met before the fault ends. Otherwise a chain that does not tolerate the fault could pass
+//! by recovering after the revert.
 
 use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::record::Sample;
@@ -18,9 +18,9 @@ use crate::{Judge, format_duration, join_list};
 /// The growth of the quorum height while one fault was active.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Commits {
-    /// The time one poll interval after the fault was verified. Earlier polls may return blocks from before the fault.
+    /// When counting starts: one poll interval after the fault was verified. Blocks seen earlier may predate the fault.
     from: Ms,
-    /// The height at the start of the fault: the highest that any poll sent up to the time `from` returned.
+    /// The height from which blocks are counted: the highest height that any node reported before counting started.
     base: u64,
     /// The highest quorum height that was observed while the fault was active.
     last: u64,
@@ -47,7 +47,7 @@ impl Commits {
 /// The faults that an expectation started under, and the blocks committed while all of them were active.
 #[derive(Clone, Debug)]
 pub(crate) struct FaultScope {
-    /// The IDs of the faults. The ID of a repeated fault stands for whichever repetition is active.
+    /// The IDs of the faults that must stay active. For a repeated fault, any active repetition counts.
     faults: Vec<String>,
     /// The quorum height at the last update of `blocks`, so that no block is counted twice.
     cursor: u64,
@@ -56,8 +56,7 @@ pub(crate) struct FaultScope {
 }
 
 impl FaultTrack {
-    /// Returns when the fault stopped being certainly active: its revert began, or Kubernetes restarted one of its
-    /// targets.
+    /// Returns the earliest time at which the fault may have ended, also counting a target's restart by Kubernetes.
     fn active_until(&self) -> Option<Ms> {
         self.certain_until().into_iter().chain(self.restarted).min()
     }
@@ -68,7 +67,8 @@ impl FaultTrack {
 }
 
 impl Judge {
-    /// Returns the active faults that must not end before `expect`, which starts now, is met; `None` if there are none.
+    /// For an expectation that starts now, returns the faults that must stay active until it is met; `None` if there
+    /// are no such faults.
     pub(crate) fn fault_scope(&self, expect: &Expect) -> Option<FaultScope> {
         // The other conditions do not become true merely because a fault ends.
         let restored_by_revert = match Comparison::of(&expect.condition) {
@@ -109,13 +109,13 @@ impl Judge {
         })
     }
 
-    /// Returns the fault `id`, or its repetition, that is active now; `None` if none is.
+    /// Returns the currently active injection of the fault `id`, which may be a repetition; `None` if none is active.
     fn active_repetition(&self, id: &str) -> Option<&FaultTrack> {
         self.repetitions(id).find(|tracked| tracked.is_active(self.now))
     }
 
-    /// Whether it is too late to meet `condition` during the fault `id`. An `expect.progress` may still count blocks
-    /// during later repetitions of the fault; other conditions may not.
+    /// Whether the fault `id` has ended, so that `condition` can no longer be met while the fault is active. For an
+    /// `expect.progress`, a repeated fault has not ended while further repetitions are scheduled.
     fn has_ended(&self, id: &str, condition: &Condition) -> bool {
         let repeats = || self.repetitions(id).any(FaultTrack::is_pending_repeat);
         self.active_repetition(id).is_none() && !(matches!(condition, Condition::Progress { .. }) && repeats())
@@ -166,14 +166,15 @@ impl Judge {
         }
     }
 
-    /// Returns the highest height that a chain halted by this fault may still reach, with blocks that were in progress.
+    /// Returns the highest height that the chain may reach if this fault halts it, allowing for blocks already in
+    /// progress.
     fn in_flight_limit(&self, tracked: &FaultTrack) -> u64 {
         let base = tracked.cut.as_ref().map_or(0, |cut| cut.base);
         base.saturating_add(in_flight_blocks(&self.net))
     }
 
-    /// Marks a pending expectation as failed or inconclusive if a fault that it had to be met under has ended. Returns
-    /// `true` if it marked the expectation.
+    /// Decides an expectation that had to be met during a fault, if that fault has ended. The expectation fails if the
+    /// chain stalled, and is inconclusive otherwise. Returns whether the expectation was decided.
     pub(crate) fn decide_if_fault_ended(&mut self, step: usize, expect: &Expect) -> bool {
         let mut faults = self.steps[step].scope.iter().flat_map(|scope| &scope.faults);
         let Some(id) = faults.find(|id| self.has_ended(id, &expect.condition)).cloned() else {
@@ -196,7 +197,7 @@ impl Judge {
             "\"{id}\" ended before the expectation was met; {}",
             self.describe(expect, step)
         );
-        let help = "hold the fault until a `heal` step, or wait for its `expect.recovery` first";
+        let help = "keep the fault active until a `heal` step, or wait for its `expect.recovery` first";
         let expected = format!("{} {when}; {help}", describe_condition(expect));
         let draft = DraftFinding::new("evidence/fault-ended", self.now, expected, observed);
         self.mark_inconclusive(step, draft);

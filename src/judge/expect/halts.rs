@@ -6,7 +6,8 @@ use crate::faults::views::CutBaseline;
 use crate::{Judge, MAX_GAP, StepOutcome, format_duration, join_list};
 
 impl Judge {
-    /// Checks that no node's height grows for the whole window, starting one block time after the fault was verified.
+    /// Evaluates an `expect.halt`: no node may gain a block for the required time. The first block time after the fault
+    /// was verified is a grace period.
     pub(crate) fn evaluate_halt(&mut self, step: usize, expect: &Expect, of: &str, began: Ms) {
         let Some((cut, until)) = self.cut_of(of) else { return };
         let (from, base) = (cut.from, cut.base);
@@ -46,7 +47,8 @@ impl Judge {
         window_length(expect).unwrap_or(self.plan.invariants.max_stall)
     }
 
-    /// Fails a halt expectation because the chain grew. If no connected nodes had a quorum, that is a safety violation.
+    /// Fails an `expect.halt` because the chain grew. Reports a safety violation if no group of connected nodes had a
+    /// quorum at the time.
     fn fail_halt(&mut self, step: usize, expect: &Expect, node: usize, height: u64, base: u64, since: Ms) {
         if !self.safety_view.halted {
             return self.mark_failed(step, expect, Some(node), &format!("for {}", self.halt_time(expect)));
@@ -112,7 +114,7 @@ impl Judge {
         };
         let unchanged = format_duration(self.now.since(self.heights.max_grew.max(*from)));
         let (max, heights) = (self.heights.max, self.describe_heights());
-        format!("max height is {max} and unchanged for {unchanged}; the chain had to halt at {base}; {heights}")
+        format!("highest height is {max}, unchanged for {unchanged}; expected a halt at height {base}; {heights}")
     }
 
     pub(crate) fn describe_recovery(&self, of: &str) -> String {
@@ -143,7 +145,8 @@ impl Judge {
         [end, end + MAX_GAP].into_iter().chain(until).collect()
     }
 
-    /// Returns the deadline of an `expect.recovery`. It moves later when the fault `of` is reverted.
+    /// Returns the deadline of an `expect.recovery`, counted from the step's start or the revert of the fault `of`,
+    /// whichever is later.
     pub(crate) fn recovery_due(&self, expect: &Expect, of: &str, began: Ms) -> Ms {
         let start = self.series(of).last().map(|at| self.faults[*at].recovery_start());
         began.max(start.unwrap_or_default()) + window_length(expect).unwrap_or_default()

@@ -8,8 +8,8 @@ use trialnet_model::{Bounds, Condition, Ms};
 use crate::nodes::NodeTrack;
 use crate::{Judge, join_list};
 
-/// How long after a step starts a slowly polled value, such as the peer count, counts as current. Such a value is
-/// polled once a second and recorded only when it changes.
+/// How long a step waits before it trusts a value that is polled only once a second, such as the peer count. Such a
+/// value is recorded only when it changes, so no record shows that it was polled again.
 pub(crate) const SLOW_READ: Ms = Ms(1500);
 
 /// A per-node value that an expectation can test, such as the height or the peer count.
@@ -21,7 +21,8 @@ pub(crate) struct Metric {
     /// The template of a finding's "observed" text, such as `{} behind`. `{}` stands for the node's value.
     observed: &'static str,
     pub(crate) source: Source,
-    /// Whether reverting a fault restores the value. An expectation on it must then be met while the fault is active.
+    /// Whether the value returns to normal when a fault is reverted. If so, an expectation on this metric that starts
+    /// during a fault must be met before the revert.
     pub(crate) restored_by_revert: bool,
     /// Returns the node's latest value.
     read: for<'a> fn(&Judge, &'a NodeTrack) -> Option<Value<'a>>,

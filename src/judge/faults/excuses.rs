@@ -16,7 +16,7 @@ impl Judge {
         self.faults.iter().any(applies) || self.may_be_evicted(i) || self.may_fail_liveness_probe(i)
     }
 
-    /// Whether an active fault explains that trialnet stops or starts a process of node `i`.
+    /// Whether a fault accounts for a stop or restart of a process of node `i`, so that the judge reports no finding.
     pub(crate) fn is_restart_excused(&self, i: usize) -> bool {
         let applies = |tracked: &FaultTrack| {
             tracked.is_declared() && tracked.restarts_processes() && tracked.explains(i, self.now)
@@ -33,7 +33,8 @@ impl Judge {
         self.plan.network.attach.is_some() && self.faults.iter().any(applies)
     }
 
-    /// Whether Kubernetes may have evicted node `i` in a step with `expect_blocked` that is running or has failed.
+    /// Whether a step that expects Kubernetes to refuse an eviction (`expect_blocked`) may have evicted node `i` after
+    /// all. That is possible while the step runs, and after it has failed.
     fn may_be_evicted(&self, i: usize) -> bool {
         self.plan.steps.iter().any(|step| {
             let track = &self.steps[step.index];
@@ -43,8 +44,8 @@ impl Judge {
         })
     }
 
-    /// Returns the lowest height to which a fault may set node `i` back: 0 if the fault deletes its data, or the
-    /// earlier height if the fault blocks disk writes. `None` if no fault may lower its height.
+    /// Returns the lowest height to which a fault may reset node `i`: 0 if the fault deletes the node's data, or the
+    /// height before the fault if the fault blocks disk writes. `None` if no fault may lower the node's height.
     pub(crate) fn regression_floor(&self, i: usize) -> Option<u64> {
         let of = |tracked: &FaultTrack| {
             if !tracked.explains(i, self.now) {
@@ -62,7 +63,8 @@ impl Judge {
         self.faults.iter().filter_map(of).min()
     }
 
-    /// Whether the node is not expected to respond, for example because of a fault.
+    /// Whether RPC failures of node `i` are expected: a fault explains them, or the node is starting or known to be
+    /// down.
     pub(crate) fn is_rpc_excused(&self, i: usize) -> bool {
         let node = &self.nodes[i];
         let applies =
@@ -79,7 +81,8 @@ impl Judge {
             .any(|tracked| tracked.impact.explains_rpc_failure && tracked.targets.contains(&i) && overlaps(tracked))
     }
 
-    /// Whether the node is not expected to keep up, for example because of a fault.
+    /// Whether node `i` is allowed to lag, because of a fault or an infrastructure error, or because it is still
+    /// starting.
     pub(crate) fn is_lag_excused(&self, i: usize) -> bool {
         let node = &self.nodes[i];
         let applies = |at: &usize| !self.faults[*at].impact.partitions && self.faults[*at].explains(i, self.now);

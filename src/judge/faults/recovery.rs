@@ -5,11 +5,12 @@ use trialnet_model::{FaultDuration, Ms};
 use crate::Judge;
 use crate::faults::FaultTrack;
 
-/// The number of consecutive caught-up samples that count as a recovery.
+/// The number of consecutive polls in which a node must be caught up to count as recovered.
 pub(crate) const RECOVERY_SAMPLES: u32 = 3;
 
 impl Judge {
-    /// Counts a status sample of node `i` toward its catching up after a late start, a reverted fault or the last step.
+    /// Uses a status poll of node `i` to track whether the node has caught up. A node must catch up after a late start,
+    /// after a fault is reverted, and after the last step.
     pub(crate) fn track_recovery(&mut self, i: usize, height: u64, sent: Ms) {
         let (q, lag) = (self.heights.quorum, self.plan.invariants.max_lag);
         if self.nodes[i].join_by.is_some() && self.has_joined(height) {
@@ -73,8 +74,8 @@ impl Judge {
         nodes
     }
 
-    /// Whether the fault's revert is under way or will start automatically: by expiry, by Kubernetes, or by a running
-    /// step. If so, a verified or failed revert is recorded in bounded time.
+    /// Whether the fault is being reverted or will be without further steps: when it expires, when Kubernetes restarts
+    /// the target, or by a step that is running. If so, a wait for the result of the revert will end.
     pub(crate) fn is_revert_expected(&self, tracked: &FaultTrack) -> bool {
         let is_automatic = match tracked.fault.duration {
             FaultDuration::For(_) => tracked.verified.is_some(),

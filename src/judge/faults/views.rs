@@ -10,10 +10,11 @@ use crate::Judge;
 use crate::effects::{Side, effects_of, in_flight_blocks, sides};
 use crate::findings::DraftFinding;
 
-/// The height at which a fault or a validator set change may have halted the chain, and the first block beyond it.
+/// The chain's height when a fault or a validator set change took effect, used to check that the chain then halts.
 #[derive(Clone, Debug)]
 pub(crate) struct CutBaseline {
-    /// The end of the grace period in which blocks that were already in progress may still be committed.
+    /// The end of the grace period after a loss of quorum, during which blocks already in progress may still be
+    /// committed.
     pub(crate) from: Ms,
     /// The highest height that any node reported up to the end of the grace period (`from`).
     pub(crate) base: u64,
@@ -39,7 +40,8 @@ pub(crate) struct LivenessView {
     absent: Vec<usize>,
     pub(crate) since: Ms,
     pub(crate) required: Option<ExpectedLiveness>,
-    /// Since when the network has continuously been required to make progress.
+    /// The start of the current period in which the chain must make progress; `None` while the chain is allowed to
+    /// halt.
     pub(crate) live_since: Option<Ms>,
     /// For each node, whether it is in a connected group of nodes that holds a quorum.
     pub(crate) quorum_side: Vec<bool>,
@@ -64,8 +66,8 @@ pub(crate) struct SafetyView {
 }
 
 impl Judge {
-    /// Returns the height at which a fault that takes effect now may halt the chain. Its grace period is one block time
-    /// plus a round trip over the most delayed link.
+    /// Returns the baseline for checking that a fault that takes effect now halts the chain. Blocks in progress may
+    /// still be committed for one block time plus a round trip over the link with the longest injected delay.
     pub(crate) fn cut_baseline(&self) -> CutBaseline {
         let delay = self.max_link_delay();
         CutBaseline {
@@ -118,22 +120,22 @@ impl Judge {
         (required, quorum_side)
     }
 
-    /// Returns, by node index, whether the node is in a connected group with a quorum, or without one if `with_quorum`
-    /// is `false`.
+    /// Returns one flag per node: whether the node belongs to one of the `sides` whose `has_quorum` equals
+    /// `with_quorum`.
     fn members(&self, sides: &[Side], with_quorum: bool) -> Vec<bool> {
         let sides = sides.iter().filter(|side| side.has_quorum == with_quorum);
         let members: BTreeSet<&usize> = sides.flat_map(|side| &side.nodes).collect();
         (0..self.nodes.len()).map(|i| members.contains(&i)).collect()
     }
 
-    /// Whether an attached network may not be the full mesh that the quorum analysis assumes, because some node has
-    /// never been connected to all others. Such a network may split under a fault that a full mesh tolerates.
+    /// Whether the run attaches to existing pods, and some node has never been connected to all other nodes. The quorum
+    /// analysis assumes a full mesh, so such a network may split under a fault that the analysis considers harmless.
     fn may_lack_links(&self) -> bool {
         let others = self.nodes.len() as u64 - 1;
         self.plan.network.attach.is_some() && self.nodes.iter().any(|node| node.max_peers < Some(others))
     }
 
-    /// Recomputes which faults may be in effect (`liveness_view`) and which certainly are (`safety_view`), if needed.
+    /// Updates `liveness_view` (the faults that may be in effect) and `safety_view` (the faults that certainly are).
     pub(crate) fn refresh_views(&mut self) {
         let now = self.now;
         // Nodes that are still catching up are among the absent ones.
@@ -252,8 +254,7 @@ impl Judge {
         } else {
             ("safety/minority-growth", "the node is cut off from a quorum")
         };
-        let expected =
-            format!("no height above {limit} while {reason}: the max height was {base} when quorum was lost");
+        let expected = format!("no height above {limit} while {reason}: the chain was at {base} when quorum was lost");
         let observed = format!("height {height}; {}", self.describe_heights());
         let mut draft = DraftFinding::new(code, sent, expected, observed);
         draft.depends_on.clone_from(&self.safety_view.set);
