@@ -24,8 +24,8 @@ pub(crate) enum Backend {
 }
 
 impl Backend {
-    /// Creates the plan's backend, which sends its records to `records`. Starts nothing. Faults in a cluster are
-    /// reverted if trialnet does not renew them within `lease`.
+    /// Creates the backend that the plan names, without starting anything. The backend sends its records to `records`.
+    /// In a cluster, a fault is reverted automatically if trialnet has not renewed it for the duration `lease`.
     pub(crate) fn new(
         plan: &Plan,
         run_id: &str,

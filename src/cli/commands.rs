@@ -1,5 +1,4 @@
-//! The command line. Each submodule defines the arguments of a command, and a function that returns its exit code or
-//! an error.
+//! The command line. Each submodule defines one command's arguments and the function that runs the command.
 
 mod doctor;
 mod faults;
@@ -66,7 +65,7 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Returns the options for running a scenario from this command. Node data is deleted after the run.
+    /// Returns the options with which a command runs a scenario. With these options, the run deletes the nodes' data.
     fn run_options(&self, run_dir: Option<PathBuf>, cluster: Flags) -> RunOptions {
         RunOptions {
             run_dir,

@@ -82,8 +82,8 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
     vec![invalid.with_kind(kind).with_ignored_flag(valid_on_other)]
 }
 
-/// Returns whether to ignore a test, and its missing prerequisite as a label such as `needs a cluster`. The label is
-/// empty if nothing is missing.
+/// Returns whether to mark a scenario's test as ignored, and a label for what this host lacks, such as
+/// `needs a cluster`. The label is empty if nothing is missing.
 fn prerequisite(plan: &Plan, backend: BackendKind) -> (bool, String) {
     if let Some(binary) = missing_binary(plan) {
         return (!env::requires("chains"), format!("needs {binary}"));

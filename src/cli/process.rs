@@ -50,8 +50,8 @@ pub fn run_subcommand() -> Option<ExitCode> {
     })
 }
 
-/// Parses a command line as an internal subcommand. Returns `None` if the line is meant for the CLI or a test harness.
-/// A parse error is returned only if the line starts with an internal subcommand and one of its flags.
+/// Parses `args` as one of the hidden subcommands that start helper processes; `None` if `args` is meant for the CLI or
+/// a test harness. Returns a parse error only if `args` starts with such a subcommand and one of its flags.
 fn parse_internal(args: &[OsString]) -> Option<Result<Internal, clap::Error>> {
     let parsed = Internal::try_parse_from(args);
     if parsed.is_ok() {
@@ -133,8 +133,8 @@ fn install_signal_handlers() -> Vec<(&'static str, Signals)> {
     streams
 }
 
-/// Handles termination signals: the first prints `message` and starts a clean teardown, and the second kills the nodes.
-/// On the third, returns the code with which to exit immediately.
+/// Handles termination signals. The first signal prints `message` and starts a clean teardown, and the second kills the
+/// nodes. The third makes this function return an exit code, with which the caller exits immediately.
 async fn handle_signals(mut streams: Vec<(&'static str, Signals)>, ui: &Ui, cancel: &Cancel, message: &str) -> u8 {
     for count in 1.. {
         let received = streams.iter_mut().map(|(name, stream)| {

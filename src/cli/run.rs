@@ -53,7 +53,7 @@ impl RunOptions {
     }
 }
 
-/// The default for how long faults stay active after trialnet stops renewing them, for example because it crashed.
+/// The default lease: a fault in a cluster is reverted if trialnet does not renew it for this long, as after a crash.
 const LEASE: Ms = Ms::secs(10);
 
 fn lease() -> Ms {
@@ -146,8 +146,8 @@ pub(crate) struct Launch {
 }
 
 impl Launch {
-    /// Creates the run directory and the backend. Faults in a cluster are reverted if trialnet does not renew them
-    /// within `lease`.
+    /// Creates the run directory and the backend. In a cluster, a fault is reverted automatically if trialnet has not
+    /// renewed it for the duration `lease`, as after a crash.
     pub(crate) fn prepare(
         LoadedScenario { plan, text, .. }: LoadedScenario,
         options: RunOptions,
@@ -172,7 +172,7 @@ impl Launch {
         Ok((launch, store))
     }
 
-    /// Returns the input with which the engine starts the run. The engine passes every event of the run to `sink`.
+    /// Converts this prepared run into the engine's input. The engine will pass every event of the run to `sink`.
     pub(crate) fn into_setup(self, heal_requests: HealRequests, sink: &mut (dyn FnMut(Event) + Send)) -> Setup<'_> {
         Setup {
             chain: trialnet_chain::chain_by_name(&self.plan.network.chain),
@@ -194,9 +194,9 @@ pub(crate) struct EventStore {
     run_dir: RunDir,
     /// The first error in writing to the run directory; `None` if all writes succeeded.
     pub(crate) write_error: Option<RunDirError>,
-    /// The error to report if the first failed write found the disk full; `None` otherwise.
+    /// The error to report if a write failed because the disk is full. Only the first failed write is considered.
     disk_full: Option<InfraError>,
-    /// The engine's record channel, through which the store reports a full disk.
+    /// The channel that carries records to the engine. It is used to tell the engine that the disk is full.
     records: mpsc::UnboundedSender<Record>,
 }
 
@@ -237,7 +237,7 @@ impl EventStore {
     }
 
     /// Adds an infrastructure finding to `report` if a write to the run directory failed, because `trialnet judge`
-    /// cannot recompute the verdict from incomplete files. A more severe verdict is kept.
+    /// cannot recompute the verdict from incomplete files. If the report's verdict is more severe, it stays unchanged.
     pub(crate) fn with_write_error(&self, mut report: Report) -> Report {
         let Some(error) = &self.write_error else { return report };
         // The judge has not heard of a disk that filled up only during teardown.

@@ -35,12 +35,12 @@ pub(crate) use self::up::{UpOutcome, up};
 const STATE_FILE: &str = "session.json";
 /// The file in the run directory that a command locks while it modifies the session.
 const LOCK_FILE: &str = "session.lock";
-/// Timeout for acquiring the session lock.
+/// How long a command waits for another command to release the lock on the session's state.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between attempts to acquire the session lock.
 const LOCK_INTERVAL: Duration = Duration::from_millis(100);
-/// The API server timeout for listing a cluster's sessions if this host has a local session, which is the likely target
-/// of the command.
+/// The short API server timeout for listing a cluster's sessions. It applies if this host has a local session, because
+/// the command is then probably meant for that session.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for deleting a namespace.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -123,7 +123,8 @@ impl Session {
         }
     }
 
-    /// Connects to the running network that `state` describes. The client sends the events that it causes to `records`.
+    /// Connects to the running network that `state` describes. The returned client sends its records, such as the
+    /// progress of faults, to `records`.
     async fn attach(
         &self,
         exe: &Path,
@@ -230,7 +231,7 @@ impl Sessions {
             }
             ref several => {
                 let help = format!(
-                    "pass the run ID of one of {}",
+                    "pass the run ID of one of these networks: {}",
                     several.iter().copied().map(describe).join(", ")
                 );
                 Err(InfraError::new(InfraCode::SessionAmbiguous, "several networks match").with_help(help))

@@ -169,7 +169,7 @@ struct Trials<'a> {
     options: &'a ShrinkOptions,
     ui: &'a Ui,
     runs: usize,
-    /// How long each fault took to be verified in the last run that reproduced the failure.
+    /// The time that injecting and verifying each fault took, by fault ID, in the last run that reproduced the failure.
     verification_times: BTreeMap<String, Ms>,
     /// The reduced fault schedules that did not reproduce the failure.
     passed: Vec<Case>,
@@ -204,15 +204,15 @@ impl Trials<'_> {
             let smallest = cases.iter().min_by_key(|case| case.schedule.len()).map(describe);
             let (number, smallest) = (count(cases.len(), "schedule"), smallest.unwrap_or_default());
             self.print_progress(&format!(
-                "tried {number} without a failure (the smallest has {smallest})"
+                "{number} did not reproduce the failure (the smallest has {smallest})"
             ));
             self.passed.extend(cases);
         }
         found
     }
 
-    /// Runs each plan up to `repeat` times, and stops when one reproduces the failure. Returns the index that is paired
-    /// with that plan; `None` if no plan fails.
+    /// Runs each of the (index, plan) pairs in `plans` up to `--repeat` times, until a run reproduces the failure.
+    /// Returns the index of that run's pair; `None` if no run fails.
     async fn find_failing_plan(&mut self, plans: Vec<(usize, Plan)>, text: &str) -> Option<usize> {
         let options = self.options;
         let cancel = options.run.cancel.child();
@@ -247,8 +247,8 @@ impl Trials<'_> {
         }
     }
 
-    /// Renders a reduced fault schedule as a scenario and confirms that it fails. Prefers plain steps, and falls back
-    /// to a chaos schedule.
+    /// Renders a reduced fault schedule as a scenario, and runs that scenario to confirm the failure. The faults are
+    /// written as `[[steps]]` if that reproduces the failure, and otherwise as `[[chaos.schedule]]`.
     async fn render_and_confirm(&mut self, case: Case) -> Result<ShrinkResult> {
         // The faults cannot be merged into the original steps, because their relative order is not known in advance.
         let (text, steps_only, confirmed) = if !case.with_steps
@@ -289,7 +289,7 @@ impl Trials<'_> {
         };
         let fails = self.find_failing_plan(plans, text).await.is_some();
         let result = if fails { "still fails" } else { "does not fail" };
-        self.print_progress(&format!("written {form}, the scenario {result}"));
+        self.print_progress(&format!("the reduced scenario {result} when written {form}"));
         fails
     }
 }

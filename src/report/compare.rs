@@ -22,11 +22,12 @@ pub struct RunMetrics {
     /// The nodes' initial versions.
     pub(crate) versions: BTreeSet<String>,
     pub(crate) report: Report,
-    /// The IDs of the faults that represent upgrade batches.
+    /// The IDs of the faults that upgrade steps use internally to upgrade or roll back a batch of nodes.
     pub(crate) upgrade_faults: BTreeSet<String>,
-    /// Histogram of block intervals from network readiness to teardown, as (interval, count) in ascending order.
+    /// Histogram of the times between blocks, as (milliseconds, number of blocks) in ascending order. It covers the
+    /// period from when the network is ready until teardown.
     pub(crate) block_intervals: Vec<(u64, u64)>,
-    /// The longest time without a block; `None` if nothing was observed.
+    /// The longest time without a new block, in milliseconds; `None` if the chain was not observed.
     pub(crate) longest_stall: Option<u64>,
 }
 
@@ -92,8 +93,8 @@ pub fn html(runs: &[RunMetrics]) -> String {
         "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n<meta name=\"viewport\" \
          content=\"width=device-width, initial-scale=1\">\n<meta http-equiv=\"Content-Security-Policy\" \
          content=\"default-src 'none'; style-src 'unsafe-inline'\">\n<title>runs compared · trialnet</title>\n\
-         <style>{}</style>\n</head>\n<body>\n<h1>Runs compared</h1>\n<p class=\"soft\">Changes are against the first \
-         run.</p>\n<div class=\"scroll\"><table>\n<thead><tr>{head}</tr></thead>\n<tbody>\n{body}</tbody>\n\
+         <style>{}</style>\n</head>\n<body>\n<h1>Runs compared</h1>\n<p class=\"soft\">Changes are relative to the \
+         first run.</p>\n<div class=\"scroll\"><table>\n<thead><tr>{head}</tr></thead>\n<tbody>\n{body}</tbody>\n\
          </table></div>\n</body>\n</html>\n",
         include_str!("page/page.css")
     )

@@ -21,7 +21,7 @@ pub fn prefixed(prefix: &str, value: Option<impl Display>) -> String {
     value.map(|value| format!("{prefix}{value}")).unwrap_or_default()
 }
 
-/// Returns the keyword of a value in scenario files and JSON; empty if the value is not serialized as a string.
+/// Returns the name of an enum value as written in scenario files and JSON; empty if it is not serialized as a string.
 #[must_use]
 pub fn keyword(value: &impl serde::Serialize) -> String {
     match serde_json::to_value(value) {
@@ -229,14 +229,19 @@ pub fn describe_action(action: &Action) -> String {
         }
         Action::Tx(tx) => match &tx.body {
             TxBody::Raw(text) => format!("send `{}` to {}", ellipsize(text, 40), tx.node),
-            TxBody::Power { validator, power: 0 } => format!("remove validator {validator} through {}", tx.node),
-            TxBody::Power { validator, power } => format!("give {validator} power {power} through {}", tx.node),
+            TxBody::Power { validator, power: 0 } => {
+                format!("remove validator {validator} with a transaction to {}", tx.node)
+            }
+            TxBody::Power { validator, power } => format!(
+                "give {validator} voting power {power} with a transaction to {}",
+                tx.node
+            ),
             TxBody::Code(code) => format!("deploy a contract of {} bytes through {}", code.len() / 2, tx.node),
             TxBody::Call(Call { contract, input: _ }) => {
                 format!("call the contract of step {contract} through {}", tx.node)
             }
         },
-        Action::Join { id, within } => format!("join {id} within {within}"),
+        Action::Join { id, within } => format!("wait up to {within} for background step {id} to end"),
         Action::Evict { nodes, drain } => {
             let action = if *drain {
                 "draining the cluster node"
@@ -271,7 +276,7 @@ pub fn describe_action(action: &Action) -> String {
     }
 }
 
-/// Describes a power change: `full-0 with power 10`, `validator-3 removed`.
+/// Describes a change of a validator's voting power: `full-0 with power 10`, `validator-3 removed`.
 #[must_use]
 pub fn describe_power(validator: &str, power: u64) -> String {
     match power {
@@ -280,7 +285,7 @@ pub fn describe_power(validator: &str, power: u64) -> String {
     }
 }
 
-/// Describes an upgrade: its targets, version and strategy.
+/// Describes an upgrade: its target nodes, new version and rollout strategy.
 fn describe_upgrade(upgrade: &Upgrade) -> String {
     let nodes: Vec<&NodeName> = upgrade.nodes().collect();
     let how = match (upgrade.strategy, upgrade.halt) {
@@ -334,12 +339,12 @@ pub fn describe_fault(fault: &Fault) -> String {
     };
     let dropped = match fault.on_restart {
         OnRestart::Reapply => "",
-        OnRestart::Drop => ", ending for a target if its pod or container is replaced",
+        OnRestart::Drop => ", not reapplied if a node's pod or container is replaced",
     };
     format!("{subject}{until}{wiped}{dropped}")
 }
 
-/// Describes the links of a fault: `the link a to b`, `6 links`, `a | b`.
+/// Describes the links of a fault: `the link from a to b`, `6 links`, `a | b`.
 fn describe_links(fault: &Fault) -> String {
     let mut pairs = Vec::new();
     for (links, _) in fault.link_impairments() {
@@ -350,12 +355,13 @@ fn describe_links(fault: &Fault) -> String {
         }
     }
     match pairs[..] {
-        [(a, b)] => format!("the link {a} to {b}"),
+        [(a, b)] => format!("the link from {a} to {b}"),
         _ => count(pairs.len(), "link"),
     }
 }
 
-/// Describes partition sides: `validator-0,1 | validator-2,3`. More than two single-node sides are grouped.
+/// Describes the sides of a partition: `validator-0,1 | validator-2,3`. Three or more isolated nodes are written as
+/// `each of validator-0..2 alone`.
 fn describe_sides(sides: &[Vec<NodeName>]) -> String {
     let alone: Vec<&NodeName> = sides.iter().filter(|side| side.len() == 1).flatten().collect();
     let group_singles = alone.len() > 2;
@@ -368,8 +374,8 @@ fn describe_expectation(expect: &Expect) -> String {
     let subject = match &expect.condition {
         Condition::Height(bounds) => format!("height {}", describe_bounds(*bounds)),
         Condition::Progress { blocks } => format!("progress of {}", count(blocks, "block")),
-        Condition::Halt { of } => format!("halt of {of}"),
-        Condition::Recovery { of } => format!("recovery of {of}"),
+        Condition::Halt { of } => format!("halt caused by {of}"),
+        Condition::Recovery { of } => format!("recovery from {of}"),
         Condition::Lag(bounds) => format!("lag {}", describe_bounds(*bounds)),
         Condition::Peers(bounds) => format!("peers {}", describe_bounds(*bounds)),
         Condition::Version { is } => format!("version {is}"),

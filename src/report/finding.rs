@@ -15,12 +15,12 @@ pub const fn blames_chain(verdict: Verdict) -> bool {
     }
 }
 
-/// Formats a verdict as a heading.
+/// Formats a verdict as the heading of a summary.
 pub(crate) fn headline(verdict: Verdict) -> String {
     verdict.to_string().to_uppercase()
 }
 
-/// Formats a verdict as a heading in the color of its severity.
+/// Formats a verdict as a heading: green if the run passed, red if the chain failed, otherwise yellow.
 pub(crate) fn colored_headline(verdict: Verdict) -> String {
     match verdict {
         Verdict::Passed => paint::good(&headline(verdict)),

@@ -87,8 +87,8 @@ fn step_status(step: &StepReport) -> TestCaseStatus {
     }
 }
 
-/// Returns the status for these findings; `None` if there are none. The most severe one decides between `<failure>`
-/// and `<error>`, and sets its `type` and `message`.
+/// Returns the JUnit status of a test case with `findings`; `None` if there are none. The most severe finding decides
+/// between `<failure>` and `<error>`, and provides that element's `type` and `message`.
 fn findings_status(report: &Report, findings: &[&Finding]) -> Option<TestCaseStatus> {
     let worst = findings.iter().min_by_key(|finding| finding.class)?;
     let describe = |finding: &&Finding| {

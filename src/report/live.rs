@@ -127,7 +127,7 @@ struct Follower {
 }
 
 impl Follower {
-    /// Reads the new records and returns a snapshot.
+    /// Reads the records written since the last call, and returns the updated report data.
     fn poll(&mut self) -> Result<Snapshot, RunDirError> {
         // Check the progress first, so that the final snapshot has all records.
         let progress = self.run.progress();

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::describe::strip_controls;
 use crate::run_dir::LOGS;
 
-/// The time window from which log lines are selected, in milliseconds relative to the event of interest.
+/// The time window from which log lines are selected, in milliseconds relative to the time of a finding.
 const WINDOW: std::ops::RangeInclusive<i64> = -3000..=2000;
 /// Substrings that mark an error line in the log formats of the supported chains.
 const ERROR_MARKERS: [&str; 7] = ["E[", "panic", "ERR", "error", "CRIT", "FAILURE", "fatal"];

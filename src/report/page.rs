@@ -46,7 +46,7 @@ pub fn page(run_dir: &Path) -> Result<String, RunDirError> {
 
 /// Returns the HTML report with `data` embedded as JSON. Escapes `<`, so that node output cannot close the script tag.
 pub(super) fn html(data: &impl Serialize, scenario: &str) -> String {
-    let json = serde_json::to_string(data).expect("data have only text keys and finite numbers");
+    let json = serde_json::to_string(data).expect("the report data has only string keys and finite numbers");
     let json = json.replace('<', "\\u003c");
     let title: String = scenario.chars().filter(|char| !"<>&\"".contains(*char)).collect();
     include_str!("page/page.html")

@@ -47,10 +47,10 @@ pub enum RunDirError {
     /// The directory for a new run is not empty.
     #[error("{} is not empty", .0.display())]
     Exists(PathBuf),
-    /// The plan file is missing.
+    /// The directory has no `plan.json`.
     #[error("{} contains no {PLAN}", .0.display())]
     NoPlan(PathBuf),
-    /// The plan or verdict file is invalid.
+    /// `plan.json` or `verdict.json` is invalid.
     #[error("{} is invalid", .path.display())]
     BadPlan {
         /// The path of the rejected file.
@@ -58,10 +58,10 @@ pub enum RunDirError {
         /// The JSON parse error.
         source: serde_json::Error,
     },
-    /// The records file is missing.
+    /// The directory has no `records.jsonl`.
     #[error("{} contains no {RECORDS}", .0.display())]
     NoRecords(PathBuf),
-    /// A line is not a valid record.
+    /// A line of `records.jsonl` is not a valid record.
     #[error("line {line} of {} is not a valid record", .path.display())]
     BadRecord {
         /// The path of the rejected file.
@@ -71,7 +71,7 @@ pub enum RunDirError {
         /// The JSON parse error.
         source: serde_json::Error,
     },
-    /// A file was written by an incompatible version.
+    /// A file in the run directory was written by an incompatible version of trialnet.
     #[error("{} has format {found}, but this version of trialnet reads format {FORMAT}", .path.display())]
     Format {
         /// The path of the rejected file.

@@ -97,7 +97,7 @@ impl StoredRun {
         Ok(judge.report())
     }
 
-    /// Returns the state of the run. Unless it is live, the directory no longer changes.
+    /// Returns whether the run is in progress, finished or incomplete. Only a run in progress still writes files.
     #[must_use]
     pub fn progress(&self) -> RunProgress {
         // Check the run's lock first: the verdict may appear between the two checks, but never after the lock is gone.
@@ -112,7 +112,8 @@ impl StoredRun {
         }
     }
 
-    /// Passes all remaining records to `consume`. Ignores a last line that was truncated because trialnet was killed.
+    /// Passes all remaining records to `consume`. Ignores an incomplete last line, which remains if trialnet was
+    /// killed.
     ///
     /// # Errors
     /// If a complete line is not a valid record.

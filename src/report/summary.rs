@@ -48,7 +48,7 @@ pub fn summary(report: &Report, plan: &Plan, file: &Path, run_dir: &Path) -> Str
     render(report, plan, file, run_dir, &logs.unwrap_or_default())
 }
 
-/// Renders the summary. `logs` belong to the node that the first finding is about.
+/// Renders a run's summary. `logs` are excerpts from the logs of the node that the most severe finding names.
 fn render(report: &Report, plan: &Plan, file: &Path, run_dir: &Path, logs: &[Excerpt]) -> String {
     let lines = Vec::new();
     let mut summary = Summary { report, plan, lines };
@@ -316,8 +316,8 @@ fn format_coverage(report: &Report) -> String {
     }
 }
 
-/// Describes the periods in which the quorum analysis predicted a halt that no `expect.halt` step checks. Empty if the
-/// `minority` invariant is disabled, because only that invariant verifies such a halt.
+/// Describes each chain halt that the quorum analysis predicted and that no `expect.halt` step checks. Returns nothing
+/// if the `minority` invariant (no blocks without a quorum) is disabled, because the halt is then unverified.
 fn undeclared_halts(report: &Report, plan: &Plan) -> impl Iterator<Item = String> {
     let declares_halt = |quorum: &StepQuorum| match plan.steps.get(quorum.step).map(|step| &step.action) {
         Some(Action::Expect(expect)) => matches!(expect.condition, Condition::Halt { .. }),

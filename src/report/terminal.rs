@@ -19,7 +19,7 @@ use crate::ui::{LiveStatus, Ui, paint};
 use crate::view::{View, phase_name};
 use crate::{finding, summary};
 
-/// Interval at which the nodes' heights are printed when there is no live status, as in CI.
+/// Interval at which the nodes' heights are printed if status lines cannot be redrawn in place, as in CI.
 const HEARTBEAT_INTERVAL: Ms = Ms::secs(10);
 /// Minimum interval between redraws of the live status.
 const REDRAW: Ms = Ms(100);
@@ -28,7 +28,7 @@ const DETAIL_WIDTH: usize = 160;
 /// Maximum length of each part of a finding's message, in characters.
 const FINDING_WIDTH: usize = 2 * DETAIL_WIDTH;
 
-/// The terminal reporter for one run.
+/// Prints the progress and the final summary of one run to the terminal.
 pub struct Terminal {
     ui: Ui,
     /// The scenario file, for the command that reproduces the run.
@@ -37,7 +37,7 @@ pub struct Terminal {
     prefix: String,
     view: View,
     live: Option<LiveStatus>,
-    /// When the status lines are redrawn next or, if there are none, when the nodes' heights are printed next.
+    /// The time of the next status update: a redraw of the status lines or, as in CI, a line with the nodes' heights.
     next_status: Ms,
 }
 
@@ -106,7 +106,8 @@ impl Terminal {
     }
 }
 
-/// Returns the colored progress lines for a record; `None` if it is not shown. `view` must not include the record yet.
+/// Returns the colored progress lines for `record`; `None` if the terminal does not show that record. Call this before
+/// applying the record to `view`.
 fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
     Some(match record {
         Record::Begin { seed, .. } => format!("{}, seed {seed}", paint::bold(&view.plan.scenario)),
@@ -165,7 +166,7 @@ fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
         Record::Tx { id, event } => format!("transaction {id} {}", describe_tx(view, id, event)?),
         Record::Interrupted { signal } => {
             let label = paint::warn("interrupted");
-            format!("{label} by {signal}: reverting faults and cleaning up; a second signal kills trialnet")
+            format!("{label} by {signal}: reverting faults and cleaning up; a second signal kills the nodes")
         }
         Record::Observer { connected, detail } if *connected => format!("observing from inside the cluster; {detail}"),
         Record::Observer { detail, .. } => {
@@ -249,7 +250,7 @@ fn describe_fault_state(state: FaultState, targets: &[String]) -> String {
 fn describe_upgrade(node: &str, (from, to): (&str, &str), rollback: bool, state: &UpgradeState) -> Option<String> {
     let label = if rollback { "rollback" } else { "upgrade" };
     Some(match state {
-        UpgradeState::Begun if from == to => format!("{label}: {node} with new settings"),
+        UpgradeState::Begun if from == to => format!("{label}: restarting {node} with new settings"),
         UpgradeState::Begun => format!("{label}: {node} from {from} to {to}"),
         // The fault records already show this.
         UpgradeState::Replaced => return None,
@@ -266,7 +267,7 @@ fn describe_upgrade(node: &str, (from, to): (&str, &str), rollback: bool, state:
     })
 }
 
-/// Describes the state of the source or the destination node of a key move.
+/// Describes the progress of `node` in a step that moves a validator key from one node to another.
 fn describe_key_move(node: &str, KeyMove { from, to, .. }: &KeyMove, state: &UpgradeState) -> Option<String> {
     let running = paint::good("is running");
     let text = match state {
@@ -287,7 +288,7 @@ fn describe_key_move(node: &str, KeyMove { from, to, .. }: &KeyMove, state: &Upg
 
 fn describe_tx(view: &View, id: &str, event: &TxEvent) -> Option<String> {
     Some(match event {
-        TxEvent::Accepted { node, hash } => format!("accepted by {node} as {}", ellipsize(hash, 16)),
+        TxEvent::Accepted { node, hash } => format!("accepted by {node} with hash {}", ellipsize(hash, 16)),
         TxEvent::Refused { node, reason } => {
             format!(
                 "{} by {node}: {}",

@@ -42,7 +42,7 @@ pub enum Color {
 pub struct Ui {
     out: Stream,
     err: Stream,
-    /// The status lines that are redrawn in place for each run; `None` unless stderr is a capable terminal outside CI.
+    /// Draws the status lines of all runs in place; `None` in CI, or if stderr is not a terminal that can redraw lines.
     bars: Option<MultiProgress>,
 }
 
@@ -82,7 +82,7 @@ impl Ui {
         self.err(&format!("{} {}{help}", paint::bad("error:"), with_causes(error)));
     }
 
-    /// Creates a live status below all other output; `None` if it cannot be shown.
+    /// Adds a run's status lines below all other output; `None` if lines cannot be redrawn in place, as in CI.
     pub(crate) fn live_status(&self) -> Option<LiveStatus> {
         let all = self.bars.clone()?;
         let style = ProgressStyle::with_template("{wide_msg}").expect("the template is well formed");

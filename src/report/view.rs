@@ -1,4 +1,4 @@
-//! The live status of a run, computed by folding its events.
+//! The state of a run as the terminal's status lines show it, updated with each event of the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::describe::{count, ellipsize, format_node_names, format_seconds, keywo
 
 /// The live status lists each node separately if the network has at most this many nodes.
 const FEW_NODES: usize = 6;
-/// Maximum number of distinct heights in the live status; nodes at lower heights are only counted.
+/// Maximum number of distinct heights that the status line lists with their nodes. Nodes further behind are counted.
 const MAX_HEIGHTS: usize = 3;
 
 /// The state of a run as the terminal shows it: phase, node heights, running steps and active faults.
@@ -32,7 +32,7 @@ pub(crate) struct View {
     pub(crate) steps: BTreeMap<usize, Ms>,
     /// The most severe finding class of each step that has findings, by step index.
     pub(crate) failed: BTreeMap<usize, Class>,
-    /// The IDs of the transactions that some node reports as committed.
+    /// The IDs of the transactions that at least one node reports as committed.
     pub(crate) committed: BTreeSet<String>,
 }
 
@@ -68,7 +68,7 @@ struct FaultView {
 }
 
 impl View {
-    /// Creates the terminal's state for a run of `plan` that has not started yet.
+    /// Creates the state that the terminal shows before a run of `plan` has started.
     pub(crate) fn new(plan: &Plan) -> Self {
         let node_view = |node: &Node| {
             let mut view = NodeView::default();
@@ -179,7 +179,7 @@ impl View {
         self.nodes.values().filter(|node| node.state == NodeState::Up).count()
     }
 
-    /// Returns the lines of the live status: phase, nodes and active faults.
+    /// Returns the three status lines that the terminal redraws: the run's phase, the nodes and the active faults.
     pub(crate) fn frame(&self) -> [String; 3] {
         let phase = phase_name(self.phase.unwrap_or(Phase::Preparing));
         let step = |(step, began): (&usize, &Ms)| format!("  {} ({})", self.step_name(*step), self.format_age(*began));
@@ -235,7 +235,7 @@ impl View {
 }
 
 impl NodeView {
-    /// Applies a record about this node.
+    /// Updates the node's displayed state, height or version from a record about the node.
     fn apply(&mut self, at: Ms, record: &Record) {
         match record {
             Record::Sample(sample) if sample.sent >= self.changed => {

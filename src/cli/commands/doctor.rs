@@ -68,7 +68,7 @@ struct Check {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum State {
     Passed,
-    /// An optional check failed, which does not affect the exit code.
+    /// An optional check failed. This is shown as a warning and does not affect the exit code.
     Absent,
     Failed,
 }
@@ -91,12 +91,12 @@ impl Check {
         Self::new(name, false, detail, help)
     }
 
-    /// Returns a failed check for an error. The error message is shown as the help text, which is wrapped.
+    /// Returns a failed check that shows the code of `error` as its detail, and the message as its help text.
     fn error(name: &str, error: &InfraError) -> Self {
         Self::fail(name, error.code().as_str(), error.to_string())
     }
 
-    /// Turns a failure into a warning.
+    /// Turns a failed check into a warning.
     fn optional(self) -> Self {
         self.required_if(false)
     }

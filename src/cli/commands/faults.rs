@@ -34,15 +34,16 @@ pub(crate) struct FaultsArgs {
 
 /// One entry of the `trialnet faults` listing: a fault, and how it is injected and verified.
 struct FaultEntry {
-    /// The keys that select the fault in a scenario step, such as `corrupt_files`.
+    /// The text with which a scenario step selects the fault, such as `corrupt_files`.
     step: &'static str,
-    /// The name under which a backend may list the fault as unsupported; `None` if every backend supports the fault.
+    /// The key of this fault in a backend's list of unsupported capabilities, such as `pods`; `None` if every backend
+    /// supports the fault.
     capability: Option<&'static str>,
     /// The cluster feature that the fault requires.
     requires: ClusterFeature,
     /// The injection mechanism on the local and on the Kubernetes backend.
     mechanism: [&'static str; 2],
-    /// How the effect is verified.
+    /// How trialnet verifies that the fault took effect.
     verification: &'static str,
 }
 
@@ -83,7 +84,7 @@ impl ClusterFeature {
     }
 }
 
-/// The `mechanism` text of link faults that TCP proxies inject, for the local and for the Kubernetes backend.
+/// How link faults are injected with TCP proxies, as `trialnet faults` prints it: `[local backend, Kubernetes]`.
 const PROXIES: [&str; 2] = [
     "a TCP proxy on each link, run by the local supervisor (the process that owns the nodes)",
     "a TCP proxy on each link, run by the supervisor of the pod that opens the connection; needs no privileges",
@@ -139,8 +140,8 @@ fn catalog() -> Vec<FaultEntry> {
     faults.chain(OTHER_ENTRIES).collect()
 }
 
-/// Returns the listing entry for `disruption`, which is one of the actions of the fault that a scenario writes as
-/// `step`.
+/// Returns the `trialnet faults` entry for `disruption`, one of the basic actions that a fault consists of. `step` is
+/// the fault's key in a scenario file.
 #[warn(clippy::wildcard_enum_match_arm)]
 fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
     let (mechanism, verification) = match disruption {
@@ -163,24 +164,24 @@ fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
         ),
         Disruption::Link(_, Impairment::Delay { .. }) => (
             PROXIES,
-            "time to first byte on new connections, compared with connections that bypass the link",
+            "the time to first byte on new connections is compared with that on connections that bypass the link",
         ),
         Disruption::Link(_, Impairment::Loss { .. }) => (
             AGENTS,
-            "datagram counts in each direction, with enough samples to distinguish the rate from no loss",
+            "UDP datagrams are counted in each direction, with enough samples to tell the loss rate from no loss",
         ),
         Disruption::Link(_, Impairment::Rate(_)) => (
             RATE_LIMIT,
-            "throughput between nodes, measured while sending several times the limit",
+            "the throughput between nodes is measured while data is sent at several times the rate limit",
         ),
         Disruption::Stress { .. } => (
             STRESSOR,
-            "the thread states, CPU time and memory use of the process that causes the stress",
+            "a probe reads the thread states, CPU time and memory use of the process that causes the stress",
         ),
         Disruption::Volume(VolumeCondition::Fill(_)) => (FILLER, "a separate process reads the file system usage"),
         Disruption::Volume(VolumeCondition::ReadOnly) => (
             REMOUNT,
-            "the mount flags and a failed file creation, checked by a separate process in the container",
+            "a separate process in the container checks the mount flags, and that creating a file fails",
         ),
         Disruption::KubeNode(KubeNodeAction::Drain) => (
             DRAIN,
@@ -215,7 +216,7 @@ fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
 /// The `trialnet faults` entries for fault options, such as `wipe`, and for disruptive steps that are not faults.
 const OTHER_ENTRIES: [FaultEntry; 6] = [
     FaultEntry {
-        step: "most faults above can repeat, as with every = \"6s\", times = 4 for a flapping link or a crash loop",
+        step: "every = \"6s\", times = 4: repeats most faults above, for example for a flapping link or a crash loop",
         capability: None,
         requires: ClusterFeature::Nothing,
         mechanism: REPEATED,
@@ -294,7 +295,7 @@ enum Support {
     },
 }
 
-/// Prints the fault catalog.
+/// Implements `trialnet faults`: prints the available faults, as text or JSON.
 pub(super) async fn run(args: &FaultsArgs, ui: &Ui) -> Result<u8, CommandError> {
     let (backend, flags) = (args.backend.into(), args.cluster.flags());
     let cluster = match args.backend {
@@ -310,8 +311,8 @@ pub(super) async fn run(args: &FaultsArgs, ui: &Ui) -> Result<u8, CommandError> 
     Ok(exit::PASSED)
 }
 
-/// Returns whether and how the backend supports each fault. With `cluster`, a fault for which that cluster lacks a
-/// feature is unsupported.
+/// Returns whether and how the backend supports each fault. If `cluster` is given, a fault also counts as unsupported
+/// if it needs a feature that the cluster lacks.
 fn fault_support(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> impl Iterator<Item = FaultSupport> {
     let capabilities = run::capabilities(backend);
     catalog().into_iter().map(move |entry| {
@@ -340,13 +341,13 @@ fn fault_support(backend: BackendKind, cluster: Option<&ClusterCapabilities>) ->
     })
 }
 
-/// Renders the catalog as JSON.
+/// Renders the `trialnet faults` listing as JSON.
 fn json(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> String {
     let supported: Vec<FaultSupport> = fault_support(backend, cluster).collect();
     serde_json::to_string_pretty(&supported).expect("the catalog contains only strings")
 }
 
-/// Renders the catalog as colored text.
+/// Renders the `trialnet faults` listing as colored text.
 fn render(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> String {
     let location = match (backend, cluster) {
         (BackendKind::Kubernetes, Some(cluster)) => format!(", in the cluster {}", cluster.context),

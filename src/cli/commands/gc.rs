@@ -1,4 +1,4 @@
-//! `trialnet gc`: removes the resources left over from dead runs on this host and in clusters.
+//! `trialnet gc`: removes the resources that crashed or expired runs left on this host and in clusters.
 
 use std::time::Duration;
 
@@ -20,17 +20,17 @@ pub(crate) struct GcArgs {
     #[arg(long)]
     dry_run: bool,
 
-    /// In clusters, remove only resources that expired at least this long ago. This limit also applies to runs that
-    /// were started from this host.
+    /// Remove a run's cluster resources only if the run expired at least this long ago. A nonzero duration also delays
+    /// the removal of crashed runs that were started from this host.
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = trialnet_model::duration::parse)]
     older_than: Duration,
 
-    /// Remove this left-over run from this host's run registry, and clean up nothing. Use it when the run's cluster no
-    /// longer exists.
+    /// Remove the run with this ID from this host's list of runs, without deleting any of its resources. Use this
+    /// option when the run's cluster no longer exists.
     #[arg(long, value_name = "RUN", conflicts_with_all = ["dry_run", "older_than"])]
     forget: Option<String>,
 
-    /// Cluster selection; the default cluster is skipped if it is unreachable.
+    /// The cluster to clean up. If none is named and the default cluster is unreachable, that cluster is skipped.
     #[command(flatten)]
     cluster: WriteClusterArgs,
 }

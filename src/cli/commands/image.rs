@@ -24,7 +24,8 @@ pub(crate) struct ImageArgs {
     #[arg(long = "as", value_name = "NAME", requires = "binary")]
     binary_name: Option<String>,
 
-    /// The CPU architecture of the trialnet agent to package [default: that of this host].
+    /// The CPU architecture of the image with the trialnet agent (the helper that runs in every pod) [default: that of
+    /// this host].
     #[arg(long, value_parser = ["amd64", "arm64"], conflicts_with = "binary")]
     arch: Option<String>,
 

@@ -21,8 +21,8 @@ const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LogsArgs {
-    /// The scenario name or run ID (needed only if several networks are running), then a node or one of its components:
-    /// `validator-0`, `validator-0.app`.
+    /// `[NAME] NODE[.COMPONENT]`: a node such as `validator-0`, or one of its processes such as `validator-0.app`. NAME
+    /// is a scenario name or run ID, needed only if several networks are running.
     #[arg(value_name = "[NAME] NODE[.COMPONENT]", required = true, num_args = 1..=2)]
     args: Vec<String>,
 

@@ -125,7 +125,7 @@ fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
     }
     rows.extend(network.custom.as_ref().map(|custom| ("args", custom.args.join(" "))));
     if network.keys == Keys::InPlace {
-        rows.push(("keys", "each node generates its own".to_owned()));
+        rows.push(("keys", "each node generates its own key".to_owned()));
     }
     rows.push(("config", format_settings(&network.config)));
     rows.retain(|(_, value)| !value.is_empty());
@@ -226,7 +226,7 @@ fn render_chaos(chaos: &Chaos) -> String {
     [heading, indent(&rules, 2), schedule_table(&chaos.schedule)].join("\n")
 }
 
-/// Renders the time, ID and description of each fault.
+/// Renders a table with the start time, ID and description of each fault in a chaos schedule.
 pub(super) fn schedule_table(schedule: &[ScheduledFault]) -> String {
     let row = |ScheduledFault { at, fault }: &ScheduledFault| [at.to_string(), fault.id.clone(), describe_fault(fault)];
     table("  ", &schedule.iter().map(row).collect_vec())

@@ -28,7 +28,7 @@ pub(crate) struct PsArgs {
     #[arg(long)]
     check: bool,
 
-    /// Cluster selection; the default cluster is skipped if it is unreachable.
+    /// The cluster to list. If none is named and the default cluster is unreachable, that cluster is skipped.
     #[command(flatten)]
     cluster: ReadClusterArgs,
 }
@@ -95,8 +95,8 @@ impl Listing {
         self.host.is_empty() && !self.cluster.iter().any(|run| self.is_left_over(run))
     }
 
-    /// Returns whether a run in the cluster is left over: it has expired, or it was started from this host and its
-    /// processes are gone.
+    /// Returns whether a run in the cluster needs `trialnet gc`: its namespace has expired, or the run was started from
+    /// this host and its processes are gone.
     fn is_left_over(&self, run: &ClusterRun) -> bool {
         let is_expired = run.expires.is_some_and(|expires| time_until(expires, self.now).1);
         let is_orphaned = self.host.iter().any(|own| own.run == run.run && own.is_left_over);

@@ -36,8 +36,8 @@ pub(crate) struct RbacArgs {
     #[arg(long)]
     nodes: bool,
 
-    /// Grant permissions for runs that `attach` to existing pods in this namespace, instead of runs that create their
-    /// own namespace.
+    /// Grant the permissions that scenarios with `attach` need to use existing pods in this namespace. By default, the
+    /// role is for runs that create their own namespace.
     #[arg(long, value_name = "NAMESPACE")]
     attach: Option<String>,
 
@@ -46,7 +46,7 @@ pub(crate) struct RbacArgs {
     pull_secrets: Vec<PullSecret>,
 }
 
-/// Prints the role and its binding.
+/// Implements `trialnet rbac`: prints the RBAC role for runs and its binding, as YAML.
 pub(super) fn run(args: &RbacArgs, ui: &Ui) -> Result<u8, CommandError> {
     let subject = match (&args.user, &args.group, args.service_account.clone()) {
         (Some(user), _, _) => RoleSubject::User(user.clone()),

@@ -29,7 +29,7 @@ pub(crate) struct RenderArgs {
     #[command(flatten)]
     load: LoadArgs,
 
-    /// Seed for all random choices, including keys.
+    /// Seed for all random choices, including the nodes' keys.
     #[arg(long, value_name = "N", env = env::SEED)]
     seed: Option<u64>,
 
@@ -86,8 +86,8 @@ pub struct PodImages {
     pub components: BTreeMap<(NodeName, String), Image>,
 }
 
-/// Renders the Kubernetes objects of a plan, and returns them with the options that they were rendered from. The
-/// callback `images` chooses the container images. Unlike in a run, the namespace has no owner and never expires.
+/// Renders the Kubernetes objects of a plan, and returns them together with the rendering options. The callback
+/// `images` chooses the container images. The rendered namespace belongs to no run and never expires.
 ///
 /// # Errors
 /// If a node, an upgrade of a node or an object cannot be rendered, or if `images` fails.

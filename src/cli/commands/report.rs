@@ -13,13 +13,13 @@ use crate::exit;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ReportArgs {
-    /// Run directories. With one, write its HTML report, even if the run is incomplete. With several, print a Markdown
-    /// table that compares each run to the first.
+    /// Run directories. For one directory, write the run's HTML report, even if the run is incomplete. For several,
+    /// print a Markdown table that compares each run with the first.
     #[arg(value_name = "RUN_DIR", value_hint = ValueHint::DirPath, required = true)]
     run_dirs: Vec<PathBuf>,
 
-    /// The file to write [default for one run: RUN_DIR/report.html]. A comparison is written as HTML if FILE ends in
-    /// .html.
+    /// The file to write [default for one run: RUN_DIR/report.html]. A comparison of several runs is written as HTML if
+    /// FILE ends in .html.
     #[arg(long, short, value_name = "FILE", value_hint = ValueHint::FilePath)]
     out: Option<PathBuf>,
 }

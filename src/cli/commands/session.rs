@@ -30,7 +30,7 @@ pub(crate) struct UpArgs {
     #[arg(long, value_enum, value_name = "BACKEND", default_value_t)]
     backend: Backend,
 
-    /// Seed for all random choices, including keys [default: the file's seed, else random].
+    /// Seed for all random choices, including the nodes' keys [default: the file's seed, else random].
     #[arg(long, value_name = "N", env = env::SEED)]
     seed: Option<u64>,
 
@@ -38,8 +38,8 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     run_dir: Option<PathBuf>,
 
-    /// How long the network runs. After that, a local network stops, and the next `trialnet gc` removes a network in a
-    /// cluster.
+    /// How long to keep the network. When this time is up, a local network stops by itself; a network in a cluster runs
+    /// until the next `trialnet gc` removes it.
     #[arg(long = "for", value_name = "DURATION", default_value = "24h", value_parser = parse_lifetime)]
     lifetime: Ms,
 
@@ -78,8 +78,8 @@ enum Output {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct InjectArgs {
-    /// The scenario name or run ID (needed only if several networks are running), then one step in scenario syntax:
-    /// `kill = { nodes = ["validator-0"] }`.
+    /// `[NAME] STEP`: STEP is one step in scenario syntax, such as `kill = { nodes = ["validator-0"] }`. NAME is a
+    /// scenario name or run ID, needed only if several networks are running.
     #[arg(value_name = "[NAME] STEP", required = true, num_args = 1..=2)]
     args: Vec<String>,
 
@@ -93,7 +93,8 @@ pub(crate) struct InjectArgs {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct HealArgs {
-    /// The scenario name or run ID (needed only if several networks are running), then the IDs of the faults to heal.
+    /// `[NAME] [ID]...`: each ID names a fault to heal. NAME is a scenario name or run ID, needed only if several
+    /// networks are running.
     #[arg(value_name = "[NAME] [ID]")]
     args: Vec<String>,
 

@@ -17,7 +17,7 @@ use crate::shrink::{self, Failure, ShrinkOptions};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ShrinkArgs {
-    /// The directory of a failed chaos run (a scenario with `[chaos]`).
+    /// The run directory of a failed chaos run (a run of a scenario with `[chaos]`).
     #[arg(value_name = "RUN_DIR", value_hint = ValueHint::DirPath)]
     run_dir: PathBuf,
 

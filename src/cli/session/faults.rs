@@ -130,8 +130,8 @@ impl Session {
         .await
     }
 
-    /// Locks the session, runs `action` on the stored state, and meanwhile prints the progress of faults and
-    /// transactions.
+    /// Locks the session and runs `action` on its stored state. Prints the progress of faults and transactions while
+    /// `action` runs.
     async fn modify<T, E: From<InfraError>>(
         &self,
         ui: &Ui,

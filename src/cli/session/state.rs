@@ -1,4 +1,4 @@
-//! The stored state of a session, which each `trialnet` command on that session reads or updates.
+//! The stored state of a session (a network that `trialnet up` left running), which later commands read and update.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -19,8 +19,8 @@ pub(crate) struct SessionState {
     pub(super) run: String,
     /// The network's plan, without steps.
     pub(crate) plan: Plan,
-    /// The node addresses and setup job outputs, from which later commands recompute each node's files and command
-    /// line.
+    /// The node addresses and the outputs of the jobs that set up the chain. Later commands recompute each node's files
+    /// and command line from these.
     pub(super) resources: RenderInputs,
     pub(super) faults: Vec<SessionFault>,
     /// The nodes that have been started at least once, with the network or by a later step.
@@ -93,7 +93,8 @@ impl SessionState {
         }
     }
 
-    /// Replaces the stored active faults and started nodes. A newly added fault starts now and lasts for `duration`.
+    /// Stores the active faults (`on`) and the nodes that have been started (`present`). A fault that was not stored
+    /// before is recorded as starting now and lasting for `duration`.
     pub(super) fn update(&mut self, FaultSet { on, present }: FaultSet, duration: Option<Ms>) {
         let with_timing = |stored: StoredFault| match self.faults.iter().find(|known| known.id() == stored.fault.id) {
             Some(known) => SessionFault { stored, ..*known },
@@ -115,7 +116,7 @@ impl SessionFault {
         &self.stored.fault.id
     }
 
-    /// Returns the fault's targets, except those that a later step has started again.
+    /// Returns the nodes that the fault still affects: its targets, except for nodes that a later step has restarted.
     pub(super) fn remaining_targets(&self) -> Vec<NodeName> {
         let targets = self.stored.targets.iter();
         targets

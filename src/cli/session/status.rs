@@ -29,7 +29,7 @@ pub(crate) struct Status {
     location: String,
     /// When the session expires, as Unix time in milliseconds.
     until: u64,
-    /// The nodes, in plan order.
+    /// The status of each node, in the order in which the plan lists the nodes.
     nodes: Vec<NodeStatus>,
     /// The active faults, in injection order.
     faults: Vec<FaultStatus>,
@@ -38,8 +38,8 @@ pub(crate) struct Status {
 #[derive(Default, Serialize)]
 struct NodeStatus {
     name: NodeName,
-    /// `running`, `paused`, `down`, `not started` or `unknown`. A node is `down` or `paused` if any of its processes
-    /// is.
+    /// `running`, `paused`, `down`, `not started` or `unknown`. One stopped or paused process makes the whole node
+    /// `down` or `paused`.
     state: &'static str,
     /// The PID of the node's first process; `None` if that process is not running or its PID is unknown.
     pid: Option<u32>,
@@ -68,8 +68,8 @@ struct FaultStatus {
     since: Ms,
     /// The time until `trialnet inject` reverts the fault; `None` if the fault has no duration.
     ends_in: Option<Ms>,
-    /// Whether the fault has outlasted its duration, as when `trialnet inject` was killed. It then needs `trialnet
-    /// heal`.
+    /// Whether the fault is still active after its duration, for example because `trialnet inject` was killed. Only
+    /// `trialnet heal` then reverts the fault.
     overdue: bool,
 }
 

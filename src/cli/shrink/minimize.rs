@@ -1,15 +1,15 @@
-//! Reduces a fault schedule in stages: fewer faults, then shorter faults, then fewer targets. This module does no I/O:
-//! a callback runs each reduced schedule.
+//! Reduces a failing fault schedule in stages: fewer faults, then shorter faults, then fewer target nodes. This module
+//! does no I/O: a callback runs each reduced schedule.
 
 use trialnet_model::{Fault, FaultDuration, Ms, Plan, ScheduledFault};
 use trialnet_scenario::fault_text::smaller_faults;
 
-/// The shortest duration to which a fault is reduced. A shorter fault could end before its effect is verified.
+/// The shortest duration to which `trialnet shrink` reduces a fault. A shorter fault could end before it is verified.
 const MIN_DURATION: Ms = Ms(200);
 /// The start time to which [`shift_earlier`] moves the first fault, measured from when the network is ready.
 const EARLIEST_START: Ms = Ms(500);
 
-/// A chaos schedule to try while searching for the smallest one that reproduces a failure.
+/// A list of faults to try while searching for the smallest chaos schedule that reproduces a failure.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Case {
     pub(super) schedule: Vec<ScheduledFault>,
@@ -30,8 +30,8 @@ impl Case {
     }
 }
 
-/// Reduces `case` as far as it still fails. `fails` runs the given candidates and returns the index of one that failed,
-/// or `None` if all passed.
+/// Returns the smallest reduction of the fault schedule `case` that still reproduces the failure. The callback `fails`
+/// runs several schedules and returns the index of one that failed, or `None` if all passed.
 pub(super) async fn minimize(plan: &Plan, case: Case, fails: &mut impl AsyncFnMut(Vec<Case>) -> Option<usize>) -> Case {
     let without_steps = |case: &Case| {
         let schedule = case.schedule.clone();
@@ -61,7 +61,8 @@ pub(super) async fn minimize(plan: &Plan, case: Case, fails: &mut impl AsyncFnMu
     reduce(case, fails, |case| Vec::from_iter(shift_earlier(case))).await
 }
 
-/// Repeatedly replaces `case` with one of its `reductions` that fails, until there are none or all of them pass.
+/// Repeatedly replaces the fault schedule `case` with a smaller one from `reductions` that still reproduces the
+/// failure. Stops when no smaller schedule does.
 async fn reduce(
     mut case: Case,
     fails: &mut impl AsyncFnMut(Vec<Case>) -> Option<usize>,
@@ -79,8 +80,8 @@ async fn reduce(
     }
 }
 
-/// Removes faults by delta debugging (ddmin; Zeller and Hildebrandt, "Simplifying and isolating failure-inducing
-/// input", 2002). If the failure is deterministic, no single fault of the result can be removed.
+/// Removes the faults that are not needed to reproduce the failure, by delta debugging (ddmin; Zeller and Hildebrandt,
+/// 2002). If the failure is deterministic, it needs every fault that remains.
 async fn remove_faults(mut case: Case, fails: &mut impl AsyncFnMut(Vec<Case>) -> Option<usize>) -> Case {
     let mut parts = 2;
     while case.schedule.len() >= 2 {
@@ -104,7 +105,7 @@ async fn remove_faults(mut case: Case, fails: &mut impl AsyncFnMut(Vec<Case>) ->
     case
 }
 
-/// Returns the case with every fault halved that can be shortened; empty if none can.
+/// Returns a copy of `case` with the duration of each fault halved where possible; empty if no fault can be shortened.
 fn halve_all(case: &Case) -> Vec<Case> {
     let mut shorter = case.clone();
     for ScheduledFault { fault, .. } in &mut shorter.schedule {

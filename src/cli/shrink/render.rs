@@ -26,8 +26,9 @@ pub(crate) enum RenderError {
     Write(#[from] toml::ser::Error),
 }
 
-/// Renders a scenario with the faults as ordinary steps. `verified` holds the time that each fault took to be verified,
-/// by fault ID. A step lasts that long, so the delay before the next step is reduced by the same amount.
+/// Renders a scenario with the faults as ordinary steps. `verified` holds how long each fault took to inject and
+/// verify, by fault ID. That time is subtracted from the delay before the next step, so that the faults keep their
+/// start times.
 ///
 /// # Errors
 /// If the original is not valid TOML, or a fault cannot be expressed as a step.
@@ -59,7 +60,7 @@ pub(super) fn as_steps(failure: &Failure, case: &Case, verified: &BTreeMap<Strin
     Ok(format!("{}\n{}\n", preamble(failure, case)?, steps.join("\n\n")))
 }
 
-/// Renders a scenario with the faults in `[[chaos.schedule]]`, and with the original steps if `case` keeps them.
+/// Renders a scenario with the faults in `[[chaos.schedule]]`. It also has the original steps if `case.with_steps`.
 ///
 /// # Errors
 /// If the original is not valid TOML, or a fault cannot be expressed in a schedule.

@@ -1,5 +1,5 @@
-//! Collects the HTML report's data record by record, downsampled so that it can be drawn at any time during or after a
-//! run.
+//! Builds the HTML report's data from a run's records, one record at a time. The data is downsampled, and can be drawn
+//! at any time during or after the run.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,12 +20,13 @@ use crate::view::phase_name;
 
 /// Maximum number of points across the height curves of all nodes; a chart cannot show more detail.
 const MAX_POINTS: usize = 60_000;
-/// Maximum number of block intervals in the page; more are downsampled.
+/// Maximum number of times between blocks that the HTML report stores; a longer run is downsampled.
 const MAX_BLOCKS: usize = 20_000;
-/// Maximum number of height curve segments across all nodes, and likewise of RPC failures and of process events. Bounds
-/// the page size when nodes flap.
+/// Maximum number of uninterrupted parts of height curves, summed over all nodes. RPC failures and process events each
+/// have the same limit. This bounds the size of the HTML report when nodes fail and recover often.
 const MAX_SEGMENTS: usize = 20_000;
-/// How often the collector asks the judge up to which time the chain's height is known, in milliseconds.
+/// Interval in milliseconds at which the report collector checks whether enough nodes respond to know the chain's
+/// height.
 const STALL_CHECK_INTERVAL: i64 = 500;
 /// Maximum number of findings with log excerpts.
 const MAX_EXCERPTS: usize = 20;
@@ -35,11 +36,11 @@ const NODE_LOG_LINES: usize = 14;
 const NETWORK_LOG_LINES: usize = 5;
 /// Number of nodes whose logs are excerpted for a finding about the whole network.
 const NETWORK_LOG_NODES: usize = 4;
-/// The code of the finding that the judge reports for every run until it has seen the run's last record.
+/// The code of the finding that says that a run did not finish. Every run in progress has this finding.
 const INCOMPLETE_CODE: &str = "run/incomplete";
 
-/// The data that the HTML report's script draws. Times are in milliseconds from network readiness, or from the start of
-/// the run if the network never became ready.
+/// The data that the HTML report's script draws. Times are in milliseconds from when the network became ready, or from
+/// the start of the run if the network never became ready.
 #[derive(Debug, Serialize)]
 pub(crate) struct PageData {
     trialnet: String,
@@ -57,7 +58,7 @@ pub(crate) struct PageData {
     ready: bool,
     start: i64,
     end: i64,
-    /// When the wait for recovery after the last step began; `None` if the run has not got that far.
+    /// When the run began to wait for the network to recover after the last step; `None` if it has not begun to.
     settling: Option<i64>,
     teardown: Option<i64>,
     /// The interval at which trialnet polls each node, in milliseconds.
@@ -65,18 +66,18 @@ pub(crate) struct PageData {
     report: Report,
     /// Descriptions of the faults that have started, by ID.
     fault_descriptions: BTreeMap<String, String>,
-    /// The IDs of the faults that represent upgrade batches, which the page shows as upgrades.
+    /// The IDs of the faults that upgrade steps use internally to restart nodes. The page labels them as upgrades.
     upgrade_faults: Vec<String>,
-    /// The IDs of the faults that restart their targets as part of the injection, and so cannot be healed.
+    /// The IDs of the faults that restart their target nodes by themselves, so that there is nothing to heal.
     restart_faults: Vec<String>,
     /// The title of each finding code.
     titles: BTreeMap<String, &'static str>,
-    /// Log excerpts by finding index.
+    /// Excerpts from the nodes' logs for each finding, keyed by the finding's index in `report`.
     excerpts: BTreeMap<usize, Vec<Excerpt>>,
-    /// The number of findings for which logs were read; 0 while the run is in progress.
+    /// Logs are read for at most this many of the first findings; 0 while the run is in progress.
     excerpted: usize,
     nodes: Vec<NodeData>,
-    /// The height that a quorum has reached, as `[time, height, time, height, …]`.
+    /// The height that a quorum of validators has reached, as `[time, height, time, height, …]`.
     quorum: Vec<i64>,
     /// The (from, to) intervals in which too few nodes were observed to know which height a quorum had reached.
     unobserved: Vec<(i64, i64)>,
@@ -84,12 +85,12 @@ pub(crate) struct PageData {
     blocks: Vec<i64>,
     /// The longest observed time without a block between network readiness and teardown, as (start, duration).
     longest_stall: Option<(i64, i64)>,
-    /// The downsampling factor of `blocks`: 4 means that it has every fourth increase of the quorum height.
+    /// The downsampling factor of `blocks`: 4 means that `blocks` holds only every fourth height increase.
     block_stride: usize,
-    /// Each validator set, as (start time, voting powers).
+    /// The history of the validator set, as (time of the change, voting power by node name).
     validators: Vec<(i64, BTreeMap<String, u64>)>,
     load: Vec<LoadPoint>,
-    /// How late trialnet's own polls of the nodes were, as flattened (time, delay in milliseconds) pairs.
+    /// How far behind schedule trialnet's polls of the nodes were, as `[time, delay in milliseconds, time, …]`.
     poll_delays: Vec<i64>,
 }
 
@@ -110,7 +111,7 @@ pub(crate) struct Collector {
     tracks: BTreeMap<NodeName, Track>,
 }
 
-/// The HTML report's network-wide data. Times are in milliseconds from the start of the run.
+/// The HTML report's data about the whole network rather than one node. Times are in milliseconds from the run's start.
 #[derive(Default)]
 pub(crate) struct Timeline {
     /// The version of trialnet, the run ID and the Unix time of the start.
@@ -120,12 +121,12 @@ pub(crate) struct Timeline {
     pub(crate) ready: Option<i64>,
     settling: Option<i64>,
     pub(crate) teardown: Option<i64>,
-    /// Each new quorum height, with its time.
+    /// Each new height that a quorum of validators reached, as (time, height).
     quorum: Vec<(i64, u64)>,
     /// The latest time at which enough nodes were observed to know the height that a quorum had reached.
     observed_until: i64,
     last_check: i64,
-    /// The intervals in which the quorum height was unknown, in ascending order.
+    /// The (from, to) intervals in which too few nodes were observed to know the chain's height, in ascending order.
     unobserved: Vec<(i64, i64)>,
     /// Each validator set, as (start time, voting power by node name).
     validators: Vec<(i64, BTreeMap<String, u64>)>,
@@ -134,7 +135,7 @@ pub(crate) struct Timeline {
     poll_delays: Vec<(i64, i64)>,
 }
 
-/// One observed increase of the quorum height. A poll can find several new blocks.
+/// One observed increase of the height that a quorum of validators has reached. It can span several blocks.
 pub(crate) struct HeightIncrease {
     pub(crate) at: i64,
     /// The average time per block since the previous increase, in milliseconds.
@@ -151,8 +152,8 @@ impl Timeline {
         })
     }
 
-    /// Notes that the quorum height was known at time `until`. A pause of over [`GAP`] since the last call is
-    /// unobserved.
+    /// Records that the height reached by a quorum of validators was known at time `until`. If it was last known more
+    /// than [`GAP`] earlier, the time in between is added to `unobserved`.
     fn mark_observed(&mut self, until: i64) {
         if self.teardown.is_some() {
             return;
@@ -255,8 +256,8 @@ impl Collector {
         }
     }
 
-    /// Records the voting power that `node` reports for itself. If `for_network`, its validator set also becomes that
-    /// of the network, unless a set for a greater height is already known.
+    /// Records the voting power that `node` reports for itself. If `for_network`, also records the validator set that
+    /// `node` reports as the network's, unless a set for a greater height is already known.
     fn add_validators(&mut self, at: i64, node: &str, for_network: bool) {
         let Some((height, powers)) = self.judge.validators_of(node) else {
             return;
@@ -304,20 +305,22 @@ impl Collector {
         stalls.max_by_key(|(_, time)| *time).filter(|(_, time)| *time > 0)
     }
 
-    /// Returns the width in milliseconds of the time buckets for downsampling the height curves. It is a power of two,
-    /// so that drawn points rarely change.
+    /// Returns the width in milliseconds of the time buckets for downsampling the height curves. The width is a power
+    /// of two, so that points already drawn in the live report rarely move.
     pub(super) fn bucket_width(&self) -> i64 {
         let buckets = (MAX_POINTS / self.tracks.len().max(1)).clamp(100, 2000);
         let width = self.timeline.now / i64::try_from(buckets).unwrap_or(1);
         width.max(1).unsigned_abs().next_power_of_two().cast_signed()
     }
 
-    /// Returns how many height curve segments are kept per node; the same limit applies to RPC failures and events.
+    /// Returns the maximum number of uninterrupted parts of a node's height curve that the report keeps. The same limit
+    /// applies to the node's RPC failures and to its process events.
     pub(super) fn max_segments(&self) -> usize {
         (MAX_SEGMENTS / self.tracks.len().max(1)).clamp(50, 2000)
     }
 
-    /// Returns log lines around `wall` (Unix milliseconds) from `node` or, for `None`, from the slowest validators.
+    /// Returns the lines that `node` logged around `wall` (Unix time in milliseconds). Without a `node`, uses the logs
+    /// of the validators with the lowest heights.
     fn logs(&self, run_dir: &Path, node: Option<&str>, wall: i64) -> Vec<Excerpt> {
         if let Some(node) = node {
             return logs::around(run_dir, node, wall, NODE_LOG_LINES);
@@ -330,7 +333,8 @@ impl Collector {
             .collect()
     }
 
-    /// Returns the judge's report with the steps' display titles. For a live run, omits the `run/incomplete` finding.
+    /// Returns the verdict and findings so far, with each step's display title. Omits the `run/incomplete` finding
+    /// while the run is in progress.
     fn report(&self, progress: RunProgress) -> Report {
         let mut report = self.judge.report();
         if progress == RunProgress::Live {
@@ -346,7 +350,7 @@ impl Collector {
         report
     }
 
-    /// Returns the current report data. Once the run has ended, it includes log excerpts from `run_dir`.
+    /// Returns the data for the HTML report. Once the run has ended, the data includes log excerpts from `run_dir`.
     pub(crate) fn data(&self, run_dir: &Path, progress: RunProgress) -> PageData {
         let (plan, timeline, report) = (&self.plan, &self.timeline, self.report(progress));
         let (zero, width) = (timeline.ready.unwrap_or(0), self.bucket_width());

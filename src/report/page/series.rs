@@ -7,17 +7,17 @@ use trialnet_model::Ms;
 const MAX_SAFE_INTEGER: u64 = (1 << 53) - 1;
 /// Upper bound for times in milliseconds, chosen so that the sum of two times is still a valid JavaScript date.
 pub(super) const MAX_TIME: i64 = 1 << 51;
-/// Maximum number of validator sets, and of version and power changes per node. The latest are kept.
+/// Maximum number of entries in a history: the network's validator sets, or one node's versions or voting powers.
 const MAX_HISTORY: usize = 200;
 /// The longest time without a response, in milliseconds, for which a node still counts as observed.
 pub(super) const GAP: i64 = 3000;
 
-/// Converts a time to a signed number of at most [`MAX_TIME`].
+/// Converts a time to signed milliseconds, capped at [`MAX_TIME`].
 pub(super) fn ms(time: Ms) -> i64 {
     safe_integer(time.0).min(MAX_TIME)
 }
 
-/// Clamps a number that a node reported, so that JavaScript represents it exactly.
+/// Caps a number that a node reported at `MAX_SAFE_INTEGER`, so that JavaScript represents it exactly.
 pub(super) fn safe_integer(number: u64) -> i64 {
     number.min(MAX_SAFE_INTEGER).cast_signed()
 }
@@ -35,8 +35,8 @@ pub(super) fn shifted<T: Clone>(history: &[(i64, T)], zero: i64) -> Vec<(i64, T)
     history.iter().map(|(at, value)| (at - zero, value.clone())).collect()
 }
 
-/// Merges neighboring `items` with `join` if there are more than `max_len`. Two items are merged if their start times
-/// (`begins`) fall into the same time bucket. Its width is a power of two, so that the chart rarely changes.
+/// Shortens `items` if there are more than `max_len`: neighbors whose start times (`begins`) fall into one time bucket
+/// are merged with `join`. The bucket width is a power of two, so that a live chart rarely changes.
 pub(super) fn merge_to_limit<T>(
     items: &mut Vec<T>,
     max_len: usize,
@@ -59,8 +59,8 @@ pub(super) fn merge_to_limit<T>(
     }
 }
 
-/// Downsamples a curve. Keeps the first and last points, the last point of each time bucket, and both points of the
-/// first height regression in each bucket.
+/// Downsamples a curve of (time, height) points to time buckets of `width` milliseconds. Keeps the curve's endpoints,
+/// the last point of each bucket, and the points before and after the first drop in height in each bucket.
 pub(super) fn downsample(points: &[(i64, u64)], width: i64) -> Vec<(i64, u64)> {
     let mut kept: Vec<(i64, u64)> = Vec::new();
     let mut regression_bucket = None;

@@ -22,9 +22,9 @@ pub(super) struct NodeData {
     responses: u64,
     /// Peer count: last, minimum and maximum.
     peers: Option<[u64; 3]>,
-    /// The node's self-reported voting power over time.
+    /// The voting power that the node reported for itself, as (time of the change, power).
     powers: Vec<(i64, u64)>,
-    /// The node's reported version over time.
+    /// The software version that the node reported, as (time of the change, version).
     versions: Vec<(i64, String)>,
     /// Periods of failed polls, as (from, to, cause, count). `count` exceeds 1 if several periods were merged into one.
     failures: Vec<FailureSpan>,
@@ -49,7 +49,7 @@ pub(super) struct Track {
     versions: Vec<(i64, String)>,
     failures: Vec<FailureSpan>,
     events: Vec<ProcessEvent>,
-    /// How often each of the node's components was started, by component name.
+    /// How many times each of the node's components (processes) was started, by component name.
     starts: BTreeMap<String, u64>,
 }
 
@@ -62,8 +62,8 @@ pub(super) struct Segment {
 }
 
 impl Track {
-    /// Adds a successful poll to the height curve. The curve is downsampled to time buckets of `width` milliseconds,
-    /// and to at most `max_len` uninterrupted [`Segment`]s.
+    /// Adds the height from a successful poll to the node's height curve. The curve is downsampled to time buckets of
+    /// `width` milliseconds, and keeps at most `max_len` parts between gaps in observation.
     pub(super) fn add_sample(&mut self, sample: &Sample, width: i64, max_len: usize) {
         let at = ms(sample.sent);
         let mut is_new_segment = self.last_sample.is_none_or(|last| at - last > GAP);
@@ -159,7 +159,8 @@ impl Track {
         self.starts.values().max().map_or(0, |starts| starts - 1)
     }
 
-    /// Returns the data to draw for `node`, with times relative to `zero`, downsampled to `width` milliseconds.
+    /// Returns the data that the HTML report draws for `node`. Times are relative to `zero`, and the height curve is
+    /// downsampled to time buckets of `width` milliseconds.
     pub(super) fn data(&self, node: &Node, zero: i64, width: i64) -> NodeData {
         let responses: u64 = self.latencies.values().sum();
         let curve = |segment: &Segment| flatten_curve(&segment.points, width, zero);

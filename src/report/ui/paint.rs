@@ -20,13 +20,13 @@ pub fn warn(text: &str) -> String {
     text.yellow().bold().to_string()
 }
 
-/// Styles a heading.
+/// Makes text bold, as for a heading.
 #[must_use]
 pub fn bold(text: &str) -> String {
     text.bold().to_string()
 }
 
-/// Styles secondary details.
+/// Dims text, as for secondary details.
 #[must_use]
 pub fn dim(text: &str) -> String {
     text.dimmed().to_string()

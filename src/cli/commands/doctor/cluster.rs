@@ -16,15 +16,14 @@ use trialnet_report::describe::count;
 
 use super::Check;
 
-/// The oldest Kubernetes 1.x version in which every feature that a run uses is stable (Pod Security is the most
-/// recent).
+/// The minor version of the oldest Kubernetes 1.x release that trialnet supports.
 const MIN_MINOR_VERSION: u32 = 27;
 
 /// Permissions, grouped by the namespace that they are needed in; `None` stands for the whole cluster.
 type Requirements<'a> = [(Option<&'a str>, &'static [Permission])];
 
-/// Checks the cluster that a run would use, and that it has the capacity for `plan` if one is given. Returns the checks
-/// and the type of the cluster, which is `None` if no cluster could be selected.
+/// Checks the cluster that a run would use, including its capacity for `plan` if one is given. Returns the results and
+/// the cluster's type, such as kind; the type is `None` if no cluster could be selected.
 pub(super) async fn checks(flags: &Flags, plan: Option<&Plan>) -> (Vec<Check>, Option<Provider>) {
     let settings = plan.map_or_else(Kubernetes::default, |plan| plan.kubernetes.clone());
     let connection = async {
@@ -177,7 +176,7 @@ fn check_capacity(kube_nodes: &[KubeNode], plan: Option<&Plan>) -> Check {
     let Some(pods) = plan.map(plan_requests) else {
         return Check::pass(
             "capacity",
-            format!("free: {free}; pass a scenario file to check that it fits"),
+            format!("free: {free}; pass a scenario file to check that its pods fit"),
         );
     };
     let requested = pods.iter().copied().fold(zero, ResourceAmount::plus);
