@@ -26,7 +26,7 @@ pub fn all() -> impl Iterator<Item = &'static Code> {
     LISTS.iter().copied().flatten()
 }
 
-/// Looks up a code.
+/// Returns the catalog entry of a code such as `safety/fork`; `None` if the code is unknown.
 #[must_use]
 pub fn find(code: &str) -> Option<&'static Code> {
     all().find(|(known, _, _)| *known == code)

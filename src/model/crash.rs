@@ -15,9 +15,9 @@ use regex::bytes::{RegexSet, RegexSetBuilder};
 
 /// How many of a log's last lines are reported verbatim.
 const TAIL_LINES: usize = 20;
-/// How many lines, excluding stack frames, may follow a [`Kind::Crash`] line that still counts as the cause.
+/// A [`Kind::Crash`] line is ignored if about this many log lines, not counting stack frames, come after it.
 const CRASH_DISTANCE: usize = 200;
-/// How many lines, excluding stack frames, may follow a [`Kind::Error`] line that still counts as the cause.
+/// A [`Kind::Error`] line is ignored if more than this many log lines, not counting stack frames, come after it.
 const ERROR_DISTANCE: usize = 30;
 /// How many consecutive indented lines are kept: enough for a nested message, but not for a stack trace.
 const INDENTED_LINES: usize = 4;
@@ -25,8 +25,8 @@ const INDENTED_LINES: usize = 4;
 const LINE_BYTES: usize = 2048;
 /// The maximum length of a log line that is quoted as a cause, in characters.
 const MESSAGE_CHARS: usize = 400;
-/// The sizes of the file suffixes that are searched, in bytes. A larger one is read only if stack frames fill the
-/// smaller one.
+/// How many bytes at the end of a log file are searched for the cause of a crash. The next larger size is tried only if
+/// the smaller one held too few lines other than stack frames.
 const SUFFIX_BYTES: [u64; 3] = [128 << 10, 4 << 20, 64 << 20];
 
 /// What a log line that matches a pattern reports. A crash explains an exit more reliably than an error.
@@ -105,7 +105,7 @@ static MATCHER: LazyLock<RegexSet> = LazyLock::new(|| {
 /// The text that introduces the cause of a crash in a finding's message.
 pub const CAUSE_LABEL: &str = "; cause: ";
 
-/// The end of a process's output, in bounded memory.
+/// The last lines of a process's output, kept to explain why the process exited. Memory use is bounded.
 #[derive(Clone, Debug, Default)]
 pub struct ExitLog {
     /// The last complete lines of the output, at most [`TAIL_LINES`].
@@ -114,7 +114,7 @@ pub struct ExitLog {
     messages: VecDeque<Vec<u8>>,
     /// The last line of the output, while its newline has not arrived.
     partial: Vec<u8>,
-    /// How many more consecutive indented lines are added to `messages`; further ones count as a stack trace.
+    /// How many more consecutive indented lines may be added to `messages` before the rest is skipped as a stack trace.
     indented_left: usize,
 }
 
@@ -201,10 +201,10 @@ impl ExitLog {
         lines.map(|line| String::from_utf8_lossy(&line).into_owned()).collect()
     }
 
-    /// Returns the line that states why the process exited, without escape sequences; `None` if no line does.
+    /// Returns the log line that states why the process exited, without escape sequences; `None` if no line does.
     ///
-    /// One failure often causes others, so this is the first crash and, if it is another line, the last error, with ` |
-    /// ` between them.
+    /// One failure often causes others, so the result may join two lines with ` | `: the first line that reports a
+    /// crash, and the last line that reports a crash or an error.
     #[must_use]
     pub fn cause(&self) -> Option<String> {
         let plain = |line: &Vec<u8>| {
@@ -220,8 +220,7 @@ impl ExitLog {
         })
     }
 
-    /// Like [`Self::cause`], for a process that `signal` may have terminated. SIGKILL comes without warning, so no
-    /// line of the process explains it.
+    /// Returns [`Self::cause`], or `None` if `signal` is SIGKILL: a process cannot log why it received that signal.
     #[must_use]
     pub fn cause_of_exit(&self, signal: Option<i32>) -> Option<String> {
         self.cause().filter(|_| signal != Some(nix::libc::SIGKILL))
@@ -256,7 +255,8 @@ pub fn explanation(cause: Option<&str>, tail: &[String]) -> String {
     }
 }
 
-/// Returns the cause of a crash if the first of `lines` matches a pattern. `lines` must be the rest of the output.
+/// Returns the kind and text of the cause that `lines[0]` reports, if that line matches one of the crash patterns.
+/// `lines` must extend to the end of the log.
 fn cause_at(lines: &[String]) -> Option<(Kind, String)> {
     let (line, rest) = lines.split_first()?;
     let (_, kind, message) = PATTERNS[MATCHER.matches(line.as_bytes()).iter().next()?];
@@ -280,7 +280,7 @@ fn is_go_frame(line: &[u8]) -> bool {
         || line.starts_with(b"...")
 }
 
-/// Appends `line`, and reuses the allocation of the line that this evicts.
+/// Appends `line` to `lines`. If `lines` is at `capacity`, removes the oldest line and reuses its allocation.
 fn push_bounded(lines: &mut VecDeque<Vec<u8>>, capacity: usize, line: &[u8]) {
     let evicted = if lines.len() == capacity {
         lines.pop_front()

@@ -22,8 +22,8 @@ pub struct Custom {
     pub peer: String,
     /// The text between two peers in the `{peers}` placeholder.
     pub separator: String,
-    /// The handshake that makes a node respond on its `p2p` port: text, or hex bytes after `0x`. Empty if the node
-    /// speaks first.
+    /// The data that a link probe sends to a node's `p2p` port to get a response: text, or hex bytes after `0x`. Empty
+    /// if the node sends data unprompted.
     pub handshake: String,
     /// The RPC protocol with which trialnet queries the nodes.
     pub dialect: Dialect,
@@ -87,7 +87,7 @@ pub struct RpcQueries {
     pub version: Option<RpcQuery>,
 }
 
-/// The format of heights in requests. Responses may use any of these formats.
+/// The format of block heights in RPC requests. Heights in responses are accepted in every format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum HeightFormat {

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 /// Parses a duration such as `1m30s`.
 ///
 /// # Errors
-/// As [`humantime::parse_duration`]. That function panics if the terms add up to exactly 2^64 seconds, so a text that
-/// is long enough to get there is an overflow error.
+/// If [`humantime::parse_duration`] rejects `text`. Very long texts and numbers are rejected as an overflow beforehand,
+/// because that function panics on a total of exactly 2^64 seconds.
 pub fn parse(text: &str) -> Result<Duration, DurationError> {
     let mut terms = text.split(char::is_alphabetic);
     if text.len() > 100 || terms.any(|number| number.bytes().filter(u8::is_ascii_digit).count() > 10) {

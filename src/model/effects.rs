@@ -41,7 +41,8 @@ pub fn linked_nodes(plan: &Plan, set: &LinkSet) -> BTreeSet<usize> {
     links.flat_map(|(a, b)| [a, b]).collect()
 }
 
-/// Returns the nodes that a fault separates from the side with the most voting power; ties go to the first side.
+/// Returns the nodes outside a partition's main side: the side with the most voting power, or the first such side.
+///
 /// Returns `None` unless the fault [partitions](crate::Impact::partitions) the network.
 #[must_use]
 pub fn cut_off_nodes(plan: &Plan, fault: &Fault, powers: &[u64]) -> Option<BTreeSet<usize>> {
@@ -98,8 +99,10 @@ pub fn nets_of(plan: &Plan, consensus: ConsensusModel) -> Vec<NetworkModel> {
     nets
 }
 
-/// Returns the number of confirmations after which a block is final. If that depends on the number of validators, every
-/// node that is ever a validator counts, so that the result is constant during a run.
+/// Returns the number of confirmations after which a block is final.
+///
+/// Where the depth depends on the number of validators (Clique), it is computed from all nodes that are validators at
+/// any point of the plan, so it is constant during a run.
 #[must_use]
 pub fn finality_depth(plan: &Plan) -> u64 {
     let voting = plan

@@ -15,7 +15,7 @@ pub const STATE_DIR: &str = "TRIALNET_STATE_DIR";
 pub const LOG: &str = "TRIALNET_LOG";
 /// If set to `1`, tests overwrite the generated files (schema, reference) instead of comparing against them.
 pub const BLESS: &str = "TRIALNET_BLESS";
-/// The default seed, used without `--seed`.
+/// The seed of a run's random choices, if `--seed` is not given.
 pub const SEED: &str = "TRIALNET_SEED";
 /// The run ID, which trialnet sets in every process that it starts for a run. Cleanup kills only such processes.
 pub const RUN: &str = "TRIALNET_RUN";
@@ -65,7 +65,7 @@ pub struct EnvError {
     expected: &'static str,
 }
 
-/// Returns a variable's value; `None` if it is unset, empty or not UTF-8.
+/// Returns an environment variable's value; `None` if it is unset, empty or not UTF-8.
 #[must_use]
 pub fn var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())

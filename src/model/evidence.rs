@@ -32,7 +32,7 @@ pub enum Evidence {
     },
     /// The node's pod or container was replaced.
     Replaced { node: NodeName, replacement: Replacement },
-    /// The `component` had not exited `after` this time without its application process, so trialnet killed it.
+    /// The node's application process died, and `component` was still running `after` that long, so trialnet killed it.
     Killed {
         node: NodeName,
         component: String,
@@ -40,7 +40,7 @@ pub enum Evidence {
     },
     /// The state of a cluster node.
     KubeNode(KubeNodeEvidence),
-    /// The measured usage of a stressor.
+    /// The measured usage of a stressor (the process that uses up CPU, memory or disk space for a fault).
     Stress {
         node: NodeName,
         component: String,
@@ -61,26 +61,31 @@ pub enum Evidence {
     },
     /// `nodes` nodes have halted at the `height` of an upgrade plan, and still respond to RPC.
     Halted { nodes: usize, height: u64 },
-    /// For `duration`, no data passed on `links` cut links: neither on a new connection, nor on `open_connections`.
+    /// No data passed over the cut links for `duration`. The probe tried a new connection on each link, and watched the
+    /// nodes' existing connections; `links` and `open_connections` are their numbers.
     Cut {
         links: usize,
         open_connections: usize,
         duration: Ms,
     },
-    /// A new connection carried data on each of `links` links.
+    /// The probed links are open: a new connection carried data on each. `links` is their number.
     Open { links: usize },
-    /// `links` links that the fault does not target still carry data.
+    /// Links that the fault does not target still carry data. `links` is their number.
     Spared { links: usize },
     /// The probe could not tell whether `links` links carry traffic; `reason` says why.
     Unchecked { links: usize, reason: String },
-    /// The `median` time to the first byte on delayed links, and the (min, max) that the `requested` delays allow.
+    /// The delay measured on delayed links: `median` is the time to the first byte, over `connections` connections.
+    ///
+    /// `requested` is the (min, max) time that the fault's settings allow, and `attempts` is the number of probe
+    /// attempts that observed the delay.
     Delay {
         median: Ms,
         connections: usize,
         attempts: usize,
         requested: (Ms, Ms),
     },
-    /// The mean loss in `directions` link directions, with `packets` datagrams each, and the requested (min, max).
+    /// The mean packet loss, measured by sending `packets` datagrams in each of `directions` link directions.
+    /// `requested_permille` is the (min, max) loss that the faults request.
     Loss {
         packets: u32,
         directions: usize,
@@ -255,7 +260,7 @@ pub fn format_permille((min, max): (u32, u32)) -> String {
     }
 }
 
-/// Describes the parts of a stressor's usage that were requested.
+/// Describes a stressor's measured usage of CPU, memory and disk, omitting resources that the fault does not request.
 fn describe_usage(requested: Stress, usage: StressUsage) -> String {
     let tenths = usage.used.0.saturating_mul(10) / usage.took.0.max(1);
     let threads = count(usage.busy, "thread");

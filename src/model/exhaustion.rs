@@ -5,7 +5,7 @@ use crate::codes::InfraCode;
 /// A resource of the local host or of a cluster node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Resource {
-    /// Space, quota or inodes of a file system.
+    /// The free space, quota or inodes of a file system.
     Disk,
     /// File descriptors of a process or of the system.
     FileDescriptors,
@@ -55,8 +55,8 @@ impl Resource {
     }
 }
 
-/// Whether a finding with this code reports an exhausted resource. The kubelet evicts pods under disk or memory
-/// pressure.
+/// Returns whether the finding code `code` reports an exhausted resource. This includes `infra/evicted`, because the
+/// kubelet evicts pods under disk or memory pressure.
 #[must_use]
 pub fn is_exhaustion(code: &str) -> bool {
     let resources = [Resource::Disk, Resource::FileDescriptors, Resource::Memory].map(Resource::code);

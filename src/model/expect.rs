@@ -70,7 +70,8 @@ pub struct Bounds {
 pub enum Condition {
     /// Each listed node's height or, without `nodes`, the quorum height (the height that a quorum has reached).
     Height(Bounds),
-    /// The chain grows by `blocks` after the step began. Faults that were active at that time must still be active.
+    /// The chain commits `blocks` new blocks after the step begins, and before any fault ends that was active when the
+    /// step began.
     Progress {
         /// The number of new blocks required.
         blocks: u64,
@@ -80,7 +81,7 @@ pub enum Condition {
         /// The ID of the fault that causes the halt.
         of: String,
     },
-    /// The targets of a fault have caught up.
+    /// The targets of a fault have caught up with the chain after the fault was reverted.
     Recovery {
         /// The ID of the fault whose targets must catch up.
         of: String,
@@ -113,8 +114,8 @@ pub enum Condition {
         /// The ID of the `tx` step that sent the transaction.
         of: String,
     },
-    /// At one common block, the balances add up to the supply under the chain's rules, and to the same total on every
-    /// node.
+    /// The sum of all account balances equals the chain's total supply, and every node reports the same sum for the
+    /// same block.
     Balances,
 }
 
@@ -147,7 +148,7 @@ pub enum Invariant {
     Minority,
     /// Liveness: the chain never stalls for longer than `max_stall`.
     MaxStall,
-    /// Liveness: no node is more than `max_lag` blocks behind the quorum height.
+    /// Liveness: no node is more than `max_lag` blocks behind the height that a quorum has reached.
     MaxLag,
     /// Liveness: a node's process exits or restarts only if a step causes it.
     Restarts,

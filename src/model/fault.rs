@@ -1,6 +1,6 @@
 //! Faults: each is a list of basic actions ([`Disruption`]) on some target nodes, for some time.
 //!
-//! The engine applies the primitives. Everything else reads their [`Impact`].
+//! The engine applies these actions. All other code reads only their [`Impact`].
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
@@ -16,7 +16,7 @@ pub use self::impact::Impact;
 use crate::upgrade::Proposal;
 use crate::{Ms, NodeName};
 
-/// A fault as planned.
+/// A fault in a plan: its actions, target nodes and duration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Fault {
     /// The fault's unique ID; for a step's fault, the step's ID.
@@ -41,13 +41,15 @@ pub struct Fault {
     /// Whether the fault continues or ends for a target whose pod or container is replaced.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub on_restart: OnRestart,
-    /// The fault's own scenario keys (all but targets and timing). `trialnet shrink` uses them to write a new scenario.
+    /// The keys and values of the fault's table in the scenario, except those for targets and timing. `trialnet shrink`
+    /// copies them into the reduced scenario that it writes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, serde_json::Value>,
 }
 
 impl Fault {
-    /// Creates a fault that is described as `KEYWORD {targets}`, affects whole nodes and keeps their data.
+    /// Creates a fault with default settings: it acts on all processes of its targets, deletes no data, and has the
+    /// description `KEYWORD {targets}`.
     #[must_use]
     pub fn new(
         id: &str,
@@ -132,7 +134,8 @@ impl Fault {
 pub enum Targets {
     /// A fixed list of nodes.
     Nodes(Vec<NodeName>),
-    /// The validator that proposes the current block or, if that is not in `among`, the next proposer that is.
+    /// The leader: the validator that proposes the current block. If that validator is not in `among`, the fault waits
+    /// until a node in `among` is the proposer.
     Leader {
         /// The nodes that may be chosen as the target.
         among: Vec<NodeName>,
@@ -140,7 +143,7 @@ pub enum Targets {
 }
 
 impl Targets {
-    /// Returns the targets or, for a leader, the candidates.
+    /// Returns the target nodes or, if the target is the block proposer, the nodes from which it will be chosen.
     #[must_use]
     pub fn nodes(&self) -> &[NodeName] {
         match self {
@@ -167,10 +170,10 @@ pub enum FaultDuration {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OnRestart {
-    /// The fault also applies to the replacement.
+    /// The fault is applied again to the target's new pod or container.
     #[default]
     Reapply,
-    /// The fault ends for that target.
+    /// The fault ends for the target whose pod or container was replaced, and continues for the other targets.
     Drop,
 }
 
@@ -179,7 +182,7 @@ pub enum OnRestart {
 pub struct Repeat {
     /// The index of the step that injects the first occurrence.
     pub step: usize,
-    /// The start time, relative to the verification of the first occurrence.
+    /// When this occurrence starts, counted from when a probe verified the fault's first occurrence.
     pub after: Ms,
     /// The fault, with its own ID: `flap.2` is the second `flap`.
     pub fault: Fault,
@@ -193,11 +196,13 @@ pub struct Chaos {
     pub schedule: Vec<ScheduledFault>,
     /// The time in which a fault's targets must catch up after its revert.
     pub recovery: Ms,
-    /// Whether the schedule may halt the chain. If not, it never takes down or cuts off more than consensus tolerates.
+    /// Whether the chaos schedule may halt the chain. If `false`, its faults never take down or disconnect more nodes
+    /// than the consensus protocol tolerates.
     pub allow_halt: bool,
     /// The most nodes that faults may affect at once (`budget`); `None` for as many as consensus tolerates.
     pub max_targets: Option<usize>,
-    /// The time that the schedule generator reserved after each fault's end for recovery; 0 for an explicit schedule.
+    /// The time that a generated schedule leaves after each fault for the targets to recover; 0 if the scenario lists
+    /// the schedule explicitly.
     pub margin: Ms,
 }
 
@@ -210,17 +215,19 @@ pub struct ScheduledFault {
     pub fault: Fault,
 }
 
-/// A stressor that runs in a component's container, within its resource limits.
+/// The settings of a stressor: a process that uses up CPU, memory or disk space in a component's container, within that
+/// container's resource limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stress {
     /// The number of busy threads, from 0 to 64.
     pub cpu: u32,
     /// The memory to hold, in bytes.
     pub memory: u64,
-    /// How full the stressor keeps the node's first volume; `None` if it does not fill the volume.
+    /// How full the stressor keeps the node's home volume; `None` if it does not fill the volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fill: Option<Fill>,
-    /// Whether the stressor ends when the container is replaced.
+    /// Whether the stressor ends, instead of being started again, when its container is replaced (`on_restart =
+    /// "drop"`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drops: bool,
 }

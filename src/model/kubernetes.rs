@@ -14,8 +14,8 @@ pub struct Kubernetes {
     pub provider: Option<Provider>,
     /// The kubeconfig context; `None` for the current context, provided that its cluster runs on this host.
     pub context: Option<String>,
-    /// The cluster's name, for `kind` and `minikube`; `None` to take it from the context or from the cluster that
-    /// trialnet creates.
+    /// The name of the kind or minikube cluster; `None` to use the name in the kubeconfig context, or the name of the
+    /// cluster that trialnet creates.
     pub cluster: Option<String>,
     /// The node image of a kind cluster that trialnet creates.
     pub node_image: Option<String>,

@@ -17,13 +17,13 @@ pub struct LinkId {
     pub port: String,
 }
 
-/// The cut and the delay that the active faults together require on one link.
+/// The combined effect of all active faults on one link: whether it is cut, and how much it is delayed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkShape {
     /// The link that is cut or delayed.
     pub link: LinkId,
-    /// Whether both directions are blocked. As with a packet-level cut, bytes are held back and delivered when the link
-    /// heals.
+    /// Whether the link is blocked in both directions. Data sent during the cut is not lost but delivered when the link
+    /// heals, as TCP would do after dropped packets.
     pub cut: bool,
     /// Added latency in each direction.
     pub latency: Ms,
@@ -41,7 +41,8 @@ pub struct LinkProbeOptions {
     pub timeout: Ms,
     /// Whether to also connect to the same node directly, bypassing the fault, to measure the delay without the fault.
     pub baseline: bool,
-    /// For each node that sends nothing until its peer does, the bytes that the probe sends first to get a response.
+    /// The bytes that the probe must send to a node to get a response, by node. Nodes that send data unprompted are
+    /// absent.
     pub handshakes: BTreeMap<NodeName, Vec<u8>>,
 }
 
@@ -54,7 +55,7 @@ impl From<Ms> for LinkProbeOptions {
     }
 }
 
-/// The result of probing a link independently of the injector.
+/// The result of probing a link. The probe measures real traffic, and does not rely on the code that injects the fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkEvidence {
     /// The probed link.
@@ -70,7 +71,7 @@ pub struct LinkEvidence {
     pub accepted: Option<BTreeMap<u16, u64>>,
 }
 
-/// The packet loss and the rate limit that the active faults together require from one node to another.
+/// The combined packet loss and rate limit of all active faults, for the packets from one node to another.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PacketShape {
     /// The sending node.
@@ -79,8 +80,8 @@ pub struct PacketShape {
     pub to: NodeName,
     /// The probability of losing each packet, from 0 to 1.
     pub loss: f64,
-    /// The rate limit in bits per second, including IP headers. Packets that exceed both the burst ([`rate_burst`]) and
-    /// the queue ([`rate_queue`]) are dropped.
+    /// The rate limit in bits per second, including IP headers. Excess packets are dropped once the burst allowance
+    /// ([`rate_burst`]) is used up and the queue ([`rate_queue`]) is full.
     pub rate: Option<u64>,
 }
 
@@ -119,8 +120,9 @@ pub const fn rate_burst(rate: u64) -> u64 {
     if bytes < 1600 { 1600 } else { bytes }
 }
 
-/// Returns the queue length in packets for a rate limit in bits per second: 200 ms of full packets, and at least 16. A
-/// length in bytes would not work: before segmentation offload, one packet can be larger than a short queue.
+/// Returns the queue length in packets for a rate limit in bits per second: 200 ms of full packets, and at least 16.
+///
+/// The length is not in bytes, because with segmentation offload a single packet can be larger than a short queue.
 #[must_use]
 pub const fn rate_queue(rate: u64) -> u64 {
     let packets = rate / 8 / 5 / TYPICAL_MTU;

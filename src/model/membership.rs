@@ -7,7 +7,7 @@ use super::{Ms, NodeName};
 /// A step that adds validators, removes them or changes their power.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// The step's id or `step-N`.
+    /// The step's ID; if the scenario gives none, `step-N`, where N is the step's number.
     pub id: String,
     /// Whether the changes are requested directly, or result from jailing or unjailing.
     #[serde(default, skip_serializing_if = "crate::is_default")]
@@ -15,7 +15,8 @@ pub struct Membership {
     /// The changes in order. Each takes effect before the next is requested, so that every intermediate validator set
     /// is known in advance.
     pub changes: Vec<PowerChange>,
-    /// The nodes to which the transactions or votes for the changes may be sent.
+    /// The nodes whose RPC endpoints trialnet may use to submit the transactions or votes that change the validator
+    /// set.
     pub through: Vec<NodeName>,
     /// The timeout for all changes to appear in the chain's validator set.
     pub within: Ms,
@@ -30,7 +31,7 @@ pub enum ChangeMethod {
     Request,
     /// The chain jails a validator that signs too few blocks.
     Jail,
-    /// A jailed validator requests its power back.
+    /// A jailed validator is unjailed, which restores its voting power.
     Unjail,
 }
 

@@ -43,7 +43,8 @@ macro_rules! misbehaviours {
                 }
             }
 
-            /// Returns the default of the misbehavior's parameter, and whether the misbehavior can be limited to peers.
+            /// Returns the default of the misbehavior's parameter, and whether its spec must, may or must not name
+            /// target peers.
             fn takes(self) -> (Value, PeerRule) {
                 match self {
                     $(Self::$what => ($value, PeerRule::$peers),)*
@@ -60,66 +61,68 @@ misbehaviours! {
         "Each of the node's turns to propose costs the other validators a round. One such node slows the chain down \
          but violates no invariant.";
     Silent = "silent", Value::None, Forbidden, true,
-        "signs and sends no votes, but still proposes and follows the chain",
+        "the node neither signs nor sends votes, but still proposes and follows the chain",
         "The node's voting power is missing as if it were down. If a third or more of the power is silent, the chain \
          halts, which is reported as `liveness/stall`.";
     WithholdVotes = "withhold-votes", Value::None, Required, true,
-        "withholds its votes from the named peers; other peers do not forward them",
+        "the node withholds its votes from the named peers; other peers do not forward them",
         "`withhold-votes:validator-1+validator-2`. The named peers see less voting power than actually voted. They \
          sync the blocks from other nodes a little later.";
     WithholdProposals = "withhold-proposals", Value::None, Required, false,
-        "withholds its proposals from the named peers; other peers do not forward them",
-        "`withhold-proposals:validator-1`. The named peers vote nil in its turns and sync the blocks from other nodes \
-         afterwards.";
+        "the node withholds its proposals from the named peers; other peers do not forward them",
+        "`withhold-proposals:validator-1`. The named peers vote nil whenever this node proposes, and sync the blocks \
+         from other nodes afterwards.";
     DelayVotes = "delay-votes", Value::Time(Duration::from_millis(300)), Allowed, false,
-        "delays its votes to all peers or to the named ones",
+        "the node delays its votes to all peers or to the named ones",
         "`delay-votes=300ms`, `delay-votes=1s:validator-1`. Blocks are slower whenever the node's vote is needed.";
     DelayProposals = "delay-proposals", Value::Time(Duration::from_millis(300)), Allowed, false,
-        "delays its proposals to all peers or to the named ones",
-        "`delay-proposals=300ms`. If the delay exceeds the propose timeout, each of its turns costs a round.";
+        "the node delays its proposals to all peers or to the named ones",
+        "`delay-proposals=300ms`. If the delay exceeds the propose timeout, each of the node's turns to propose costs \
+         a round.";
     EquivocateVotes = "equivocate-votes", Value::None, Allowed, true,
-        "votes for the block, but sends nil votes to the named peers or to every second peer",
-        "Honest nodes detect the conflicting votes and log \"voted twice\". With less than a third of the power it \
-         cannot violate safety, but the chain may need more rounds.";
+        "the node votes for the block, but sends nil votes to the named peers or to every second peer",
+        "Honest nodes detect the conflicting votes and log \"voted twice\". With less than a third of the power, the \
+         node cannot violate safety, but the chain may need more rounds.";
     EquivocateProposals = "equivocate-proposals", Value::None, Allowed, false,
-        "proposes a different block to the named peers or to every second peer",
-        "The votes are split in its turns, so each turn may cost a round. With less than a third of the power it \
-         cannot violate safety.";
+        "the node proposes a different block to the named peers or to every second peer",
+        "The votes are split whenever this node proposes, which may cost a round. With less than a third of the power, \
+         the node cannot violate safety.";
     BadBlock = "bad-block", Value::None, Forbidden, false,
-        "proposes blocks whose transactions do not match their headers",
+        "the node proposes blocks whose transactions do not match their headers",
         "Honest nodes vote nil, and the next proposer's block is committed a round later.";
     BadAppHash = "bad-app-hash", Value::None, Forbidden, false,
-        "proposes blocks with a wrong application hash",
+        "the node proposes blocks with a wrong application hash",
         "Honest nodes vote nil, and the next proposer's block is committed a round later.";
     Diverge = "diverge", Value::None, Forbidden, true,
-        "its application state diverges, so it rejects the other nodes' blocks",
+        "the node's application state diverges, so it rejects the other nodes' blocks",
         "Simulates a nondeterministic application. It is reported as `safety/app-state` at the height where it began, \
          and then as `liveness/lag`.";
     Fork = "fork", Value::None, Required, false,
-        "colludes with the other forking nodes to make the named peers commit a different block",
+        "the node colludes with the other forking nodes to make the named peers commit a different block",
         "`fork:validator-2@8`. Causes a committed fork. The colluding nodes need more than a third of the power, and \
          more than two thirds together with either the named peers or the remaining nodes. All nodes must be linked to \
          one another. The named peers receive the other block in the first turn of a colluding node after the height. \
          They can then no longer follow the chain and report a different block than the rest, which is reported as \
          `safety/fork`.";
     CommitAlone = "commit-alone", Value::None, Forbidden, true,
-        "commits blocks on its own, as if it were the only validator",
+        "the node commits blocks on its own, as if it were the only validator",
         "The node commits blocks that no other validator voted for. This is reported as `safety/fork`, or as \
          `safety/minority-growth` on a side of a partition that has no quorum.";
     Freeze = "freeze", Value::None, Forbidden, true,
         "consensus and gossip stop and no messages are forwarded; the RPC still responds",
         "The node stays at its height, which is reported as `liveness/lag`.";
     Lag = "lag", Value::None, Forbidden, true,
-        "stops following and voting, still forwards messages, and claims not to be catching up",
+        "the node stops following and voting, still forwards messages, and claims not to be catching up",
         "The node stays at its height, which is reported as `liveness/lag` regardless of the status that it claims.";
     Deadlock = "deadlock", Value::Pair(0, 1), Forbidden, true,
-        "stops permanently once its links to two validators close within one second",
-        "`deadlock=1+4` names the validators by their zero-based index in the genesis. Consensus on this node stops \
-         if both crash at the same time; the RPC still responds.";
+        "consensus stops permanently once the node's links to two validators close within one second",
+        "`deadlock=1+4` names the validators by their zero-based index in the genesis. Consensus on this node stops if \
+         both validators crash at the same time; the RPC still responds.";
     // The content of RPC responses.
     WrongHash = "wrong-hash", Value::None, Forbidden, false,
         "the RPC returns a wrong block hash for one height (default: the next)",
-        "Reported as `safety/fork`, or as `safety/hash-change` if it returned the correct hash for that height before.";
+        "Reported as `safety/fork`, or as `safety/hash-change` if the node returned the correct hash for that height \
+         before.";
     WrongParent = "wrong-parent", Value::None, Forbidden, false,
         "the RPC returns a wrong parent hash for one height (default: the next)",
         "Reported as `safety/parent-link`.";
@@ -180,7 +183,8 @@ misbehaviours! {
          `infra/crash-loop` if the kubelet keeps restarting it.";
     IgnoreTerm = "ignore-term", Value::None, Forbidden, false,
         "the process ignores SIGTERM and has to be killed",
-        "A `stop`, a `restart` and the end of a run kill it after their grace period, so no process is left behind.";
+        "A `stop`, a `restart` and the end of a run kill the process after their grace period, so no process is left \
+         behind.";
     CrashOnTerm = "crash-on-term", Value::None, Forbidden, false,
         "the process crashes on SIGTERM",
         "The process exits with code 13 on SIGTERM. Its committed blocks are intact after a restart.";

@@ -228,7 +228,7 @@ pub enum Persistence {
     Volume,
     /// Data survives the process but not the pod: volumes are memory-backed, with the size set in the plan.
     Memory,
-    /// Data is lost with the process.
+    /// Data is lost whenever the node's process exits.
     Ephemeral,
 }
 
@@ -259,7 +259,8 @@ impl Persistence {
 pub struct Version {
     /// The chain's binary: a name on PATH, or a path. If it exists, the Kubernetes backend builds an image from it.
     pub binary: Option<String>,
-    /// The container image. If the scenario sets one, `binary` is `None` on the Kubernetes backend.
+    /// The container image. On the Kubernetes backend, an image that the scenario sets replaces `binary`, which is then
+    /// `None`.
     pub image: Option<String>,
     /// The binary's name or path in `image`; `None` if it is the same as in the chain's default image.
     #[serde(default)]

@@ -18,14 +18,14 @@ pub const FORMAT: u32 = 2;
 /// kubelet restarts an API server that has failed its liveness probe for 80 s.
 pub const MAX_API_OUTAGE: Ms = Ms::secs(45);
 
-/// A valid scenario with resolved targets, defaults and the results of the quorum analysis.
+/// A validated scenario, with its targets resolved, its defaults filled in, and the results of the quorum analysis.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
     /// The format version of the plan; always [`FORMAT`].
     pub format: u32,
     /// The scenario's `name`.
     pub scenario: String,
-    /// A one-sentence description.
+    /// A one-sentence description of the scenario.
     pub description: Option<String>,
     /// The seed of all random choices; the same seed gives the same targets.
     pub seed: u64,
@@ -50,7 +50,7 @@ pub struct Plan {
     /// The chaos schedule, which runs concurrently with the steps.
     #[serde(default)]
     pub chaos: Option<Chaos>,
-    /// The outcome that a test runner expects; `run` ignores it.
+    /// The outcome that is expected when the scenario runs as a test; `trialnet run` ignores it.
     pub outcome: Option<Outcome>,
     /// The quorum analysis of each step, for display.
     pub quorum: Vec<StepQuorum>,
@@ -95,7 +95,8 @@ pub struct Outcome {
     /// Text that the expected finding's `observed` field must contain, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message_contains: Option<String>,
-    /// The other finding codes allowed on `node`; `None` allows any. If set, steps without a finding must succeed.
+    /// The codes of the findings that the run may report on `node` besides the expected one; `None` allows any finding.
+    /// If set, every step must also either succeed or have a finding.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed_codes: Option<Vec<String>>,
 }
@@ -110,9 +111,10 @@ pub const DRAIN_TIMEOUT: Ms = Ms::secs(30);
 pub const OUTAGE_TIMEOUT: Ms = Ms::secs(15);
 /// How long a drain with `expect_blocked` retries an eviction, which must be refused throughout.
 pub const BLOCKED_DRAIN_TIME: Ms = Ms::secs(10);
-/// The extra time that each occurrence of a repeated fault gets for verifying its effect and its revert.
+/// The minimum gap between two occurrences of a repeated fault, which leaves time to verify the effect and the revert.
 pub const REPEAT_MARGIN: Ms = Ms::secs(1);
-/// How long a repetition of a fault may wait for the previous one to end, unless Kubernetes restarts the targets.
+/// How long the next occurrence of a repeated fault may wait for the previous one to end. If Kubernetes restarts the
+/// fault's targets, `timeouts.start` applies instead.
 const MAX_REPEAT_DELAY: Ms = Ms::secs(5);
 /// How long a fault with `pick = "leader"` may wait until one of its candidates is the proposer.
 pub const LEADER_TIMEOUT: Ms = Ms::secs(30);
@@ -265,8 +267,9 @@ impl Plan {
         cut_off.unwrap_or_else(|| self.node_indices(fault.targets.nodes()))
     }
 
-    /// Returns whether Kubernetes restarts this fault's targets automatically, at some time within `timeouts.start`. It
-    /// recreates removed pods and restarts dead containers; a local process stays dead.
+    /// Returns whether Kubernetes restarts this fault's targets automatically, at some time within `timeouts.start`.
+    ///
+    /// Kubernetes recreates removed pods and restarts dead containers. Nothing restarts a local process automatically.
     #[must_use]
     pub fn auto_restarts(&self, fault: &Fault) -> bool {
         let pods = fault.impact().removes_pods || self.backend == BackendKind::Kubernetes;
@@ -344,8 +347,8 @@ impl Plan {
         listed.into_iter().eq(0..self.network.nodes.len())
     }
 
-    /// Returns the nodes whose cluster nodes a step disrupts. Each gets a dedicated cluster node, so that the affected
-    /// nodes are known before the run.
+    /// Returns the chain nodes that each need a cluster node of their own, because a step drains, cordons, stops or
+    /// pauses that cluster node. No other chain node is then affected.
     #[must_use]
     pub fn dedicated_nodes(&self) -> BTreeSet<NodeName> {
         let of_step = |step: &Step| match &step.action {

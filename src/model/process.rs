@@ -60,7 +60,7 @@ impl fmt::Display for RunState {
     }
 }
 
-/// The result of probing the stressor of one component.
+/// The result of probing a component's stressor (the process that uses up CPU, memory or disk space for a fault).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StressEvidence {
     /// The component's name.

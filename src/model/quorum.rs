@@ -1,4 +1,5 @@
-//! Quorum calculations, used by validation, `pick`, disruption budgets, upgrades and the judge.
+//! Quorum calculations, used by scenario validation, random target selection (`pick`), disruption budgets, upgrades
+//! and the judge.
 //!
 //! All functions are pure: nodes are indices, voting powers are integers, and fault effects are sets. Nodes relay
 //! messages, so a quorum is measured per *connected component*: a set of online nodes that reach each other over uncut
@@ -32,8 +33,10 @@ pub enum ConsensusModel {
         /// The number of confirmations after which a block is final.
         depth: u64,
     },
-    /// The scenario does not specify the consensus protocol. The chain must then make progress only while no fault
-    /// affects a voting node or cuts a link. The chain's height is that of its highest node.
+    /// The scenario does not specify the consensus protocol.
+    ///
+    /// Progress is then required only while no fault affects a voting node or cuts a link. The greatest height of any
+    /// node counts as the chain's height.
     Unknown,
 }
 
@@ -44,11 +47,12 @@ impl ConsensusModel {
         self != Self::Bft
     }
 
-    /// Returns the number of confirmations that make a block final, given `voting` voting nodes; 0 means instant
-    /// finality.
+    /// Returns the number of confirmations that make a block final; 0 means instant finality. `voting` is the number of
+    /// voting nodes.
     ///
-    /// Clique: any ⌊n/2⌋+1 consecutive blocks come from different sealers (EIP-225), so a majority has built on a block
-    /// at that depth. A minority can seal at most ⌊n/2⌋ blocks during a partition, which cannot replace it.
+    /// On Clique with n block signers (sealers), any ⌊n/2⌋+1 consecutive blocks come from different sealers (EIP-225),
+    /// so a majority has built on a block at that depth. A minority can seal at most ⌊n/2⌋ blocks during a partition,
+    /// which is too few to replace that block.
     #[must_use]
     pub fn finality_depth(self, voting: usize) -> u64 {
         match self {
@@ -58,8 +62,10 @@ impl ConsensusModel {
         }
     }
 
-    /// Returns how many blocks may still appear after a chain with `voting` voting nodes has lost its quorum: from
-    /// votes that were already sent or, on Clique, from the minority of block signers (sealers).
+    /// Returns how many blocks may still appear after the chain has lost its quorum. `voting` is the number of voting
+    /// nodes.
+    ///
+    /// Such blocks result from votes that were already sent or, on Clique, are signed by the remaining minority.
     #[must_use]
     pub fn max_trailing_blocks(self, voting: usize) -> u64 {
         match self {
@@ -88,7 +94,7 @@ pub struct NetworkModel {
     pub consensus: ConsensusModel,
     /// Voting power by node index; 0 for non-voting nodes. Nodes that are down still count toward the total.
     pub powers: Vec<u64>,
-    /// Undirected peer links, lower index first. Every online node relays messages along them.
+    /// The undirected peer links, as pairs of node indices with the lower first. Every online node relays messages.
     pub links: BTreeSet<(usize, usize)>,
 }
 
@@ -122,10 +128,10 @@ pub struct QuorumAnalysis {
 
 /// Evaluates the liveness of a network while all `effects` are active.
 ///
-/// The chain must make progress if some connected component of honest nodes holds a quorum, regardless of what
-/// Byzantine nodes do and which of the uncertain nodes are down. It must halt if no component can hold one. The result
-/// is exact unless there are too many combinations (several [`Effect::SomeDown`] on a large, sparse graph). Bounds are
-/// used then, which can only err toward *undetermined*.
+/// The chain must make progress if some connected group of honest nodes holds a quorum, whatever the Byzantine nodes do
+/// and whichever candidates of an [`Effect::SomeDown`] are down. It must halt if no group can hold a quorum. If there
+/// are too many combinations of failures to try (on a large, sparse graph), the result is approximated: it may then be
+/// *undetermined* although an exact search would have decided it.
 #[must_use]
 pub fn evaluate(net: &NetworkModel, effects: &[Effect]) -> QuorumAnalysis {
     if net.consensus == ConsensusModel::Unknown {
@@ -285,7 +291,8 @@ impl PowerRange {
     }
 }
 
-/// The most nodes and links that a search over all combinations of failures may visit; a larger one is approximated.
+/// The most nodes and links that may be visited to try every combination of node failures. If more would be needed, the
+/// quorum analysis computes bounds instead of an exact result.
 const SEARCH_BUDGET: usize = 20_000_000;
 
 impl NetworkState {
@@ -388,8 +395,11 @@ impl NetworkState {
         }
     }
 
-    /// Bounds the voting power of the strongest group of connected nodes without trying every combination of failures.
-    /// The bounds assume that the strongest, or the weakest, candidates of each [`Effect::SomeDown`] fail.
+    /// Estimates the voting power of the strongest group of connected nodes without trying every combination of
+    /// failures.
+    ///
+    /// The worst case assumes that the strongest candidates of each [`Effect::SomeDown`] fail; the best case, the
+    /// weakest.
     fn bounds(&self, rule: &QuorumRule) -> PowerRange {
         let uncertain: usize = self.uncertain.iter().map(|(_, count)| *count).sum();
         let at_worst = self
@@ -421,7 +431,8 @@ impl NetworkState {
         }
     }
 
-    /// Returns the nodes that are in both `component` and `among`, by ascending (or `greatest_first`) voting weight.
+    /// Returns the nodes that are in both `component` and `among`, sorted by voting weight: descending if
+    /// `greatest_first`, otherwise ascending.
     fn sorted_intersection(&self, component: &[usize], among: &[usize], greatest_first: bool) -> Vec<usize> {
         let component = self.mask(component);
         let mut inside: Vec<usize> = among.iter().copied().filter(|node| component[*node]).collect();
@@ -465,7 +476,7 @@ impl NetworkState {
         byzantine.map(|node| u128::from(self.weights[node])).sum()
     }
 
-    /// Estimates the cost of one search for the groups of connected nodes, in visited nodes and links.
+    /// Estimates how many nodes and links one search for the groups of connected nodes visits.
     fn cost(&self) -> usize {
         self.up.len() + self.neighbors.iter().map(Vec::len).sum::<usize>() + 1
     }

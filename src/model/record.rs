@@ -147,12 +147,13 @@ pub enum Record {
         /// The intended interval between polls.
         interval: Ms,
     },
-    /// Trialnet connected to, or lost, the pod that polls the nodes from inside the cluster. Records that the pod wrote
-    /// during a disconnection follow later, with their original times.
+    /// Trialnet's connection to the observer pod, which polls the nodes from inside the cluster, came up or went down.
+    /// Records that the pod wrote while disconnected follow later, with their original times.
     Observer {
         /// Whether the connection is up.
         connected: bool,
-        /// How precisely the observer's clock is synchronized with the host's or, if disconnected, the reason.
+        /// If connected, how precisely the observer pod's clock is synchronized with the host's; otherwise, why the
+        /// connection was lost.
         detail: String,
     },
     /// A log line that matches an `expect.log` step, one of the chain's fatal errors, or an error such as a full disk.
@@ -165,11 +166,12 @@ pub enum Record {
         pattern: String,
         /// The line, truncated to 400 characters.
         line: String,
-        /// The earliest time at which the line was known to be in the log file; trialnet may have read it much later.
+        /// A time by which the line had already been written to the log file; trialnet may have read it much later.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         written: Option<Ms>,
     },
-    /// The engine has begun to search the nodes' logs for `expect.log` steps. A [`Record::LogsRead`] will follow.
+    /// The engine has begun to search the nodes' logs for the texts that `expect.log` steps look for. A
+    /// [`Record::LogsRead`] will follow.
     LogsFollowed,
     /// The logs have been read to their end, and every matching line has been recorded.
     LogsRead {
@@ -193,15 +195,15 @@ pub enum Record {
         state: FaultState,
         /// The resolved target nodes.
         targets: Vec<NodeName>,
-        /// Why the fault entered the state or, if there is `evidence`, that evidence as text.
+        /// A description of `evidence` or, if that is empty, the reason why the fault entered `state`.
         detail: String,
         /// What the probes observed, if they confirmed the state.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         evidence: Vec<crate::evidence::Evidence>,
     },
-    /// A node moves to another version.
+    /// A node's upgrade or rollback enters a new state.
     Upgrade {
-        /// The step's id.
+        /// The ID of the `upgrade` step.
         id: String,
         /// The node that is upgraded or rolled back.
         node: NodeName,
@@ -216,7 +218,7 @@ pub enum Record {
     },
     /// A `validators` step changes a node's voting power.
     Membership {
-        /// The step's id.
+        /// The ID of the `validators` step.
         id: String,
         /// The node that owns the validator key.
         node: NodeName,
@@ -225,9 +227,9 @@ pub enum Record {
         /// The change's progress.
         state: MembershipState,
     },
-    /// A chain's governance decides on an upgrade plan.
+    /// An upgrade proposal that trialnet submitted to the chain's governance enters a new state.
     Proposal {
-        /// The step's id.
+        /// The ID of the step that submitted the proposal.
         id: String,
         /// The upgrade plan's name.
         plan: String,
@@ -238,7 +240,7 @@ pub enum Record {
     },
     /// A transaction of a `tx` step.
     Tx {
-        /// The step's id.
+        /// The ID of the `tx` step.
         id: String,
         /// What happened to the transaction.
         event: TxEvent,
@@ -256,7 +258,7 @@ pub enum Record {
     },
     /// A summary of a `load` step, once a second and at its end.
     Load {
-        /// The step's id.
+        /// The ID of the `load` step.
         id: String,
         /// The number of transactions sent so far.
         sent: u64,
@@ -265,17 +267,18 @@ pub enum Record {
         /// The number of transactions that were rejected or failed so far.
         refused: u64,
     },
-    /// The engine is tracking a sampled transaction of a `load` step until it is committed. Recorded when the node that
-    /// accepted the transaction first answers a query about it.
+    /// The engine has begun to track one transaction of a `load` step until it is committed; only a sample is tracked.
+    /// Recorded when the node that accepted the transaction first answers a query about it.
     Followed {
-        /// The step's id.
+        /// The ID of the `load` step that sent the transaction.
         id: String,
     },
-    /// A sampled load transaction was committed on the node that accepted it.
+    /// A transaction of a `load` step that the engine was tracking is now committed on the node that accepted it.
     Committed {
-        /// The step's id.
+        /// The ID of the `load` step that sent the transaction.
         id: String,
-        /// The time from sending the transaction until its commit was observed, at most 100 ms after the commit.
+        /// The time from sending the transaction until the engine observed its commit. The observation may be up to 100
+        /// ms late.
         after: Ms,
     },
     /// Carries only a timestamp, so that the judge notices an expired deadline when no other record arrives.
@@ -357,7 +360,7 @@ pub enum Phase {
     Starting,
     /// The steps are running.
     Running,
-    /// After the last step: faults are reverted, and recovery is judged.
+    /// The last step has ended: the engine reverts the remaining faults, and the judge checks that the nodes recover.
     Settling,
     /// The network is being removed. Later observations are not judged.
     TearingDown,
@@ -402,7 +405,7 @@ pub enum NodeEvent {
     Wiped,
     /// Trialnet corrupted a file of the stopped node. The node may then report a lower height, or fail to start.
     Damaged {
-        /// The file's path, relative to the node's first volume.
+        /// The file's path, relative to the node's home volume.
         file: String,
         /// The byte offsets at which bits were flipped.
         offsets: Vec<u64>,
@@ -492,7 +495,7 @@ pub enum StepState {
     Ended,
     /// The step failed.
     Failed {
-        /// The finding's code.
+        /// The code of the finding that reports this failure, such as `run/when`.
         code: String,
         /// The class of the resulting finding, which is the verdict that this failure alone would give.
         class: crate::verdict::Class,
@@ -509,7 +512,7 @@ pub enum StepState {
 pub enum ProposalState {
     /// The proposal is on the chain and open for voting.
     Open,
-    /// The proposal has passed: nodes that do not know the plan stop at its height.
+    /// The proposal has passed: nodes whose binary does not support the upgrade halt at the upgrade height.
     Passed,
 }
 
@@ -538,13 +541,14 @@ pub enum FaultState {
     RevertFailed,
     /// A heal was requested for a fault that had already ended, so nothing was done.
     AlreadyEnded,
-    /// A chaos fault was not injected, because it would have overlapped another, hit too many nodes or risked a halt.
+    /// A chaos fault was not injected, because it would have overlapped another fault, affected too many nodes or
+    /// risked halting the chain.
     Skipped,
     /// The fault has ended for these targets, because their pod or container was replaced (`on_restart = "drop"`).
     Dropped,
 }
 
-/// The states of one node's upgrade, in the order in which they occur. `Failed` may replace any state but the first.
+/// The states of one node's upgrade, in the order in which they occur. The upgrade may fail at any point after `Begun`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum UpgradeState {
@@ -564,12 +568,12 @@ pub enum UpgradeState {
     },
     /// The node has caught up, and the network has made progress.
     Gated {
-        /// The quorum height when the node's batch passed its health check.
+        /// The height that a quorum had reached when the nodes that were upgraded together passed their health check.
         height: u64,
     },
     /// The upgrade failed.
     Failed {
-        /// The finding's code.
+        /// The code of the finding that reports this failure, such as `upgrade/version`.
         code: String,
         /// What the upgrade required, as text.
         expected: String,

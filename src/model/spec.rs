@@ -58,8 +58,8 @@ pub enum Program {
     Chain {
         /// A name on PATH, or a path; `None` if only an image is known.
         binary: Option<String>,
-        /// The container image for the Kubernetes backend. If `binary` exists on the host, an image is built from it
-        /// instead.
+        /// The container image for the Kubernetes backend. If `binary` exists on the host, the backend ignores this
+        /// image and builds one from `binary`.
         image: Option<String>,
         /// The binary's name or path in `image`.
         program: String,
@@ -74,7 +74,8 @@ pub enum Program {
 }
 
 impl Program {
-    /// Returns the fields `table` and `unset_env` of [`Self::Chain`]; empty values for the other variants.
+    /// Returns, for a chain's binary, the name of the scenario table that configures it and the prefixes of the
+    /// environment variables to remove. Both are empty for other programs.
     #[must_use]
     pub fn launch_settings(&self) -> (&str, &[String]) {
         match self {
@@ -125,7 +126,7 @@ pub struct Job {
     pub user: Option<u32>,
     /// How long the job may run.
     pub timeout: Ms,
-    /// The node whose volumes the job uses, and next to which it therefore runs; `None` if it can run anywhere.
+    /// The node whose volumes the job uses; the job runs where those volumes are. `None` if the job can run anywhere.
     pub node: Option<NodeName>,
     /// The names of the volumes of `node` that the job uses.
     pub volumes: Vec<String>,
@@ -138,8 +139,10 @@ pub struct JobOutput {
     pub stdout: Vec<u8>,
 }
 
-/// The name of the volume for the Unix sockets between a node's processes. Socket paths are limited to 107 bytes, so a
-/// backend that starts processes in the node's home directory gives this volume a relative path.
+/// The name of the volume for the Unix sockets between a node's processes.
+///
+/// Socket paths are limited to 107 bytes. To keep them short, a backend that starts processes in the node's home
+/// directory gives this volume a relative path.
 pub const SOCKETS: &str = "socks";
 
 /// The ports and volumes to reserve for a node.
@@ -177,7 +180,8 @@ impl Port {
 pub struct Addresses {
     /// The addresses of each node, by node name.
     pub nodes: BTreeMap<NodeName, NodeAddresses>,
-    /// The address that the dialing node uses for each link: that of a proxy, if proxies inject link faults.
+    /// For each link, the address that the dialing node connects to. If proxies inject link faults, it is the proxy's
+    /// address.
     pub links: BTreeMap<LinkId, SocketAddr>,
 }
 

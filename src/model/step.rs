@@ -9,7 +9,8 @@ use crate::{Expect, Fault, Ms, NodeName, membership, upgrade};
 pub struct Step {
     /// The step's position in the plan, from 0.
     pub index: usize,
-    /// The name that other steps refer to; faults default to `step-N` (N from 1).
+    /// The ID by which other steps refer to this step. For a fault, it defaults to `step-N`, where N is the step's
+    /// number.
     pub id: Option<String>,
     /// A display name.
     pub name: Option<String>,
@@ -17,7 +18,7 @@ pub struct Step {
     pub when: Option<StartCondition>,
     /// Whether the run continues if this step's expectation fails (`continue = true`).
     pub continue_on_failure: bool,
-    /// Whether the next step starts immediately; a later `join` can wait for this one.
+    /// Whether this step runs in the background, so that the next step starts at once. A `join` step can wait for it.
     pub background: bool,
     /// Line in the scenario file, from 1.
     pub line: usize,
@@ -31,7 +32,7 @@ pub struct Step {
 pub enum StartCondition {
     /// Waits until a quorum has reached `height`; the step fails if that takes longer than `within`.
     Height {
-        /// The quorum height to wait for.
+        /// The height that a quorum of nodes must reach.
         height: u64,
         /// How long to wait for the height.
         within: Ms,
@@ -104,18 +105,19 @@ pub enum Action {
 /// A step that sends transactions at a constant rate.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Load {
-    /// The step's id or `step-N`.
+    /// The step's ID; if the scenario gives none, `step-N`, where N is the step's number.
     pub id: String,
     /// Transactions per second.
     pub rate: f64,
-    /// The duration; `None` for the whole run, from the first step until all other steps have finished.
+    /// How long transactions are sent; `None` for the whole run, from the first step until all other steps have
+    /// finished.
     pub duration: Option<Ms>,
     /// The transaction size in bytes; for a call, the size of its input.
     pub size: usize,
     /// The contract call that each transaction makes, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub call: Option<Call>,
-    /// The nodes that receive the transactions, in turn.
+    /// The nodes to which the transactions are sent, round-robin.
     pub nodes: Vec<NodeName>,
 }
 
@@ -127,7 +129,7 @@ impl Load {
 /// A step that sends one transaction to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tx {
-    /// The step's id or `step-N`.
+    /// The step's ID; if the scenario gives none, `step-N`, where N is the step's number.
     pub id: String,
     /// The transaction's payload.
     pub body: TxBody,
@@ -166,11 +168,11 @@ pub struct Call {
 /// A step that corrupts files of stopped nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Corrupt {
-    /// The step's id or `step-N`. Together with the seed, it determines which bytes are corrupted.
+    /// The step's ID, by default `step-N` for step number N. This ID and the seed determine which bytes are corrupted.
     pub id: String,
     /// The nodes whose files are corrupted. An earlier `kill` or `stop` must keep them down.
     pub nodes: Vec<NodeName>,
-    /// A file pattern relative to the node's first volume; `*` matches any part of a name.
+    /// A file pattern relative to the node's home volume; `*` matches any part of a name.
     pub file: String,
     /// The number of bytes to corrupt in each file.
     pub bytes: u64,
@@ -185,13 +187,13 @@ impl Corrupt {
     }
 }
 
-/// Snapshots of the data of nodes that are down.
+/// A step that saves or restores snapshots of the data of nodes that are down.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// The ID of the `snapshot` step that saves, or has saved, the data; `step-N` if that step has no ID.
+    /// The ID of the `snapshot` step that saves or saved this snapshot, by default `step-N` for step number N.
     pub id: String,
     /// The nodes whose data is saved or restored.
     pub nodes: Vec<NodeName>,
-    /// Whether the step restores snapshots instead of saving them. The nodes' heights may then decrease.
+    /// Whether the step restores snapshots instead of saving them. A restore may lower the nodes' heights.
     pub restore: bool,
 }

@@ -14,16 +14,17 @@ use crate::link::LinkId;
 /// The network routes that the nodes use to reach each other at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// The links whose proxy a node has connected to, now or within the last minute. Probes do not count.
+    /// The links in use: those whose TCP proxy a node has connected to, now or within the last minute. Connections of
+    /// trialnet's own probes do not count.
     pub proxied: BTreeSet<LinkId>,
-    /// The routes between nodes that do not lead through the proxy of their link.
+    /// The routes on which nodes reach each other directly, bypassing the TCP proxies that inject link faults.
     pub bypasses: Vec<Bypass>,
 }
 
-/// A route to a node that link proxies do not affect.
+/// A route to a node that bypasses the TCP proxies that inject link faults, so those faults do not affect it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bypass {
-    /// The node that connects or sends; `None` if the connection is closed, so that its process is unknown.
+    /// The node that connects or sends; `None` if that node is unknown because the connection is already closed.
     pub from: Option<NodeName>,
     /// The node that is reached.
     pub to: NodeName,
@@ -53,7 +54,8 @@ pub struct Socket {
     pub remote: SocketAddr,
     /// The socket's inode; 0 if no process holds the socket, as in the state `TIME_WAIT`.
     pub inode: u32,
-    /// For TCP, the bytes received so far. UDP has no such counter, so the value is only nonzero once data has arrived.
+    /// For TCP, the bytes received so far. For UDP, which has no such counter, a nonzero value means only that data has
+    /// arrived.
     pub received: u64,
 }
 
@@ -64,7 +66,7 @@ impl Socket {
         self.remote.port() != 0
     }
 
-    /// The client's address, if this is either end of a TCP connection to `server`.
+    /// If this socket is either end of a TCP connection to `server`, returns the address of that connection's client.
     #[must_use]
     pub fn client_of(&self, server: SocketAddr) -> Option<SocketAddr> {
         if self.transport != Transport::Tcp || !self.is_connected() {
@@ -118,9 +120,10 @@ fn direct_connections(sockets: &BTreeMap<NodeName, Vec<Socket>>) -> Vec<Bypass> 
     routes
 }
 
-/// Returns the possible UDP routes: from a node with a suitable UDP socket to a node that has received datagrams.
+/// Returns the routes on which nodes may have sent UDP datagrams to each other.
 ///
-/// The kernel does not record who sent to an unconnected socket, so any such pair counts.
+/// The kernel does not record who sent to an unconnected socket. So each socket that has received datagrams is paired
+/// with every other node that has a UDP socket which could have sent them.
 fn udp_routes(sockets: &BTreeMap<NodeName, Vec<Socket>>) -> Vec<Bypass> {
     let udp = |socket: &&Socket| socket.transport == Transport::Udp;
     let mut routes = Vec::new();

@@ -6,26 +6,28 @@ use serde::{Deserialize, Serialize};
 
 use super::{Fault, Ms, NodeName};
 
-/// A change of the nodes' version, settings or both that keeps their data. The version may also be older or unchanged.
+/// An `upgrade` step: restarts nodes on their existing data with another version, other settings or both. The version
+/// may be newer or older.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Upgrade {
-    /// The step's id or `step-N`.
+    /// The step's ID; if the scenario gives none, `step-N`, where N is the step's number.
     pub id: String,
     /// The target version; a key of [`super::Plan::versions`].
     pub to: String,
     /// The configuration, environment and arguments that the upgrade adds to the nodes.
     #[serde(default, skip_serializing_if = "Settings::is_empty")]
     pub settings: Settings,
-    /// The ID of the upgrade that this one rolls back, including its settings; `None` if this is no rollback.
+    /// If this step is a rollback, the ID of the earlier upgrade whose version and settings it undoes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undoes: Option<String>,
     /// Set if the step swaps the consensus keys and signing state of two nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<KeyMove>,
-    /// The height at which the nodes are configured to exit; `None` if trialnet stops them.
+    /// The height at which the nodes are configured to exit for the upgrade; `None` if trialnet stops them instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub halt: Option<u64>,
-    /// A governance proposal that the chain passes first; the nodes halt at its height until they are upgraded.
+    /// The governance proposal that must pass before the upgrade, if any. The nodes then halt at the proposal's height
+    /// until they are upgraded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proposal: Option<Proposal>,
     /// How the nodes are divided into batches.
@@ -40,8 +42,8 @@ pub struct Upgrade {
     pub on_failure: OnFailure,
     /// The version string that each upgraded node must report.
     pub expect_version: String,
-    /// The most nodes that may be down at once; validation checks that the chain keeps its quorum without them. With
-    /// `None`, a whole batch may be down even if that halts the chain.
+    /// The most nodes that the upgrade may take down at once; validation checks that the chain keeps its quorum without
+    /// that many. With `None`, a whole batch may be down even if that halts the chain.
     pub max_unavailable: Option<usize>,
 }
 
@@ -56,8 +58,10 @@ pub struct KeyMove {
     pub power: u64,
 }
 
-/// An upgrade plan that the chain's governance votes on (the Cosmos SDK's `x/upgrade`). Once it has passed, every node
-/// halts at its height until it runs a binary that knows the plan; its process and RPC stay up.
+/// An upgrade plan that the chain's governance votes on (the Cosmos SDK's `x/upgrade`).
+///
+/// Once the proposal has passed, every node halts at `height` until it runs a binary that supports the upgrade. A
+/// halted node keeps running and responds to RPC.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
     /// The plan's name, which the new binary must know.
@@ -136,8 +140,9 @@ impl Batch {
     }
 }
 
-/// The health check of an upgraded batch. Its nodes must catch up with the network, and the chain must commit new
-/// blocks. They have caught up once they exceed the highest height that any node had when they first responded.
+/// The health check after a batch of nodes is upgraded: the nodes must catch up, and the chain must commit new blocks.
+///
+/// A node has caught up once it exceeds the greatest height that any node had when the upgraded nodes first responded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gate {
     /// How many blocks the chain must commit after the upgraded nodes respond again.

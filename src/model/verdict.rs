@@ -39,7 +39,7 @@ pub struct Finding {
     pub class: Class,
     /// The affected node; `None` for the whole network.
     pub node: Option<NodeName>,
-    /// The affected height.
+    /// The block height that the finding is about, if any.
     pub height: Option<u64>,
     /// What the scenario or an invariant required, as text; empty for an infrastructure error.
     pub expected: String,
@@ -49,7 +49,7 @@ pub struct Finding {
     pub since_ms: i64,
     /// The IDs of the faults that were active at the time of the finding.
     pub faults: Vec<String>,
-    /// The index of the step whose expectation this is about.
+    /// The index of the step that the finding is about, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<usize>,
 }
@@ -96,8 +96,9 @@ pub struct Report {
 pub struct Coverage {
     /// Heights whose hash at least two nodes reported.
     pub compared: u64,
-    /// The height that a quorum had reached when the last step ended or, if the run ended without a recovery check,
-    /// shortly before its end.
+    /// The number of heights to compare: the height that a quorum had reached when the last step ended.
+    ///
+    /// If the run ended without checking recovery, it is that height shortly before the run's end.
     pub total: u64,
     /// Heights whose application state at least two nodes reported.
     #[serde(default)]
@@ -144,7 +145,7 @@ pub struct FaultReport {
     pub kind: String,
     /// The nodes that the fault acted on.
     pub targets: Vec<NodeName>,
-    /// When the step began.
+    /// When the engine began to inject the fault.
     pub planned_ms: Option<i64>,
     /// When the backend finished injecting the fault.
     pub injected_ms: Option<i64>,
@@ -163,7 +164,7 @@ pub struct FaultReport {
     pub revert_verified_ms: Option<i64>,
     /// The milliseconds from the verification of the revert until the targets caught up.
     pub recovery_ms: Option<u64>,
-    /// When the fault was dropped for a target because its pod or container was replaced, by node.
+    /// For each target whose pod or container was replaced, when that ended the fault for it (`on_restart = "drop"`).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub dropped: BTreeMap<NodeName, i64>,
     /// Why a chaos fault was skipped, for example because too many nodes were already affected; `None` if it was not.

@@ -23,7 +23,7 @@ pub struct Writable {
 /// The size and hash of a node's file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest {
-    /// The path relative to the node's first volume.
+    /// The file's path, relative to the node's home volume.
     pub file: String,
     /// The size in bytes.
     pub size: u64,
@@ -34,7 +34,7 @@ pub struct Digest {
 /// The corruption of one file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Damage {
-    /// The path relative to the node's first volume.
+    /// The file's path, relative to the node's home volume.
     pub file: String,
     /// The file's expected SHA-256, in hex. If the file has another hash, it is left unchanged.
     pub sha256: String,
@@ -42,7 +42,7 @@ pub struct Damage {
     pub offsets: Vec<u64>,
 }
 
-/// A snapshot operation on a node's first volume.
+/// An operation on a node's home volume: saving or restoring a snapshot, or overwriting a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SnapshotOp {
@@ -55,14 +55,15 @@ pub enum SnapshotOp {
     Restore {
         /// The snapshot's name.
         name: String,
-        /// Files that hold the node's signing state, relative to the volume. They are preserved if they exist.
+        /// The paths, relative to the volume, of the files that hold the validator's signing state. The restore leaves
+        /// these files unchanged if they exist.
         signed: Vec<String>,
     },
     /// Overwrites one file.
     Write {
         /// The path relative to the volume.
         file: String,
-        /// The new content.
+        /// The file's new content.
         text: String,
     },
 }

@@ -39,15 +39,16 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "safety/minority-growth",
         "a side without a quorum committed blocks",
-        "While a verified fault cut this side off from the rest, it exceeded the highest height at the time of the \
-         cut by more than the blocks that may have been in flight. If the fault later turns out to be ineffective, \
-         this counts as an infrastructure error.",
+        "While a verified fault cut this side off from the rest, the side committed more blocks than could have been \
+         in flight, counted from the highest height that any node had at the cut. If the fault later turns out to be \
+         ineffective, this counts as an infrastructure error.",
     ),
     (
         "safety/grew-without-quorum",
         "the chain grew although no side had a quorum",
-        "Under the active, verified faults, no group of connected nodes held a quorum. The chain still exceeded the \
-         highest height at the time of the cut by more than the blocks that may have been in flight.",
+        "Under the active, verified faults, no group of connected nodes held a quorum. The chain still committed more \
+         blocks than could have been in flight, counted from the highest height that any node had when the quorum was \
+         lost.",
     ),
     (
         "safety/tx-lost",
@@ -59,15 +60,15 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "liveness/stall",
         "the chain stalled",
         "According to the quorum analysis, the chain had to make progress under the faults that may have been active, \
-         but the quorum height did not grow for longer than `max_stall`. Each change of the faults resets the timer, \
-         except for upgrade batches that the chain must tolerate. A stall of more than three times `max_stall` fails \
-         however often the faults change.",
+         but the quorum height did not grow for longer than `max_stall`. The timer restarts whenever the active faults \
+         change, but not for an upgrade batch that the chain must tolerate. A stall of more than three times \
+         `max_stall` fails however often the faults change.",
     ),
     (
         "liveness/lag",
         "a node is too far behind",
-        "The node was more than `max_lag` blocks behind the quorum height in three consecutive samples, and no \
-         declared fault explains it.",
+        "The node was more than `max_lag` blocks behind the height that a quorum has reached in three consecutive \
+         polls, and no declared fault explains it.",
     ),
     (
         "liveness/unreachable",
@@ -150,9 +151,9 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "upgrade/gate",
         "an upgraded node or the chain does not make progress",
-        "The batch failed its health check (`gate`). Its nodes must catch up and exceed the highest height that any \
-         node had when they first responded, and the quorum height must grow by `gate.blocks` within `gate.within`. If \
-         the finding names a node, that node has not caught up; otherwise the chain did not grow.",
+        "The batch failed its health check (`gate`). The upgraded nodes must exceed the highest height that any node \
+         had when they first responded after the upgrade, and the quorum height must grow by `gate.blocks` within \
+         `gate.within`. If the finding names a node, that node has not caught up; otherwise the chain did not grow.",
     ),
     (
         "upgrade/rollback-failed",
@@ -172,7 +173,8 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "expect/height",
         "the height is not as expected",
-        "Without `nodes`, the quorum height is checked. With `nodes`, the height of each listed node is checked.",
+        "Without `nodes`, the height that a quorum has reached is checked. With `nodes`, the height of each listed \
+         node is checked.",
     ),
     (
         "expect/progress",
@@ -197,7 +199,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "expect/lag",
         "a node's lag is not as expected",
-        "Lag is the number of blocks that a node is behind the quorum height.",
+        "Lag is the number of blocks that a node is behind the height that a quorum has reached.",
     ),
     (
         "expect/peers",
@@ -207,8 +209,8 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "expect/version",
         "a node runs an unexpected version",
-        "The version that the node reports over RPC is compared with the expected name, and with that version's \
-         `reported_version` value in `[versions]`.",
+        "The version that the node reports over RPC is compared with the version name in `expect.version`, and with \
+         that version's `reported_version` value in `[versions]`.",
     ),
     (
         "expect/validators",
@@ -219,8 +221,8 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "expect/log",
         "an expected log line is missing, or a forbidden one appeared",
-        "Lines count from the start of the last preceding step that is not an expectation. With `never = true`, they \
-         count from the start of the run.",
+        "The expectation searches the lines logged since the start of the last preceding step that is not an \
+         expectation. With `never = true`, it searches all lines of the run.",
     ),
     (
         "expect/restarts",
@@ -258,10 +260,10 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "evidence/fault-ended",
         "a fault ended before the expectation that started under it was met",
-        "Any chain grows again once a fault is reverted, so a `progress`, `height`, `tx`, `lag` or `peers` \
-         expectation with `within` that starts under a fault has to be met while that fault is active. To test the \
-         chain under the fault, leave out `down` or `for`, and end the fault with a `heal` step after the expectation. \
-         To test the chain after the fault, put `expect.recovery` before the expectation.",
+        "If a `progress`, `height`, `tx`, `lag` or `peers` expectation with `within` starts while a fault is active, \
+         it must be met before that fault ends. Meeting it later would say nothing about the chain under the fault. To \
+         test the chain under the fault, leave out `down` or `for`, and end the fault with a `heal` step after the \
+         expectation. To test the chain after the fault, put `expect.recovery` before the expectation.",
     ),
     (
         "evidence/coverage",
@@ -295,8 +297,8 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "evidence/no-faults-injected",
         "no chaos fault was injected",
         "`[chaos]` generated a schedule, but every fault was skipped or never became due, so the run proves nothing. \
-         Leave more of the fault budget free (nodes that steps have targeted count against it until they catch up), \
-         raise the budget, or make faults rarer and shorter.",
+         `budget` limits how many nodes may be affected at once, and nodes that steps have targeted count against it \
+         until they catch up. Target fewer nodes in steps, raise `budget`, or make faults rarer and shorter.",
     ),
     (
         "evidence/gap",
@@ -307,13 +309,14 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "evidence/starved",
         "trialnet was starved of CPU",
-        "Polls were late by more than a fifth of the timeout being judged, so exceeding it proves nothing about the \
-         chain. In a cluster, this also happens when trialnet's process in a node's pod responds late, because its \
-         container is starved of CPU or the connection is slow. Use fewer nodes or a longer block time on this host.",
+        "A timeout expired, but trialnet's polls of the nodes were late by more than a fifth of that timeout, so the \
+         expiry proves nothing about the chain. In a cluster, this also happens when trialnet's process in a node's \
+         pod responds late, because its container is starved of CPU or the connection is slow. Use fewer nodes or a \
+         longer block time on this host.",
     ),
     (
         "evidence/load-short",
-        "less than half of a load was sent",
+        "less than half of a load's transactions were sent",
         "At most 64 transactions are in flight at once, so slow nodes throttle the load; the host may also be too \
          slow for the rate. The results therefore apply to a smaller load than requested. Lower the rate, or send the \
          load to more nodes.",
@@ -321,7 +324,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "evidence/not-ready",
         "the network was never ready",
-        "The network is ready when the quorum height is at least 1 and every auto-started node responds.",
+        "The network is ready when a quorum of nodes has committed a block and every auto-started node responds.",
     ),
     (
         "evidence/fault-unverified",

@@ -39,8 +39,8 @@ infra_codes! {
         "The chain's binary was not found on PATH, at the given path, or in the version's image. The finding explains \
          how to install it.";
     SupervisorExited = "infra/supervisor-exited", "the local supervisor died",
-        "The local supervisor owns the node processes, so they all terminate when it dies. Look for an OOM kill or a \
-         stray signal.";
+        "The local supervisor is the helper process that owns all node processes, so they all terminate when it dies. \
+         Look for an OOM kill or a stray signal.";
     StartTimeout = "infra/start-timeout", "the network was not ready in time",
         "Within `timeouts.start`, the quorum did not commit a first block, or a node returned no valid response. The \
          finding states which, and quotes any invalid response. Check the node's log.";
@@ -60,8 +60,8 @@ infra_codes! {
          the fault's scope, or slowed more than requested. Results from the fault's window prove nothing. The finding \
          names the node with the most affected links.";
     LeaseLost = "infra/lease-lost", "the fault lease expired",
-        "Trialnet did not renew the lease in time, so the component that applies the faults reverted them \
-         automatically, as designed.";
+        "Faults stay active only while trialnet keeps renewing a lease. A renewal was late, so the component that \
+         applies the faults reverted them automatically, as designed.";
     StressEnded = "infra/stress-ended", "a stressor exited early",
         "The process that consumed CPU or memory for a `stress` fault exited before the revert. The container may \
          have too little memory for both the stressor and the node (`memory_limit`), or the stressor was killed \
@@ -88,7 +88,8 @@ infra_codes! {
          `validators = { jailed = [\"…\"] }` after the fault, or make `signed_blocks_window` longer than the fault.";
     Rpc = "infra/rpc", "a request to a node failed",
         "A step's request got no valid response, although the node responds to other requests. If the node of a `tx` \
-         step does not respond at all and no fault explains it, that is reported instead.";
+         step does not respond at all and no fault explains it, the unresponsive node is reported instead of this \
+         error.";
     FaultFailed = "infra/fault-failed", "a fault could not be injected or verified",
         "The step fails at that point. The finding has the last result of the injector or the probe.";
     KeyNotMoved = "infra/key-not-moved", "a validator's key could not be moved to another node",
@@ -179,8 +180,9 @@ infra_codes! {
         "For example, a step tried to start a node that is already running.";
     SupervisorProtocol = "infra/supervisor-protocol",
         "trialnet and a supervisor do not understand each other's messages",
-        "The supervisor was started from another version of trialnet: the binary was replaced during the run, or the \
-         pods run another version. Run the scenario again; for a session, use the version that created it.";
+        "The supervisor (the helper process that runs the nodes' processes) is from another version of trialnet: the \
+         binary was replaced during the run, or the pods run another version. Run the scenario again; for a session, \
+         use the version that created it.";
     SupervisorTimeout = "infra/supervisor-timeout", "a supervisor does not respond",
         "On Kubernetes, the connection to the supervisor's pod is broken, the pod is gone, or its cluster node is \
          overloaded; the finding has the failed operation and the pod's status. On the local backend, the host may be \
@@ -189,9 +191,10 @@ infra_codes! {
         "The control port of a pod accepts only the run that created the pod. For a running network the token is in \
          the Secret trialnet-session; if that was changed, remove the network with `trialnet down`.";
     AgentRefused = "infra/agent-refused", "a node agent rejected the run's token",
-        "Node agents serve only runs that present a valid token through a port-forward, and act only on the pods that \
-         the token names. A different version of trialnet started the agents, or their Secret in trialnet-system was \
-         changed. Wait for the runs that share them to finish, or run `trialnet gc`.";
+        "Node agents (trialnet's privileged DaemonSet) serve only runs that present a valid token through a \
+         port-forward, and act only on the pods that the token names. A different version of trialnet started the \
+         agents, or their Secret in trialnet-system was changed. Wait for the runs that share them to finish, or run \
+         `trialnet gc`.";
     AgentFailed = "infra/agent-failed", "a node agent could not apply a fault",
         "The cluster node's kernel rejected the rules, or the agent could not enter the pod's network namespace. The \
          finding has the kernel's error, and the agent's log is in the trialnet-system namespace.";
@@ -200,12 +203,12 @@ infra_codes! {
          random numbers, and pausing processes in attached pods requires ptrace. In networks that trialnet creates, \
          `delay`, `partition`, `isolate` and `pause` need no support from the cluster node.";
     AgentTimeout = "infra/agent-timeout", "a node agent is not running or does not respond",
-        "Faults that drop packets, and all faults on attached pods except removal, need a privileged trialnet pod in \
-         the trialnet-system namespace on each cluster node that hosts a pod of the run. The finding has that pod's \
-         status. Rules that are not renewed expire in the kernel.";
+        "Faults that drop packets, and all faults on attached pods except pod removal, need a privileged trialnet pod \
+         in the trialnet-system namespace on each cluster node that hosts a pod of the run. The finding has that pod's \
+         status. The agent's packet rules expire in the kernel unless it renews them.";
     Prober = "infra/prober", "the probe process failed",
-        "A supervisor starts a second trialnet process in its container to verify faults. That process could not be \
-         started or exited early. Look for an OOM kill or a process limit.";
+        "To verify faults, trialnet starts a probe process in the node's container. That process could not be started \
+         or exited early. Look for an OOM kill or a process limit.";
     ObjectTooLarge = "infra/object-too-large", "a node's files do not fit into one Kubernetes object",
         "A node's files are delivered in a ConfigMap and its keys in a Secret, and Kubernetes limits each to 1 MiB. \
          Make the files smaller, or put large files in the image.";

@@ -182,7 +182,7 @@ codes! {
          when the fault ends; one that keeps running may then need a `restart`. The quorum analysis treats the targets \
          as possibly down. Blocks that a node reported but could not write are lost, so its height may regress, but \
          not below the height that it reported before the fault. The privileged node agent performs the remount. If \
-         trialnet stops renewing the lease, the supervisor terminates the container when the lease expires, and the \
+         trialnet stops renewing the fault's lease, the container is terminated when the lease expires, and the \
          replacement container gets a fresh mount.";
     CORRUPT_FILES = "scenario/corrupt-files", "file corruption targets a node that may be running, or no file",
         "`corrupt_files = { nodes = [\"validator-0\"], file = \"data/cs.wal/*\", bytes = 16 }` flips bits in the \
@@ -204,17 +204,17 @@ codes! {
          current signing state.";
     UPGRADE = "scenario/upgrade", "an upgrade cannot be performed or verified as specified",
         "`upgrade = { to = \"0.38.26\", nodes = [\"group:validator\"], strategy = \"rolling\" }` stops nodes and \
-         restarts them with another version on their existing data. It proceeds to the next batch once they have \
-         caught up and the chain has produced `gate.blocks` more blocks. The data must be persistent (`persistence = \
-         \"volume\"`), the nodes must be on a different version beforehand, and the version string that the new \
-         version reports over RPC must be known, from its `reported_version` or from `expect_version`. `batch` sets \
-         the batch size for \"batch\" and \"canary\", and `max_unavailable` limits it. `config`, `env` and `args` \
-         change the nodes' settings, with or without `to`. With \"at-height\", the nodes exit on their own at \
-         `height`, if the chain has such a setting. Adding `plan`, for example \"v045-to-v046\", makes it a governance \
-         upgrade (Cosmos SDK): trialnet submits the proposal and has all validators vote, and every node must halt at \
-         exactly `height`, still running and responding, before it is upgraded. Without `to` or new settings, no node \
-         is upgraded and all stay at that height. `rollback = { of = \"roll\" }` reverts a completed upgrade, starting \
-         with the most recently upgraded node; an older version is treated like any other.";
+         restarts them with another version on their existing data. It proceeds to the next batch once the upgraded \
+         nodes have caught up and the chain has produced `gate.blocks` more blocks. The data must be persistent \
+         (`persistence = \"volume\"`), the nodes must be on a different version beforehand, and the version string \
+         that the new version reports over RPC must be known, from its `reported_version` or from `expect_version`. \
+         `batch` sets the batch size for \"batch\" and \"canary\", and `max_unavailable` limits it. `config`, `env` \
+         and `args` change the nodes' settings, with or without `to`. With \"at-height\", the nodes exit on their own \
+         at `height`, if the chain has such a setting. Adding `plan`, for example \"v045-to-v046\", makes it a \
+         governance upgrade (Cosmos SDK): trialnet submits the proposal and has all validators vote, and every node \
+         must halt at exactly `height`, still running and responding, before it is upgraded. Without `to` or new \
+         settings, no node is upgraded and all stay at that height. `rollback = { of = \"roll\" }` reverts a completed \
+         upgrade, starting with the most recently upgraded node; an older version is treated like any other.";
     VALIDATORS = "scenario/validators", "a validator set change has no effect or would break the chain",
         "`validators = { add = [\"full-0\"], remove = [\"validator-3\"], powers = { validator-0 = 20 } }` adds \
          validators, removes validators and changes voting powers, one at a time and in that order. The step completes \

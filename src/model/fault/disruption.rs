@@ -21,7 +21,7 @@ pub enum Disruption {
         /// The memory to hold, in bytes.
         memory: u64,
     },
-    /// Changes the condition of the targets' first volume.
+    /// Fills each target's home volume, or makes it read-only.
     Volume(VolumeCondition),
     /// Acts on the cluster nodes that host the targets.
     KubeNode(KubeNodeAction),
@@ -32,7 +32,8 @@ pub enum Disruption {
         /// Whether the quorum analysis counts the targets' voting power as faulty.
         byzantine: bool,
     },
-    /// Has governance approve an upgrade that no node's binary supports. The nodes halt at its height but respond.
+    /// Passes a governance proposal for an upgrade that no node's binary supports. The nodes halt at the upgrade
+    /// height, but still respond to RPC.
     Halt(Proposal),
 }
 
@@ -74,11 +75,12 @@ pub enum ProcessAction {
     Stop,
     /// The process is paused with SIGSTOP.
     Pause,
-    /// A graceful stop and an immediate start; ends when the node responds again.
+    /// The process is stopped gracefully and started again at once. The fault ends when the node responds again.
     Restart,
     /// The node's pod is removed, and Kubernetes recreates it.
     RemovePod(Removal),
-    /// A graceful stop and a start as another version. Ends when the upgraded batch has passed its health check.
+    /// The process is stopped gracefully and started with another version. The fault ends when the upgraded nodes have
+    /// passed their health check.
     Upgrade,
 }
 
@@ -182,17 +184,17 @@ pub enum VolumeCondition {
     ReadOnly,
 }
 
-/// The fill level of a volume that is a separate file system.
+/// How full a `disk_fill` fault makes a volume. The volume must be a file system of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fill {
     /// The minimum usage in percent, from 1 to 100.
     pub percent: u8,
-    /// The volume's size in bytes. A larger file system is not the intended volume and is not filled.
+    /// The volume's expected size in bytes. As a safeguard, a file system that is larger than this is never filled.
     pub size: u64,
 }
 
 impl Fill {
-    /// Returns whether no space is left, so that a node may exit. Otherwise the node must keep running.
+    /// Returns whether the volume is filled completely. Only then is the node allowed to exit during the fault.
     #[must_use]
     pub const fn is_full(self) -> bool {
         self.percent >= 100

@@ -1,4 +1,5 @@
-//! The effects of each [`Disruption`], which are all that the judge, the quorum analysis and the reports know of it.
+//! The effects of each [`Disruption`]. The judge, the quorum analysis and the reports use only these effects, never the
+//! disruption itself.
 
 use super::{Disruption, Impairment, KubeNodeAction, LinkSet, Outage, ProcessAction, Removal, VolumeCondition};
 use crate::{DRAIN_TIMEOUT, Ms, OUTAGE_TIMEOUT, REMOVAL_TIMEOUT, STOP_GRACE};
@@ -16,21 +17,22 @@ pub struct Impact {
 
     /// Trialnet or Kubernetes terminates the targets' processes.
     pub terminates_processes: bool,
-    /// The targets' processes are terminated once, by a signal. A process that starts afterwards is not affected.
+    /// The fault signals the targets' processes once to terminate them; it does not affect their replacements.
     pub one_shot: bool,
     /// The targets' processes stay down until trialnet or the kubelet starts them.
     pub keeps_dead: bool,
     /// The targets' processes are paused by a signal.
     pub pauses: bool,
-    /// The targeted processes do not run while the fault is active: they are dead or paused, or their cluster node is.
+    /// The targeted processes do not run while the fault is active, because they or their cluster node are down or
+    /// paused.
     pub stops_running: bool,
-    /// The targets are started again as part of the injection.
+    /// Injecting the fault stops the targets and also starts them again.
     pub restarts: bool,
-    /// The fault is a batch of an upgrade.
+    /// The fault represents the downtime of nodes that an `upgrade` step upgrades together.
     pub upgrades: bool,
     /// The targets' pods are removed.
     pub removes_pods: bool,
-    /// The fault causes the targets' containers to be replaced by new ones, however short it is.
+    /// The targets' containers are replaced by new ones, even if the fault lasts only briefly.
     pub replaces_containers: bool,
     /// The fault acts on the targets' cluster nodes.
     pub on_kube_nodes: bool,
@@ -39,8 +41,10 @@ pub struct Impact {
     pub on_links: bool,
     /// Some links are cut, in at least one direction.
     pub cuts_links: bool,
-    /// The fault splits the network, rather than isolating its targets. The judge then requires progress from a node
-    /// depending on which side it is on, and requires all nodes to recover afterwards.
+    /// The fault splits the network into sides, rather than isolating its targets.
+    ///
+    /// Whether the judge requires progress from a node then depends on the node's side. After the revert, all nodes
+    /// must recover.
     pub partitions: bool,
     /// The fault drops individual packets: a one-way cut, random loss or a rate limit.
     pub drops_packets: bool,
@@ -53,7 +57,8 @@ pub struct Impact {
     pub consumes_disk: bool,
     /// The fault consumes memory, so it may explain an out-of-memory error.
     pub consumes_memory: bool,
-    /// The targets are devnodes that misbehave. If the revert cannot switch the misbehavior off, it restarts them.
+    /// The targets are devnodes that misbehave. If the misbehavior cannot be switched off, the revert restarts the
+    /// nodes.
     pub misbehaves: bool,
     /// The targets halt at the height of a governance upgrade. Healing the fault does not resume them.
     pub halts_for_upgrade: bool,
@@ -63,7 +68,7 @@ pub struct Impact {
     /// The fault may keep a target from answering RPC requests, so the judge does not report such a failure.
     pub explains_rpc_failure: bool,
 
-    /// The longest time that injecting the fault may wait for grace periods and for Kubernetes.
+    /// The longest time that the injection may spend waiting for processes to terminate and for Kubernetes to act.
     pub injection_time: Ms,
     /// The fault takes effect only when the chain reaches a height.
     pub waits_for_height: bool,

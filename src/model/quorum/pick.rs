@@ -39,20 +39,23 @@ pub enum Pick {
     Count(usize),
     /// Half of the candidates, rounded down.
     Half,
-    /// The most nodes that can fail, in addition to existing failures, without halting the chain. Candidates are taken
-    /// in order as long as the remaining nodes hold a quorum.
+    /// As many nodes as can fail, on top of existing failures, without halting the chain. Each candidate, in order, is
+    /// selected if the remaining nodes still hold a quorum.
     F,
     /// The smallest set whose loss halts the chain. Ties go to the first such set in candidate order.
     FPlusOne,
-    /// Nodes that together hold less than half of the voting power. Each candidate that still fits is taken, in order.
+    /// Nodes that together hold less than half of the voting power. Each candidate, in order, is selected if the total
+    /// stays below half.
     Minority,
 }
 
-/// Selects nodes from the candidates in `order`, preferring earlier ones, while the fault `effects` are active.
+/// Selects a fault's targets from the candidates in `order`, preferring earlier ones. `effects` are the effects of the
+/// faults that are already active.
+///
 /// [`Pick::F`], [`Pick::FPlusOne`] and [`Pick::Minority`] select only voting nodes that are online.
 ///
 /// # Errors
-/// If no such selection exists.
+/// If no set of candidates satisfies `pick`.
 pub fn pick(net: &NetworkModel, effects: &[Effect], order: &[usize], pick: Pick) -> Result<Vec<usize>, PickError> {
     let state = NetworkState::new(net, effects);
     let voters: Vec<usize> = order
@@ -74,8 +77,8 @@ pub fn pick(net: &NetworkModel, effects: &[Effect], order: &[usize], pick: Pick)
     }
 }
 
-/// Selects a maximal set of nodes whose loss is tolerated. An additional failure never restores a quorum, so one greedy
-/// pass is enough.
+/// Selects a maximal set of `voters` that can fail without halting the chain. An additional failure never restores a
+/// quorum, so one greedy pass is enough.
 fn pick_f(net: &NetworkModel, effects: &[Effect], voters: &[usize]) -> Result<Vec<usize>, PickError> {
     let now = evaluate(net, effects);
     if now.liveness != ExpectedLiveness::MustProgress {
