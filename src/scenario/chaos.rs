@@ -21,8 +21,8 @@ use crate::random::SeededRng;
 const TICK: Ms = Ms(10);
 /// How long the schedule generator assumes that a `restart` fault keeps a node down.
 const RESTART_TIME: Ms = Ms(1_500);
-/// The assumed time for the kubelet to restart a container. Its back-off grows with each restart and would exceed this
-/// after [`MAX_KUBELET_RESTARTS`] restarts.
+/// How long the schedule generator assumes that the kubelet takes to restart a container. The kubelet's back-off grows
+/// with each restart, and would exceed this time after [`MAX_KUBELET_RESTARTS`] restarts.
 const KUBELET_RESTART_TIME: Ms = Ms::secs(20);
 const MAX_KUBELET_RESTARTS: usize = 3;
 /// On average, one in this many generated faults targets several nodes, if the [`Budget`] allows it.
@@ -37,7 +37,7 @@ pub(super) struct ScheduleParams {
     pub(super) every: Ms,
     /// The minimum and maximum fault duration.
     pub(super) fault_duration: (Ms, Ms),
-    /// The fault kinds with their weights, at least one of which is nonzero.
+    /// The fault kinds to choose from, each with its relative probability (weight). At least one weight is nonzero.
     pub(super) kinds: Vec<(Kind, u64)>,
     /// The indices of the nodes that may be targeted.
     pub(super) nodes: Vec<usize>,
@@ -55,7 +55,7 @@ pub(super) struct ScheduleParams {
 pub(super) struct Budget {
     /// The maximum number of nodes that faults may target at the same time; `None` for no fixed limit.
     pub(super) max_nodes: Option<usize>,
-    /// Whether the concurrent faults may together leave the chain without a quorum.
+    /// Whether concurrent faults are allowed to halt the chain by leaving it without a quorum.
     pub(super) allow_halt: bool,
 }
 
@@ -82,7 +82,7 @@ struct Drawn {
     latency: Ms,
     /// The percentage of packets that a `packet_loss` fault drops; 0 for other kinds.
     percent: u64,
-    /// Whether a one-way cut drops the targets' outbound traffic instead of their inbound traffic.
+    /// For a one-way partition: `true` drops the targets' outbound traffic, and `false` their inbound traffic.
     outbound: bool,
 }
 
@@ -161,8 +161,10 @@ pub(super) fn generate_schedule(plan: &Plan, consensus: ConsensusModel, draw: &S
     schedule
 }
 
-/// Returns the worst cases of a chaos schedule: for the start of each fault, the quorum effects of all faults that are
-/// active or ended less than `margin` ago. Omits empty and duplicate sets.
+/// Returns the worst moments of a chaos schedule, each as the combined effects of its faults on the quorum.
+///
+/// There is one moment for the start of each fault. It includes every fault that is active then or ended less than
+/// `margin` earlier. Moments without effects and duplicates are omitted.
 pub(super) fn peak_effects(plan: &Plan, schedule: &[ScheduledFault], margin: Ms) -> Vec<Vec<Effect>> {
     let mut moments: Vec<Vec<Effect>> = Vec::new();
     for now in schedule {
@@ -209,8 +211,8 @@ fn quorum_effects(plan: &Plan, fault: &Fault) -> Vec<Effect> {
     effects_of(plan, fault, &plan.node_indices::<Vec<_>>(fault.targets.nodes()))
 }
 
-/// Returns whether the schedule already makes the kubelet restart `node` so often that another back-off may be too
-/// long.
+/// Returns whether the schedule already has the maximum number of kubelet restarts for `node`. After one more, the
+/// kubelet's growing back-off could keep the node down for longer than the schedule assumes.
 fn is_at_restart_limit(plan: &Plan, schedule: &[ScheduledFault], node: usize) -> bool {
     let name = &plan.network.nodes[node].name;
     let killed = |timed: &&ScheduledFault| {
@@ -219,8 +221,8 @@ fn is_at_restart_limit(plan: &Plan, schedule: &[ScheduledFault], node: usize) ->
     schedule.iter().filter(killed).count() >= MAX_KUBELET_RESTARTS
 }
 
-/// Returns whether `fault` on `nodes` would have an effect and, together with the `active` faults, stay within
-/// `budget`.
+/// Returns whether the schedule can take `fault` on `nodes`: the fault must have an effect, and must not exceed
+/// `budget` when added to the `active` faults.
 fn fits_budget(
     plan: &Plan,
     net: &NetworkModel,

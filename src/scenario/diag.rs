@@ -203,7 +203,7 @@ impl Problem {
         self
     }
 
-    /// Points at another part of the file that helps explain the problem.
+    /// Adds a labeled reference to another part of the scenario file that helps explain the problem.
     pub(super) fn add_related(&mut self, span: &Span, label: impl Into<String>) {
         self.related.push((span.clone(), label.into()));
     }
@@ -268,7 +268,7 @@ pub(super) fn list<T: AsRef<str>>(items: &[T], limit: usize) -> String {
     }
 }
 
-/// Wraps text at spaces, except between backticks, so that quoted text can be copied.
+/// Wraps text to `width` columns at spaces. Never breaks inside backticks, so that users can copy commands and keys.
 fn wrap(text: &str, width: usize) -> String {
     let mut wrapped = String::new();
     let mut column = 0;

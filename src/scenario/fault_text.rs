@@ -66,7 +66,7 @@ pub fn examples() -> Vec<(String, Vec<Disruption>)> {
         .collect()
 }
 
-/// Formats a fault as the TOML of a step's action; `None` if the scenario language cannot express its links.
+/// Formats a fault as the TOML of a step's action. Returns `None` if no TOML key can select the links that it affects.
 #[must_use]
 pub fn write_fault(plan: &Plan, fault: &Fault) -> Option<String> {
     let kind = FaultType::find(&fault.keyword)?;

@@ -29,18 +29,20 @@ pub(crate) struct FaultType {
     pub(crate) keyword: &'static str,
     /// The names of the [`SharedKeys`] that this fault accepts. The fault's module needs no code to handle them.
     pub(crate) shared_keys: &'static [&'static str],
-    /// Example TOML keys for this fault on the nodes `validator-0` to `validator-3`, one example for each way to inject
-    /// it. `trialnet faults` lists them, and the unit tests run them.
+    /// Examples of the keys in this fault's TOML table, one for each way to inject the fault. They can refer to the
+    /// nodes `validator-0` to `validator-3`. `trialnet faults` lists the examples, and the unit tests run them.
     pub(crate) examples: &'static [&'static str],
-    /// Whether `trialnet inject` accepts this fault on a network started by `trialnet up`, depending on the backend.
+    /// The backends on which `trialnet inject` accepts this fault for a network started by `trialnet up`.
     pub(crate) sessions: Sessions,
     /// Whether `[[chaos.schedule]]` accepts this fault.
     pub(crate) in_schedules: bool,
-    /// Whether the fault ends within its step. Such a fault can run in the background, but cannot be healed.
+    /// Whether the fault is already over when its step finishes, like `restart`. Such a fault can run in the
+    /// background, but cannot be healed.
     pub(crate) transient: bool,
     /// The TOML key that sets the fault's duration, such as `for` or `down`.
     pub(crate) duration_key: &'static str,
-    /// The TOML key under which `trialnet shrink` writes a link fault's sets of nodes, such as `between` or `sides`.
+    /// The TOML key that lists the sets of nodes whose links the fault affects, such as `between` or `sides`.
+    /// `trialnet shrink` uses it to write the fault back as TOML.
     pub(crate) sets_key: &'static str,
     /// The documentation, parser and schema of the fault's TOML table. [`FaultType::new`] sets it.
     pub(crate) syntax: Syntax,
@@ -52,7 +54,7 @@ inventory::collect!(FaultType);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sessions {
     All,
-    /// Only sessions on the local backend. On other backends, the fault would expire when `trialnet inject` exits.
+    /// Only networks on the local backend. On other backends, the fault would expire when `trialnet inject` exits.
     LocalOnly,
     None,
 }
@@ -66,8 +68,8 @@ pub(crate) struct Syntax {
 }
 
 impl FaultType {
-    /// Returns the default registration of a fault with the TOML table `T`, whose title is the fault's keyword in
-    /// backticks. By default, both `trialnet inject` and `[[chaos.schedule]]` accept the fault.
+    /// Returns the default registration for the fault whose TOML table is `T`. The fault's keyword is taken from the
+    /// title of `T`. By default, both `trialnet inject` and `[[chaos.schedule]]` accept the fault.
     pub(crate) const fn new<T: FaultTable + Table + Fields + 'static>() -> Self {
         Self {
             keyword: keyword_of::<T>(),
@@ -120,8 +122,10 @@ tables! {
     SharedKeys "a fault" {
         /// Target nodes. Default: all started nodes without an active fault.
         nodes: Selectors,
-        /// Picks a random subset of `nodes`, using the seed: a count such as "1", "half", "f" (the most that can fail
-        /// without a halt), "f+1" or "minority". Faults on processes, `isolate` and `misbehave` also accept "leader".
+        /// Picks a random subset of `nodes`, using the seed: a count such as "1", "half" (of the nodes), "f" (as many
+        /// as can fail without halting the chain), "f+1" (just enough to halt it) or "minority" (less than half of the
+        /// voting power). Faults on processes, `isolate` and `misbehave` also accept "leader" (the current block
+        /// proposer).
         pick: String,
         /// Two lists of nodes, in place of `nodes`. Only the links between the two lists are affected.
         between: Vec<At<Selectors>>,
@@ -135,8 +139,8 @@ tables! {
         /// Expects the PodDisruptionBudget to block every eviction, so that no pod is removed. Only for faults that
         /// evict pods.
         expect_blocked: bool,
-        /// Repeats the fault at this interval, measured from the first verified injection. Requires `times` and a fault
-        /// that ends on its own.
+        /// Repeats the fault at this interval, counted from when the first injection is verified. Requires `times` and
+        /// a fault that ends on its own.
         every: Ms,
         /// Total number of injections, from 2 to 1000. Requires `every`.
         times: u64,
@@ -180,15 +184,15 @@ pub(crate) struct Lowered {
     pub(crate) disruptions: Vec<Disruption>,
     /// The template of the fault's description in reports; see [`Fault::description`].
     pub(crate) description: String,
-    /// The fault's targets. If `None`, they are the nodes at both ends of the links in `disruptions` or, without such
-    /// links, the nodes that `nodes` and `pick` select.
+    /// The fault's targets; `None` selects the default. The default is the nodes at both ends of the links that
+    /// `disruptions` lists or, if it lists no links, the nodes that the `nodes` and `pick` keys select.
     pub(crate) targets: Option<Targets>,
-    /// How long the fault lasts. `None` means the value of `for`, or else until the fault is healed.
+    /// How long the fault lasts. If `None`, the `for` key decides; without `for`, the fault lasts until it is healed.
     pub(crate) duration: Option<FaultDuration>,
-    /// The one component of each target that the fault acts on; `None` for all components.
+    /// The only component (process or container) of each target that the fault acts on; `None` for all components.
     pub(crate) component: Option<String>,
-    /// The TOML setting, such as `method = "evict"`, that an "unsupported" error points at; `None` for the fault's
-    /// keyword.
+    /// The TOML setting, such as `method = "evict"`, to highlight if the backend does not support the fault; `None`
+    /// highlights the fault's keyword.
     pub(crate) selected_by: Option<At<()>>,
 }
 
@@ -208,7 +212,8 @@ pub(crate) struct ParsedFault {
     pub(crate) kind: &'static FaultType,
     pub(crate) table: Box<dyn FaultTable>,
     pub(crate) shared: SharedKeys,
-    /// The table's keys other than those for targets, duration and repetition; see [`Fault::settings`].
+    /// The fault's parameters, such as `latency`: all keys of its TOML table except the keys for targets, duration and
+    /// repetition. They become [`Fault::settings`].
     pub(crate) settings: BTreeMap<String, Value>,
 }
 

@@ -89,7 +89,7 @@ pub fn load_all(path: &Path, options: &Options<'_>) -> Result<Vec<LoadedScenario
 /// Validates the text of a scenario that has a single run. `name` is the file name shown in diagnostics.
 ///
 /// # Errors
-/// As [`load`], and also if there are warnings. Use [`load_all_text`] to accept those.
+/// All problems in the text, as for [`load`]. Warnings also count as errors; [`load_all_text`] tolerates them.
 pub fn load_text(name: &str, text: &str, options: &Options<'_>) -> Result<Plan, Diagnostics> {
     let runs = load_all_text(name, text, options)?;
     let LoadedScenario { plan, warnings, .. } = single_run(name, runs)?;
@@ -163,8 +163,8 @@ pub fn run_names(text: &str) -> Vec<String> {
     named.map(|case| format!("{name}-{}", case.suffix)).collect()
 }
 
-/// Returns one run of a `[matrix]` as a standalone scenario file, without comments. `None` if the file has no matrix or
-/// no such run.
+/// Returns the text of a standalone scenario file, without comments, for the `[matrix]` combination that `run` was
+/// built from. Returns `None` if `text` has no matrix or no such combination.
 #[must_use]
 pub fn text_of_run(text: &str, run: &Plan) -> Option<String> {
     let mut problems = Vec::new();

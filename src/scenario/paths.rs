@@ -11,8 +11,8 @@ use toml::de::DeValue;
 
 use super::raw;
 
-/// Returns `text` with each relative path on the local host made absolute from `directory`; line numbers are preserved.
-/// `None` if there is no such path, or if the text is not TOML.
+/// Makes the relative file paths in the scenario `text` absolute, resolving them against `directory`. Line numbers are
+/// preserved. Returns `None` if the text has no relative path or is not TOML.
 pub(super) fn resolve(text: &str, directory: &Path) -> Option<String> {
     let root = raw::parse_document(text, &mut Vec::new())?;
     let mut paths = Vec::new();
@@ -31,7 +31,7 @@ pub(super) fn resolve(text: &str, directory: &Path) -> Option<String> {
     Some(resolved)
 }
 
-/// Whether the value of a dotted key is a file on the local host.
+/// Returns whether the scenario key `key`, such as `network.app.binary`, holds the path of a file on the host.
 fn is_path_key(key: &str) -> bool {
     match key.split_once('.') {
         Some(("versions", key)) => key.ends_with(".binary"),

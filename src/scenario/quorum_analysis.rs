@@ -1,10 +1,11 @@
-//! Static quorum analysis of a plan. A scenario that contradicts the analysis is rejected before it starts, and a
-//! risky one gets a warning. The quorum calculation is the explanation.
+//! Static quorum analysis of a plan. A scenario that contradicts the analysis is rejected before it starts, and a risky
+//! one gets a warning. Each message shows the quorum calculation that led to it.
 //!
 //! Steps run in order, but their durations are unknown: an expectation with `within = "30s"` takes 0 to 30 seconds. At
-//! any later time, a timed fault is therefore certainly active, possibly active or inactive. Each point in time is
-//! evaluated twice: with only the certain effects, and with the possible effects added. More effects never improve
-//! liveness, so the chain must halt if it halts in the first case, and must make progress if it does so in the second.
+//! any later time, a fault with a duration is therefore certainly active, possibly active or inactive. The analysis
+//! evaluates each point in time twice: the best case has only the certainly active faults, and the worst case adds the
+//! possibly active ones. More faults never improve liveness, so the chain must halt if it halts in the best case, and
+//! must make progress if it does so in the worst case.
 
 mod durations;
 mod expect;
@@ -34,7 +35,8 @@ pub const SHORT_STEP: Ms = Ms::secs(5);
 /// The result of the quorum analysis of a plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlanAnalysis {
-    /// One quorum calculation per step: for the start of the step or, for a fault, while the fault is active.
+    /// One quorum calculation per step. It describes the network while the step's fault is active or, if the step
+    /// injects no fault, at the start of the step.
     pub steps: Vec<StepQuorum>,
     /// The contradictions and risks, in step order.
     pub problems: Vec<Problem>,
@@ -100,7 +102,8 @@ struct Analyzer<'a> {
     /// quorum.
     model_known: bool,
     problems: Vec<Problem>,
-    /// Whether a warning already says that progress cannot be predicted under the current faults, to avoid duplicates.
+    /// Whether the analysis has already warned that progress under the current faults is unpredictable. Later steps
+    /// then do not repeat the warning.
     undetermined_reported: bool,
     /// The greatest height that the chain has certainly reached after the steps checked so far.
     known_height: u64,
@@ -269,7 +272,7 @@ impl Analyzer<'_> {
             return;
         };
         let message = format!(
-            "`{}` {may} pass its upgrade gates, which require the height to increase by {}: {}",
+            "`{}` {may} pass its upgrade gates, which require the height to increase by {} after each batch: {}",
             upgrade.id,
             upgrade.gate.blocks,
             self.explain_with_causes(&outlook)
@@ -333,7 +336,8 @@ impl Analyzer<'_> {
         self.report(step.index, code::MAX_UNAVAILABLE, message, help);
     }
 
-    /// Returns the quorum calculation behind a prediction, for a message. If it depends on timing, covers both cases.
+    /// Returns the quorum calculation behind a prediction, as text for a message. If the prediction depends on timing,
+    /// the text gives both the best case and the worst case.
     fn explain(&self, outlook: &Outlook) -> String {
         if outlook.liveness != Undetermined || outlook.is_inherently_undetermined() {
             return outlook.explanation().to_owned();
@@ -350,7 +354,8 @@ impl Analyzer<'_> {
         self.explain(outlook) + &self.causes_suffix(outlook)
     }
 
-    /// Like [`Self::explain_with_causes`], but gives only the case that decides the prediction.
+    /// Returns, as text for a message, the quorum calculation behind a prediction, followed by the active faults and
+    /// unstarted validators. Unlike [`Self::explain_with_causes`], never gives both the best and the worst case.
     fn state_with_causes(&self, outlook: &Outlook) -> String {
         outlook.explanation().to_owned() + &self.causes_suffix(outlook)
     }
@@ -386,8 +391,8 @@ impl Analyzer<'_> {
     }
 }
 
-/// Returns the error code and the verb phrase ("cannot" or "may or may not") for the message about a step that needs
-/// new blocks; `None` if the chain is certain to make progress.
+/// For a step that needs new blocks, returns the error code and the words for the message: "cannot" if the chain is
+/// certainly halted, "may or may not" if that is undetermined. Returns `None` if the chain certainly makes progress.
 const fn doubt_about_progress(outlook: &Outlook) -> Option<(&'static str, &'static str)> {
     match outlook.liveness {
         MustProgress => None,

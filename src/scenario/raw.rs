@@ -50,7 +50,8 @@ tables! {
         /// Settings for the checks that run throughout every run, such as those for forks and stalls. All have
         /// defaults.
         invariants: Invariants,
-        /// The result that a test runner expects from this scenario. `trialnet run` still reports the actual verdict.
+        /// The result that this scenario must have when it runs as a Rust test, for a scenario that is meant to fail.
+        /// `trialnet run` ignores this table and reports the actual verdict.
         outcome: Outcome,
         /// Background transaction load, from the time the network is ready until the steps finish.
         load: SteadyLoad,
@@ -139,11 +140,11 @@ tables! {
         node: String,
         /// Text that must appear in the observed value that the finding in `code` reports.
         message_contains: String,
-        /// If true, the run must report no finding except the one in `code`, and every step without a finding must
-        /// succeed.
+        /// If true, the finding that `code` names must be the run's only finding, and every step that has no finding
+        /// must succeed.
         only: bool,
-        /// Codes of other findings that the run may report for the same node as the finding in `code`. Implies `only =
-        /// true`.
+        /// Codes of additional findings that are tolerated on the node that the expected finding (`code`) refers to.
+        /// Setting this key implies `only = true`.
         allowed_codes: Vec<At<String>>,
     }
 }
@@ -195,7 +196,7 @@ keywords! {
         "height-regression" => Self::HeightRegression,
         /// Each block's parent hash equals the hash of the block before it.
         "parent-link" => Self::ParentLink,
-        /// A partition side without a quorum makes no progress.
+        /// During a partition, the nodes on a side without a quorum commit no new blocks.
         "minority" => Self::Minority,
         /// The chain never stalls for longer than `max_stall`.
         "max-stall" => Self::MaxStall,

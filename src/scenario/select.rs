@@ -21,7 +21,7 @@ pub(super) type Nodes = BTreeSet<usize>;
 pub(super) struct Timeline {
     /// The nodes that have been started at least once.
     pub(super) started: Nodes,
-    /// The minimum time that the steps so far take, measured from when the network became ready.
+    /// A lower bound on the time from when the network is ready until the current step.
     pub(super) elapsed: Ms,
     /// The faults of all steps validated so far, including those that have ended.
     pub(super) faults: Vec<TrackedFault>,
@@ -41,12 +41,12 @@ pub(super) struct TrackedFault {
     pub(super) repeat_span: Ms,
     /// Whether an earlier `heal`, `start` or `expect.recovery` step guarantees that the fault has ended.
     pub(super) ended: bool,
-    /// Time within which Kubernetes restarts the targets; `None` if it does not restart them.
+    /// The maximum time that Kubernetes may take to restart the targets; `None` if Kubernetes does not restart them.
     pub(super) restart_timeout: Option<Ms>,
 }
 
 impl TrackedFault {
-    /// Returns whether a `start` step ends this fault for the nodes that it starts.
+    /// Returns whether the fault keeps its targets down in such a way that a `start` step can bring them back.
     pub(super) fn is_ended_by_start(&self) -> bool {
         self.fault.impact().keeps_dead && self.restart_timeout.is_none()
     }
@@ -114,7 +114,8 @@ impl Timeline {
 }
 
 impl Checker<'_> {
-    /// Records that `fault` is active on `targets` from the current step on. See [`TrackedFault::repeat_span`].
+    /// Records that `fault` is active on `targets` from the current step on. `repeat_span` is the longest time from its
+    /// first injection to its last, or zero if it does not repeat.
     pub(super) fn track_fault(&mut self, fault: &Fault, targets: &[NodeName], repeat_span: Ms) {
         let (targets, impact): (Nodes, _) = (self.plan.node_indices(targets), fault.impact());
         let impaired = match cut_off_nodes(&self.plan, fault, &self.powers) {
@@ -295,8 +296,7 @@ impl Checker<'_> {
             Pick::Count(count) => {
                 let names = list(&self.names(candidates), 12);
                 let message = format!("cannot pick {count} nodes from {} candidates: {names}", order.len());
-                let help =
-                    "`pick` chooses only among selected nodes that are started and certainly have no active fault";
+                let help = "`pick` skips selected nodes that have not been started or that may have an active fault";
                 return self.reject(code::PICK, &keyword.at, message, "too few candidates", help);
             }
             _ => {

@@ -115,7 +115,7 @@ pub(super) struct Checker<'a> {
     /// Whether the node list is complete, so that an unknown node name is an error.
     pub(super) nodes_known: bool,
     pub(super) timeline: Timeline,
-    /// Nodes that a step used before they were started.
+    /// The nodes already reported for being used before they start. They are not reported again as never started.
     pub(super) used_before_start: Nodes,
     /// The steps that have an ID by which other steps can refer to them.
     ids: Vec<NamedStep>,
@@ -329,8 +329,8 @@ impl<'a> Checker<'a> {
         self.source.get(at.clone()).unwrap_or_default()
     }
 
-    /// Runs the validation `part`. If it reports an error, the quorum analysis is skipped, as its input would be
-    /// invalid.
+    /// Runs `part`, a closure that validates an input of the quorum analysis. If the closure reports an error, the
+    /// quorum analysis is skipped.
     fn check_quorum_input(&mut self, part: impl FnOnce(&mut Self)) {
         let before = self.problems.len();
         part(self);

@@ -67,8 +67,8 @@ impl Read for Rate {
     }
 }
 
-/// The lowest rate limit that trialnet can verify, in bits per second. Below it, the initial burst that the limiter
-/// allows dominates the measurement.
+/// The lowest rate limit that trialnet can verify, in bits per second. At lower rates, the rate limiter's initial burst
+/// would distort the throughput that trialnet measures.
 const MIN_RATE: u64 = 100_000;
 
 /// The highest rate limit that trialnet can verify. A small host cannot send test traffic any faster.

@@ -183,7 +183,7 @@ fn resolve_latencies(
     let Some(first) = missing.first() else {
         return Some(latencies);
     };
-    let message = format!("missing latency for {}", list(&missing, 6));
+    let message = format!("missing latency for these pairs of regions: {}", list(&missing, 6));
     let help = format!("add, for example, `{first} = \"80ms\"`; use \"0ms\" for no delay");
     reject(check, &table.key, &message, &help)
 }
@@ -203,7 +203,7 @@ fn matching_pairs(names: &[&str], pair: &str) -> Vec<RegionPair> {
     pair.match_indices('-').filter_map(split).collect()
 }
 
-/// Returns every pair of distinct regions, with its key.
+/// Returns every pair of distinct regions, with its key in the `latency` table, such as `eu-us`.
 fn all_pairs(names: &[&str]) -> impl Iterator<Item = (RegionPair, String)> {
     let pair = |(a, b): RegionPair| ((a, b), format!("{}-{}", names[a], names[b]));
     (0..names.len())

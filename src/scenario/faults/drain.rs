@@ -4,8 +4,9 @@ use super::prelude::*;
 
 tables! {
     /// Cordons the cluster nodes that host the targets and evicts the targets' pods, subject to the
-    /// PodDisruptionBudget. Each target gets a dedicated cluster node. Its pod stays pending until that cluster node is
-    /// uncordoned, unless another one is free and the pod's volumes are not bound to the first. Kubernetes only.
+    /// PodDisruptionBudget. Each target gets a dedicated cluster node. The replacement pod stays pending until that
+    /// cluster node is uncordoned, unless another cluster node is free and the pod's volumes can move there. Kubernetes
+    /// only.
     Drain "`drain`" {}
 }
 

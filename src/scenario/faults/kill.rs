@@ -10,12 +10,14 @@ use crate::raw::{Definitions, Input, Read, unknown_value};
 tables! {
     /// Kills nodes and keeps them down, or deletes their pods, which Kubernetes then recreates.
     Kill "`kill`" {
-        /// How long the nodes stay down: a duration, or "until-start" (default).
+        /// How long the nodes stay down: a duration, or "until-start" (default), which keeps them down until a `start`
+        /// or `heal` step.
         down: Down,
-        /// Set to "kubelet" to let the kubelet restart the killed containers. On the local backend, the nodes stay
-        /// down. Cannot be combined with `down`.
+        /// Set to "kubelet" to let the kubelet restart the killed containers. The local backend has no kubelet, so
+        /// there the nodes stay down. Cannot be combined with `down`.
         restart: Restarter,
-        /// Whether to kill the "process" (default) or to remove the pod.
+        /// How to kill each node: "process" (default) kills its process; "delete", "force-delete" and "evict" remove
+        /// its pod.
         method: Method,
         /// Termination grace period, in whole seconds. Only with `method = "delete"`.
         grace: Ms,
@@ -123,7 +125,8 @@ impl Kill {
     }
 }
 
-/// Validates a component name, and returns whether it is the node's only component.
+/// Checks that the nodes have a component (a process or container) called `name`, and returns whether it is their only
+/// one. Returns `None` if there is no such component.
 fn is_whole_node(check: &mut Checker<'_>, name: &At<String>) -> Option<bool> {
     if check.plan.network.attach.is_some() {
         // The container names of attached pods are only known at run time.
@@ -143,7 +146,12 @@ fn is_whole_node(check: &mut Checker<'_>, name: &At<String>) -> Option<bool> {
 fn grace_period(check: &mut Checker<'_>, grace: &At<Ms>) -> Option<Ms> {
     if grace.value == Ms(0) {
         let help = "to force the deletion, use `method = \"force-delete\"`; two instances of a validator may then run";
-        return reject(check, &grace.at, "a grace period of zero is a force deletion", help);
+        return reject(
+            check,
+            &grace.at,
+            "a grace period of zero would force-delete the pod",
+            help,
+        );
     }
     if !grace.value.0.is_multiple_of(1000) {
         let message = "`grace` must be a whole number of seconds";

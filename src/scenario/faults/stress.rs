@@ -47,7 +47,7 @@ impl FaultTable for Stress {
         (!load.is_empty()).then(|| Lowered::new(Disruption::Stress { cpu, memory }, description))
     }
 
-    /// Checks that each target's memory limit exceeds the total that concurrent faults may allocate.
+    /// Checks that each target's memory limit exceeds the memory that this fault and other active faults may allocate.
     fn check(&self, check: &mut Checker<'_>, _: &FaultStep<'_>, fault: &Fault) {
         let Some(memory) = &self.memory else { return };
         let allocated = |fault: &Fault| {

@@ -16,7 +16,7 @@ struct RequiredProgress {
     key: &'static str,
     /// The time allowed for the progress, from the start of the step or, for `when.height`, from the start of the wait.
     within: Ms,
-    /// The minimum time for which the chain must make progress.
+    /// The step can pass only if the chain makes progress for at least this long in total.
     min_time: Ms,
 }
 
@@ -94,7 +94,8 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Returns whether the chain is known to follow `block_time`: its consensus model is known, and it is not attached.
+    /// Returns whether blocks can be assumed to arrive every `block_time`. This requires a known consensus model, and
+    /// nodes that trialnet configures itself (no attached pods).
     fn has_known_block_time(&self) -> bool {
         self.model_known && self.plan.network.attach.is_none()
     }
@@ -201,8 +202,8 @@ impl Analyzer<'_> {
         self.report(step.index, code::NO_ELIGIBLE_NODES, message, help);
     }
 
-    /// Warns if an `expect.recovery` for fault `of` has no node to check, because other faults affect all of its
-    /// targets until the timeout, `limit` ms after the start of the step.
+    /// Warns if an `expect.recovery` for the fault `of` has no node to check, because other faults affect all targets
+    /// of that fault until the step times out. `limit` is the timeout, in milliseconds from the start of the step.
     fn check_recovery_observable(&mut self, step: &Step, of: &str, limit: i64) {
         let plan = self.plan;
         let Some(fault) = plan.fault(of) else { return };
@@ -239,8 +240,10 @@ impl Analyzer<'_> {
         self.check_progress_in(step, &required, (Viewpoint::during(step), span), after);
     }
 
-    /// Checks that the chain makes the required progress in `span`: a [`Viewpoint`], and a start and end in
-    /// milliseconds after it. If `after` is a fault's step index, only the time after that fault ends counts.
+    /// Checks that the chain makes the required progress during the time window `span`.
+    ///
+    /// `span` is a point in the step sequence, with the window's start and end in milliseconds after that point. If
+    /// `after` is a fault's step index, only the time after that fault ends counts.
     fn check_progress_in(
         &mut self,
         step: &Step,
@@ -262,7 +265,7 @@ impl Analyzer<'_> {
     }
 
     /// Checks that the chain can make progress after Kubernetes restarts the targets of the fault at step index
-    /// `fault`. The expectation's timeout starts only at the restart, whose time is unknown.
+    /// `fault`. The time of the restart is unknown, and the expectation's timeout only starts to run then.
     fn check_progress_after_restart(&mut self, step: &Step, required: &RequiredProgress, fault: usize) {
         let view = Viewpoint::during(step);
         let (begin, to) = self.timeline.window(step, required.within);
@@ -276,8 +279,10 @@ impl Analyzer<'_> {
         self.check_progress_time(step, required, &intervals, whole, (at_best, at_worst.max(0)));
     }
 
-    /// Reports a step if the chain may not make progress for long enough. `span` is the length of the step's time
-    /// window; `at_best` and `at_worst` are the longest and shortest time with progress in it. All are in milliseconds.
+    /// Reports a problem if the chain may be halted for too much of a step's time window to make the required progress.
+    ///
+    /// `span` is the length of the window. `at_best` and `at_worst` are how long the chain makes progress during the
+    /// window in the best and the worst case. All three are in milliseconds.
     fn check_progress_time(
         &mut self,
         step: &Step,
@@ -354,8 +359,8 @@ impl Analyzer<'_> {
             (code::RECOVERY_IMPOSSIBLE, message)
         } else {
             let message = format!(
-                "may not recover from `{of}` within {within}: the fault {duration}, with up to {} remaining if earlier \
-                 steps finish quickly",
+                "the nodes may not recover from `{of}` within {within}: the fault {duration}, with up to {} remaining \
+                 if earlier steps finish quickly",
                 ms(latest)
             );
             (code::UNDETERMINED, message)
@@ -364,13 +369,15 @@ impl Analyzer<'_> {
     }
 }
 
-/// Returns the milliseconds after `from` that lie in intervals whose prediction `matches`.
+/// Returns the total milliseconds of the `intervals` (start, end, prediction) whose prediction satisfies `matches`.
+/// Time before `from` is not counted.
 fn total_time(intervals: &[(i64, i64, Outlook)], from: i64, matches: fn(ExpectedLiveness) -> bool) -> i64 {
     let matching = intervals.iter().filter(|(_, _, outlook)| matches(outlook.liveness));
     matching.map(|(start, end, _)| (end - start.max(&from)).max(0)).sum()
 }
 
-/// Returns the distinct IDs of faults that together target all `nodes`, or `None` if some node is not targeted.
+/// Returns the IDs of a subset of `faults` that together target all `nodes`; `None` if no fault targets one of the
+/// nodes.
 fn covering_faults<'a>(nodes: impl Iterator<Item = &'a NodeName>, faults: &[&'a Fault]) -> Option<Vec<&'a str>> {
     let mut ids: Vec<&str> = Vec::new();
     for node in nodes {

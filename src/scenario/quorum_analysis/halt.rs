@@ -34,7 +34,8 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Returns whether an `expect.halt` follows step `index` before the halt that this step causes has certainly ended.
+    /// Returns whether the scenario expects the halt that step `index` causes, that is, whether an `expect.halt` step
+    /// follows while the chain may still be halted.
     fn is_halt_declared(&self, index: usize) -> bool {
         for later in index + 1..self.plan.steps.len() {
             if self.timeline.before(later).liveness == MustProgress {
@@ -132,8 +133,8 @@ impl Analyzer<'_> {
         self.report(index, code::UNDETERMINED, message, help);
     }
 
-    /// Checks an `expect.halt`: the chain must stay halted from the verification of the fault to the end of the
-    /// observation.
+    /// Checks that an `expect.halt` can pass: the chain must stay halted from when the fault `of` is injected until the
+    /// expectation's `for` duration ends.
     pub(super) fn check_halt(&mut self, step: &Step, of: &str, window: Window) {
         if !self.model_known {
             return;
@@ -254,8 +255,8 @@ impl Analyzer<'_> {
         self.report(step.index, code::CONTRADICTION, message, help);
     }
 
-    /// Reports that the fault of step index `expiring` may expire before `expect.halt` has observed the halt for long
-    /// enough.
+    /// Reports that a fault may expire while `expect.halt` still requires the chain to be halted. `expiring` is the
+    /// index of the step that injects the fault.
     fn report_halt_outlasts_fault(&mut self, step: &Step, of: &str, observed: Ms, expiring: usize, outlook: &Outlook) {
         let Action::Fault(Fault {
             id,

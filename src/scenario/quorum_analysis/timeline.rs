@@ -1,8 +1,7 @@
 //! The time intervals in which each fault of a plan may be active.
 //!
-//! The step sequence has one point before and one after each step, with a known minimum and maximum time between any
-//! two points. All other events (the start and end of a fault, a voting power change) are expressed relative to these
-//! points.
+//! The start and the end of each step are reference points, with a known minimum and maximum time between any two of
+//! them. All other events (the start and end of a fault, a voting power change) are expressed relative to these points.
 
 mod segments;
 
@@ -23,19 +22,21 @@ pub(super) fn millis(duration: Ms) -> i64 {
     i64::try_from(duration.0).unwrap_or(FOREVER).min(FOREVER)
 }
 
-/// A point in the step sequence at which the quorum analysis makes a prediction, and which steps it takes into account.
+/// A position in the step sequence, such as the start of a step, from which the quorum analysis makes predictions. It
+/// also determines which steps' faults the predictions include.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Viewpoint {
     /// The position in the step sequence: 0 is network readiness; step `n` starts at `2n + 1` and ends at `2n + 2`.
     point: usize,
-    /// The number of steps whose faults are taken into account. Steps from this index on are ignored.
+    /// Predictions include only the faults of steps with an index below this one.
     horizon: usize,
-    /// The index of the background step that is being checked, if any. The analysis must not assume that it succeeds.
+    /// The index of the background step whose outcome is being predicted, if any. To avoid circular reasoning, the
+    /// prediction does not assume that `expect.recovery` steps from this index on have passed.
     checked_step: Option<usize>,
 }
 
 impl Viewpoint {
-    /// The point at which the network becomes ready.
+    /// Returns the point at which the network becomes ready, before the first step.
     pub(super) const fn start() -> Self {
         Self {
             point: 0,
@@ -43,7 +44,7 @@ impl Viewpoint {
         }
     }
 
-    /// The start of step index `step`, once its `when` condition is met.
+    /// Returns the point at which the step at index `step` starts, after its `when` condition is met.
     pub(super) const fn before(step: usize) -> Self {
         Self {
             point: 2 * step + 1,
@@ -52,7 +53,8 @@ impl Viewpoint {
         }
     }
 
-    /// The moment at which a step starts to wait for its `when` condition. Otherwise like [`Self::during`].
+    /// Returns the point at which `step` begins to wait for its `when` condition. Predictions from this point include
+    /// the same faults as with [`Self::during`].
     pub(super) const fn waiting(step: &Step) -> Self {
         Self {
             point: 2 * step.index,
@@ -60,7 +62,7 @@ impl Viewpoint {
         }
     }
 
-    /// The moment at which step index `step` has finished.
+    /// Returns the point at which the step at index `step` has finished.
     pub(super) const fn after(step: usize) -> Self {
         Self {
             point: 2 * step + 2,
@@ -68,7 +70,8 @@ impl Viewpoint {
         }
     }
 
-    /// The start of a step, as seen by the step itself. For a background step, the faults of later steps also count.
+    /// Returns the point at which `step` starts. The predictions from this point include the faults of earlier steps
+    /// and, if `step` runs in the background, also the faults of later steps.
     pub(super) const fn during(step: &Step) -> Self {
         let mut view = Self::before(step.index);
         if step.background {
@@ -102,13 +105,14 @@ pub(super) struct Outlook {
 }
 
 impl Outlook {
-    /// Returns the indices of all [`Segment`]s that certainly or possibly affect the quorum.
+    /// Returns the indices of the [`Segment`]s (faults, upgrades and unstarted nodes) that may affect the quorum,
+    /// including those that certainly do.
     pub(super) fn segments(&self) -> Vec<usize> {
         [self.certain.as_slice(), self.possible.as_slice()].concat()
     }
 
-    /// Returns whether the prediction is undetermined regardless of timing, that is, with only the certainly active
-    /// faults.
+    /// Returns whether progress is unpredictable even if only the certainly active faults are counted. The uncertainty
+    /// is then not caused by the timing of the steps.
     pub(super) fn is_inherently_undetermined(&self) -> bool {
         self.liveness == ExpectedLiveness::Undetermined && self.best_case.liveness == ExpectedLiveness::Undetermined
     }
@@ -124,24 +128,27 @@ impl Outlook {
 /// A period in which the quorum is affected: by a fault on some or all of its targets, by an upgrade, or by a node that
 /// has not started.
 struct Segment {
-    /// The index of the step that injects the fault or upgrades; `None` for a node that waits for a `start` step.
+    /// The index of the fault, upgrade or `validators` step that causes this period; `None` for a node that has not
+    /// started.
     step: Option<usize>,
     effects: Vec<Effect>,
-    /// Whether `effects` certainly apply while the segment is active. If false, the targets may keep working.
+    /// `true` if the `effects` on the quorum certainly apply during this period; `false` if the targets may keep
+    /// voting.
     certain: bool,
-    /// The earliest and latest [`Viewpoint::point`] at which the segment begins; `None` if it begins before the first
-    /// step.
+    /// The earliest and latest position in the step sequence ([`Viewpoint::point`]) at which this period begins; `None`
+    /// if it begins before the first step.
     begins: Option<(usize, usize)>,
-    /// The events that can end this [`Segment`]. It ends at whichever occurs first.
+    /// The events that can end this period. The period ends at the first of them.
     ends: Vec<EndEvent>,
 }
 
-/// An event that ends a [`Segment`], such as a fault's expiry or a `heal` step.
+/// An event that ends the effect of a fault, an upgrade or an unstarted node on the quorum, such as a `heal` step.
 struct EndEvent {
     /// The index of the step that causes the event. If a fault expires, this is the step that injected it.
     step: usize,
     cause: EndCause,
-    /// The earliest time of the event, as ([`Viewpoint::point`], milliseconds after that point); `None` if unknown.
+    /// The earliest time of the event: a position in the step sequence ([`Viewpoint::point`]) and the milliseconds
+    /// after it. `None` if the event only sets the latest time by which the fault has ended.
     earliest: Option<(usize, i64)>,
     latest: (usize, i64),
 }
@@ -158,24 +165,26 @@ enum EndCause {
 
 pub(super) struct Timeline<'a> {
     plan: &'a Plan,
-    /// The network's voting powers and links over time: element `n` applies after the first `n` voting power changes.
+    /// The network's voting powers and links over time: element `n` is the network after `n` voting power changes.
     nets: Vec<NetworkModel>,
     /// For each voting power change, in order, the index of the step that makes it.
     changes: Vec<usize>,
     segments: Vec<Segment>,
-    /// The minimum and maximum milliseconds from network readiness to each step's start and end, by
-    /// [`Viewpoint::point`].
+    /// For each start and end of a step, the minimum and maximum milliseconds since the network became ready. Indexed
+    /// by [`Viewpoint::point`].
     point_times: Vec<(i64, i64)>,
-    /// The worst cases of the chaos schedule: each is a non-empty set of quorum effects that are active together.
+    /// The worst moments of the chaos schedule. Each lists the effects on the quorum of the faults that are active
+    /// together, and none is empty.
     chaos_effects: Vec<Vec<Effect>>,
     cache: RefCell<HashMap<CacheKey, QuorumAnalysis>>,
 }
 
-/// The inputs of a cached quorum calculation, as indices into [`Timeline`]'s `nets`, `chaos_effects` and `segments`.
+/// Identifies a cached quorum calculation: the validator set, the active chaos faults (if any) and the steps' active
+/// faults. They are indices into the [`Timeline`] fields `nets`, `chaos_effects` and `segments`, respectively.
 type CacheKey = (usize, Option<usize>, Vec<usize>);
 
 impl<'a> Timeline<'a> {
-    /// Predicts whether the chain makes progress `offset` milliseconds after the point `view` of the step sequence.
+    /// Predicts whether the chain makes progress `offset` milliseconds after `view`, such as the start of a step.
     pub(super) fn outlook(&self, view: Viewpoint, offset: i64) -> Outlook {
         self.evaluate_at(view, offset, &self.activities(view, offset, None))
     }
@@ -190,8 +199,8 @@ impl<'a> Timeline<'a> {
         self.outlook(Viewpoint::after(step), 0)
     }
 
-    /// Returns whether each [`Segment`] is active `offset` ms after `view`. `forced` is a step index and the activity
-    /// to assume for that step's segments.
+    /// Returns, for each period that affects the quorum ([`Segment`]), whether it is active `offset` milliseconds after
+    /// the point `view`. `forced` overrides the result for the periods of one step, as (step index, result).
     fn activities(&self, view: Viewpoint, offset: i64, forced: Option<(usize, Activity)>) -> Vec<Activity> {
         let activity = |segment: &Segment| match forced {
             Some((step, activity)) if segment.step == Some(step) => activity,
@@ -200,18 +209,19 @@ impl<'a> Timeline<'a> {
         self.segments.iter().map(activity).collect()
     }
 
-    /// Predicts whether the chain makes progress while the restart or upgrade of step index `step` has its nodes down.
+    /// Predicts whether the chain makes progress while the restart or upgrade at index `step` keeps its nodes down.
     pub(super) fn during(&self, step: usize) -> Outlook {
         let view = Viewpoint::before(step);
         self.evaluate_at(view, 0, &self.activities(view, 0, Some((step, Activity::Certainly))))
     }
 
-    /// Returns the number of voting power changes in the steps before index `step`, which is an index into `nets`.
+    /// Returns the number of voting power changes that the steps before index `step` make. The element of `nets` at
+    /// this index is the network at the start of that step.
     fn changes_before(&self, step: usize) -> usize {
         self.changes.iter().filter(|change| **change < step).count()
     }
 
-    /// Returns the [`Segment`]s of the fault, upgrade or validator change at step index `step`.
+    /// Returns the periods in which the fault, upgrade or validator change at index `step` affects the quorum.
     fn segments_of(&self, step: usize) -> impl Iterator<Item = &Segment> {
         self.segments.iter().filter(move |segment| segment.step == Some(step))
     }
@@ -227,7 +237,8 @@ impl<'a> Timeline<'a> {
         self.evaluate_versions(version..=version, &self.activities(Viewpoint::before(step), 0, None))
     }
 
-    /// Calculates the quorum at `view`, assuming that `effect` and all faults that may be active apply together.
+    /// Calculates whether a quorum remains at the point `view` if `effect` is added to all faults that may be active
+    /// there.
     pub(super) fn evaluate_with(&self, view: Viewpoint, effect: Effect) -> QuorumAnalysis {
         let active = self.outlook(view, 0).segments();
         let effects = self.segments_at(&active).flat_map(|segment| segment.effects.clone());
@@ -236,7 +247,7 @@ impl<'a> Timeline<'a> {
     }
 
     /// Predicts whether the chain makes progress once the governance upgrade at index `step` has restarted its nodes.
-    /// Nodes that the proposal stops but the step does not upgrade stay down.
+    /// The upgrade proposal also halts the nodes that the step does not upgrade, and they count as down.
     pub(super) fn outlook_after_proposal(&self, step: usize) -> Outlook {
         let view = Viewpoint::after(step);
         let mut activities = self.activities(view, 0, None);
@@ -247,8 +258,8 @@ impl<'a> Timeline<'a> {
         self.evaluate_at(view, 0, &activities)
     }
 
-    /// Returns the quorum calculation, as text, if the chain keeps its quorum under the steps' faults alone but may
-    /// lose it when a fault of the chaos schedule is also active.
+    /// Checks whether adding a fault of the chaos schedule to the steps' faults may cost the chain its quorum. If so,
+    /// returns the quorum calculation as text. Returns `None` if the steps' faults alone may already halt the chain.
     pub(super) fn chaos_conflict(&self, outlook: &Outlook) -> Option<String> {
         if self.chaos_effects.is_empty() || outlook.worst_case.liveness == ExpectedLiveness::MustProgress {
             return None;
@@ -257,8 +268,9 @@ impl<'a> Timeline<'a> {
         (alone.liveness == ExpectedLiveness::MustProgress).then(|| outlook.worst_case.explanation.clone())
     }
 
-    /// Splits `from..to` (milliseconds after `view`) into intervals with a constant prediction, as (start, end,
-    /// prediction). If `without` is the step index of a fault, assumes that this fault is inactive.
+    /// Splits `from..to` into intervals in which the liveness prediction does not change, as (start, end, prediction).
+    ///
+    /// Times are in milliseconds after the point `view`. `without` is the step index of a fault to treat as inactive.
     pub(super) fn intervals(
         &self,
         view: Viewpoint,
@@ -272,7 +284,8 @@ impl<'a> Timeline<'a> {
         self.boundaries(view, from, to).windows(2).map(interval).collect()
     }
 
-    /// Returns the times in milliseconds after `view` at which the prediction may change, in order from `from` to `to`.
+    /// Splits `from..to` at each time at which the liveness prediction may change, and returns the sorted boundaries.
+    /// All times are in milliseconds after the point `view`.
     fn boundaries(&self, view: Viewpoint, from: i64, to: i64) -> Vec<i64> {
         let mut boundaries = BTreeSet::from([from]);
         let is_seen = |segment: &&Segment| segment.step.is_none_or(|step| step < view.horizon);
@@ -293,8 +306,8 @@ impl<'a> Timeline<'a> {
             .collect()
     }
 
-    /// Returns the earliest start and latest end of an expectation that lasts `duration`, in ms after
-    /// [`Viewpoint::during`].
+    /// Returns the earliest start and the latest end of the expectation in `step`, which lasts `duration`. Both are in
+    /// milliseconds after the point that [`Viewpoint::during`] returns for the step.
     pub(super) fn window(&self, step: &Step, duration: Ms) -> (i64, i64) {
         let (from, to) = if step.background { delay(step) } else { (0, 0) };
         (from, to + millis(duration))
@@ -310,13 +323,14 @@ impl<'a> Timeline<'a> {
         self.plan.steps.iter().find(has_id).map(|step| step.index)
     }
 
-    /// Returns whether the fault of step index `step` is active on any of its targets at `view`.
+    /// Returns whether the fault injected at index `step` is active on any of its targets at the point `view`.
     pub(super) fn fault_activity(&self, step: usize, view: Viewpoint) -> Activity {
         let activity = |segment| self.segment_activity(segment, view, 0);
         self.segments_of(step).map(activity).max().unwrap_or(Activity::Inactive)
     }
 
-    /// Returns the earliest and latest time, in ms after `view`, by which the fault of `step` has ended on all targets.
+    /// Returns the earliest and latest time by which the fault injected at index `step` has ended on all of its
+    /// targets, in milliseconds after the point `view`.
     pub(super) fn fault_end(&self, step: usize, view: Viewpoint) -> (i64, i64) {
         let ends = self.segments_of(step).map(|segment| self.end_range(segment, view));
         ends.reduce(|one, other| (one.0.max(other.0), one.1.max(other.1)))
@@ -328,8 +342,8 @@ impl<'a> Timeline<'a> {
         self.time_to_point(from, to.point)
     }
 
-    /// Returns the step index of a fault in `segments` whose duration may have elapsed `offset` ms after `view`, and
-    /// that no step has ended by then.
+    /// Among the fault periods `segments`, finds a fault that may have expired by `offset` milliseconds after the point
+    /// `view`, and returns its step index. Skips faults that a step such as `heal` may have ended by then.
     pub(super) fn expiring_fault(&self, segments: &[usize], view: Viewpoint, offset: i64) -> Option<usize> {
         let has_ended = |segment, cause| self.possible_ends(segment, cause, view, offset).next().is_some();
         let mut segments = self.segments_at(segments);
@@ -338,14 +352,15 @@ impl<'a> Timeline<'a> {
             .step
     }
 
-    /// Returns the index of the last step, such as a `heal`, that may have ended one of `segments` `offset` ms after
-    /// `view`.
+    /// Returns the index of the last step, such as a `heal`, that may have ended one of the fault periods `segments` by
+    /// `offset` milliseconds after the point `view`.
     pub(super) fn ended_by_step(&self, segments: &[usize], view: Viewpoint, offset: i64) -> Option<usize> {
         let ends = |segment| self.possible_ends(segment, EndCause::Step, view, offset);
         self.segments_at(segments).flat_map(ends).map(|end| end.step).max()
     }
 
-    /// Returns the events with this cause that may have ended `segment` by `offset` milliseconds after `view`.
+    /// Returns the events of the kind `cause` that may have ended the fault period `segment` by `offset` milliseconds
+    /// after the point `view`.
     fn possible_ends<'s>(
         &self,
         segment: &'s Segment,
@@ -360,14 +375,14 @@ impl<'a> Timeline<'a> {
         ends.filter(move |end| self.earliest(end, view).is_some_and(|at| at <= offset))
     }
 
-    /// Returns the IDs of the faults that the [`Segment`]s with these indices belong to.
+    /// Returns the IDs of the faults that cause the periods ([`Segment`]s) with the indices `segments`.
     pub(super) fn fault_ids(&self, segments: &[usize]) -> Vec<&'a str> {
         let steps: BTreeSet<usize> = self.segments_at(segments).filter_map(|segment| segment.step).collect();
         let faults = self.plan.faults().filter(|(step, _)| steps.contains(&step.index));
         faults.map(|(_, fault)| fault.id.as_str()).collect()
     }
 
-    /// Returns the validators that, according to these [`Segment`] indices, still wait for their `start` step.
+    /// Returns the names of the validators that have not started yet, given the indices of the active [`Segment`]s.
     pub(super) fn not_started(&self, segments: &[usize]) -> Vec<&'a str> {
         let segments = self.segments_at(segments).filter(|segment| segment.step.is_none());
         let nodes = segments.filter_map(|segment| match &segment.effects[..] {
@@ -390,8 +405,9 @@ impl<'a> Timeline<'a> {
         self.evaluate_versions(versions, activities)
     }
 
-    /// Predicts whether the chain makes progress with any of the validator sets at the indices `versions` of `nets`.
-    /// `activities` says which segments are active.
+    /// Predicts whether the chain makes progress when it is unknown which of several validator sets is in effect.
+    /// `versions` are the indices of these sets in `nets`. `activities` says, for each [`Segment`], whether it is
+    /// active.
     fn evaluate_versions(&self, versions: RangeInclusive<usize>, activities: &[Activity]) -> Outlook {
         let applies =
             |index: &usize| activities[*index] != Activity::Inactive && !self.segments[*index].effects.is_empty();

@@ -37,8 +37,8 @@ struct Axis<'i> {
     values: Vec<Spanned<DeValue<'i>>>,
 }
 
-/// Expands a document into its runs. An explicit `seed` replaces the matrix's seeds. An invalid matrix is reported and
-/// ignored, so the rest of the file is still checked.
+/// Expands a scenario document into one run per `[matrix]` combination. If `seed` is given, it replaces the matrix's
+/// seeds. An invalid matrix is reported and ignored, so the rest of the file is still checked.
 pub(crate) fn cases<'i>(
     mut root: DeTable<'i>,
     source: &str,
@@ -106,7 +106,8 @@ impl<'i> Case<'i> {
     }
 }
 
-/// Validates the structure of the matrix. Invalid keys and values are reported later, when each run is parsed.
+/// Validates the structure of `[matrix]`. Whether its keys and values are valid in a scenario is checked later, when
+/// each run is parsed.
 fn check(root: &DeTable<'_>, key: &Range<usize>, axes: &[Axis<'_>], out: &mut Vec<Problem>) {
     let is_empty = axes.is_empty() && out.is_empty();
     let mut report = |at: &Range<usize>, message: String, help: &str| {
@@ -177,7 +178,7 @@ fn insert_dotted<'i>(table: &mut DeTable<'i>, key: &str, at: &Range<usize>, valu
     }
 }
 
-/// Returns the part of a run's name that a value contributes: `0-38-17`, `validator-4`, `seed-2`.
+/// Returns the part of a run's name that stands for one `[matrix]` value, such as `validator-4` or `seed-2`.
 fn name_part(key: &str, value: &str) -> String {
     let short = ["groups.", "config."]
         .iter()

@@ -14,7 +14,8 @@ tables! {
     Network "`network`" {
         /// The blockchain software that the nodes run, such as "cometbft".
         chain: Chain = required,
-        /// Groups of identical nodes, by name. The nodes are named `NAME-0`, `NAME-1`, …
+        /// Groups of identical nodes, by group name. The nodes of a group `NAME` are called `NAME-0`, `NAME-1`, and so
+        /// on.
         groups: Named<Group> = required,
         /// The version that nodes run, unless their group overrides it.
         version: String,
@@ -59,8 +60,8 @@ tables! {
         peer: String,
         /// Separator between the peers in `{peers}`. Default: ",".
         separator: String,
-        /// Bytes that trialnet must send to the `p2p` port to get a response when it verifies a link fault, as text or
-        /// as hex with a `0x` prefix. Omit it if the node sends first.
+        /// Bytes that make a node answer on its `p2p` port, as text or as hex with a `0x` prefix. Trialnet sends them
+        /// when it probes a link to verify a fault. Omit this key if the node sends data first on a new connection.
         handshake: String,
         /// A built-in RPC dialect. Use `rpc` instead to define the queries yourself.
         dialect: Dialect,
@@ -87,7 +88,8 @@ tables! {
         syncing: RpcQuery,
         /// Query for the version that the node reports.
         version: RpcQuery,
-        /// Encoding of heights in requests. Default: "number". Responses may use any of the encodings.
+        /// How trialnet encodes block heights in requests. Default: "number". Responses may encode heights as JSON
+        /// numbers, decimal strings or hexadecimal strings.
         numbers: HeightFormat,
         /// HTTP headers for every request, for example { Authorization = "Basic …" }.
         headers: Named<String>,
@@ -260,8 +262,8 @@ keywords! {
     Keys {
         /// Trialnet derives the validator keys from the run's seed.
         "seed" => Self::Seed,
-        /// The chain's binary generates the keys once, where the node runs. They survive every kill and never leave the
-        /// node.
+        /// The chain's binary generates each node's keys once, on that node's own storage. The keys survive every
+        /// `kill` fault and are never copied elsewhere.
         "in-place" => Self::InPlace,
     }
 }

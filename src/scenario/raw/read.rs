@@ -262,7 +262,7 @@ pub(crate) fn unknown_key(entry: &Input<'_, '_>, title: &str, known: &[&str]) ->
     })
 }
 
-/// Keys reserved for a future version, with their planned effect.
+/// The keys reserved for a future version of trialnet, each with the explanation that the error message gives.
 const RESERVED_KEYS: &[(&str, &str)] = &[
     ("clock", "the key is reserved for shifting a node's clock"),
     ("disk", "the key is reserved for filling or slowing a node's disk"),

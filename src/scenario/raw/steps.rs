@@ -86,7 +86,7 @@ tables! {
         /// Nodes that generated faults may target. Default: all nodes that start with the network.
         nodes: Selectors,
         /// How many nodes may have a fault at the same time: "f" (default) for as many as can fail without halting the
-        /// chain, or a count such as "1". Without `allow_halt = true`, the limit of "f" also applies to a count.
+        /// chain, or a count such as "1". Even with a count, the faults may halt the chain only if `allow_halt = true`.
         budget: String,
         /// Allows the scheduled faults to halt the chain. `budget` must then be a node count.
         allow_halt: bool,
@@ -127,7 +127,7 @@ tables! {
         one_way: u64,
     }
 
-    /// A schedule entry: exactly one fault, with known targets and a limited duration.
+    /// An entry of `chaos.schedule`: exactly one fault, which must end on its own and cannot use `pick = "leader"`.
     Scheduled "a scheduled fault" {
         /// Start time, relative to when the network is ready.
         at: Ms = required,
@@ -170,9 +170,9 @@ tables! {
         strategy: Strategy,
         /// The last block height before the upgrade. Only with `strategy = "at-height"`.
         height: u64,
-        /// Name of an upgrade plan to pass through on-chain governance, as the new binary knows it. Only with `strategy
-        /// = "at-height"`. All nodes halt at `height` and keep serving RPC. Without `to` or new settings, no node is
-        /// upgraded and the chain stays halted.
+        /// Name of the upgrade plan to propose through on-chain governance. It must match the name of the upgrade
+        /// handler in the new binary. Only with `strategy = "at-height"`. All nodes halt at `height` and keep serving
+        /// RPC. Without `to` or new settings, no node is upgraded and the chain stays halted.
         plan: String,
         /// Number of nodes per batch. Required with `strategy = "batch"`. With "canary", it applies to the batches
         /// after the first node and defaults to 1.
@@ -181,8 +181,8 @@ tables! {
         pause: Ms,
         /// The health check that each batch must pass before the next one starts.
         gate: Gate,
-        /// Maximum number of nodes that the upgrade takes down at the same time. The chain must be able to make
-        /// progress with any such number of these nodes down.
+        /// Maximum number of nodes that the upgrade takes down at the same time. Validation checks that the chain keeps
+        /// its quorum with this many of the upgraded nodes down, whichever they are.
         max_unavailable: u64,
         /// What to do if an upgraded node does not restart, reports the wrong version or fails the health check
         /// (`gate`). Default: "stop".
@@ -199,8 +199,8 @@ tables! {
         of: String = required,
     }
 
-    /// The health check after each upgrade batch. The upgraded nodes must catch up beyond the highest height seen when
-    /// they first responded, and the chain must make progress.
+    /// The health check after each upgrade batch. The upgraded nodes must get past the highest block that any node had
+    /// when they came back up, and the chain must commit new blocks.
     Gate "`gate`" {
         /// Number of new blocks that the chain must commit, at least 1. Default: 2.
         blocks: u64,

@@ -45,7 +45,7 @@ impl PresentKeys {
         !self.among(keys).is_empty()
     }
 
-    /// Returns those of `keys` that are present, in file order.
+    /// Returns each of `keys` that the table contains, with its span, in file order.
     pub(crate) fn among<'k>(&self, keys: &[&'k str]) -> Vec<(&'k str, &Span)> {
         let known = |key: &String| keys.iter().copied().find(|known| known == key);
         self.0.iter().filter_map(|(key, at)| Some((known(key)?, at))).collect()

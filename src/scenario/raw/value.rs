@@ -251,7 +251,7 @@ impl Read for RpcQuery {
     }
 }
 
-/// Chain-specific configuration by dotted key, whether the keys are quoted or nested.
+/// A chain-specific `config` table, flattened to (dotted key, value) pairs: `a = { b = 1 }` and `"a.b" = 1` are equal.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Config(pub(crate) Vec<(At<String>, At<Value>)>);
 

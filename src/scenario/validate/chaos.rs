@@ -24,7 +24,8 @@ const GENERATOR_KEYS: [&str; 8] = [
 ];
 
 impl Checker<'_> {
-    /// Validates `[chaos]`. Must be called after the steps are validated; `begin` is the state before the first step.
+    /// Validates `[chaos]`. Must be called after the steps are validated. `begin` is the network's state before the
+    /// first step, against which the targets are resolved.
     pub(super) fn chaos(&mut self, raw: &At<raw::Chaos>, begin: Timeline) -> Option<Chaos> {
         if !self.nodes_known || self.chain.is_none() {
             return None;
@@ -47,7 +48,7 @@ impl Checker<'_> {
         self.timeline = after;
         let schedule = schedule.filter(|_| self.problems.len() == found)?;
         if schedule.is_empty() {
-            let message = "the chaos schedule is empty: no fault fits the budget with this seed";
+            let message = "the chaos schedule is empty: this seed generates no fault that `budget` allows";
             let help = "increase `duration`, reduce `every`, or add nodes; the budget only allows faults that the \
                         chain tolerates";
             return self.reject_chaos(&raw.key, message, help);
@@ -76,7 +77,8 @@ impl Checker<'_> {
         Some(Chaos { schedule, ..chaos })
     }
 
-    /// Generates the faults of `[chaos]`, and stores its `budget` and `margin` in `chaos`.
+    /// Generates the chaos schedule from the `[chaos]` table `raw`. Also stores the table's `budget` and `margin` in
+    /// `chaos`.
     fn generated_schedule(&mut self, raw: &At<raw::Chaos>, chaos: &mut Chaos) -> Option<Vec<ScheduledFault>> {
         for (key, example) in [("duration", "duration = \"30s\""), ("every", "every = \"2s\"")] {
             if !raw.present.has(key) {
@@ -229,7 +231,8 @@ impl Checker<'_> {
         Some(Budget { max_nodes, allow_halt })
     }
 
-    /// Validates `chaos.schedule` and returns its faults. Stores the `budget`, if there is one, in `chaos`.
+    /// Validates `chaos.schedule` and returns its faults. If `[chaos]` sets `budget`, stores that node limit in
+    /// `chaos`.
     fn explicit_schedule(
         &mut self,
         raw: &At<raw::Chaos>,
@@ -292,7 +295,8 @@ impl Checker<'_> {
         Some(ScheduledFault { at: at?, fault })
     }
 
-    /// Checks that a scheduled fault has statically known targets, ends on its own, and works with `trialnet shrink`.
+    /// Checks that a `chaos.schedule` entry ends on its own, has targets that are known before the run, and does not
+    /// use `regions`, which `trialnet shrink` cannot handle.
     fn require_schedule_support(&mut self, key: &Span, parsed: &ParsedFault, fault: &Fault) -> Option<()> {
         let ends = match fault.duration {
             FaultDuration::For(_) | FaultDuration::Immediate => true,
@@ -301,7 +305,7 @@ impl Checker<'_> {
             FaultDuration::UntilHealed => false,
         };
         if parsed.shared.present.has("regions") {
-            let help = "move this `delay` to a step; scheduled delays add to the latency that it sets";
+            let help = "move this `delay` to a step; scheduled delays then add to the latency between regions";
             self.reject_chaos(key, "`regions` is not supported in a schedule", help)
         } else if matches!(fault.targets, Targets::Leader { .. }) {
             let message = "a scheduled fault cannot target the leader: its targets must be known before the run";
@@ -315,7 +319,7 @@ impl Checker<'_> {
         }
     }
 
-    /// Checks that the schedule's IDs are unique, including among the steps.
+    /// Checks that no scheduled fault has the same ID as another scheduled fault or as a step.
     fn check_chaos_ids(&mut self, raw: &At<raw::Chaos>, schedule: &[ScheduledFault]) {
         for (index, timed) in schedule.iter().enumerate() {
             let id = &timed.fault.id;

@@ -224,7 +224,7 @@ impl Checker<'_> {
         }
     }
 
-    /// Checks that a `p2p` port and a peer placeholder are either both present or both absent.
+    /// Checks that a custom chain defines a `p2p` port if and only if it uses the `{peer}` or `{peers}` placeholder.
     fn check_peer_setup(&mut self, custom: &At<raw::Custom>, definition: &Custom) {
         let uses_peers =
             used_placeholders(definition).any(|placeholder| placeholder == "peer" || placeholder == "peers");
@@ -369,7 +369,7 @@ impl Checker<'_> {
         self.reject(code::CUSTOM, at, message, "must start with `/`", help)
     }
 
-    /// Rejects the expectation or upgrade at `at` if the nodes have no RPC query for `what`.
+    /// Rejects the expectation or upgrade at the span `at` if the nodes cannot report the data `what` over RPC.
     pub(super) fn require_query(&mut self, what: RpcData, at: &Span) -> Option<()> {
         if self.plan.network.exposes(what) {
             return Some(());

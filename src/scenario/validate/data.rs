@@ -102,8 +102,8 @@ impl Checker<'_> {
         }))
     }
 
-    /// Rejects the step unless an earlier `kill` or `stop` keeps all components of the nodes down. The error has the
-    /// code `code` and says "cannot {operation} of" the node.
+    /// Rejects the step unless an earlier `kill` or `stop` keeps all processes of the nodes down. `code` is the error
+    /// code, and `operation` is the rejected action for the message, such as "snapshot the data".
     fn require_down(&mut self, nodes: &Nodes, at: &Span, (code, operation): (&'static str, &str)) -> Option<()> {
         // If only one component is down, the others may still write.
         let whole = |node: &usize| {

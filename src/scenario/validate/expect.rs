@@ -334,10 +334,10 @@ impl Checker<'_> {
                 code::WINDOW,
                 second,
                 message,
-                "second window",
+                "conflicting key",
                 "use two steps to check both",
             );
-            problem.add_related(first, "first window");
+            problem.add_related(first, "conflicts with this key");
             return None;
         }
         if let Some(within) = within {

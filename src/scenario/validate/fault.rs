@@ -1,5 +1,5 @@
-//! Validates what all faults share: backend support, targets, duration, data loss and the behavior on restarts. The
-//! checks depend only on a fault's [`Disruption`]s, not on its keyword.
+//! The validation that is common to all faults: backend support, targets, duration, data loss and `on_restart`. The
+//! checks depend only on a fault's basic actions ([`Disruption`]s), not on its keyword.
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
@@ -273,7 +273,8 @@ impl Checker<'_> {
         self.report(code::KUBE_NODES, at, message, "cluster node conflict", help);
     }
 
-    /// Plans `expect_blocked = true`, which only attempts the evictions and is therefore not a fault.
+    /// Returns the action for a step with `expect_blocked = true`. Such a step only attempts the evictions and removes
+    /// no pod, so it is not planned as a fault.
     fn blocked_eviction(&mut self, step: &FaultStep<'_>, fault: &Fault) -> Option<Action> {
         let drain = fault.impact().on_kube_nodes;
         let code = if drain { code::KUBE_NODES } else { code::KILL };

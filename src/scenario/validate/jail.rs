@@ -73,8 +73,8 @@ impl Checker<'_> {
         }))
     }
 
-    /// Records a validator as jailed and returns its new power, 0. Rejects a validator that no fault keeps from
-    /// signing.
+    /// Records a validator as jailed and returns its new voting power, which is 0. Rejects the step unless a fault
+    /// keeps the validator offline, because the chain only jails validators that miss blocks.
     fn jail_node(&mut self, node: usize, selectors: &At<Selectors>) -> Option<u64> {
         let name = self.name(node);
         let power = self.powers[node];
@@ -86,7 +86,7 @@ impl Checker<'_> {
             )
         } else if !self.timeline.is_impaired_until_healed(node) {
             (
-                format!("`{name}` may keep or resume signing before it is jailed"),
+                format!("`{name}` may never be jailed, because it may still be signing blocks"),
                 "no fault keeps it offline",
                 "add a fault that takes it offline, such as a `stop` without a duration, before this step",
             )

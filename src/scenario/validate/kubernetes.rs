@@ -121,7 +121,7 @@ impl Checker<'_> {
                 self.report(code::KUBERNETES, &text.at, message, "invalid name", help);
             } else if let Some(other) = secrets.iter().find(|other| other.name == secret.name) {
                 let message = format!("{secret} and {other} would have the same name in the run's namespace");
-                let help = "copy one of them under another name";
+                let help = "copy one of the two Secrets to a different name, and list the copy instead";
                 self.report(code::KUBERNETES, &text.at, message, "duplicate name", help);
             } else {
                 secrets.push(secret);
@@ -274,8 +274,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Parses the Kubernetes quantity in the key `name`. Rejects a value below `least`, which the message writes as
-    /// `shown`.
+    /// Parses `text`, the value of the key `name`, as a Kubernetes quantity. Rejects a value below the minimum `least`;
+    /// `shown` is that minimum as text for the error message.
     pub(crate) fn check_quantity(&mut self, text: &At<String>, name: &str, least: f64, shown: &str) -> Option<f64> {
         let problem = match parse_quantity(text) {
             Some(value) if value >= least => return Some(value),

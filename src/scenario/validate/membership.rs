@@ -86,7 +86,8 @@ impl Checker<'_> {
         }))
     }
 
-    /// Collects the requested changes. Additions come first, so that a quorum remains after the removals.
+    /// Collects the changes that a `validators` step requests. Additions come first, so that a quorum remains after the
+    /// removals.
     fn requested_changes(
         &mut self,
         membership: &raw::Membership,

@@ -95,7 +95,7 @@ impl Checker<'_> {
         self.reset_node_state();
     }
 
-    /// Sets the nodes' powers, versions and run states to those before the first step.
+    /// Resets the tracked voting powers, versions and set of started nodes to their values before the first step.
     pub(super) fn reset_node_state(&mut self) {
         let nodes = &self.plan.network.nodes;
         self.powers = nodes.iter().map(|node| node.power).collect();
@@ -103,7 +103,7 @@ impl Checker<'_> {
         self.timeline.started = self.nodes_where(|node| node.start == Start::Auto);
     }
 
-    /// Checks that the block time is a multiple of the smallest step that the chain can configure.
+    /// Checks that `block_time` is a multiple of the chain's block time resolution, such as one second.
     fn check_block_time(&mut self, block_time: Option<&At<Ms>>) {
         let (Some(chain), Some(time)) = (self.chain, block_time) else {
             return;

@@ -12,7 +12,8 @@ use crate::raw::At;
 /// Maximum number of injections of a repeated fault (the `times` key).
 const MAX_TIMES: u64 = 1000;
 
-/// The number of injections after the first, and the interval between their starts. The default is no repetition.
+/// How a fault repeats: the number of additional injections, and the interval from the start of one injection to the
+/// start of the next. The default is no repetition.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Repetition {
     repeats: u64,

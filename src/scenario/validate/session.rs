@@ -40,8 +40,8 @@ impl<'a> Checker<'a> {
         check
     }
 
-    /// Returns the error message and optional help if an action works only in `trialnet run`; `None` if `trialnet
-    /// inject` supports it too. `ran` holds the nodes that were started before the action.
+    /// Returns an error message and optional help if `action` works only in `trialnet run`, or `None` if it also works
+    /// in `trialnet inject`. `ran` is the set of nodes that were started before the action.
     fn reason_to_require_run(
         &self,
         action: &Action,

@@ -21,7 +21,7 @@ pub(super) static ACTIONS: LazyLock<Vec<&str>> = LazyLock::new(|| {
 /// Actions that can run in the background, besides faults that end within their step, such as `restart`.
 const BACKGROUND_ACTIONS: [&str; 4] = ["load", "wait", "upgrade", "expect"];
 
-/// The actions other than faults that work on attached pods. Whether a fault does depends on its disruptions.
+/// The step actions, other than faults, that are allowed on attached pods. Faults are checked separately.
 const ATTACH_ACTIONS: [&str; 8] = [
     "api_outage",
     "wait",
@@ -353,7 +353,8 @@ impl Checker<'_> {
         })
     }
 
-    /// Rejects `operation` on attached pods, which lack the supervisor (trialnet's parent process of a node).
+    /// Rejects `operation` if the network uses attached pods, whose node processes trialnet's supervisor does not
+    /// control.
     pub(super) fn require_supervisor(&mut self, operation: &str, at: &Span) -> Option<()> {
         if self.plan.network.attach.is_none() {
             return Some(());

@@ -101,8 +101,8 @@ impl Checker<'_> {
         }))
     }
 
-    /// Adds the top-level load as a background step. It goes last, so that the other steps keep their numbers from the
-    /// file.
+    /// Adds the top-level `[load]` to the plan as a background step. The step is appended last, so that the other steps
+    /// keep the numbers that they have in the file.
     pub(super) fn add_steady_load(&mut self, at: &At<raw::SteadyLoad>, load: Load) {
         if let Some(step) = self.api_outage_step() {
             let message =
@@ -183,8 +183,8 @@ impl Checker<'_> {
             )
         } else if to == self.powers[index] {
             let message = format!(
-                "`{name}` already has this voting power, so there would be no change to confirm; if another update \
-                 of this validator lands in the same block, every node halts"
+                "`{name}` already has this voting power, so trialnet cannot tell when the transaction takes effect; \
+                 if a later update of this validator lands in the same block, every node halts"
             );
             (message, "set a different power, or remove this step")
         } else {

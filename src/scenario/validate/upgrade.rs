@@ -161,7 +161,7 @@ impl Checker<'_> {
                 return self.reject(code::UPGRADE, &of.at, message, "nothing to roll back", help);
             }
             if let Some(last) = applied.into_iter().next_back().filter(|last| *last != undone.id) {
-                let message = format!("the later step `{last}` has also changed `{name}`");
+                let message = format!("cannot roll back `{of}`: the later step `{last}` has also changed `{name}`");
                 let moves_key = self
                     .plan
                     .upgrades()
@@ -216,8 +216,11 @@ impl Checker<'_> {
         Some(Action::Upgrade(upgrade))
     }
 
-    /// Rejects an upgrade that would inherit settings (or, with `keeps_version`, the version) from an earlier upgrade
-    /// that may fail with `continue = true`. Nodes are configured before the run, as if every upgrade succeeds.
+    /// Rejects an upgrade that depends on an earlier upgrade with `continue = true`, which may fail without ending the
+    /// run.
+    ///
+    /// Trialnet computes the nodes' configurations before the run, assuming that every upgrade succeeds. An upgrade
+    /// inherits the settings of earlier upgrades and, if `keeps_version` is set, their version.
     fn require_known_base(&mut self, ctx: &StepContext, upgraded: &Nodes, keeps_version: bool) -> Option<()> {
         let conflict = self.names(upgraded).into_iter().find_map(|name| {
             let applied = self.applied_upgrades(&name);
@@ -230,11 +233,13 @@ impl Checker<'_> {
             let id = &upgrade.id;
             Some(match upgrade.on_failure {
                 OnFailure::Stop => format!(
-                    "upgrade `{id}` may fail before it reaches `{name}`, but this step would still apply its changes"
+                    "upgrade `{id}` may fail before it reaches `{name}`, but this step would still apply the changes \
+                     of `{id}` to that node"
                 ),
                 OnFailure::Rollback | OnFailure::Restore => {
                     format!(
-                        "upgrade `{id}` may fail and roll back, but this step would reapply its changes to `{name}`"
+                        "upgrade `{id}` may fail and roll back, but this step would reapply the changes of `{id}` to \
+                         `{name}`"
                     )
                 }
             })
@@ -331,7 +336,7 @@ impl Checker<'_> {
             return self.reject(code::UPGRADE, &plan.key, message, "wrong strategy", help);
         }
         if plan.value.trim().is_empty() {
-            let help = "use the plan name that the new binary knows, for example \"v045-to-v046\"";
+            let help = "use the name of the new binary's upgrade handler, for example \"v045-to-v046\"";
             return self.reject(code::UPGRADE, &plan.at, "`plan` must not be empty", "empty", help);
         }
         let Some(_) = height else {
@@ -350,7 +355,7 @@ impl Checker<'_> {
     fn plan_without_upgrade(&mut self, ctx: &StepContext, upgrade: &raw::Upgrade, plan: &At<String>) -> Option<Action> {
         if let Some((key, at)) = upgrade.present.other_than(&["strategy", "height", "plan"]) {
             let message = format!("`{key}` has no effect: without `to` or new settings, no node is upgraded");
-            let help = "add `to = \"…\"` with a version that knows the plan, or remove this key";
+            let help = "add `to = \"…\"` with a version that implements the upgrade plan, or remove this key";
             return self.reject(code::UPGRADE, at, message, "no effect", help);
         }
         let strategy = upgrade.strategy.value().unwrap_or(Strategy::Rolling);
@@ -370,7 +375,8 @@ impl Checker<'_> {
     }
 
     /// Validates the height at which the nodes of an "at-height" upgrade exit, and adds it to their initial
-    /// configuration. A node that halts in an earlier upgrade receives the new height with that upgrade instead.
+    /// configuration. If a node already exits for an earlier "at-height" upgrade, that upgrade configures the new
+    /// height instead.
     fn halt_height(&mut self, ctx: &StepContext, height: Option<&At<u64>>, upgraded: &Nodes) -> Option<u64> {
         let chain = self.chain?;
         let Some(key) = chain.info().halt_key else {

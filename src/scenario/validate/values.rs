@@ -70,8 +70,8 @@ impl Checker<'_> {
         None
     }
 
-    /// Returns the number if it is in `min..=max`, and otherwise reports the key `name`. Returns `None` if it is
-    /// absent.
+    /// Returns `number` if it is in `min..=max`, and otherwise reports an error for the key `name`. Returns `None` if
+    /// the number is absent or out of range.
     pub(crate) fn number_in_range<'k>(
         &mut self,
         number: impl Into<Option<&'k At<u64>>>,
@@ -133,7 +133,7 @@ impl Checker<'_> {
         Some(limit)
     }
 
-    /// Checks an optional timeout whose default is `timeouts.start`.
+    /// Validates the timeout `time` and returns it. If it is absent, returns `timeouts.start`.
     pub(super) fn timeout_or_start(&mut self, time: &Option<At<Ms>>) -> Option<Ms> {
         time.as_ref()
             .map_or(Some(self.plan.timeouts.start), |time| self.check_timeout(time))

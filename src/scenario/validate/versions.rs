@@ -115,7 +115,8 @@ impl Checker<'_> {
         self.check_config(config, version)
     }
 
-    /// Reports a `config` that conflicts with a node's other settings. `nodes` holds the config overrides of each node.
+    /// Reports the keys of a `config` table that conflict with a node's other settings. `nodes` has one element per
+    /// node: the settings with which that node overrides the network's configuration.
     pub(super) fn check_combined_config(&mut self, config: Option<&At<Config>>, nodes: &[Settings]) {
         let (Some(chain), Some(config)) = (self.chain, config) else {
             return;

@@ -162,13 +162,17 @@ fn recovery_requires_the_fault_to_end() {
             "cannot recover from `a` within 20s: the fault lasts 1m, with at least 50s remaining at this step",
             "heal `a` before this step, shorten the fault, or allow more time",
         );
-    four_validators().kill("a", &[0], for_secs(30)).progress(5, 30).recovery("a", 20).assert_rejected(
-        2,
-        code::UNDETERMINED,
-        "may not recover from `a` within 20s: the fault lasts 30s, with up to 30s remaining if earlier steps finish \
-         quickly",
-        "heal `a` before this step, shorten the fault, or allow more time",
-    );
+    four_validators()
+        .kill("a", &[0], for_secs(30))
+        .progress(5, 30)
+        .recovery("a", 20)
+        .assert_rejected(
+            2,
+            code::UNDETERMINED,
+            "the nodes may not recover from `a` within 20s: the fault lasts 30s, with up to 30s remaining if earlier \
+         steps finish quickly",
+            "heal `a` before this step, shorten the fault, or allow more time",
+        );
     four_validators()
         .kill("a", &[0], for_secs(10))
         .recovery("a", 10)

@@ -36,15 +36,16 @@ impl<'a> Timeline<'a> {
         timeline
     }
 
-    /// Adds a [`Segment`] without effects for each `validators` step, so that `expect.halt` can refer to it like a
-    /// fault.
+    /// Adds a placeholder period ([`Segment`]) for each `validators` step, so that `expect.halt` can name the step as
+    /// the cause of a halt. The placeholder takes no node down.
     fn add_memberships(&mut self) {
         for (step, _) in self.plan.memberships() {
             self.push_segment(step, (Vec::new(), true), Vec::new());
         }
     }
 
-    /// Adds a [`Segment`] that begins during `step`, with its effects on the quorum and whether they certainly apply.
+    /// Records a period, beginning during `step`, in which `effects` apply to the quorum. If `certain` is false, the
+    /// effects may or may not apply. The period lasts until the first of `ends`.
     fn push_segment(&mut self, step: &Step, (effects, certain): (Vec<Effect>, bool), ends: Vec<EndEvent>) {
         self.segments.push(Segment {
             step: Some(step.index),
@@ -88,8 +89,9 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    /// Returns a fault's effects on the quorum, and whether they certainly apply. With `pick = "leader"`, the target is
-    /// unknown, so the effect is that any one of the candidates is down.
+    /// Returns a fault's effects on the quorum, and `true` if they certainly apply (`false` if the targets may keep
+    /// voting). With `pick = "leader"`, the target is not known yet, so the effect is "one of the candidate nodes is
+    /// down".
     fn planned_effects(&self, step: &Step, fault: &Fault) -> (Vec<Effect>, bool) {
         let targets: Vec<usize> = self.plan.node_indices(fault.targets.nodes());
         let (effects, impact) = (effects_of(self.plan, fault, &targets), fault.impact());
@@ -108,8 +110,8 @@ impl<'a> Timeline<'a> {
         (vec![Effect::SomeDown { among, count: 1 }], is_certain)
     }
 
-    /// Adds a [`Segment`] for the upgrade, during which at most one batch of nodes is down, and another for any nodes
-    /// that its governance proposal stops but the step does not upgrade.
+    /// Records the period in which an upgrade keeps one batch of nodes down at a time. If a governance proposal halts
+    /// nodes that the step does not upgrade, records a second period in which these nodes are down.
     fn add_upgrade(&mut self, step: &Step, upgrade: &Upgrade) {
         let effect = match upgrade.batches.as_slice() {
             [only] => Effect::Down(self.plan.node_indices(only.nodes())),
@@ -142,8 +144,8 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    /// Returns the nodes that an upgrade's proposal stops but the step does not upgrade. Nodes that already run the new
-    /// binary do not stop.
+    /// Returns the nodes that halt for an upgrade's governance proposal and stay halted, because the step does not
+    /// upgrade them. Nodes that already run the new binary do not halt.
     fn stranded_nodes(&self, upgrade: &Upgrade) -> BTreeSet<usize> {
         if upgrade.proposal.is_none() {
             return BTreeSet::new();
@@ -160,8 +162,8 @@ impl<'a> Timeline<'a> {
             .collect()
     }
 
-    /// Adds a [`Segment`] for the repetitions of a fault. Their exact timing is unknown, so the fault counts as
-    /// possibly active from the first injection until the last one ends.
+    /// Records the period in which a repeated fault affects the quorum. The exact time of each repetition is unknown,
+    /// so the fault counts as possibly active from its first injection until its last repetition ends.
     fn add_repeats(&mut self, step: &Step, fault: &Fault) {
         let Some((_, last)) = self.plan.repetitions(step.index) else {
             return;
@@ -183,7 +185,7 @@ impl<'a> Timeline<'a> {
         });
     }
 
-    /// Returns an [`EndEvent`] for each later step that heals `fault` or expects recovery from it.
+    /// Returns an event that ends `fault` for each later step that heals the fault or expects recovery from it.
     fn later_ends(&self, step: &Step, fault: &Fault) -> Vec<EndEvent> {
         let later = self.plan.steps[step.index + 1..].iter();
         later
@@ -198,9 +200,11 @@ impl<'a> Timeline<'a> {
             .collect()
     }
 
-    /// Returns the events by which other steps may end a fault with `on_restart = "drop"`, by replacing its targets'
-    /// pods or containers. Such an end is certain only if a later fault replaces all targets while their cluster nodes
-    /// run.
+    /// For a fault with `on_restart = "drop"`, returns the events in which other steps may end the fault by replacing
+    /// its targets' pods or containers.
+    ///
+    /// The fault certainly ends only if a later fault replaces all of its targets and leaves their cluster nodes
+    /// running.
     fn replacement_ends(&self, step: &Step, fault: &Fault) -> Vec<EndEvent> {
         if fault.on_restart == OnRestart::Reapply {
             return Vec::new();
@@ -257,8 +261,8 @@ impl<'a> Timeline<'a> {
         self.push_segment(step, planned, ends);
     }
 
-    /// Returns the [`EndEvent`] that an `expect.recovery` step implies: once that step has passed, its fault has ended.
-    /// `None` for a background step that no step joins.
+    /// Returns the event in which an `expect.recovery` step passes, which proves that the fault it names has ended.
+    /// Returns `None` if the expectation runs in the background and no `join` step waits for it.
     fn recovery_end(&self, recovery: &Step) -> Option<EndEvent> {
         let joins = |step: &&Step| {
             matches!(&step.action, Action::Join { id, .. } if recovery.id.as_ref() == Some(id))
@@ -284,8 +288,8 @@ impl<'a> Timeline<'a> {
     }
 }
 
-/// Returns the chaos schedule's [`peak_effects`]. The result is empty with `allow_halt = true`, because the scenario's
-/// expectations must then tolerate halts.
+/// Returns the worst moments of the chaos schedule, each as the combined effects of its faults on the quorum. Returns
+/// none with `allow_halt = true`, because the scenario's expectations must then tolerate halts.
 fn worst_chaos_effects(plan: &Plan) -> Vec<Vec<Effect>> {
     match &plan.chaos {
         Some(chaos) if !chaos.allow_halt => peak_effects(plan, &chaos.schedule, chaos.margin),
@@ -293,7 +297,7 @@ fn worst_chaos_effects(plan: &Plan) -> Vec<Vec<Effect>> {
     }
 }
 
-/// Returns the [`EndEvent`] for a fault that step index `step` ends, at some time while that step runs.
+/// Returns the event in which the step at index `step` ends a fault. The event can occur at any time during that step.
 fn ended_by(step: usize) -> EndEvent {
     EndEvent {
         step,
@@ -303,7 +307,8 @@ fn ended_by(step: usize) -> EndEvent {
     }
 }
 
-/// Returns the [`EndEvent`] for the fault or upgrade of `step` ending on its own, between two times.
+/// Returns the event in which the fault or upgrade of `step` ends on its own, between `earliest` and `latest`. Each of
+/// these times is a position in the step sequence and a number of milliseconds after it.
 fn expiry(step: &Step, earliest: (usize, i64), latest: (usize, i64)) -> EndEvent {
     EndEvent {
         step: step.index,
