@@ -39,7 +39,7 @@ use crate::provider::{self, Cluster};
 const CONCURRENCY: usize = 20;
 /// Timeout for one attempt at an API server call.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The default timeout for an API call including its retries. It reports an unreachable API server within 15 s.
+/// The default timeout for an API call including its retries; short enough to detect an outage within 15 s.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(12);
 /// The delay before the first retry of an API server call; it doubles with each retry.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
@@ -108,8 +108,9 @@ impl Api {
         kubectl(self.context(), namespace, rest)
     }
 
-    /// Creates or updates objects with forced server-side apply, as [`MANAGER`]. Applies namespaces, then the
-    /// dependencies of pods, then workloads, up to 20 at a time.
+    /// Creates or updates objects with forced server-side apply, using the field manager [`MANAGER`].
+    ///
+    /// Namespaces are applied first, then the objects that pods depend on, then workloads; up to 20 objects at a time.
     ///
     /// # Errors
     /// The first failure, which stops the operation.

@@ -114,8 +114,8 @@ impl Attached {
         Ok(agents)
     }
 
-    /// Checks that the attached pods can connect to each other on the ports of link probes. If a NetworkPolicy blocked
-    /// those ports, every link would appear to be cut.
+    /// Checks that the attached pods can connect to each other on the ports that trialnet uses to verify link faults.
+    /// If a NetworkPolicy blocked these ports, every link would appear to be cut.
     async fn check_connectivity(&self, agents: &NodeAgents, links: &[LinkId]) -> Result<(), InfraError> {
         // Pods that are not running are reported elsewhere, and a slow pod does not imply a blocked port.
         let evidence = agents.probe_links(links, &Ms::secs(3).into()).await.unwrap_or_default();

@@ -30,7 +30,7 @@ const REGISTRY: &str = "trialnet.local";
 const USER: u32 = 1000;
 /// The directory of the trialnet binary in its image. An init container copies it into pods with other images.
 const AGENT_DIR: &str = "/trialnet/bin";
-/// The directory, in a built image, of any binary other than the agent.
+/// The directory, in a built image, of any binary other than trialnet itself, such as a chain's node binary.
 const BIN_DIR: &str = "/usr/local/bin";
 
 /// A container image built from host binaries, ready to be written as an archive or loaded into a cluster.

@@ -171,7 +171,7 @@ impl Context {
         })
     }
 
-    /// Returns whether the cluster entry has the extension that minikube writes.
+    /// Returns whether the context's cluster entry in the kubeconfig has the `extensions` item that minikube adds.
     pub(super) fn has_minikube_extension(&self) -> bool {
         let mut extensions = self.cluster.extensions.iter().flatten();
         extensions.any(|named| named.extension["provider"] == "minikube.sigs.k8s.io")

@@ -30,7 +30,7 @@ pub(super) struct LocalCluster {
 /// The reason why a kubeconfig context could not be confirmed to lead to a cluster on this host.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NotLocal {
-    #[error("it is reached through the proxy {0}")]
+    #[error("the API server is reached through the proxy {0}")]
     Proxied(String),
     #[error("the server's address is the DNS name of another host")]
     OtherHost,

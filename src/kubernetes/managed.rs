@@ -44,7 +44,7 @@ struct Inner {
     blueprint: Mutex<Blueprint>,
 }
 
-/// The description of the network that the engine passes in piece by piece before it calls [`Deployer::apply`].
+/// The description of the network, collected from the engine's calls that precede [`Deployer::apply`].
 #[derive(Clone, Default)]
 struct Blueprint {
     addresses: Addresses,

@@ -36,13 +36,14 @@ pub const MANAGER: &str = "trialnet";
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// The label whose value is the run ID.
 pub const RUN: &str = "trialnet.dev/run";
-/// The label with the scenario's name.
+/// The label that holds the name of the scenario that an object was created for.
 pub const SCENARIO: &str = "trialnet.dev/scenario";
 /// The label with the node's name, on all objects of that node.
 pub const NODE: &str = "trialnet.dev/node";
 /// The label, with the value `true`, on the pods of voting nodes, which the PodDisruptionBudget selects.
 pub const VOTING: &str = "trialnet.dev/voting";
-/// The namespace annotation with the run's `user@host pid`. A label with the same key has only the user name.
+/// The namespace annotation that says who started the run, as `user@host pid`. The label with this key holds only
+/// `user`.
 pub const OWNER: &str = "trialnet.dev/owner";
 /// The namespace annotation with the time after which it may be deleted, RFC 3339 in UTC.
 pub const EXPIRES: &str = "trialnet.dev/expires";
@@ -50,7 +51,7 @@ pub const EXPIRES: &str = "trialnet.dev/expires";
 pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
 /// The label on control-plane nodes.
 pub(crate) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
-/// The label selector for the objects of all runs.
+/// The label selector that matches the Kubernetes objects of every trialnet run.
 pub(crate) const ANY_RUN: &str = "app.kubernetes.io/managed-by=trialnet,trialnet.dev/run";
 /// The name of the Secret that holds a session's state.
 pub(crate) const SESSION_SECRET: &str = "trialnet-session";
@@ -64,7 +65,8 @@ const PULL_SECRET_PLACEHOLDER: &[u8] = br#"{"auths":{}}"#;
 
 /// The port on which the supervisor in a pod's first container accepts requests. Further containers count up from it.
 const CONTROL_PORT_BASE: u16 = 20_000;
-/// A link's proxy listens on the peer's port plus this offset, because the local node may use the peer's port itself.
+/// The offset from a peer's port to the port of the local proxy for the link to that peer. The two ports must differ,
+/// because the local node may itself listen on the peer's port number.
 const LINK_PORT_OFFSET: u16 = 10_000;
 /// A component's default resource requests: (cpu, memory). They are small enough for ten networks to fit on a host with
 /// two CPUs, half of which kind's own pods request. A request does not limit usage.
@@ -72,7 +74,7 @@ pub const DEFAULT_REQUESTS: (&str, &str) = ("20m", "64Mi");
 /// The size of a node's PersistentVolumeClaim if the scenario sets no `storage`.
 const DEFAULT_STORAGE: &str = "1Gi";
 
-/// The inputs, other than node specs, for building a run's objects.
+/// The run-wide settings from which a run's Kubernetes objects are built, together with the node specs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// The run ID, which labels every object.
@@ -99,9 +101,9 @@ pub struct Options {
     pub voting: Vec<NodeName>,
     /// The PodDisruptionBudget's `minAvailable`, counted in voting nodes; `None` creates no PodDisruptionBudget.
     pub min_available: Option<u32>,
-    /// The nodes whose pods must not share a cluster node with another node, because a fault targets that cluster node.
+    /// The chain nodes that each need a cluster node to themselves, because a fault will disrupt that cluster node.
     pub dedicated: BTreeSet<NodeName>,
-    /// The hostname labels of the cluster nodes reserved for the `dedicated` nodes; empty if not chosen yet.
+    /// The host names of the cluster nodes reserved for the chain nodes in `dedicated`; empty if not chosen yet.
     pub reserved_kube_nodes: Vec<String>,
     /// The host name of the cluster node to which all pods are restricted, because only it has writable volumes.
     pub pinned_to: Option<String>,
@@ -194,7 +196,8 @@ pub fn addresses(node_requests: &[NodeRequest], links: &[LinkId]) -> Result<Addr
     Ok(Addresses { nodes, links })
 }
 
-/// Returns the loopback address, in the dialing node's pod, of the link's proxy.
+/// Returns the loopback address at which the proxy for `link` listens, in the pod of the node that opens the
+/// connection.
 fn link_address(
     link: &LinkId,
     index: &BTreeMap<&str, usize>,
@@ -261,7 +264,8 @@ pub fn shared(options: &Options) -> Vec<Manifest> {
     objects
 }
 
-/// Returns the name of a pull secret's copy. It cannot collide with a node's Secret, because node names have no dots.
+/// Returns the name under which an image pull Secret is copied into a run's namespace. The name contains a dot, so it
+/// cannot collide with a node's Secret.
 fn pull_secret_name(secret: &PullSecret) -> String {
     format!("pull.{}", secret.name)
 }
@@ -391,7 +395,8 @@ fn ports<'a>(
     (component.ports.iter()).filter_map(move |name| Some((name.as_str(), *numbers?.get(name)?)))
 }
 
-/// Returns a component's resource requests as (millicores, thousandths of a byte). A default is capped by the limit.
+/// Returns a component's (CPU, memory) requests, in millicores and thousandths of a byte. An unset request is the
+/// default request or the component's limit, whichever is lower.
 fn requests(spec: &NodeSpec, component: &Component) -> Result<(u128, u128), InfraError> {
     let of = |what: &str, given: &Option<String>, limit: &Option<String>, default: &str| {
         let parsed = |text: &str| parse_quantity(what, text).map_err(|error| error.on_node(&spec.name));

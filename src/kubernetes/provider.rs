@@ -29,13 +29,13 @@ pub struct Flags {
     pub provider: Option<Provider>,
     /// The file from `--kubeconfig`; `None` uses the files in `KUBECONFIG`, or else `~/.kube/config`.
     pub kubeconfig: Option<PathBuf>,
-    /// Whether `context` may refer to a remote cluster.
+    /// Whether `--allow-remote` was given, which lets `--context` name a cluster that is not on this host.
     pub allow_remote: bool,
     /// Whether to create a kind cluster for this run.
     pub create: bool,
 }
 
-/// The cluster of a run.
+/// The Kubernetes cluster chosen for a run: its provider and name, and how to connect to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     /// The kind of cluster (kind, minikube or other), which determines how images are loaded into it.
@@ -50,7 +50,7 @@ pub struct Cluster {
     pub kubeconfig: Option<PathBuf>,
     /// Whether trialnet creates this cluster for the run (`--create`), and deletes it afterwards.
     pub created: bool,
-    /// The node image for `kind create cluster --image`; `None` uses kind's default.
+    /// The container image of the cluster nodes, for `kind create cluster --image`; `None` uses kind's default.
     pub node_image: Option<String>,
 }
 
@@ -153,14 +153,17 @@ fn guess_provider(name: &str, context: &Context) -> Provider {
     }
 }
 
-/// Returns whether the kubeconfig has a context for a minikube profile `name`, and none for a kind cluster `name`.
+/// Returns whether `name` refers to a minikube profile: the kubeconfig has a minikube context of that name, but no
+/// context for a kind cluster of that name.
 fn is_profile(kubeconfig: &Kubeconfig, name: &str) -> bool {
     Context::resolve(kubeconfig, &format!("kind-{name}")).is_err()
         && Context::resolve(kubeconfig, name).is_ok_and(|context| guess_provider(name, &context) == Provider::Minikube)
 }
 
-/// Returns why a registered run's cluster is not known to be local, so that modifying it needs `--allow-remote`. `None`
-/// if it is local, or its context no longer exists. Blocks while it runs docker or minikube.
+/// Returns why the cluster of a run in the run registry is not known to be on this host.
+///
+/// Modifying such a cluster needs `--allow-remote`. Returns `None` if the cluster is local, or its context no longer
+/// exists. Blocks while it runs docker or minikube.
 pub(super) fn remote_reason(cluster: &ClusterLocation) -> Option<String> {
     let reason = local_cluster::verify(&resolve_registered(cluster).ok()?).err()?;
     Some(reason.to_string())
@@ -174,8 +177,8 @@ fn resolve_registered(cluster: &ClusterLocation) -> Result<Context, InfraError> 
     Context::resolve(&kubeconfig::load(&files)?, &cluster.context)
 }
 
-/// Returns the command-line flags that select the cluster of `context`; empty for the default cluster. With `change`,
-/// includes `--allow-remote` if modifying the cluster requires it.
+/// Returns the command-line flags that select the cluster of `context`; empty for the default cluster. If `change` is
+/// set, includes `--allow-remote` where modifying the cluster requires it.
 pub(crate) fn cluster_args(kubeconfig: Option<&Path>, context: &str, change: bool) -> String {
     cluster_args_with(kubeconfig, context, change, local_cluster::verify)
 }

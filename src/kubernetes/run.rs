@@ -31,9 +31,9 @@ use crate::{image, kubeconfig, objects};
 
 /// The file in the log directory that receives the reaper's stderr.
 const REAPER_LOG: &str = "trialnet.reaper.log";
-/// The default time from the reaper's last renewal of a run's namespace until `trialnet gc` may delete it.
+/// How long a run's namespace stays valid by default after each renewal; once it expires, `trialnet gc` may delete it.
 const EXPIRY: Ms = Ms::secs(120);
-/// The longest interval at which the reaper process postpones the expiry of a run's namespace.
+/// The longest interval between two updates with which the reaper process postpones the expiry of a run's namespace.
 const RENEWAL: Ms = Ms::secs(30);
 /// How long the API server must be unresponsive before the run fails with `infra/cluster-unreachable`.
 const API_LOST_AFTER: Duration = Duration::from_secs(8);
@@ -65,13 +65,14 @@ pub struct KubernetesOptions {
     pub min_available: Option<u32>,
     /// The kinds of fault in the plan that need the node agents.
     pub agent_requirements: AgentRequirements,
-    /// The nodes whose pods must not share a cluster node with another node, because a fault targets that cluster node.
+    /// The chain nodes that each need a cluster node to themselves, because a fault will disrupt that cluster node.
     pub dedicated: BTreeSet<NodeName>,
     /// Whether the plan stops or pauses cluster nodes or the API server, which requires a kind cluster.
     pub outages: bool,
 }
 
-/// The resources that a run has set up so far. Each is stored at once, because teardown can start at any time.
+/// The resources that a run has set up so far. Each is stored as soon as it exists, so that a teardown can always find
+/// it.
 pub(crate) struct Run {
     pub(crate) options: KubernetesOptions,
     /// The name of the namespace that trialnet creates for the run.
@@ -84,7 +85,8 @@ pub(crate) struct Run {
     pods: OnceLock<Arc<RunPods>>,
 }
 
-/// A cluster that is ready for a run: it responds, the credentials suffice, and the reaper is running.
+/// A cluster that is ready for a run: its API server responds, the RBAC check has passed, and the process that will
+/// delete the run's namespace (the reaper) is running.
 pub(crate) struct Environment {
     pub(crate) options: KubernetesOptions,
     /// The name of the run's namespace, which may not have been created yet.
@@ -96,7 +98,7 @@ pub(crate) struct Environment {
     pub(crate) control_token: String,
     /// Image pull credentials for the pods.
     credentials: Credentials,
-    /// The one cluster node on which the storage class works, so that all pods must run there; usually `None`.
+    /// The cluster node that all pods must run on, if the storage class works only there; usually `None`.
     pin: Option<Pin>,
 }
 
@@ -113,8 +115,8 @@ impl Run {
         }
     }
 
-    /// Returns the run's cluster, ready for use. The first call selects the cluster, starts the reaper, and checks that
-    /// the credentials have the RBAC permissions `need` and those for the plan's faults.
+    /// Returns the run's cluster, ready for use. The first call selects the cluster, starts the reaper process, and
+    /// checks the RBAC permissions for `need` and for the plan's faults.
     pub(crate) async fn environment(&self, need: Need<'_>) -> Result<&Arc<Environment>, InfraError> {
         self.environment.get_or_try_init(|| Box::pin(self.prepare(need))).await
     }
@@ -252,8 +254,9 @@ impl Drop for Run {
 }
 
 impl Environment {
-    /// Builds and loads the images for the node `specs` and for the `later` specs that upgrades switch to. Returns the
-    /// options for building the objects of `specs`, and the images of each later spec.
+    /// Builds and loads the images for the node `specs`, and for the `later` specs that upgrades will switch to.
+    ///
+    /// Returns the settings for building the Kubernetes objects of `specs`, and the images of each spec in `later`.
     pub(crate) async fn object_options(
         &self,
         specs: &[NodeSpec],
@@ -320,7 +323,7 @@ pub(crate) async fn wait_until_unreachable(api: &Api) -> InfraError {
 fn expiry() -> Result<Ms, InfraError> {
     let configured = env::expiry().context(
         InfraCode::SupervisorSetup,
-        "the environment sets an invalid namespace expiry",
+        "an environment variable sets an invalid expiry time for the run's namespace",
     )?;
     Ok(configured.unwrap_or(EXPIRY))
 }

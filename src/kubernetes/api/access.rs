@@ -140,11 +140,12 @@ pub const ATTACH_AGENTS: &[Permission] = &[
     allow("services", &["list"], "finding the nodes' Service IPs"),
 ];
 
-/// Additional permissions for plans that drain or fail cluster nodes: reading and cordoning them.
+/// The additional RBAC permissions for runs with faults on cluster nodes: to read, label and cordon Node objects.
 pub const KUBE_NODES: &[Permission] =
     &[allow("nodes", &["get", "list", "patch"], "cluster node faults").scope(Scope::Cluster)];
 
-/// The permission to read the Secrets named in `pull_secrets`. It is checked by reading them, before anything starts.
+/// The RBAC permission to read the Secrets named in the scenario's `pull_secrets`. It needs no separate check, because
+/// a run reads these Secrets before it starts any pod.
 const PULL_SECRETS: Permission = allow("secrets", &["get"], "copying registry credentials");
 
 /// Timeout for each `SelfSubjectAccessReview`, which checks one permission.
@@ -178,7 +179,7 @@ impl std::fmt::Display for MissingPermission {
     }
 }
 
-/// Returns the lists of RBAC permissions that a plan needs, each after its namespace (`None`: all namespaces).
+/// Returns the RBAC permissions that a plan needs, as (namespace, permissions) pairs; `None` means all namespaces.
 #[must_use]
 pub fn required_permissions(plan: &Plan) -> Vec<(Option<&str>, &'static [Permission])> {
     let mut permissions = vec![match &plan.network.attach {
@@ -303,8 +304,8 @@ pub struct RoleOptions<'a> {
     pub pull_secrets: &'a [PullSecret],
 }
 
-/// Returns the minimal roles and their bindings as JSON: a Role for each known namespace, and a ClusterRole for
-/// everything else.
+/// Builds the least-privilege RBAC roles for trialnet, and their bindings to `subject`, as JSON. Each namespace that
+/// `options` name gets a Role; all other permissions go into one ClusterRole.
 #[must_use]
 pub fn role(name: &str, subject: &RoleSubject, options: RoleOptions<'_>) -> Vec<Value> {
     let subject = match subject {

@@ -1,7 +1,7 @@
-//! Detects that a pod of the run, or its namespace, was deleted or evicted by something other than a step.
+//! Detects that a pod of the run, or its namespace, was deleted or evicted by something other than a scenario step.
 //!
-//! The deletion has to be recorded before its consequences, such as the exit of the node: the judge attributes
-//! everything after it to the deletion. So [`Deletions::check`] is called before such an exit is recorded.
+//! The verdict blames a deletion, not the chain, only for failures that are recorded after that deletion. So
+//! [`Deletions::check`] is called before a node's exit is recorded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -75,7 +75,7 @@ impl Deletions {
         deleted
     }
 
-    /// Notes that a step may cause `node`'s current pod to be deleted, so that this is not reported as an error.
+    /// Marks the current pod of `node` as one that a step may delete, so that its deletion is not reported as an error.
     pub(crate) fn expect_current(&self, node: &str) {
         let uid = self.pods.with_view(|view| view.pod_of(node).map(|pod| pod.uid.clone()));
         lock(&self.tracker).expected.extend(uid);

@@ -33,7 +33,7 @@ pub struct KubeNode {
     pub schedulable: bool,
     /// The CPU architecture, as Kubernetes names it, such as `amd64`.
     pub architecture: String,
-    /// Allocatable resources that no pod has requested.
+    /// The cluster node's allocatable CPU, memory and pod slots that no pod has requested yet.
     pub free: ResourceAmount,
 }
 

@@ -72,7 +72,7 @@ impl Logs {
         Ok(Self { collector, task })
     }
 
-    /// Resolves when the files of a node hold everything that its containers have written so far.
+    /// Waits until a node's log files contain everything that its containers have written so far.
     ///
     /// # Errors
     /// The reason why lines may be missing.

@@ -42,7 +42,7 @@ pub const OPEN_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_CONCURRENT_OPENS: usize = 4;
 /// How long a forwarded connection waits for more data from the pod after the local client has stopped sending.
 pub const LINGER: Duration = Duration::from_secs(2);
-/// If a port-forward takes longer than this to open, a failed RPC is blamed on the port-forward instead of the node.
+/// If a port-forward takes longer than this to open, a failed RPC is attributed to the port-forward, not to the node.
 const SLOW_OPEN_THRESHOLD: Duration = Duration::from_millis(300);
 /// If no "connection refused" arrives this soon after a port-forward opens, the pod is assumed to be listening.
 const REFUSAL_WINDOW: Duration = Duration::from_millis(100);
@@ -64,7 +64,7 @@ pub struct PortForward {
 }
 
 impl PortForward {
-    /// Returns the loopback address to connect to, with a handle that explains failed connections.
+    /// Returns the loopback address to connect to, with a status handle from which to read why a connection failed.
     #[must_use]
     pub fn endpoint(&self) -> Endpoint {
         self.endpoint.clone()
@@ -185,7 +185,8 @@ impl Target {
         self.classify_by_pod_state(reason).await
     }
 
-    /// Looks up the pod to classify a failed port-forward: the pod is down, the cluster is busy, or it is unreachable.
+    /// Reads the pod's status to tell why a port-forward failed: the pod is down, the cluster is busy, or the API
+    /// server is unreachable.
     async fn classify_by_pod_state(&self, reason: &str) -> (RpcFailure, String) {
         let Self { pods, pod, port } = self;
         let Ok(Ok(found)) = timeout(POD_LOOKUP_TIMEOUT, pods.get_opt(pod)).await else {
@@ -414,7 +415,8 @@ pub struct Connection {
     forwarder: Option<Portforwarder>,
     /// The port-forward's error channel, which yields at most one message, such as "connection refused".
     error: Fuse<BoxFuture<'static, Option<String>>>,
-    /// Set at EOF: yields the error if the port-forward broke, or `None` if the pod closed the connection.
+    /// Set once the data stream has reached EOF: a future that yields the error message if the port-forward broke, or
+    /// `None` if the pod closed the connection.
     ending: Option<BoxFuture<'static, Option<String>>>,
     ended: Option<Option<(io::ErrorKind, String)>>,
 }

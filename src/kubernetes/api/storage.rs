@@ -15,7 +15,7 @@ use super::{Api, Cause, Failure, hostname};
 use crate::objects::CONTROL_PLANE;
 
 const MINIKUBE_HOSTPATH: &str = "k8s.io/minikube-hostpath";
-/// The label that is `true` on the node where minikube runs its provisioner.
+/// The label that is `true` on the cluster node where minikube runs its storage provisioner.
 const PRIMARY: &str = "minikube.k8s.io/primary";
 
 /// The help text that tells the user how to avoid having all pods restricted to one cluster node.
@@ -33,8 +33,10 @@ pub struct Pin {
 }
 
 impl Pin {
-    /// Returns the pin that volumes of `class` (`None`: the default class) need. There is none without volumes, on a
-    /// cluster of one node, or if the credentials may not list storage classes and nodes, which runs do not require.
+    /// Returns the cluster node that all pods must run on, if volumes of the storage `class` are writable only there.
+    ///
+    /// If `class` is `None`, the default class is checked. Returns `None` if the nodes use no persistent volumes, the
+    /// cluster has only one cluster node, or the credentials may not list storage classes and cluster nodes.
     ///
     /// # Errors
     /// Any other failure of the API server.
@@ -67,7 +69,8 @@ impl Pin {
         }))
     }
 
-    /// Builds the error for a scenario with `drain` or `cordon`, which cannot work if all pods share one cluster node.
+    /// Builds the error for a scenario that has a `drain` or `cordon` fault although all pods must share one cluster
+    /// node.
     pub(crate) fn conflict(&self) -> InfraError {
         let message = format!("each target of `drain` and `cordon` needs its own cluster node, but {self}");
         InfraError::new(InfraCode::KubeNodesInsufficient, message).with_help(REMEDY)

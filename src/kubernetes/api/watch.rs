@@ -59,11 +59,11 @@ pub struct NamespaceView {
     pub pods: BTreeMap<String, Pod>,
     /// The namespace's Kubernetes events, in the order received. An event is appended again each time it recurs.
     pub events: VecDeque<Event>,
-    /// The number of old events dropped from the front of `events`.
+    /// The number of old events that were dropped from the front of `events` to limit its size.
     pub dropped: u64,
     /// The last known state of deleted pods, in order of deletion. Holds at most the first 1000.
     pub deleted_pods: Vec<Arc<v1::Pod>>,
-    /// The current error of the pod watch, if any.
+    /// The error with which the pod watch last failed; `None` while the watch works.
     pub watch_error: Option<String>,
     /// The assignment of attached pods to nodes; `None` if pod labels identify the nodes.
     pub bindings: Option<PodBindings>,

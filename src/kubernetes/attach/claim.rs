@@ -1,8 +1,8 @@
 //! Declares which attached pods a run targets. Two runs must not target the same pod, because a node agent would
 //! overwrite one run's faults with the other's.
 //!
-//! The claim is an annotation on the run's own namespace, which exists before the run registers with the agents. So the
-//! later of two runs always sees the earlier one; if they start at the same time, each may see the other.
+//! A run lists its targets (its claim) in an annotation of its own namespace, before it registers with the node agents.
+//! So the later of two runs always sees the earlier run's claim; runs that start together may each see the other's.
 
 use std::time::Duration;
 

@@ -25,13 +25,13 @@ struct TrackedContainer {
     id: String,
     generation: u32,
     running: bool,
-    /// Whether the container's start is in the run's records. Until then the container is shown as not running, so that
-    /// the start precedes its consequences in the records.
+    /// Whether the container's start has been recorded. Until then the container is reported as not running, so that
+    /// nothing that depends on the start is recorded before the start itself.
     reported: bool,
 }
 
 impl TrackedContainer {
-    /// Returns whether this container's ID or its pod's UID is among `expected_exits`.
+    /// Returns whether a step terminated this container, that is, its ID or its pod's UID is in `expected_exits`.
     fn is_in(&self, expected_exits: &BTreeSet<String>) -> bool {
         expected_exits.contains(&self.uid) || expected_exits.contains(strip_runtime_prefix(&self.id))
     }
@@ -98,12 +98,13 @@ impl Containers {
         changes
     }
 
-    /// Notes that the container starts which [`Self::update`] returned are now in the run's records.
+    /// Marks the starts of all tracked containers as recorded. Call this after recording the result of
+    /// [`Self::update`].
     pub(super) fn mark_reported(&mut self) {
         self.tracked.values_mut().for_each(|known| known.reported = true);
     }
 
-    /// Returns whether a step has terminated a node's pod or containers, and they are not running again yet.
+    /// Returns whether a step has deleted a node's pod or killed its containers, and the node is not running again yet.
     pub(super) fn is_restarting(&self, view: &NamespaceView, node: &str) -> bool {
         let mut own = self.tracked.iter().filter(|((name, _), _)| name == node);
         !view.pod_of(node).is_some_and(|pod| pod.is_running())

@@ -24,7 +24,7 @@ use crate::faults::packet_links::set_packet_rules;
 use crate::faults::udp_probe;
 use crate::run::{RunPods, wait_until_unreachable};
 
-/// The attached pods of a run.
+/// A network whose nodes are existing pods that trialnet did not deploy. Controls and observes these pods.
 pub(super) struct AttachedNetwork {
     pods: Arc<RunPods>,
     /// The client of the node agents (a privileged DaemonSet); `None` if no fault in the plan needs them.
@@ -107,7 +107,8 @@ impl AttachedNetwork {
         }
     }
 
-    /// Returns the client of the node agents. If they are not deployed, fails with "cannot `action` the attached pods".
+    /// Returns the client of the node agents, or an error if they are not deployed. `action` names the attempted
+    /// operation in that error, such as "pause a process in".
     fn agents(&self, action: &str) -> Result<&NodeAgents, InfraError> {
         self.agents.as_ref().ok_or_else(|| self.unsupported(action))
     }
@@ -121,7 +122,8 @@ impl AttachedNetwork {
             .with_help("use another fault, or let trialnet deploy the nodes")
     }
 
-    /// Awaits `terminate`, which ends the containers or pods `ids`, and marks their exits as requested.
+    /// Awaits `terminate`, which kills containers or deletes pods, and keeps the resulting exits from counting as
+    /// crashes. `ids` are the IDs of these containers or the UIDs of these pods.
     async fn expect_exits(
         &self,
         ids: &[String],

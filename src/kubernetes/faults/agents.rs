@@ -65,15 +65,18 @@ struct Inner {
 struct AppliedState {
     /// Control connections to the agents, by cluster node.
     connections: BTreeMap<String, AgentConnection>,
-    /// By cluster node: the random ID of its node agent's process, and when that agent last acknowledged fault rules.
+    /// For each cluster node, a random ID that changes when its node agent restarts, and the time at which that agent
+    /// last acknowledged fault rules.
     agents: BTreeMap<String, (u64, Instant)>,
     /// The fault rules that the node agents have acknowledged, by pod UID.
     rules: BTreeMap<String, PlacedRules>,
 }
 
 impl AppliedState {
-    /// Notes that the node agent on `host` has applied the rules in `pods`, except for the `absent` pods. Returns the
-    /// UID of each pod whose earlier rules had lapsed in the meantime, with the cause.
+    /// Notes that the node agent on `host` has applied the fault rules in `pods`, except to the pods listed in
+    /// `absent`.
+    ///
+    /// Returns the UID of each pod whose faults were interrupted since the previous acknowledgement, with the cause.
     fn record_ack(
         &mut self,
         (host, incarnation): (&str, u64),
@@ -116,7 +119,8 @@ enum Interruption {
 }
 
 impl NodeAgents {
-    /// Creates the client for a run; `key` comes from registering the run. Faults that lapse are reported to `records`.
+    /// Creates a run's client for the node agents. `key` is the shared key from the node agents' Secret. Any
+    /// interruption of an active fault is reported to `records`.
     pub(crate) async fn new(
         api: &Api,
         options: &Options,
@@ -186,7 +190,10 @@ impl NodeAgents {
     }
 
     /// Waits until a node agent responds on every cluster node that hosts the run's pods, and checks that each supports
-    /// the required faults. Waits at most half of `start`, so that its error precedes the general startup timeout.
+    /// the required faults.
+    ///
+    /// Waits at most half of the startup timeout `start`, so that the user sees this specific error rather than a
+    /// general timeout.
     ///
     /// # Errors
     /// `infra/agent-unsupported`; `infra/agent-timeout` with the state of the agent's pod; any error that keeps that
@@ -229,7 +236,7 @@ impl NodeAgents {
         self.inner.pods.pod_of(node)
     }
 
-    /// Changes the desired faults, and sends them to the agents.
+    /// Applies `change` to the set of faults that should be active, and sends the resulting rules to the node agents.
     pub(super) async fn update(&self, change: impl FnOnce(&mut DesiredState)) -> Result<(), InfraError> {
         change(&mut lock(&self.inner.desired));
         let mut state = self.inner.applied.lock().await;
@@ -247,7 +254,7 @@ impl NodeAgents {
         self.update(|desired| drop(desired.paused.remove(node))).await
     }
 
-    /// Makes exactly the CPU stressors in `all`, keyed by fault ID, run in a node's containers.
+    /// Replaces the CPU stressors that run in a node's containers with those in `all`, which is keyed by fault ID.
     pub(crate) async fn set_stressors(&self, node: &str, all: &BTreeMap<String, Stress>) -> Result<(), InfraError> {
         let containers = self.target(node, None).map(|target| target.ids()).unwrap_or_default();
         self.update(|desired| {
@@ -316,15 +323,17 @@ impl NodeAgents {
     }
 }
 
-/// Returns the deadline for the current lease renewal if it is the last one before the fault rules expire, given that
-/// the previous one was at `renewed`. Returns `None` if there is time for another attempt.
+/// Returns a deadline for renewing the fault rules' `lease` if the rules would expire before a further attempt;
+/// otherwise `None`.
+///
+/// `renewed` is the time of the last successful renewal, and `timeout` limits one attempt.
 fn final_renewal_deadline(renewed: Instant, lease: Duration, timeout: Duration) -> Option<Instant> {
     let (now, due) = (Instant::now(), renewed + lease * 4 / 5);
     (now + timeout * 2 >= due).then(|| due.max(now + timeout / 2))
 }
 
-/// Resends the fault rules to the node agents when a node's pod is replaced, so that its faults persist, and when an
-/// agent is replaced, so that its rules are renewed promptly.
+/// Resends the fault rules to the node agents whenever a pod is replaced. A node's new pod thus gets the active faults,
+/// and a new node agent takes over the rules before they expire.
 async fn reapply_on_changes(inner: Arc<Inner>) {
     let (mut pods, mut agents) = (inner.pods.clone(), inner.agents.clone());
     loop {
@@ -354,7 +363,7 @@ async fn reapply_on_changes(inner: Arc<Inner>) {
 }
 
 impl Inner {
-    /// Sends the desired fault rules of all pods to the node agents, which also renews their leases.
+    /// Sends the desired fault rules of all pods to the node agents, which also postpones the expiry of these rules.
     async fn apply(&self, state: &mut AppliedState, limit: Deadlines) -> Result<(), InfraError> {
         let mut rules = self.rules()?;
         // Pods that no longer have faults get empty rules once, if they still exist.
@@ -375,7 +384,7 @@ impl Inner {
         self.send_rules(state, commands, limit).await
     }
 
-    /// Computes the desired rules of each pod, by UID.
+    /// Computes the fault rules that the node agents should apply to each pod, by pod UID.
     fn rules(&self) -> Result<BTreeMap<String, PlacedRules>, InfraError> {
         self.pods
             .with_view(|view| lock(&self.desired).rules(view, &self.services))
@@ -428,7 +437,7 @@ impl Inner {
             ),
             Interruption::LeaseExpired => (
                 InfraCode::LeaseLost,
-                "let its lease expire, which interrupted the fault until it was reapplied",
+                "got no lease renewal in time, which interrupted the fault until trialnet reapplied it",
             ),
         };
         let error = InfraError::new(code, format!("the node agent on {host} {cause}"));

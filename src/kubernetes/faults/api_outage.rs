@@ -1,8 +1,8 @@
 //! Makes the API server of a kind cluster unresponsive for a limited time.
 //!
 //! The kube-apiserver processes are paused in the control-plane containers. A background shell there resumes them when
-//! the time is up, even if trialnet has died. The kubelet restarts an unresponsive API server only after more than
-//! [`trialnet_model::MAX_API_OUTAGE`].
+//! the time is up, even if trialnet has died. An outage lasts at most [`trialnet_model::MAX_API_OUTAGE`], which is too
+//! short for the kubelet to restart the unresponsive API server.
 
 use std::time::Duration;
 

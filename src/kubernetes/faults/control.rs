@@ -40,8 +40,9 @@ const SIGKILL: i32 = 9;
 pub(crate) type Connect =
     Arc<dyn Fn() -> BoxFuture<'static, Result<(String, Box<dyn ByteStream>), (RpcFailure, String)>> + Send + Sync>;
 
-/// A hook that is awaited before a process exit is recorded, so that a pod deletion that caused it is recorded first.
-/// Its argument is the pod's UID if the container is shutting down without a request from trialnet; otherwise `None`.
+/// A hook that is awaited before a process exit is recorded, so that a pod deletion that caused the exit comes first.
+///
+/// The argument is the pod's UID if the container is shutting down without a request from trialnet; otherwise `None`.
 pub(crate) type BeforeExit = Arc<dyn Fn(Option<String>) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Identifies the supervisor, the PID 1 of a node's container, that a [`Control`] connects to.
@@ -53,7 +54,8 @@ pub(crate) struct Peer {
     pub component: String,
     /// The secret with which trialnet authenticates to the supervisor.
     pub token: String,
-    /// The hook to await before an exit of the supervised process is recorded, if any.
+    /// A hook that runs before each exit of the node's process is recorded, to first record a pod deletion that caused
+    /// it.
     pub before_exit: Option<BeforeExit>,
 }
 
@@ -130,7 +132,8 @@ impl Shared {
 }
 
 impl Control {
-    /// Starts connecting to a supervisor in the background. Its process starts and exits are sent to `records`.
+    /// Starts connecting to a supervisor in the background. Starts and exits of the node's process are sent to
+    /// `records`.
     pub(crate) fn open(peer: Peer, connect: Connect, records: mpsc::UnboundedSender<Record>) -> Self {
         let shared = Arc::new(Shared {
             peer,
@@ -198,7 +201,7 @@ impl Control {
         }
         let (Peer { node, component, .. }, status) = (&shared.peer, self.status());
         let reason = if status.connected {
-            "the connection to it is open"
+            "the connection to the supervisor is open"
         } else {
             &status.reason
         };
@@ -243,11 +246,11 @@ struct Follower {
     records: mpsc::UnboundedSender<Record>,
     /// The UID of the pod whose supervisor was connected last; empty before the first connection.
     pod: String,
-    /// The supervisor's count of container starts in the current pod, as of the last connection; reveals a restart.
+    /// The container start count that the supervisor reported at the last connection; a new value means a restart.
     container: u32,
     /// The sequence number of the last supervisor event received from the current pod.
     last_event: u64,
-    /// The number of process starts in the node's earlier pods, which is added to the supervisor's own count.
+    /// How many times the node's process was started in earlier pods. The supervisor counts only starts in its own pod.
     offset: u32,
     /// The IDs of the supervisor's errors that were already recorded, so that a resent error is ignored.
     reported_errors: BTreeSet<u64>,
@@ -372,7 +375,8 @@ impl Follower {
         }
     }
 
-    /// Records a process start or exit, and only then updates [`ControlStatus`], so that it precedes its consequences.
+    /// Records a process start or exit. Updates [`ControlStatus`] only afterwards, so that tasks that wait for the new
+    /// status cannot record anything before this event.
     fn record_event(&self, event: NodeEvent) {
         self.record(Record::Node {
             node: self.shared.peer.node.clone(),

@@ -123,8 +123,10 @@ async fn check_no_other_runs(api: &Api, kube_node: &str, namespace: &str) -> Res
     Err(InfraError::new(InfraCode::KubeNodeShared, message).with_help(help))
 }
 
-/// Sets `label` on a cluster node to the run's `namespace`; [`CORDONED`] also cordons it. Idempotent. Fails if the
-/// cluster node is already unschedulable, or is the target of another fault.
+/// Marks a cluster node as a fault target, by setting `label` to the run's `namespace`. If `label` is [`CORDONED`],
+/// also cordons the cluster node.
+///
+/// Idempotent. Fails if the cluster node is already unschedulable, or is the target of another fault.
 pub(crate) async fn mark(api: &Api, kube_node: &str, namespace: &str, label: &str) -> Result<(), InfraError> {
     let refuse = |reason: &str| Err(state_error(kube_node, &format!("cannot be a fault target: {reason}")));
     let mut tries = 0;

@@ -106,8 +106,10 @@ impl UdpProber for NodeAgents {
     }
 }
 
-/// Returns the bytes received on each `open` connection from one of the addresses `from`. The key is the connection's
-/// higher port number, because the lower one is usually a listening port that many connections share.
+/// Returns the number of bytes received on each `open` connection whose peer has one of the addresses in `from`.
+///
+/// The key is the connection's higher port number, because the lower one is usually a listening port that many
+/// connections share.
 fn bytes_received(open: Option<&[OpenConnection]>, from: &[Ipv4Addr]) -> Option<BTreeMap<u16, u64>> {
     let mut received = BTreeMap::new();
     for connection in open? {

@@ -22,7 +22,7 @@ pub struct Platform {
     pub can_load: bool,
     /// The architecture for which images are built, such as `amd64`.
     pub arch: String,
-    /// Whether some cluster nodes have another architecture, so that pods must select [`Self::arch`].
+    /// Whether the cluster nodes differ in CPU architecture, so that pods need a node selector for [`Self::arch`].
     pub is_mixed: bool,
 }
 
@@ -69,13 +69,13 @@ pub enum Agent {
     Image(String),
     /// A binary on the host, from which trialnet builds the image that its pods run.
     Binary(PathBuf),
-    /// The running executable, a test binary with custom chains that the stock `trialnet-agent` does not contain.
+    /// The running executable: a test binary that registers custom chains, which `trialnet-agent` does not contain.
     TestBinary(PathBuf),
 }
 
 impl Agent {
-    /// Chooses `agent_image` if it is set, or else the binary that [`find_agent`] returns. `exe` is the running
-    /// executable.
+    /// Chooses where the trialnet binary for the pods comes from: `agent_image` if the scenario sets it, or else the
+    /// host binary that [`find_agent`] returns. `exe` is the running executable.
     ///
     /// # Errors
     /// `infra/image-name` if the cluster needs `agent_image`; `infra/agent-binary` if no binary fits.
@@ -126,8 +126,10 @@ fn has_own_chains() -> bool {
     Registry::current().chains().count() > Registry::builtin().chains().count()
 }
 
-/// Finds the binary to run in pods on `arch`: a file `trialnet-agent-TARGET` next to the running executable `exe`, or
-/// else `exe` itself. If `exe` is in cargo's `deps` directory, also searches the parent directory.
+/// Finds the trialnet binary for pods on the architecture `arch`: a file `trialnet-agent-<target triple>` next to the
+/// running executable `exe`, or else `exe` itself.
+///
+/// If `exe` is in cargo's `deps` directory, the parent directory is searched too.
 ///
 /// # Errors
 /// `infra/agent-binary` if there is none, or if the file beside `exe` is not what its name says.

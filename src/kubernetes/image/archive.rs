@@ -13,7 +13,7 @@ use super::elf::FilePrefix;
 /// The files of an image by absolute path, each with its mode.
 pub(super) type Files = BTreeMap<PathBuf, (u32, Content)>;
 
-/// The content of a file or directory in an image: nothing, generated text, or part of an ELF file.
+/// An entry of an image's file system: a directory, a generated text file, or an ELF file without its debug sections.
 #[derive(Clone, Debug)]
 pub(super) enum Content {
     Directory,

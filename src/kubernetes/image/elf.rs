@@ -68,7 +68,7 @@ impl Read for FileReader<'_> {
     }
 }
 
-/// Why a file cannot be part of an image.
+/// The reason why a binary or library cannot be copied into a container image.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ElfError {
     #[error(transparent)]

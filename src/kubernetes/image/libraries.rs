@@ -11,7 +11,7 @@ use super::elf::{self, ElfError, FilePrefix};
 /// of libc.
 const RESOLVERS: [&str; 2] = ["libnss_files.so.2", "libnss_dns.so.2"];
 
-/// Why the libraries of a binary cannot be collected.
+/// The reason why the shared libraries that a binary needs cannot be found or read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LibraryError {
     #[error("cannot run its loader {0}")]

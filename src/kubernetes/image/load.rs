@@ -17,7 +17,7 @@ use crate::provider::Cluster;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for loading one image into one cluster node. On a busy host, unpacking 100 MB takes several seconds.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(120);
-/// How often an image import is tried. containerd rejects an import while another one of the same image is running.
+/// How many times an image import is tried, since containerd rejects concurrent imports of the same image.
 const IMPORT_ATTEMPTS: usize = 3;
 
 /// Loads each image into the cluster nodes that lack it. Safe to cancel, and to call from several processes at once.
@@ -51,7 +51,7 @@ pub async fn check_loading(cluster: &Cluster) -> Result<String, InfraError> {
             listed.map(|_| "minikube".to_owned()).map_err(Into::into)
         }
         Provider::Existing => {
-            let needs = "each version must set `image`, and [backend.kubernetes] must set `agent_image`";
+            let needs = "each chain version must set `image`, and [backend.kubernetes] must set `agent_image`";
             return Ok(format!("pulled by the cluster: {needs}"));
         }
     };
@@ -175,8 +175,8 @@ async fn load_into_minikube(profile: &str, images: &[BuiltImage]) -> Result<(), 
     Ok(())
 }
 
-/// Waits until no other trialnet process of this user is loading into this cluster. The OS releases the lock when its
-/// holder exits for any reason.
+/// Acquires a lock file so that only one trialnet process of this user loads images into `cluster` at a time. The OS
+/// releases the lock when its holder exits for any reason.
 async fn lock(cluster: &str) -> Result<File, BoxError> {
     let path = crate::state_dir()?.join(format!("load-{cluster}.lock"));
     let mut options = fs_err::OpenOptions::new();

@@ -1,8 +1,8 @@
 //! Lists and deletes the namespaces and clusters of abandoned runs.
 //!
-//! A namespace is abandoned once the expiry in its annotation has passed; its reaper extends the expiry while it is
-//! alive. For a run on this host, the registry also shows when both of its processes are gone, regardless of the
-//! expiry. Namespaces without trialnet's labels and clusters without trialnet's naming scheme are never touched. The
+//! A namespace is abandoned once the expiry time in its annotation has passed; during a run, the reaper process keeps
+//! postponing that time. A run in this host's run registry is also abandoned once its trialnet and reaper processes are
+//! both gone. Namespaces without trialnet's labels and clusters without trialnet's naming scheme are never touched. The
 //! clocks of hosts that share a cluster must agree within a minute.
 
 use std::path::Path;
@@ -83,7 +83,8 @@ pub(crate) fn is_expired(namespace: &Namespace, older_than: Duration) -> bool {
     expiry(namespace).is_some_and(|expires| has_expired(expires, SystemTime::now(), older_than))
 }
 
-/// Lists the namespaces of all runs in a cluster, sorted by name. Includes that of the node agents if no run uses them.
+/// Lists the namespaces of all runs in a cluster, sorted by name. Also lists the node agents' namespace if no run uses
+/// the node agents any more.
 ///
 /// # Errors
 /// If the namespaces cannot be listed.
@@ -98,7 +99,7 @@ pub async fn list(api: &Api) -> Result<Vec<ClusterRun>, Failure> {
     Ok(found)
 }
 
-/// Returns a listing entry for the node agents' namespace, if it exists but no run uses the node agents any more.
+/// Returns the `trialnet ps` entry for the node agents' namespace, if it exists but no run uses the node agents.
 pub(super) async fn find_unused_agents(api: &Api) -> Result<Option<ClusterRun>, Failure> {
     let is_unused = |(system, stale): &(Namespace, Vec<String>)| {
         !is_terminating(system) && stale.len() == node_agents::registered(system).len()
@@ -170,8 +171,9 @@ fn run_report(run: &str, done: &str, leftovers: &[String]) -> GcReport {
     report(format!("run {run}: {done}"), left.collect())
 }
 
-/// Removes the cluster resources of the runs in this host's registry whose trialnet and reaper processes are both gone.
-/// If `older_than` is nonzero, a run must have expired that long ago. Remote clusters need `--allow-remote`.
+/// Removes the cluster resources of each run in this host's run registry whose trialnet and reaper processes are gone.
+///
+/// If `older_than` is nonzero, skips runs that expired more recently. Remote clusters need `--allow-remote`.
 pub async fn sweep_registered(
     state_dir: &Path,
     flags: &Flags,
@@ -218,7 +220,7 @@ pub async fn sweep_registered(
 }
 
 /// Returns whether an abandoned run expired at least `older_than` ago. If `cluster` is `None` or the run's namespace
-/// cannot be read, the run's start time stands in for its expiry.
+/// cannot be read, the time is measured from the run's start instead.
 async fn is_old(entry: &RunEntry, cluster: Option<&ClusterLocation>, older_than: Duration) -> bool {
     let read_expiry = async {
         let cluster = cluster?;
@@ -232,7 +234,7 @@ async fn is_old(entry: &RunEntry, cluster: Option<&ClusterLocation>, older_than:
     has_expired(read_expiry.await.unwrap_or(began), SystemTime::now(), older_than)
 }
 
-/// Checks that a cluster's API server responds. Skips clusters from `--create`, which kind can delete without it.
+/// Checks that a cluster's API server responds. Skips a cluster made by `--create`, whose deletion needs no API server.
 async fn check_reachable(cluster: &ClusterLocation) -> Result<(), InfraError> {
     if cluster.created.is_none() {
         let api = cleanup::connect(cluster).await?;

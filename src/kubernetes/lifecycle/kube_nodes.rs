@@ -1,7 +1,7 @@
 //! Reserves cluster nodes for faults, and restores those that a run has cordoned, stopped or paused.
 //!
-//! A run first labels a cluster node with its namespace. If the run dies, its reaper or `gc` finds the label and
-//! restores the cluster node, without touching changes made by others.
+//! Before a run disrupts a cluster node, it labels the cluster node with the run's namespace. If the run dies, its
+//! reaper process or `trialnet gc` restores the cluster nodes with that label, and leaves all others unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,13 +31,15 @@ pub(crate) const DOCKER_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a cluster node's container must stay running before trialnet trusts that no `docker kill` is in progress.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
-/// How often the patch that restores a cluster node is tried while it conflicts with the kubelet's updates.
+/// How many times to try the patch that restores a cluster node, if it conflicts with the kubelet's updates.
 const RESTORE_ATTEMPTS: u32 = 50;
 /// Delay before checking again that no cluster node is still cordoned or stopped by the run.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
-/// Chooses cluster nodes to reserve for `dedicated` fault targets, and returns their host names. Reserves two per
-/// target where possible, so that a drained pod can move. If `others` is set, leaves at least one for the other pods.
+/// Chooses the cluster nodes for the chain nodes that cluster node faults target, and returns their host names.
+///
+/// `dedicated` is the number of such chain nodes. Each gets two cluster nodes where possible, so that a drained pod can
+/// move. If `others` is set, at least one cluster node is left for the remaining pods.
 ///
 /// # Errors
 /// `infra/kube-nodes-insufficient`, or any API failure.
@@ -53,7 +55,7 @@ pub async fn reserve_kube_nodes(api: &Api, dedicated: usize, others: bool) -> Re
     if open.len() < needed {
         let message = format!(
             "the scenario needs {needed} cluster nodes, one for each of the {dedicated} targets of cluster node faults \
-             and one for any other nodes, but only {} of {} are schedulable: {}",
+             and one shared by any other chain nodes, but only {} of {} are schedulable: {}",
             open.len(),
             kube_nodes.len(),
             open.join(", ")
@@ -185,12 +187,13 @@ pub(crate) async fn release(api: &Api, namespace: &str, timeout: Duration) -> Ve
         Err(_) => format!("no response within {}", Ms::from(timeout)),
     };
     vec![format!(
-        "cluster nodes may still be cordoned or stopped by {namespace}: {reason}"
+        "the run in namespace {namespace} may have left cluster nodes cordoned or stopped: {reason}"
     )]
 }
 
 /// Restores the cluster nodes that a run has cordoned, stopped or paused, retrying for [`teardown::DEFAULT_TIMEOUT`].
-/// Always makes a second pass, in case a late request from trialnet disrupts one again.
+///
+/// Always checks a second time, because a request that trialnet sent earlier may still disrupt a cluster node.
 pub(super) async fn release_with_retries(api: &Api, namespace: &str) {
     let deadline = Instant::now() + teardown::DEFAULT_TIMEOUT;
     release(api, namespace, teardown::DEFAULT_TIMEOUT).await;
@@ -208,7 +211,7 @@ pub(super) async fn may_have_faults(api: &Api, namespace: &str) -> bool {
     faulted.map_or(true, |faulted| faulted.iter().any(|(_, by)| by == namespace))
 }
 
-/// Lists the cluster nodes that have a fault label, each with the namespace of its run.
+/// Lists the cluster nodes that runs have labeled as cordoned or stopped, as (cluster node, namespace of the run).
 async fn list_faulted(api: &Api) -> Result<BTreeSet<(String, String)>, Failure> {
     let mut faulted = BTreeSet::new();
     for label in [CORDONED, STOPPED_BY] {
@@ -235,7 +238,7 @@ async fn restore_or_advise(api: &Api, kube_node: &str, namespace: &str) -> Vec<S
     )]
 }
 
-/// Restores cluster nodes changed by runs whose namespace no longer exists or is listed in `deleting`.
+/// Restores the cluster nodes left cordoned, stopped or paused by runs whose namespace is gone or listed in `deleting`.
 pub(crate) async fn sweep(api: &Api, deleting: &[String], dry_run: bool) -> GcReport {
     let mut swept = GcReport::default();
     let work = async {

@@ -36,7 +36,8 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay between attempts to register a run with the node agents.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Returns the runs registered in the annotations of the node agents' namespace: each run's namespace, by run ID.
+/// Returns the runs that use the node agents, as a map from run ID to the run's namespace. They are read from the
+/// annotations of `system`, the node agents' namespace.
 pub(super) fn registered(system: &Namespace) -> BTreeMap<String, String> {
     let annotations = system.annotations().iter();
     annotations
@@ -48,7 +49,7 @@ fn is_ours(system: &Namespace) -> bool {
     teardown::is_ours(system) && system.labels().contains_key(AGENTS)
 }
 
-/// Returns the agents' namespace, if it exists and trialnet created it.
+/// Returns the node agents' namespace, if it exists and trialnet created it.
 async fn own_namespace(api: &Api) -> Result<Option<Namespace>, Failure> {
     Ok(api.get::<Namespace>(None, SYSTEM).await?.filter(is_ours))
 }
@@ -64,7 +65,8 @@ enum NotRegistered {
 }
 
 impl NotRegistered {
-    /// Returns whether another attempt may succeed. Other runs may create or delete the same objects concurrently.
+    /// Returns whether another attempt to register may succeed, as after a race with another run that creates or
+    /// deletes the node agents.
     const fn is_transient(&self) -> bool {
         match self {
             Self::Pending(_) => true,
@@ -135,8 +137,8 @@ pub(crate) async fn registered_runs(api: &Api) -> Result<BTreeMap<String, String
     Ok(own_namespace(api).await?.as_ref().map(registered).unwrap_or_default())
 }
 
-/// Removes a run from the users of the node agents. If it was the last, deletes the node agents and waits up to
-/// `timeout` for their namespace to disappear. Returns a description of each resource that remains.
+/// Deregisters a run from the shared node agents. If no other run uses them, deletes them and waits up to `timeout` for
+/// their namespace to disappear. Returns a description of each resource that remains.
 pub(super) async fn deregister(api: &Api, run: &str, timeout: Duration) -> Vec<String> {
     let deregistered = async {
         if registered_runs(api).await?.contains_key(run) {
@@ -180,7 +182,8 @@ pub(super) async fn stale_runs(api: &Api) -> Result<Option<(Namespace, Vec<Strin
     Ok(Some((system, runs.into_keys().collect())))
 }
 
-/// Removes runs whose namespaces no longer exist from the users of the node agents, and deletes unused node agents.
+/// Deregisters the runs whose namespaces are gone from the shared node agents, and deletes the agents if no run is
+/// left.
 pub(super) async fn sweep(api: &Api, dry_run: bool, timeout: Duration) -> GcReport {
     let mut swept = GcReport::default();
     let failed = |failure| vec![format!("could not check for node agents: {failure}")];

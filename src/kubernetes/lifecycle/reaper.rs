@@ -40,18 +40,18 @@ use crate::provider;
 const API_LOST_AFTER: Duration = Duration::from_secs(4);
 /// Timeout for the reaper process to answer any request except `Teardown`; long enough for a busy host.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long trialnet keeps waiting for the reaper's response after the teardown's own timeouts have elapsed.
+/// Extra time that trialnet waits for the reaper process to respond, beyond the timeouts for deleting the run.
 const SLACK: Duration = Duration::from_secs(5);
 /// Timeout for trialnet to delete the run's namespace itself, if the reaper process has failed to.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Arguments of the hidden subcommand `reaper`.
+/// Arguments of the hidden subcommand `reaper`, the helper process that deletes a run's namespace.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ReaperArgs {
     /// ID of the run; it only makes the reaper process recognizable in `ps` output
     #[arg(long)]
     pub run: String,
-    /// Run as the reaper that only reverts cluster node faults, after this many milliseconds without a renewal
+    /// Only revert the run's cluster node faults, once trialnet has sent no heartbeat for this many milliseconds
     #[arg(long)]
     pub lease: Option<u64>,
 }
@@ -91,7 +91,7 @@ enum Request {
     RenewLease,
     /// Asks the reaper to remove the run within the given timeout, reply with an [`Outcome`], and exit.
     Teardown(Ms),
-    /// Asks the reaper to exit without deleting the run's namespace.
+    /// Asks the reaper process to exit without deleting the run's namespace.
     Leave,
 }
 
@@ -232,8 +232,8 @@ async fn serve_lease(setup: &Setup, duration: Ms, ready: Responder, connection: 
     .await;
 }
 
-/// Restores the run's cordoned or stopped cluster nodes if `renewals` yields nothing for `duration`, or ends. Unlike
-/// faults inside pods, these faults cannot expire by themselves.
+/// Restores the run's cordoned or stopped cluster nodes if trialnet's heartbeats (`renewals`) end, or pause for
+/// `duration`. Unlike faults inside pods, these faults cannot expire by themselves.
 pub(crate) async fn hold_lease(
     api: &Api,
     namespace: &str,
@@ -266,17 +266,18 @@ pub struct Reaper {
     main: Arc<Helper<Request>>,
     /// The `reaper --lease` process, which reverts cluster node faults if trialnet dies; started on demand.
     lease_holder: OnceCell<Helper<Request>>,
-    /// The teardown's result, a list of remaining resources. Shared, because the reaper handles only one teardown.
+    /// The run's teardown, which yields the resources that it could not remove. All callers await this one future,
+    /// because the reaper process accepts only one teardown request.
     leftovers: OnceLock<Shared<BoxFuture<'static, Vec<String>>>>,
 }
 
-/// The settings needed to start a run's reaper processes.
+/// The settings needed to start a run's reaper processes, which clean up the cluster even if trialnet dies.
 struct Launcher {
     exe: PathBuf,
     log: PathBuf,
     setup: Setup,
     records: mpsc::UnboundedSender<Record>,
-    /// Cancelled when the run ends. The reapers' errors and exits are not recorded from then on.
+    /// Cancelled when the run ends. From then on, errors and exits of the reaper processes are not recorded.
     ending: CancellationToken,
 }
 
@@ -309,8 +310,11 @@ impl Launcher {
 }
 
 impl Reaper {
-    /// Starts a reaper. Call this before creating anything in the cluster. Its stderr goes to the file `log`, and its
-    /// errors go to `records`, including an unexpected exit (`infra/supervisor-exited`).
+    /// Starts the reaper, the process that deletes the run's namespace. Call this before creating anything in the
+    /// cluster.
+    ///
+    /// The reaper's stderr goes to the file `log`. Its errors go to `records`, including an unexpected exit
+    /// (`infra/supervisor-exited`).
     ///
     /// # Errors
     /// If the process cannot be started, or cannot add the run to the registry.
@@ -346,8 +350,9 @@ impl Reaper {
         self.launcher.setup.cluster.created.is_some()
     }
 
-    /// Starts the `reaper --lease` process if needed, which reverts cluster node faults unless it is renewed within
-    /// `duration`. Call this before injecting such a fault.
+    /// Starts the `reaper --lease` process, unless it is running. Call this before injecting a cluster node fault.
+    ///
+    /// That process reverts the run's cluster node faults if `renew_lease` is not called for `duration`.
     pub(crate) async fn acquire_lease(&self, duration: Ms) -> Result<(), InfraError> {
         let args = ["--lease".to_owned(), duration.0.to_string()];
         let launch = || self.launcher.launch("reaper for cluster node faults", &args);
@@ -355,7 +360,8 @@ impl Reaper {
         holder.request(Request::RenewLease, REQUEST_TIMEOUT).await
     }
 
-    /// Renews the lease on the run's cluster node faults. Does nothing before [`Self::acquire_lease`].
+    /// Tells the `reaper --lease` process to keep the run's cluster node faults active for another lease period. Does
+    /// nothing before [`Self::acquire_lease`].
     pub(crate) async fn renew_lease(&self, timeout: Duration) {
         if let Some(holder) = self.lease_holder.get() {
             // If this fails, the holder's exit or the expiry of the lease is reported.

@@ -24,14 +24,15 @@ use crate::objects::{MANAGED_BY, MANAGER, RUN};
 
 /// The default timeout for deleting a namespace.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The timeout for deleting a namespace's PersistentVolumes, as a multiple of the timeout for the namespace. A busy
-/// provisioner can take over a minute.
+/// The timeout for deleting a namespace's PersistentVolumes, as a multiple of the timeout for deleting the namespace. A
+/// busy provisioner can take over a minute.
 pub const VOLUME_TIMEOUT_FACTOR: u32 = 2;
-/// How long a namespace that was never seen must stay absent to count as deleted, since a late request may create it.
+/// How long the teardown waits for a namespace that does not exist yet, since a request in flight may still create it.
 const LINGER: Duration = Duration::from_secs(2);
-/// The (first, longest) delay between checks whether a deleted namespace or its volumes are gone.
+/// The first and the longest delay between checks whether a deleted namespace or its volumes are gone.
 const POLL_DELAYS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
-/// While a namespace is terminating, its pods and claims are deleted again once per this many polls.
+/// While a namespace is terminating, the delete requests for its pods and PersistentVolumeClaims are repeated after
+/// this many polls.
 const POLLS_PER_RETRY: u32 = 10;
 /// The annotation on a dynamically provisioned volume.
 const PROVISIONED: &str = "pv.kubernetes.io/provisioned-by";
@@ -47,7 +48,7 @@ pub async fn remove(api: &Api, namespace: &str, timeout: Duration) -> Vec<String
     Box::pin(Removal::new(api, namespace, None).finish(timeout)).await
 }
 
-/// Deletes the namespace `read` like [`remove`], unless its resource version has changed; then returns `None`.
+/// Like [`remove`], but deletes nothing and returns `None` if the namespace has changed since the snapshot `read`.
 pub(super) async fn remove_if_unchanged(api: &Api, read: &Namespace, timeout: Duration) -> Option<Vec<String>> {
     let namespace = read.name_any();
     if !is_terminating(read) {
@@ -323,7 +324,7 @@ async fn reclaim_volume(api: &Api, volume: &PersistentVolume) -> Option<String> 
         "its reclaim policy is Retain and could not be changed: {}",
         failure.message
     );
-    (!failure.cause.is_transient()).then(|| format!("{reason}; delete it with `{command}`"))
+    (!failure.cause.is_transient()).then(|| format!("{reason}; to have Kubernetes delete the volume, run `{command}`"))
 }
 
 fn claim_of(volume: &PersistentVolume) -> Option<&ObjectReference> {

@@ -1,4 +1,4 @@
-//! Faults on the cluster that hosts a deployed network.
+//! Injects faults into the cluster nodes and the API server of the cluster that hosts a deployed network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -25,7 +25,8 @@ pub(super) struct ClusterDisruptor {
 /// The record of a `cordon`, `drain` or `node_failure` fault, kept to probe and revert it.
 #[derive(Clone)]
 struct KubeNodeFault {
-    /// How the cluster nodes are disrupted; `None` for a reverted `cordon`, whose revert has yet to be probed.
+    /// The fault to verify on the cluster nodes; `None` once a `cordon` is reverted, so that a probe verifies the
+    /// revert.
     disruption: Option<KubeNodeDisruption>,
     kube_nodes: BTreeSet<String>,
     nodes: Vec<NodeName>,

@@ -29,7 +29,7 @@ use crate::faults::agents::NodeAgents;
 use crate::objects::observer;
 use crate::run::{Environment, RunPods, wait_until_unreachable};
 
-/// If renewing the supervisors' leases takes longer than this, polls are slow too; see [`Record::PollDelay`].
+/// A supervisor's response time above which RPC polls are assumed to be delayed too; see [`Record::PollDelay`].
 const SLOW_RENEWAL: Duration = Duration::from_millis(200);
 /// Delay before retrying a pod eviction that the PodDisruptionBudget refused.
 const EVICT_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -43,9 +43,9 @@ pub(super) struct Network {
     pub(super) agents: Option<NodeAgents>,
     /// Whether the nodes are polled by an observer pod inside the cluster, instead of from the host.
     pub(super) has_observer: bool,
-    /// The settings with which this process deployed the network; `None` if it has reconnected to a session.
+    /// The settings with which the network was deployed; `None` if an earlier `trialnet up` process deployed it.
     pub(super) deployment: Option<Deployment>,
-    /// Since when lease renewals to the supervisors have been timing out; `None` if the last ones were answered.
+    /// When requests to renew the supervisors' fault leases began to time out; `None` if the latest ones were answered.
     renewal_pending_since: Mutex<Option<Instant>>,
 }
 
@@ -56,7 +56,7 @@ pub(super) struct Node {
     pub(super) supervisors: Vec<Supervisor>,
     /// How many times an upgrade has replaced the node's pod.
     pub(super) replacements: AtomicU32,
-    /// The containers that a step has terminated; `None` once the kubelet has restarted them, or if there are none.
+    /// The containers that a step has terminated and the kubelet has not restarted yet; `None` if there are none.
     terminated: Mutex<Option<Vec<ContainerIdentity>>>,
 }
 
@@ -86,8 +86,9 @@ impl Node {
         errors.into_iter().find(is_fatal).map_or(Ok(()), Err)
     }
 
-    /// Sends a kill or crash `request` to one component (`None`: all). Warns the node's other components first, because
-    /// they may exit as a result.
+    /// Sends a kill or crash `request` to the supervisor of `component`, or of every component if that is `None`.
+    ///
+    /// First notifies the other components' supervisors, because their processes may exit as a result.
     async fn terminate(&self, component: Option<&str>, request: SupervisorRequest) -> Result<(), InfraError> {
         let Some(component) = component else {
             return self.request_all(request).await;
@@ -116,7 +117,7 @@ impl Node {
         *lock(&self.terminated) = Some(containers.map(|(identity, _)| identity).collect());
     }
 
-    /// Notes that the node's containers will not restart after all, so that errors of its pod are reported again.
+    /// Withdraws `expect_restart`, so that errors of the node's pod are reported again.
     pub(super) fn cancel_restart(&self) {
         *lock(&self.terminated) = None;
     }
@@ -143,8 +144,10 @@ impl Node {
         remove.await.inspect_err(|_| expect(false))
     }
 
-    /// Renews the lease on one supervisor's faults. Returns when the request ended, to measure its latency; `None` if
-    /// the container was down or restarting, which would explain any delay.
+    /// Tells one supervisor to keep its faults active for another lease period.
+    ///
+    /// Returns the time at which the request finished, to measure latency. Returns `None` if the container was down or
+    /// restarting, because the latency is meaningless then.
     async fn renew(&self, supervisor: &Supervisor) -> Option<Instant> {
         let control = &supervisor.control;
         let is_up = || control.status().connected && !self.is_restarting();
@@ -240,8 +243,8 @@ impl Network {
         Some(env.explain(watcher.pod_of(node), error).await)
     }
 
-    /// Waits until the pod of a node or of the observer cannot run, and returns its owner's name and the error. Ignores
-    /// the names in `known`, and nodes that a step is restarting.
+    /// Waits until the pod of a node or of the observer cannot run, and returns that node's or the observer's name with
+    /// the error. Ignores the names in `known`, and nodes that a step is restarting.
     async fn wait_for_pod_error(&self, env: &Environment, known: &BTreeSet<String>) -> (String, InfraError) {
         let mut watcher = self.pods.watcher.clone();
         loop {
@@ -283,11 +286,11 @@ impl Network {
             .await
     }
 
-    /// Renews the leases on the supervisors' faults, and records a [`Record::PollDelay`] if that is slow.
+    /// Tells all supervisors to keep their faults active, and records a [`Record::PollDelay`] if they respond slowly.
     ///
-    /// A renewal takes the same path as a poll, to a nearly idle process that shares its CPU with the node. A late
-    /// response therefore means a slow path or a starved container, and RPC failures during that time are not the
-    /// node's fault.
+    /// These requests use port-forwards, as RPC polls do, and a supervisor is nearly idle but shares its CPU with the
+    /// node. A late response therefore means a slow port-forward or a CPU-starved container, so RPC failures during the
+    /// delay are not blamed on the node.
     async fn renew_supervisors(&self) {
         let sent_at = Instant::now();
         let mut renewals = Vec::new();

@@ -82,7 +82,7 @@ impl Network {
         Ok(())
     }
 
-    /// Waits until a node's pod has this revision and all its containers are running.
+    /// Waits until a node's pod has the StatefulSet revision `revision` and all its containers are running.
     async fn wait_for_new_pod(
         &self,
         env: &Environment,
@@ -157,7 +157,7 @@ fn set_replacement_count(objects: &mut [Manifest], count: u32) {
     }
 }
 
-/// Returns whether two specs are for the same node and binaries, and therefore the same images. Their files may differ.
+/// Returns whether two node specs name the same node and the same binaries, so that they need the same images.
 fn has_same_binaries(one: &NodeSpec, other: &NodeSpec) -> bool {
     let programs = one.components.iter().map(|component| &component.program);
     one.name == other.name && programs.eq(other.components.iter().map(|component| &component.program))

@@ -101,7 +101,8 @@ fn encode(text: &str) -> ByteString {
 }
 
 impl SessionNamespace {
-    /// Returns the command-line flags that select this session's cluster. With `change`, they also allow modifying it.
+    /// Returns the command-line flags that select this session's cluster, for commands suggested to the user. If
+    /// `change` is set, includes `--allow-remote` where modifying the cluster requires it.
     #[must_use]
     pub fn cluster_flags(&self, change: bool) -> String {
         provider::cluster_args(self.kubeconfig.as_deref(), &self.context, change)
@@ -242,7 +243,8 @@ impl SessionNamespace {
 }
 
 impl Kubernetes {
-    /// Turns the run into a session: stops the reaper, lets the namespace expire after `time`, and saves `state` in it.
+    /// Turns the run into a session, which outlives this process. Stops the reaper that would delete the namespace,
+    /// sets the namespace to expire after `time`, and saves `state` in the session's Secret.
     ///
     /// # Errors
     /// If nothing has been applied yet, or an API call fails. The reaper then keeps running, unless it was already

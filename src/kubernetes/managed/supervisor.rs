@@ -36,7 +36,7 @@ pub(super) struct Supervisor {
 }
 
 impl Supervisor {
-    /// Opens the connection to the supervisor of the component with this index.
+    /// Starts connecting to the supervisor (PID 1) of the container that runs `spec.components[index]`.
     pub(super) fn open(pods: &RunPods, spec: &NodeSpec, index: usize, token: &str) -> Self {
         let (node, component) = (spec.name.clone(), spec.components[index].clone());
         let peer = Peer {
@@ -146,7 +146,8 @@ fn connector(pods: &RunPods, node: &str, container: &str, port: u16) -> Connect 
     })
 }
 
-/// Returns a hook that records an unrequested deletion of a node's pod before the process exit that it causes.
+/// Returns a hook that runs before a node's process exit is recorded. If the node's pod was deleted externally, the
+/// hook records that deletion first.
 fn record_deletions_first(pods: &RunPods, node: &str) -> BeforeExit {
     let (deletions, node) = (Arc::clone(&pods.deletions), node.to_owned());
     Arc::new(move |terminated| {

@@ -133,7 +133,8 @@ pub(super) fn spec_file(component: &str) -> String {
     format!("{component}.json")
 }
 
-/// Returns the home and working directory of a node's processes: its first volume, or else the supervisors' state.
+/// Returns the home and working directory of a node's processes: the mount path of its first volume or, if it has no
+/// volume, the supervisors' state directory.
 fn home(spec: &NodeSpec) -> PathBuf {
     match spec.volumes.first() {
         Some(volume) => pod::volume_path(volume),
@@ -141,14 +142,15 @@ fn home(spec: &NodeSpec) -> PathBuf {
     }
 }
 
-/// Returns the link faults that a component's proxies apply from the start of the pod to its outgoing links.
+/// Returns the faults on a component's outgoing links that its supervisor must apply as soon as the pod starts.
 fn initial_link_shapes(spec: &NodeSpec, component: &Component, options: &Options) -> Vec<LinkShape> {
     let own = |shape: &&LinkShape| shape.link.from == spec.name && component.ports.contains(&shape.link.port);
     options.shapes.iter().filter(own).cloned().collect()
 }
 
-/// Returns the outgoing links whose proxies run in the component at `index`. A link belongs to the component that has a
-/// port of the same name, or else to the first component.
+/// Returns the node's outgoing links whose proxies run in the container of `spec.components[index]`.
+///
+/// A link's proxy runs in the first component that has a port named `link.port`, or else in the node's first component.
 fn outbound_links(
     spec: &NodeSpec,
     index: usize,

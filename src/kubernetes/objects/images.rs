@@ -60,8 +60,8 @@ impl Images {
         })
     }
 
-    /// Builds the images that `groups` of node specs need, and loads them into the cluster. Returns the builder and the
-    /// chosen images, one map per group.
+    /// Builds the images that the node specs in `groups` need, and loads them into the cluster. Returns the new
+    /// `Images` and, for each group, the image of each of its components.
     ///
     /// # Errors
     /// As [`Images::new`], [`Images::choose`] and [`image::load`].

@@ -1,4 +1,4 @@
-//! The pod of a job, and the claims that it populates before the node's pod mounts them.
+//! Builds the pod of a setup job, such as key generation, and the PersistentVolumeClaims that it fills for a node.
 
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
@@ -93,7 +93,7 @@ fn launch_command(job: &Job, image: &Image) -> Vec<String> {
     command
 }
 
-/// Returns the name that a StatefulSet gives to the claim of its first pod.
+/// Returns the name of the PersistentVolumeClaim for a node's `volume`, as the node's StatefulSet would name it.
 fn claim_name(volume: &str, node: &str) -> String {
     format!("{volume}-{node}-0")
 }

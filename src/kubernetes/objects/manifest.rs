@@ -101,7 +101,8 @@ impl Manifest {
     }
 }
 
-/// Recursively removes nulls, empty lists, and maps that have only such fields. Returns whether `value` itself is one.
+/// Recursively removes nulls, empty lists, and maps that become empty as a result. Returns whether the caller should
+/// remove `value` itself for the same reason.
 fn remove_unset(value: &mut Value) -> bool {
     match value {
         Value::Null => true,

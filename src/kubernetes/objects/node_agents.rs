@@ -19,10 +19,11 @@ pub const NAME: &str = "trialnet-agent";
 pub(crate) const KEY: &str = "key";
 
 const KEY_DIR: &str = "/trialnet/key";
-/// The CPU request of a node agent. It is high enough that busy chain pods cannot keep it from reverting faults.
+/// The CPU request of a node agent; high enough that the agent can revert faults while chain pods saturate the CPU.
 const AGENT_CPU: &str = "100m";
 
-/// Builds the node agents' namespace, Secrets and DaemonSet for `trialnet render`. The key is a placeholder.
+/// Builds the node agents' namespace, Secrets and DaemonSet for `trialnet render`, with a placeholder as the agents'
+/// key.
 #[must_use]
 pub fn objects(options: &Options) -> Vec<Manifest> {
     let own = vec![namespace(), secret("REDACTED")];
@@ -50,7 +51,7 @@ pub(crate) fn secret(key: &str) -> Manifest {
     }))
 }
 
-/// Builds the node agents' DaemonSet. Its affinity matches no cluster node until a run adds those that host its pods.
+/// Builds the node agents' DaemonSet. It runs on no cluster node until a run adds its own to the node affinity.
 pub(crate) fn daemon_set(options: &Options) -> Manifest {
     let key_file = format!("{KEY_DIR}/{KEY}");
     let container = json!({

@@ -1,7 +1,7 @@
 //! Builds the in-cluster observer: a pod that polls the nodes over RPC from inside the cluster.
 //!
-//! The observer has no node label, Service or claim, and the disruption budget does not count it. It spools its records
-//! to an emptyDir, which survives container restarts but not pod deletion.
+//! The observer has no node label, Service or PersistentVolumeClaim, and the PodDisruptionBudget does not count it. It
+//! buffers its records in an emptyDir, which survives container restarts but not pod deletion.
 
 use std::path::Path;
 

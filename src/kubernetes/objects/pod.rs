@@ -21,7 +21,7 @@ use super::{
 
 /// The name of the init container that copies the trialnet binary into pods whose images do not contain it.
 pub(super) const INSTALL: &str = "install";
-/// The directory that the init container copies trialnet to.
+/// The directory into which a pod's init container copies the trialnet binary, for the other containers to mount.
 const INSTALL_TO: &str = "/trialnet/install";
 /// The container directory that holds the trialnet binary.
 const BIN: &str = "/trialnet/bin";
@@ -130,8 +130,10 @@ pub(super) fn node_stateful_set(
     Ok(Manifest::new::<StatefulSet>(set))
 }
 
-/// Returns the sysctl that excludes the node's listen ports from the ephemeral range; `None` if none is in it.
-/// Otherwise a client that dials a stopped component may get that port as its source port and block the restart.
+/// Returns the sysctl that excludes the node's listen ports from the ephemeral port range; `None` if they are all
+/// outside that range.
+///
+/// Without the sysctl, a client could get a stopped component's port as its source port, and so block the restart.
 fn reserved_ports(spec: &NodeSpec, addresses: &Addresses) -> Option<Value> {
     let all = (spec.components.iter()).flat_map(|component| ports(spec, component, addresses));
     let numbers: BTreeSet<u16> = all.map(|(_, number)| number).collect();

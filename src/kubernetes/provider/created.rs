@@ -86,8 +86,10 @@ pub async fn list_created() -> Vec<(String, SystemTime)> {
     listed.lines().filter_map(with_time).collect()
 }
 
-/// Returns whether a kind cluster created by `--create` is no longer used: it is over ten minutes old, and either
-/// `expired` holds for all namespaces that match `selector`, or none of its cluster nodes is running.
+/// Returns whether a kind cluster created by `--create` is no longer used.
+///
+/// The cluster must be over ten minutes old. In addition, `expired` must return true for all its namespaces that match
+/// `selector` or, if they cannot be listed, none of its cluster nodes may be running.
 pub async fn is_abandoned(
     name: &str,
     created: SystemTime,
@@ -136,7 +138,8 @@ pub async fn delete_created(name: &str) -> Result<(), InfraError> {
     deleted.context(InfraCode::ClusterCreate, message)
 }
 
-/// Deletes a kind cluster. Until the time `settled`, repeats the deletion if docker creates another of its nodes.
+/// Deletes a kind cluster. Until the instant `settled`, deletes it again whenever docker creates another container for
+/// it, which can happen after `kind create` was killed.
 async fn delete_until(name: &str, kubeconfig: &str, settled: Instant) -> Result<(), CommandError> {
     // An explicit kubeconfig keeps kind from modifying the user's own.
     let args = ["delete", "cluster", "--name", name, "--kubeconfig", kubeconfig];

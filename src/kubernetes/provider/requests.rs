@@ -25,8 +25,8 @@ pub async fn server_version(client: &Client, timeout: Duration) -> Result<Info, 
     response.map_err(|cause| unreachable_error("the cluster's API server does not respond", cause))
 }
 
-/// Returns an error once the API server has not responded for `threshold`. At least three requests in a row must fail,
-/// so that a host that wakes from suspend does not report an outage.
+/// Resolves with an error once the API server has not responded for `threshold`. At least three requests in a row must
+/// also have failed, so that suspending the host is not mistaken for an outage.
 pub async fn wait_until_unreachable(client: &Client, threshold: Duration) -> InfraError {
     let (mut responded_at, mut failures) = (Instant::now(), 0);
     loop {

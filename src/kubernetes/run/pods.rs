@@ -102,7 +102,7 @@ impl RunPods {
             .await?)
     }
 
-    /// Resolves when a node's pod is replaced or deleted, or one of these containers exits or restarts.
+    /// Resolves when a node's pod is replaced or deleted, or one of the named `containers` exits or restarts.
     pub(crate) async fn wait_for_replacement(&self, node: &str, containers: &[String]) -> Replacement {
         let identities = |view: &NamespaceView| -> Vec<_> {
             let identity = |name: &String| view.pod_of(node)?.identity(name);
@@ -157,8 +157,8 @@ impl RunPods {
         }
     }
 
-    /// Stops saving the state of deleted pods, since the namespace is about to be deleted. With `dump`, first saves the
-    /// namespace's objects in the run directory.
+    /// Prepares for the namespace's deletion: pods deleted from now on are no longer saved in the run directory. If
+    /// `dump` is set, first saves all of the namespace's objects there.
     pub(crate) async fn begin_teardown(&self, dump: bool) {
         if dump {
             drop(tokio::time::timeout(FINAL_LOGS_TIMEOUT, self.dump()).await);
@@ -177,7 +177,9 @@ impl RunPods {
     }
 }
 
-/// Compares two snapshots of a container, each (identity, is running). Returns the change, or `None` if there is none.
+/// Returns how a container changed between two observations, such as by a restart; `None` if it did not change.
+///
+/// Each observation is the container's identity and whether it is running, or `None` if the container did not exist.
 fn replacement(
     before: Option<&(ContainerIdentity, bool)>,
     now: Option<&(ContainerIdentity, bool)>,

@@ -17,7 +17,7 @@ use trialnet_model::sync::lock;
 use super::append;
 use super::sync::{LogGap, Progress};
 
-/// How long a log stream that is read to its end, rather than followed, may deliver nothing before it counts as broken.
+/// Timeout for the next bytes of a log stream that was opened without `follow`; after it, the stream counts as broken.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// An interrupted log stream is resumed this many seconds before its last line.
 const RESUME_OVERLAP_SECS: i64 = 2;
@@ -77,13 +77,14 @@ pub(super) struct Log<W = File> {
     skip: HashMap<u64, u32>,
     /// The bytes of a log line whose newline has not arrived yet, including its timestamp.
     partial: Vec<u8>,
-    /// Whether the start of an overlong line has been written and its rest is pending.
+    /// Whether a log line longer than `MAX_LINE_BYTES` is partly written, so that the next bytes continue that line.
     in_long_line: bool,
     /// Whether the log file has any line from the container that is currently being read.
     pub(super) has_current_lines: bool,
     /// An error message that the kubelet sent instead of log lines.
     kubelet_error: Option<String>,
-    /// Whether a resumed log stream has delivered no line yet. Its first line must be a duplicate, or lines were lost.
+    /// Whether the log stream was reopened and has delivered no line yet. A reopened stream overlaps the file, so a
+    /// first line that is not already in the file means that lines were lost.
     resuming: bool,
     /// The latest timestamp of a line in the file; `None` before the first line.
     newest: Option<Timestamp>,

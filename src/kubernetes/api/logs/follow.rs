@@ -19,7 +19,7 @@ use crate::api::watch::{Container, PodWatcher};
 
 /// Delay between attempts to open a container's log stream.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// How long a replaced container's log is still read. A force-deleted container keeps running for a while.
+/// How long to keep reading a container's log after its replacement, since a force-deleted container may still run.
 const REPLACED_GRACE: Duration = Duration::from_secs(2);
 /// How long container logs are still read after [`super::Logs::finish`] is called.
 const STOP_GRACE: Duration = Duration::from_millis(200);
@@ -54,7 +54,8 @@ enum ContainerPhase {
 }
 
 impl Follower {
-    /// Reads the logs of the component's containers until `stop` is cancelled. Fails if lines may be missing.
+    /// Copies the logs of the component's successive containers into its log file, until log collection is stopped.
+    /// Fails if lines may be missing.
     pub(super) async fn run(self) -> Result<(), LogGap> {
         let followed = self.read_all().await;
         followed.inspect_err(|gap| lock(&self.progress).record_gap(gap.clone()))
@@ -91,7 +92,7 @@ impl Follower {
         Ok(())
     }
 
-    /// Waits for a container other than the one with ID `done`. Returns `None` if `stop` is cancelled first.
+    /// Waits until the component has a container whose ID is not `done`; `None` if log collection is stopped first.
     async fn next_container(&self, done: &str) -> Option<Container> {
         let mut pods = self.pods.clone();
         loop {

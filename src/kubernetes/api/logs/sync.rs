@@ -63,7 +63,8 @@ pub(super) struct Progress {
     received: Option<Instant>,
     /// The number of bytes that the current log stream has delivered since it was opened.
     bytes: usize,
-    /// The shortest time that a log line of this stream took to arrive, in seconds, including any clock offset.
+    /// The shortest delay so far between a log line's timestamp and its arrival, in seconds. It includes the offset
+    /// between the clocks of the cluster and the host.
     least_delay: Option<i64>,
     /// The log stream's backlog in seconds: how much longer the latest line took to arrive than the fastest line.
     lag: i64,
@@ -72,12 +73,12 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Resets the byte count and the lag when a log stream is opened or reopened.
+    /// Resets the per-stream counters (bytes received and delay estimates) when a log stream is opened or reopened.
     pub(super) fn begin(&mut self) {
         (self.bytes, self.least_delay, self.lag) = (0, None, 0);
     }
 
-    /// Records that the stream delivered `bytes` at time `now`, and that all lines up to `newest` are in the file.
+    /// Notes that the log stream delivered `bytes` at the time `now`. `newest` is the latest timestamp in the log file.
     pub(super) fn advance(&mut self, bytes: &[u8], newest: Option<Timestamp>, now: Timestamp) {
         self.received = Some(Instant::now());
         self.bytes += bytes.len();
@@ -97,7 +98,8 @@ impl Progress {
         }
     }
 
-    /// Notes that the container's log is no longer available. Records a gap if the log stream had a backlog.
+    /// Notes that the container's log can no longer be read. If the log stream was behind, marks the file as
+    /// incomplete.
     pub(super) fn cut_off(&mut self) {
         if self.lag > IDLE.as_secs().cast_signed() {
             self.record_gap(LogGap::PodRemoved);

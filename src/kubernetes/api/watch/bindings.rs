@@ -14,7 +14,7 @@ pub struct PodBindings(pub(crate) Vec<PodBinding>);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PodBinding {
     node: NodeName,
-    /// Selects the pods that may be bound to the node.
+    /// The label selector that a pod must match to be assigned to this chain node.
     selector: Selector,
     pub(crate) pod: String,
     uid: String,
@@ -26,7 +26,7 @@ pub(crate) struct PodBinding {
     previous_uids: BTreeSet<String>,
     /// The IDs of the pod's containers that had already exited when the run attached.
     exited_before_attach: BTreeSet<String>,
-    /// The restart count of each container when the run attached, by container name.
+    /// The restart count of each container at the time when the run attached to the pod, by container name.
     restarts: BTreeMap<String, u32>,
     /// The UID of the node's pod when the run attached.
     initial_uid: String,
@@ -61,8 +61,10 @@ impl PodBindings {
         self.get(node).map(|binding| binding.uid.as_str())
     }
 
-    /// Assigns a new pod to each node whose pod is terminating or gone. Prefers a pod with the old pod's name, then its
-    /// owner, then its workload (such as a Deployment), and finally a pod of a workload that no node uses.
+    /// Assigns a new pod to each node whose pod is terminating or gone.
+    ///
+    /// In order of preference, the new pod has the old pod's name, the old pod's owner, the old pod's workload (such as
+    /// a Deployment), or a workload that runs none of the nodes.
     pub(crate) fn rebind(&mut self, pods: &BTreeMap<String, Pod>) {
         for index in 0..self.0.len() {
             let binding = &self.0[index];
@@ -109,7 +111,7 @@ impl PodBindings {
         }
     }
 
-    /// Returns the binding whose current or earlier pod is `pod`; `None` if the pod never ran a node.
+    /// Returns the entry of the chain node that `pod` runs or used to run; `None` if the pod never ran a node.
     fn of(&self, pod: &Pod) -> Option<&PodBinding> {
         (self.0.iter()).find(|binding| binding.uid == pod.uid || binding.previous_uids.contains(&pod.uid))
     }

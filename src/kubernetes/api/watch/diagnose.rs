@@ -131,7 +131,7 @@ impl NamespaceView {
         let waiting: Vec<String> = self.pods.values().filter_map(of_pod).collect();
         match waiting.as_slice() {
             [] if self.pods.is_empty() => "no pod exists yet".to_owned(),
-            [] => "all containers are running, but trialnet cannot connect to all of them yet".to_owned(),
+            [] => "all containers are running, but trialnet has not connected to every one yet".to_owned(),
             waiting => waiting.join(", "),
         }
     }
@@ -198,7 +198,9 @@ fn diagnose_pod<'a>(pod: &Pod, events: impl IntoIterator<Item = &'a Event>, now:
     })
 }
 
-/// Returns after how many warning events with this `reason` a pod counts as stuck; `None` if [`STUCK_TIMEOUT`] decides.
+/// Returns how many warning events with this `reason` make a pod count as stuck; `None` if the pod instead counts as
+/// stuck after [`STUCK_TIMEOUT`].
+///
 /// A busy kubelet fails once or twice and then succeeds. It retries a mount after 0.5, 1, 2, 4 … s, and a sandbox about
 /// every 10 s.
 fn failure_threshold(reason: &str) -> Option<i32> {

@@ -12,7 +12,7 @@ use trialnet_model::process::ContainerIdentity;
 
 use crate::objects::NODE;
 
-/// A Kubernetes event from more than this many seconds before the watch started counts as predating the run.
+/// Kubernetes events that occurred more than this many seconds before the watch started are unrelated to the run.
 const PAST_SECS: i64 = 60;
 
 /// The fields of a Kubernetes pod's spec and status that trialnet uses.
@@ -26,11 +26,11 @@ pub struct Pod {
     pub uid: String,
     /// The labels from the pod's metadata.
     pub labels: BTreeMap<String, String>,
-    /// The chain node that the pod runs; `None` for other pods, such as those of jobs.
+    /// The chain node that the pod runs; `None` for other pods, such as those of setup jobs.
     pub node: Option<NodeName>,
     /// The UID of the pod's controller, such as a StatefulSet or ReplicaSet; `None` if it has none.
     pub owner: Option<String>,
-    /// The workload that manages the pod, as `Kind/name`: the pod's owner, or the Deployment if that is a ReplicaSet.
+    /// The workload that manages the pod, as `Kind/name`: the pod's owner or, for a ReplicaSet's pod, the Deployment.
     pub workload: Option<String>,
     /// The cluster node that the pod is scheduled on; `None` until it is scheduled.
     pub host: Option<String>,
@@ -52,7 +52,7 @@ pub struct Pod {
     pub revision: Option<String>,
     /// Whether the pod has a volume whose data survives the pod's deletion.
     pub has_persistent_volume: bool,
-    /// Whether a killed container restarts with its data: the pod has a volume, and its restart policy allows it.
+    /// Whether a killed container restarts with its data: the pod has a data volume and not `restartPolicy: Never`.
     pub restarts_with_data: bool,
     /// The pod's containers, init containers first.
     pub containers: Vec<Container>,
@@ -109,7 +109,7 @@ pub struct Container {
     pub image: String,
     /// The container ID that the runtime assigned; empty before the first start.
     pub id: String,
-    /// How often the kubelet has restarted the container in this pod.
+    /// How many times the kubelet has restarted the container in this pod.
     pub restarts: u32,
     /// Whether the container is waiting, running or terminated.
     pub state: State,
@@ -126,7 +126,7 @@ impl Container {
         self.state == State::Running
     }
 
-    /// Returns the most recent termination: the current state, or else that of the previous container.
+    /// Returns how the container last exited: its `state` if that is terminated, or else its `lastState`.
     pub(crate) fn last_termination(&self) -> Option<&Terminated> {
         match &self.state {
             State::Terminated(ended) => Some(ended),
@@ -232,7 +232,7 @@ pub struct Event {
     pub reason: String,
     /// The human-readable description of the event.
     pub message: String,
-    /// How often the event has occurred.
+    /// How many times the event has occurred.
     pub count: i32,
 }
 
@@ -293,8 +293,10 @@ pub(crate) fn convert_pod(pod: v1::Pod, before: Option<&Pod>) -> Pod {
     }
 }
 
-/// Returns the workload of a pod with this owner, as `Kind/name`. A ReplicaSet is named after its Deployment plus the
-/// `pod-template-hash` label, so no permission to read ReplicaSets is needed.
+/// Returns the workload, as `Kind/name`, of a pod whose owner has this `kind` and `name`.
+///
+/// For a ReplicaSet this is its Deployment, whose name is the ReplicaSet's without the `pod-template-hash` suffix. So
+/// no permission to read ReplicaSets is needed.
 fn workload_name(kind: &str, name: &str, labels: &BTreeMap<String, String>) -> String {
     let hash = labels.get("pod-template-hash").filter(|_| kind == "ReplicaSet");
     let deployment = hash.and_then(|hash| name.strip_suffix(hash)?.strip_suffix('-'));

@@ -19,7 +19,8 @@ use crate::lifecycle::node_agents::SYSTEM;
 
 /// Timeout for one attempt at a request to a node agent.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a request to a node agent waits for a busy cluster to open the port-forward. It blocks lease renewals.
+/// How long a request to a node agent waits for a busy cluster to open the port-forward. Fault rules cannot be renewed
+/// during this wait.
 const PORT_FORWARD_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay between attempts at a request to a node agent.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -28,7 +29,8 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy)]
 pub(super) struct Deadlines {
     deadline: Instant,
-    /// The later deadline that applies while a busy cluster is still opening the port-forward to the node agent.
+    /// The deadline for retries while a busy cluster is still opening the port-forward; other failures stop at
+    /// `deadline`.
     opening: Instant,
 }
 
@@ -75,7 +77,8 @@ enum AttemptError {
 }
 
 impl Inner {
-    /// Sends a request to one agent, retrying until the deadline. Returns the connection, for reuse, and the reply.
+    /// Sends a request to the node agent on `host`, retrying until the deadline. Returns the reusable connection and
+    /// the reply.
     pub(super) async fn request<T: DeserializeOwned>(
         &self,
         host: &str,

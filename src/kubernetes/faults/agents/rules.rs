@@ -11,10 +11,10 @@ use trialnet_model::{NodeName, Stress};
 
 use crate::api::watch::{self, NamespaceView};
 
-/// A Service's pod selector and cluster IP. Replies to its clients have that IP as their source.
+/// A Service's pod selector and cluster IP. Clients of the Service see that IP as the source of its pods' replies.
 pub(super) type ServiceAddress = (BTreeMap<String, String>, Ipv4Addr);
 
-/// A pair of the cluster node that hosts a pod, and the fault rules that the node agent there applies to that pod.
+/// The name of the cluster node that hosts a pod, and the fault rules that the node agent there applies to that pod.
 pub(super) type PlacedRules = (String, Rules);
 
 /// The running containers of a node that a node agent acts on, with their pod and cluster node.
@@ -44,7 +44,7 @@ pub(crate) struct DesiredState {
     pub(crate) delayed: Vec<LinkShape>,
     /// The containers that were running when each node was paused. Containers that start later are not paused.
     pub(super) paused: BTreeMap<NodeName, Target>,
-    /// By node: the IDs of the containers into which the stressors were injected, and the stressors by fault ID.
+    /// The CPU stress of each node, as (IDs of the containers that were running at injection, stressors by fault ID).
     pub(super) stressors: BTreeMap<NodeName, (Vec<String>, BTreeMap<String, Stress>)>,
 }
 
@@ -132,8 +132,10 @@ fn add_delays(
     Ok(())
 }
 
-/// Returns the CPU stressors among `all` that must run in `container`. A stressor that ends with a container restart
-/// runs only in the containers in which it was injected (`began`).
+/// Returns the CPU stressors from `all` that must run in `container`.
+///
+/// `began` holds the IDs of the containers that were running at injection. A stressor that is set to end when its
+/// container restarts runs only in these containers.
 fn container_stressors(container: &str, began: &[String], all: &BTreeMap<String, Stress>) -> Vec<CpuStressor> {
     let is_kept = |(_, stress): &(&String, &Stress)| !stress.drops || began.iter().any(|id| id == container);
     let stressor = |(fault, stress): (&String, &Stress)| CpuStressor {
@@ -168,7 +170,7 @@ pub(super) fn target(view: &NamespaceView, node: &str, component: Option<&str>) 
     if containers.is_empty() {
         let all = pod.containers.iter().map(|container| &container.name).join(", ");
         return Err(failed(format!(
-            "the fault targets no running container of {node}; its pod has the containers {all}"
+            "{node} has no running container that the fault can target; its pod has the containers {all}"
         )));
     }
     let pod = pod.uid.clone();

@@ -23,7 +23,8 @@ const HOSTS: &str = "hosts.trialnet.dev/";
 /// Delay before retrying a failed update of the node agents' DaemonSet.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Keeps node agents scheduled on the cluster nodes that host `pods`. Never returns; stores any failure in `error`.
+/// Keeps the node agents scheduled on the cluster nodes that host `pods`. Never returns. `error` holds the message of
+/// the last DaemonSet update if that failed.
 pub(crate) async fn follow(api: &Api, run: &str, mut pods: PodWatcher, error: &Mutex<Option<String>>) {
     let mut last_hosts = BTreeMap::new();
     let mut placed = BTreeSet::new();
@@ -42,8 +43,10 @@ pub(crate) async fn follow(api: &Api, run: &str, mut pods: PodWatcher, error: &M
     }
 }
 
-/// Returns the cluster nodes that need a node agent. This includes the last cluster node (`last_hosts`) of a chain node
-/// whose pod is gone, because its next pod usually returns there.
+/// Returns the cluster nodes that need a node agent: those that host the pod of a chain node.
+///
+/// `last_hosts` remembers where each chain node last ran. That cluster node is included even while the pod is gone,
+/// because the next pod usually returns there.
 fn desired_hosts(view: &NamespaceView, last_hosts: &mut BTreeMap<NodeName, String>) -> BTreeSet<String> {
     let mut hosts = BTreeSet::new();
     for pod in view.pods.values() {
@@ -58,8 +61,8 @@ fn desired_hosts(view: &NamespaceView, last_hosts: &mut BTreeMap<NodeName, Strin
     hosts
 }
 
-/// Sets the node agents' affinity to the cluster nodes that the registered runs use. `change` is a run ID and the
-/// cluster nodes that this run now uses.
+/// Sets the node affinity of the node agents' DaemonSet to the cluster nodes that registered runs use. If `change` is
+/// given as (run ID, cluster nodes), it first replaces that run's list of cluster nodes.
 pub(super) async fn update(api: &Api, change: Option<(&str, &BTreeSet<String>)>) -> Result<(), Failure> {
     loop {
         let Some(set) = api.get::<DaemonSet>(Some(SYSTEM), NAME).await? else {
