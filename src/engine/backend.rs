@@ -26,24 +26,25 @@ use trialnet_model::{Ms, NodeName, Outage, Removal, Stress};
 /// Creates and removes nodes. The engine calls the methods in the order in which they are listed.
 #[async_trait]
 pub trait Deployer: Send + Sync {
-    /// Checks that the environment for the nodes exists, and creates it if requested (a cluster), which can take long.
+    /// Checks that the environment for the nodes, such as a Kubernetes cluster, exists. Creates it if requested, which
+    /// can take minutes.
     async fn prepare_environment(&self) -> Result<(), InfraError> {
         Ok(())
     }
 
-    /// Reserves addresses, ports and mount paths for all nodes, before any file is rendered. Called once.
+    /// Reserves addresses, ports and mount paths for all nodes, before their configuration is generated. Called once.
     async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError>;
 
     /// Runs a chain's setup command to completion, and returns its output.
     async fn run_job(&self, job: &Job) -> Result<JobOutput, InfraError>;
 
-    /// Checks that the binaries are available for the specs that [`ProcessOp::Replace`] may receive later.
+    /// Checks in advance that the binaries exist for the specs that nodes may get later through [`ProcessOp::Replace`].
     async fn prepare_replacements(&self, _specs: &[NodeSpec]) -> Result<(), InfraError> {
         Ok(())
     }
 
-    /// Makes `apply` deploy an observer next to the nodes, and returns a dialer that works once the observer runs. The
-    /// observer is removed with the nodes. Called at most once.
+    /// Makes `apply` also deploy an observer (RPC poller) next to the nodes, and returns a way to connect to it once it
+    /// runs. The observer is removed with the nodes. Called at most once.
     fn add_observer(&self, _observer: &Observer) -> Result<Dialer, InfraError> {
         Err(unsupported("run an in-cluster observer"))
     }
@@ -57,7 +58,7 @@ pub trait Deployer: Send + Sync {
         String::new()
     }
 
-    /// Measures the resources that the run depends on, and returns one that is exhausted (see
+    /// Checks the resources that the run depends on, and returns an error if one is exhausted (see
     /// [`trialnet_model::exhaustion`]). Called every second from the start of the run until its teardown.
     async fn exhausted_resource(&self) -> Option<InfraError> {
         None
@@ -74,7 +75,7 @@ pub trait Deployer: Send + Sync {
 pub struct Teardown {
     /// The time between SIGTERM and SIGKILL; zero sends SIGKILL immediately.
     pub grace: Ms,
-    /// Whether to keep the node homes for inspection.
+    /// Whether to keep the nodes' home directories for inspection.
     pub keep_homes: bool,
 }
 
@@ -98,7 +99,7 @@ pub struct NodeOps {
 }
 
 impl NodeOps {
-    /// Returns the operations of a backend without optional abilities.
+    /// Returns the operations of a backend that implements only `Nodes` and `Links`.
     pub fn new(backend: Arc<impl Nodes + Links + 'static>) -> Self {
         Self {
             nodes: backend.clone(),
@@ -111,27 +112,27 @@ impl NodeOps {
         }
     }
 
-    /// Returns the [`Volumes`] ability, or `infra/unsupported`.
+    /// Returns the backend's [`Volumes`] implementation, or an `infra/unsupported` error if it has none.
     pub fn volumes(&self) -> Result<&dyn Volumes, InfraError> {
         (self.volumes.as_deref()).ok_or_else(|| unsupported("access the files of its nodes"))
     }
 
-    /// Returns the [`Mounts`] ability, or `infra/unsupported`.
+    /// Returns the backend's [`Mounts`] implementation, or an `infra/unsupported` error if it has none.
     pub fn mounts(&self) -> Result<&dyn Mounts, InfraError> {
         (self.mounts.as_deref()).ok_or_else(|| unsupported("make a volume read-only"))
     }
 
-    /// Returns the [`Stressors`] ability, or `infra/unsupported`.
+    /// Returns the backend's [`Stressors`] implementation, or an `infra/unsupported` error if it has none.
     pub fn stressors(&self) -> Result<&dyn Stressors, InfraError> {
         self.stressors.as_deref().ok_or_else(|| unsupported("run stressors"))
     }
 
-    /// Returns the [`Pods`] ability, or `infra/unsupported`.
+    /// Returns the backend's [`Pods`] implementation, or an `infra/unsupported` error if it has none.
     pub fn pods(&self) -> Result<&dyn Pods, InfraError> {
         self.pods.as_deref().ok_or_else(|| unsupported("remove pods"))
     }
 
-    /// Returns the [`ClusterFaults`] ability, or `infra/unsupported`.
+    /// Returns the backend's [`ClusterFaults`] implementation, or an `infra/unsupported` error if it has none.
     pub fn cluster(&self) -> Result<&dyn ClusterFaults, InfraError> {
         self.cluster.as_deref().ok_or_else(|| unsupported("disrupt a cluster"))
     }
@@ -158,8 +159,8 @@ pub trait Nodes: Send + Sync {
     /// Returns the path of a component's log file in the run directory. It covers all restarts of the component.
     fn log(&self, node: &str, component: &str) -> PathBuf;
 
-    /// Resolves when the node's [log files](Self::log) hold everything that it has written so far. The error is the
-    /// reason why lines may be missing.
+    /// Resolves when the node's [log files](Self::log) contain all the output that the node has written so far. An
+    /// error explains why lines may be missing.
     async fn sync_logs(&self, _node: &str) -> Result<(), InfraError> {
         Ok(())
     }
@@ -174,40 +175,43 @@ pub trait Nodes: Send + Sync {
 pub enum ProcessOp<'a> {
     /// Starts the components that are down. Fails if all are running.
     Start,
-    /// Starts a stopped node with a new spec, which must have the same name, volumes and components, and must have been
-    /// passed to [`Deployer::prepare_replacements`]. Files that are written only once are kept.
+    /// Starts a stopped node with a new spec. The node's write-once files, such as its signing state, are kept.
+    ///
+    /// The spec must have the same name, volumes and components as the old one, and must have been passed to
+    /// [`Deployer::prepare_replacements`].
     Replace(&'a NodeSpec),
     /// Sends SIGTERM, then SIGKILL after this grace period, and prevents a restart. A paused node is resumed first.
     Stop(Ms),
     /// Kills all components, or the named one, with SIGKILL and prevents their restart.
     Kill(Option<&'a str>),
-    /// Kills without preventing a restart: the kubelet restarts the containers, while a local process stays dead.
+    /// Kills all components, or the named one, as if they had crashed. On Kubernetes the kubelet then restarts the
+    /// containers; a local process stays dead.
     Crash(Option<&'a str>),
-    /// Sends SIGSTOP.
+    /// Pauses the node's processes with SIGSTOP.
     Pause,
-    /// Sends SIGCONT.
+    /// Resumes the node's paused processes with SIGCONT.
     Resume,
 }
 
 /// Cuts and degrades the links between nodes.
 #[async_trait]
 pub trait Links: Send + Sync {
-    /// Applies `state` and clears all other link faults. Idempotent.
+    /// Sets the cuts, delays, packet loss and rate limits of all links to `state`, replacing earlier ones. Idempotent.
     async fn set_links(&self, state: &LinkState) -> Result<(), InfraError>;
 
     /// Tries a new connection over each link, and reads the byte counters of its open connections.
     async fn probe_links(&self, links: &[LinkId], options: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError>;
 
-    /// Sends datagrams from the first node of each pair to the second, and returns how many arrived, in the order of
-    /// `pairs`. Over a TCP link proxy, it sends a stream of the same size instead.
+    /// Sends a burst of datagrams from the first node of each pair to the second, and returns how many arrived for each
+    /// pair. A backend with TCP link proxies sends the same number of bytes over TCP instead.
     async fn probe_packets(
         &self,
         pairs: &[(NodeName, NodeName)],
         burst: ProbeBurst,
     ) -> Result<Vec<PacketEvidence>, InfraError>;
 
-    /// Reads which routes the processes of these nodes use to reach each other. `None` if the operating system does not
-    /// list sockets, or if the backend has no link proxies.
+    /// Inspects the sockets of these nodes to see whether their peer traffic uses the link proxies or bypasses them.
+    /// `None` if the operating system does not list sockets, or the backend has no link proxies.
     async fn probe_traffic(&self, _nodes: &[NodeName]) -> Result<Option<Traffic>, InfraError> {
         Ok(None)
     }
@@ -218,24 +222,26 @@ pub trait Links: Send + Sync {
 pub struct LinkState {
     /// The desired state of each link that is cut or delayed.
     pub shapes: Vec<LinkShape>,
-    /// The packet loss and rate limits, by direction and regardless of which node dialed.
+    /// The packet loss and rate limit for each sender and receiver, regardless of which node opened the connection.
     pub packets: Vec<PacketShape>,
 }
 
-/// Reads and changes the files of a node. Paths are relative to its first volume; changes need the node to be down.
+/// Reads and changes the files of a node. Paths are relative to the node's first volume. Files can be changed only
+/// while the node is down.
 #[async_trait]
 pub trait Volumes: Send + Sync {
-    /// Empties the node's volumes. Files that are written only once, such as the initial signing state, are written
-    /// again at the node's next start.
+    /// Empties the node's volumes. Files that are normally written only at the first start, such as the initial signing
+    /// state, are written again at the node's next start.
     async fn wipe(&self, node: &str) -> Result<(), InfraError>;
 
-    /// Inverts bytes in files. Idempotent: a file that no longer has the digest in its [`Damage`] is skipped.
+    /// Corrupts files by inverting bytes. Idempotent: a file is skipped if its digest differs from the original digest,
+    /// which its [`Damage`] holds.
     async fn corrupt(&self, node: &str, damages: &[Damage]) -> Result<(), InfraError>;
 
-    /// Saves or restores a snapshot of the first volume, or writes a small file.
+    /// Performs `op` on the node's first volume: saves a snapshot, restores one, or writes a small file.
     async fn copy(&self, node: &str, op: &SnapshotOp) -> Result<(), InfraError>;
 
-    /// Reads a small file.
+    /// Returns the content of a small text file in the node's first volume.
     async fn read(&self, node: &str, file: &str) -> Result<String, InfraError>;
 
     /// Returns the digests of the files that match a pattern, sorted by path.
@@ -249,7 +255,8 @@ pub trait Mounts: Send + Sync {
     /// only makes the volume writable. Idempotent.
     async fn set_read_only(&self, node: &str, read_only: bool) -> Result<(), InfraError>;
 
-    /// Checks whether the volume is writable in each component, in spec order.
+    /// Checks whether each component (container) of the node can write to the volume. Results follow the order of the
+    /// components in the node's spec.
     async fn probe_volume(&self, node: &str) -> Result<Vec<VolumeEvidence>, InfraError>;
 }
 
@@ -259,7 +266,8 @@ pub trait Stressors: Send + Sync {
     /// Sets the stressors in each of the node's containers, by fault ID, and stops all others. Idempotent.
     async fn set_stressors(&self, node: &str, stressors: &BTreeMap<String, Stress>) -> Result<(), InfraError>;
 
-    /// Measures a fault's stressor in each component, in spec order.
+    /// Measures the resource usage of a fault's stressor in each component (container) of the node. Results follow the
+    /// order of the components in the node's spec.
     async fn probe_stress(&self, node: &str, fault: &str) -> Result<Vec<StressEvidence>, InfraError>;
 }
 
@@ -276,8 +284,8 @@ pub trait Pods: Send + Sync {
 /// Disrupts the cluster that hosts the nodes.
 #[async_trait]
 pub trait ClusterFaults: Send + Sync {
-    /// Disrupts the cluster nodes that host these nodes. Changes are tracked by fault ID, even after an error. Fails if
-    /// another node of the network would be affected.
+    /// Disrupts the cluster nodes that host `nodes`. Fails if that would affect another node of the test network.
+    /// Changes are remembered under the ID `fault`, so they can be reverted even after an error.
     async fn disrupt_kube_nodes(
         &self,
         fault: &str,
@@ -285,11 +293,12 @@ pub trait ClusterFaults: Send + Sync {
         disruption: KubeNodeDisruption,
     ) -> Result<(), InfraError>;
 
-    /// Checks that a fault's cluster nodes are disrupted or, after a cordon has been reverted, schedulable again.
+    /// Checks that the cluster nodes that a fault targets are disrupted or, after a cordon is reverted, schedulable
+    /// again.
     ///
     /// # Errors
-    /// [`InfraCode::KubeNodeState`] or [`InfraCode::KubeNodeMissing`] if they are not. Any other code means that their
-    /// state could not be read.
+    /// [`InfraCode::KubeNodeState`] or [`InfraCode::KubeNodeMissing`] if a cluster node is not in the expected state.
+    /// Any other code means that the state could not be read.
     async fn probe_kube_nodes(&self, fault: &str) -> Result<Vec<KubeNodeEvidence>, InfraError>;
 
     /// Reverts a fault's changes to cluster nodes. Idempotent.
@@ -310,10 +319,10 @@ pub enum KubeNodeDisruption {
     Fail(Outage),
 }
 
-/// An observer that runs in the cluster.
+/// The configuration of an observer (the poller of the nodes' RPC) that runs in the cluster instead of on the host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Observer {
-    /// The nodes to poll, each with its port name.
+    /// The nodes to poll, each with the name of its RPC port.
     pub targets: Vec<(NodeName, String)>,
     /// The observer's polling settings, which the backend passes on without reading them.
     pub settings: serde_json::Value,

@@ -1,4 +1,4 @@
-//! The dispatcher: timestamps records, passes them to the judge and the reporters, and answers queries about the judge.
+//! The dispatcher: timestamps records, passes them to the judge and the reporters, and answers queries to the judge.
 
 mod backlog;
 
@@ -22,15 +22,14 @@ const OBSERVER_BUFFER: usize = 1024;
 /// A function that the dispatcher runs once it has processed all earlier records.
 type Call = Box<dyn FnOnce(&mut Dispatcher<'_>) + Send>;
 
-/// A query that is evaluated after each record, until it returns `true`.
+/// A callback that the dispatcher calls with the judge after each record, until the callback returns `true`.
 type Waiter = Box<dyn FnMut(&Judge) -> bool + Send>;
 
-/// A handle for sending records and queries to the dispatcher. Clones share the dispatcher; messages from one task stay
-/// in order.
+/// A handle for sending records and queries to the dispatcher. The messages of one task stay in order.
 #[derive(Clone, Debug)]
 pub(crate) struct EngineHandle {
     pub(crate) records: mpsc::UnboundedSender<Record>,
-    /// The channel for the in-process observer's records.
+    /// The channel for the records of the observer (the RPC poller) when it runs in this process.
     pub(crate) samples: mpsc::Sender<Record>,
     /// The channel for events from the in-cluster observer's connection.
     pub(crate) observer_events: mpsc::Sender<StreamEvent>,
@@ -45,7 +44,7 @@ pub(crate) struct Inbox {
     messages: mpsc::UnboundedReceiver<Input>,
 }
 
-/// Connects a handle and an inbox, given both ends of the record channel.
+/// Creates an `EngineHandle` and the dispatcher's matching `Inbox` from the two ends of the record channel.
 pub(crate) fn channel(
     sender: mpsc::UnboundedSender<Record>,
     receiver: mpsc::UnboundedReceiver<Record>,
@@ -79,7 +78,7 @@ impl EngineHandle {
         drop(self.records.send(record.into()));
     }
 
-    /// Records the new state of a fault, with the reason if there is one.
+    /// Records that a fault has entered `state`. `detail` gives the reason, or is empty.
     pub(crate) fn record_fault(&self, id: &str, state: FaultState, targets: &[NodeName], detail: impl ToString) {
         let (id, targets, detail) = (id.to_owned(), targets.to_vec(), detail.to_string());
         self.record(Record::Fault {
@@ -91,7 +90,7 @@ impl EngineHandle {
         });
     }
 
-    /// Records a state of a fault that probes have confirmed.
+    /// Records that a fault has entered `state`, with the probes' evidence for that state.
     pub(crate) fn record_evidence(&self, id: &str, state: FaultState, targets: &[NodeName], evidence: Vec<Evidence>) {
         let (id, targets, detail) = (id.to_owned(), targets.to_vec(), describe(&evidence));
         self.record(Record::Fault {
@@ -109,13 +108,13 @@ impl EngineHandle {
         self.record(Record::Node { node, event });
     }
 
-    /// Tells the dispatcher to stop holding back records and queries for a lagging in-cluster observer.
+    /// Tells the dispatcher to stop waiting for the in-cluster observer, and to process the queued records and queries.
     pub(crate) fn release_observer(&self) {
         drop(self.messages.send(Input::ReleaseObserver));
     }
 
-    /// Returns a value from the dispatcher once all earlier records are judged: immediately, unless the in-cluster
-    /// observer lags.
+    /// Runs `read` on the dispatcher after all previously sent records have been judged, and returns the result. This
+    /// is immediate unless the dispatcher is waiting for the in-cluster observer.
     pub(crate) async fn call<T: Send + 'static>(&self, read: impl FnOnce(&Dispatcher<'_>) -> T + Send + 'static) -> T {
         let (reply, response) = oneshot::channel();
         let call: Call = Box::new(|dispatcher| drop(reply.send(read(dispatcher))));
@@ -123,12 +122,13 @@ impl EngineHandle {
         receive(response).await
     }
 
-    /// Returns a value from the judge once all earlier records are judged.
+    /// Runs `read` on the judge after all previously sent records have been judged, and returns the result.
     pub(crate) async fn query<T: Send + 'static>(&self, read: impl FnOnce(&Judge) -> T + Send + 'static) -> T {
         self.call(|dispatcher| read(&dispatcher.judge)).await
     }
 
-    /// Waits until `read` returns a value. It is evaluated from this call on, after each record.
+    /// Waits until `read` returns a value for the judge's state. The dispatcher calls `read` after each record,
+    /// starting now rather than when the future is first polled.
     pub(crate) fn wait_for<T, Read>(&self, mut read: Read) -> impl Future<Output = T> + use<T, Read>
     where
         T: Send + 'static,
@@ -150,7 +150,8 @@ impl EngineHandle {
         receive(response)
     }
 
-    /// Waits like [`Self::wait_for`], but returns `None` if the records sent before the timeout yield no value.
+    /// Waits until `read` returns a value for the judge's state. Returns `None` if it has not done so once all records
+    /// sent before the timeout are judged.
     pub(crate) async fn wait_within<T: Send + 'static>(
         &self,
         timeout: Ms,
@@ -164,7 +165,7 @@ impl EngineHandle {
         waiting.now_or_never()
     }
 
-    /// Waits until a condition holds. Returns `false` on timeout.
+    /// Waits until `holds` returns `true` for the judge's state. Returns `false` on timeout.
     pub(crate) async fn wait_until(&self, timeout: Ms, holds: impl Fn(&Judge) -> bool + Send + 'static) -> bool {
         self.wait_within(timeout, move |judge| holds(judge).then_some(()))
             .await
@@ -183,7 +184,7 @@ impl EngineHandle {
     }
 }
 
-/// Waits for a reply. Never resolves if the run is over, because the waiting task is then about to be dropped.
+/// Waits for the dispatcher's reply. Never resolves if the run is over, because the caller is then about to be dropped.
 async fn receive<T>(response: oneshot::Receiver<T>) -> T {
     match response.await {
         Ok(value) => value,
@@ -199,7 +200,7 @@ pub(crate) struct Dispatcher<'a> {
     pub(crate) last: Ms,
     sink: &'a mut (dyn FnMut(Event) + Send),
     waiters: Vec<Waiter>,
-    /// Cancelled on a safety violation or an infrastructure error.
+    /// The token that ends the run early. The dispatcher cancels it on a safety violation or an infrastructure error.
     abort: CancellationToken,
     backlog: Backlog,
     /// Whether [`Record::End`] has been processed, or all handles have been dropped.
@@ -243,7 +244,8 @@ impl<'a> Dispatcher<'a> {
         report
     }
 
-    /// Handles a query or the closing of the query channel, after first draining the records that were sent before it.
+    /// Handles a query, after first handling the records that were sent before it. `None` means that the query channel
+    /// has closed, which ends the run.
     fn on_message(&mut self, records: &mut mpsc::UnboundedReceiver<Record>, message: Option<Input>) {
         while !self.over
             && let Ok(record) = records.try_recv()
@@ -256,7 +258,7 @@ impl<'a> Dispatcher<'a> {
         }
     }
 
-    /// Processes a record with the current time.
+    /// Timestamps a record with the current time, and passes it to the judge and the reporters.
     pub(crate) fn process_now(&mut self, record: Record) {
         self.process(record, self.clock.now());
     }

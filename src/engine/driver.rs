@@ -1,4 +1,4 @@
-//! The phases of a run: prepare, start, run the steps, settle, tear down.
+//! The phases of a run: prepare, start the nodes, run the steps, wait for the network to recover, and tear down.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -33,16 +33,17 @@ const TEARDOWN_GRACE: Ms = Ms::secs(2);
 const CANCEL_GRACE: Ms = Ms::secs(1);
 /// The timeout for rechecking all faults before tearing down a run with findings.
 const RECHECK_TIMEOUT: Ms = Ms::secs(8);
-/// The interval at which the host's resources are measured.
+/// The interval for checking whether a resource of the host, such as disk space, is exhausted.
 const RESOURCE_POLL: Ms = Ms::secs(1);
-/// The timeout for reading the logs of a run that was aborted: its verdict no longer depends on them.
+/// The timeout for reading the remaining log lines of an aborted run. Short, because the verdict is already final.
 const ABORTED_READ_TIMEOUT: Ms = Ms::secs(3);
 /// The interval for renewing the faults' leases; a fault whose lease is not renewed for ten seconds is reverted.
 const RENEW_INTERVAL: Ms = Ms::secs(2);
-/// How long the driver waits beyond `timeouts.settle`, because the judge may lag in processing records.
+/// The extra time beyond `timeouts.settle` to wait for the network's recovery, because the judge's clock may lag.
 const JUDGE_LAG: Ms = Ms::secs(5);
 
-/// The resources that teardown could not remove and, if [`crate::up`] left the network running, its [`RenderInputs`].
+/// What a run leaves behind: descriptions of the resources that teardown could not remove, and the [`RenderInputs`] of
+/// the network if [`crate::up`] left it running.
 type Remains = (Vec<String>, Option<RenderInputs>);
 
 /// Runs the phases of a run, and tears the network down afterwards.
@@ -53,7 +54,7 @@ pub(crate) struct RunDriver {
     pub(crate) engine: EngineHandle,
     pub(crate) clock: Clock,
     pub(crate) cancel: Cancel,
-    /// Cancelled by the dispatcher on a safety violation or an infrastructure error.
+    /// The token that ends the run early. The dispatcher cancels it on a safety violation or an infrastructure error.
     pub(crate) abort: CancellationToken,
     /// Cancelled when the network is about to be removed.
     pub(crate) over: CancellationToken,
@@ -89,7 +90,8 @@ impl RunDriver {
         remains
     }
 
-    /// Runs all phases and always tears down, unless the network is ready and is to be left running.
+    /// Runs all phases and then tears the network down, even after an error. With `detach`, a network that became ready
+    /// is left running instead.
     async fn run_and_tear_down(self: Arc<Self>, heal_requests: HealRequests) -> Remains {
         // A separate task turns a panic into an error, so that the network is still torn down.
         let mut phases = tokio::spawn(Box::pin(Arc::clone(&self).run_phases(heal_requests)));
@@ -123,20 +125,21 @@ impl RunDriver {
         (Box::pin(self.tear_down()).await, None)
     }
 
-    /// Measures the host's resources until one is exhausted, and records it.
+    /// Checks the host's resources periodically until one is exhausted, and records that as an infrastructure error.
     async fn watch_resources(self: Arc<Self>) {
         while !self.record_exhaustion().await {
             tokio::time::sleep(RESOURCE_POLL.duration()).await;
         }
     }
 
-    /// Measures the host's resources once. Returns whether one is exhausted.
+    /// Checks once whether a resource of the host is exhausted. If so, records the error and returns `true`.
     async fn record_exhaustion(&self) -> bool {
         let exhausted = self.deployer.exhausted_resource().await;
         exhausted.map(|error| self.engine.record(error)).is_some()
     }
 
-    /// Reads the logs to their end and measures the resources a last time, before teardown frees them.
+    /// Reads the remaining lines of the nodes' logs, and checks one last time before teardown whether a resource of the
+    /// host is exhausted. `watching` is the task that makes this check periodically.
     async fn collect_evidence(&self, watching: AbortOnDropHandle<()>) {
         if let Some(logs) = self.network.get().and_then(|network| network.logs.as_ref()) {
             let timeout = if self.abort.is_cancelled() {
@@ -153,8 +156,8 @@ impl RunDriver {
         }
     }
 
-    /// Rechecks the active faults if the run has findings, so that the chain is not blamed for a fault whose effect has
-    /// changed.
+    /// Probes the active faults again if the run has findings, so that the chain is not blamed for a fault that stopped
+    /// working or affected non-target nodes.
     async fn recheck_faults(&self) {
         if let Some(network) = self.network.get()
             && self.engine.verdict().await < Verdict::Infrastructure
@@ -250,7 +253,8 @@ impl RunDriver {
         Ok(network)
     }
 
-    /// Starts the fault controller, the log search, the observer and the lease renewal.
+    /// Creates the `Network` for started nodes, and starts its background work: searching the logs, observing the
+    /// nodes, and renewing the faults' leases. `dialer` connects to the in-cluster observer, if there is one.
     fn connect(&self, ops: NodeOps, prepared: Prepared, dialer: Option<Dialer>) -> Result<Arc<Network>, InfraError> {
         let (engine, over, plan) = (&self.engine, &self.over, &self.plan);
         let faults = FaultSet::initial(plan);
@@ -274,7 +278,8 @@ impl RunDriver {
         Ok(Arc::clone(self.network.get_or_init(|| Arc::new(network))))
     }
 
-    /// Reverts the faults and removes the network. Never changes the verdict. Returns the leftovers.
+    /// Reverts the faults and removes the network, without changing the verdict. Returns descriptions of the resources
+    /// that could not be removed.
     async fn tear_down(&self) -> Vec<String> {
         let Cancel { stop, kill, .. } = &self.cancel;
         self.engine.record(Record::Phase(Phase::TearingDown));

@@ -1,11 +1,12 @@
 //! The fault controller: injects, verifies and reverts faults.
 //!
-//! The [desired state](desired) of the nodes and links is the union of the active faults' disruptions. Overlap, healing
-//! and expiry are therefore operations on the set of active faults, never an "undo". Each operation has three parts:
+//! The [desired state](desired) of the nodes and links is the combined effect of all active faults. Injection, healing
+//! and expiry only add a fault to that set or remove one, so faults can overlap freely. Each operation has three parts:
 //!
-//! 1. Under the controller's lock, it changes that set, and derives the desired state and the [`checks`] from it.
-//! 2. A job makes the backend match ([`apply`]), in order for each node and for the links ([`queue`]).
-//! 3. The job runs the checks and records the evidence.
+//! 1. Under its lock, the controller changes the set, and derives the desired state and the [`checks`] from it.
+//! 2. A task applies that state through the backend ([`apply`]), after earlier changes to the same nodes or links
+//!    ([`queue`]).
+//! 3. The task runs the checks and records the evidence.
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
@@ -75,7 +76,7 @@ pub(crate) struct FaultController {
 }
 
 impl FaultController {
-    /// Creates a controller that continues from `faults`, and works until `stop` is cancelled.
+    /// Creates a controller for which `faults` are already active. Its tasks run until `stop` is cancelled.
     pub(crate) fn new(
         plan: Arc<Plan>,
         engine: EngineHandle,
@@ -102,7 +103,7 @@ impl FaultController {
         lock(&self.state).to_fault_set()
     }
 
-    /// Changes the controller's state under its lock, and then updates [`ActiveFault::masked`] of each fault.
+    /// Runs `change` under the state's lock, and then updates which faults are masked (hidden by other faults).
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = lock(&self.state);
         let result = change(&mut state);

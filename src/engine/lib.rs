@@ -41,17 +41,17 @@ pub struct Setup<'a> {
     pub run: String,
     /// The backend that creates and removes the nodes.
     pub deployer: Arc<dyn Deployer>,
-    /// The channel for the records of both the backend and the engine. A single channel keeps them in causal order.
+    /// The channel on which both the backend and the engine send records. Sharing it keeps the records in order.
     pub records: mpsc::UnboundedSender<Record>,
     /// The receiving end of the [`Self::records`] channel.
     pub events: mpsc::UnboundedReceiver<Record>,
     /// The implementation of the plan's chain.
     pub chain: &'static dyn Chain,
-    /// Ends the run early.
+    /// The handle with which the caller ends the run early.
     pub cancel: Cancel,
-    /// Requests to heal faults manually.
+    /// The channel on which the run receives a user's requests to heal faults.
     pub heal_requests: HealRequests,
-    /// Receives every event, in order.
+    /// The callback that receives the run's records, its findings and its final report, in order.
     pub sink: &'a mut (dyn FnMut(Event) + Send),
     /// When to keep the nodes' home directories after the run.
     pub keep: Keep,
@@ -80,7 +80,7 @@ pub struct Cancel {
 }
 
 impl Cancel {
-    /// Requests a graceful stop; `signal` is recorded as the reason.
+    /// Asks the run to stop gracefully. `signal` is the name of the signal, which is recorded as the reason.
     pub fn stop(&self, signal: &str) {
         self.reason.get_or_init(|| signal.to_owned());
         self.stop.cancel();

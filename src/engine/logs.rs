@@ -1,4 +1,4 @@
-//! Searches the nodes' logs during a run, and records when they have been read to their end.
+//! Searches the nodes' logs during a run, and records when all lines written so far have been searched.
 //!
 //! The absence of a line is evidence only if the log was read completely. The judge therefore waits for a
 //! [`Record::LogsRead`] before it fails an `expect.log` with `within`, or passes one with `never`.
@@ -16,7 +16,7 @@ use crate::backend::NodeOps;
 use crate::dispatcher::EngineHandle;
 use crate::network::Network;
 
-/// The timeout for reading the logs to their end.
+/// The timeout for fetching and searching all log lines that the nodes have written so far.
 pub(super) const READ_TIMEOUT: Ms = Ms::secs(120);
 
 /// Searches the nodes' logs for expected lines, fatal errors and exhausted resources during a run.
@@ -24,13 +24,13 @@ pub(super) struct Logs {
     reader: Reader,
     ops: NodeOps,
     engine: EngineHandle,
-    /// The nodes whose logs an expectation or a fatal log pattern applies to.
+    /// The nodes whose logs are searched for the text of an `expect.log` step or for the chain's fatal error messages.
     nodes: BTreeSet<NodeName>,
     /// Whether the plan has an `expect.log` step.
     expected: bool,
 }
 
-/// The texts that the plan's expectations search for in the log of a node.
+/// Returns the strings that the plan's `expect.log` steps search for in a node's log.
 fn expected_texts<'a>(plan: &'a Plan, node: &'a NodeName) -> impl Iterator<Item = &'a str> {
     plan.steps.iter().filter_map(move |step| match &step.action {
         Action::Expect(Expect {
@@ -77,7 +77,8 @@ impl Logs {
         }
     }
 
-    /// Reads the logs to their end at the deadline of an `expect.log`. Never resolves.
+    /// If `expect` is an `expect.log` with `within`, waits for its deadline and then searches all remaining log lines.
+    /// Never resolves, because the judge decides when the step ends.
     pub(super) async fn read_at_deadline(&self, step: usize, expect: &Expect) -> Infallible {
         if let (Condition::Log { .. }, Window::Within(within)) = (&expect.condition, expect.window) {
             tokio::time::sleep(within.duration()).await;
@@ -86,7 +87,8 @@ impl Logs {
         std::future::pending().await
     }
 
-    /// Searches everything that the nodes have written so far, and records the result for `step`, or for the whole run.
+    /// Searches all log lines that the nodes have written so far, and records whether any could not be read. `step` is
+    /// the index of the `expect.log` step that waits for this, or `None` at the end of the run.
     pub(super) async fn read_to_end(&self, step: Option<usize>, timeout: Ms) {
         let reading = async {
             let synced = join_all(self.nodes.iter().map(|node| self.ops.nodes.sync_logs(node))).await;
@@ -96,7 +98,7 @@ impl Logs {
             Some(gaps)
         };
         let gaps = tokio::time::timeout(timeout.duration(), reading).await.ok().flatten();
-        let late = |node: &NodeName| (node.clone(), format!("reading did not finish within {timeout}"));
+        let late = |node: &NodeName| (node.clone(), format!("reading the log timed out after {timeout}"));
         let gaps: Gaps = gaps.unwrap_or_else(|| self.nodes.iter().map(late).collect());
         if self.expected {
             self.engine.record(Record::LogsRead { step, gaps });

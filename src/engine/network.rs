@@ -36,23 +36,23 @@ pub(crate) struct Network {
     pub(crate) logs: Option<Logs>,
     /// Cancelled when the network is about to be removed.
     pub(crate) over: CancellationToken,
-    /// Cancelled when the chaos schedule and all steps except the whole-run load have finished.
+    /// Cancelled when the chaos schedule and the steps have finished. It ends a load that lasts for the whole run.
     pub(crate) steps_done: CancellationToken,
     /// The index of the current step.
     pub(crate) current_step: AtomicUsize,
-    /// The consensus keys that do not follow from the run's seed: those from setup jobs, and swapped ones.
+    /// The consensus keys that are not derived from the run's seed: those that setup jobs created or a step swapped.
     pub(crate) keys: Mutex<ExternalKeys>,
-    /// The transaction loads that have begun.
+    /// The commit-polling state of each transaction load that has started.
     pub(crate) loads: Mutex<Vec<LoadTracker>>,
     /// The repeated faults, by the ID of the first occurrence.
     pub(crate) series: Mutex<BTreeMap<String, Series>>,
     pub(crate) revisions: Mutex<Revisions>,
-    /// The voting powers that `tx` steps have requested and that are not known to be in effect yet, by node.
+    /// The voting power that a `tx` step has requested for each node, until the validator set is seen to contain it.
     pub(crate) pending_powers: Mutex<BTreeMap<NodeName, u64>>,
 }
 
 impl Network {
-    /// Creates the RPC clients, and a fault controller that continues from `faults`.
+    /// Creates the network's RPC clients and its fault controller. `faults` holds the faults that are already active.
     pub(crate) fn new(
         plan: Arc<Plan>,
         chain: &'static dyn Chain,

@@ -1,4 +1,4 @@
-//! Everything before the first node starts: addresses, setup jobs, and the specs of the nodes at each version.
+//! Prepares a network before any node starts: reserves addresses, runs setup jobs, and generates the nodes' specs.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,16 +19,16 @@ use crate::faults::all_links;
 /// The spec of a node after an upgrade, by node and upgrade ID. The ID [`INITIAL`] selects the original spec.
 pub(crate) type UpgradeSpecs = BTreeMap<(NodeName, String), NodeSpec>;
 
-/// The upgrade ID under which a node's spec from before its first upgrade is stored.
+/// The placeholder upgrade ID that stands for a node's original spec, before any upgrade.
 pub(crate) const INITIAL: &str = "";
 
 const RENDER_FAILED: &str = "cannot generate the nodes' files";
 
-/// A network that is ready to be started.
+/// The generated specs of a network's nodes, ready to be deployed.
 #[derive(Default)]
 pub(crate) struct Prepared {
     pub(crate) rendered: Rendered,
-    /// The inputs from which the nodes' files were rendered; `None` for attached pods.
+    /// The inputs from which the nodes' files were generated; `None` if the run attaches to existing pods.
     pub(crate) inputs: Option<RenderInputs>,
     pub(crate) upgrade_specs: UpgradeSpecs,
 }
@@ -38,7 +38,7 @@ pub(crate) struct Prepared {
 pub struct RenderInputs {
     nodes: BTreeMap<NodeName, NodeAddresses>,
     links: Vec<(LinkId, SocketAddr)>,
-    /// The output of each job, by name.
+    /// The standard output of each of the chain's setup jobs, by job name.
     outputs: BTreeMap<String, Vec<u8>>,
 }
 
@@ -52,7 +52,7 @@ impl RenderInputs {
         }
     }
 
-    /// Renders the nodes as they were deployed.
+    /// Regenerates the nodes' specs (files and command lines) exactly as they were deployed.
     ///
     /// # Errors
     /// Rendering fails, for example because another version of trialnet created the plan.
@@ -65,7 +65,7 @@ impl RenderInputs {
     }
 }
 
-/// Reserves addresses, runs the setup jobs and renders the files; starts no node.
+/// Reserves addresses, runs the chain's setup jobs, and generates each node's files. Starts no node.
 pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deployer) -> Result<Prepared, InfraError> {
     if let Some(attach) = &plan.network.attach {
         return prepare_attached(plan, chain, deployer, attach).await;
@@ -95,7 +95,7 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     })
 }
 
-/// Runs jobs, sequentially per node and concurrently across nodes. Returns their output by name.
+/// Runs the chain's setup jobs, sequentially per node and concurrently across nodes. Returns the outputs by job name.
 async fn run_jobs(deployer: &dyn Deployer, jobs: &[Job]) -> Result<BTreeMap<String, JobOutput>, InfraError> {
     let mut by_node: BTreeMap<_, Vec<Job>> = BTreeMap::new();
     for job in jobs {
@@ -112,7 +112,7 @@ async fn run_jobs(deployer: &dyn Deployer, jobs: &[Job]) -> Result<BTreeMap<Stri
     Ok(outputs.into_iter().flatten().collect())
 }
 
-/// Builds the specs of attached pods, of which only the RPC port is known.
+/// Builds placeholder specs for existing pods that the run attaches to. The specs contain only the RPC port.
 async fn prepare_attached(
     plan: &Plan,
     chain: &dyn Chain,
@@ -160,11 +160,12 @@ pub fn node_requests(plan: &Plan, chain: &dyn Chain) -> Vec<NodeRequest> {
     requests.collect()
 }
 
-/// Returns each upgraded node's spec after each upgrade, including the settings of earlier upgrades. `render` generates
-/// the node specs of a plan.
+/// Generates the spec that each node has after each of the plan's upgrades. Settings of earlier upgrades carry over.
+///
+/// `render` generates the node specs of a plan. `halt_key` is the chain's configuration key for a halt height.
 ///
 /// # Errors
-/// Rendering fails.
+/// `render` fails.
 pub fn render_upgrades(
     plan: &Plan,
     rendered: &Rendered,
@@ -239,7 +240,7 @@ pub fn render_upgrades(
     Ok(specs)
 }
 
-/// Returns the in-cluster observer, if the scenario requests one.
+/// Returns the configuration of the in-cluster observer; `None` if the scenario observes the nodes from the host.
 pub fn observer(plan: &Plan, chain: &dyn Chain, rendered: &Rendered) -> Option<Observer> {
     if plan.kubernetes.observe != ObserveFrom::Cluster {
         return None;

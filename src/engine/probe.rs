@@ -1,6 +1,6 @@
-//! Probes that verify a fault's effect independently of the injector.
+//! Probes that verify a fault's effect independently of the code that injected it.
 //!
-//! An attempt has three results: the expected state is present, it is contradicted, or the probe could not tell.
+//! Each attempt of a probe either confirms the expected state, contradicts it (a mismatch), or is inconclusive.
 
 mod delay;
 mod links;
@@ -24,13 +24,13 @@ pub(crate) use self::nodes::StartFailure;
 pub(crate) use self::packets::ActiveRules;
 use crate::backend::NodeOps;
 
-/// The timeout for verifying a fault's effect, and for verifying reverts that depend only on trialnet (links, paused
-/// processes).
+/// The timeout for verifying a fault's effect. It also applies to reverts that need no node to start up, such as
+/// restoring links or resuming paused processes.
 pub(crate) const VERIFY_TIMEOUT: Ms = Ms::secs(5);
 
 /// The interval between the attempts of a probe.
 const POLL_INTERVAL: Ms = Ms(20);
-/// The number of failed attempts after which a probe's failure is conclusive.
+/// The number of consecutive attempts that must contradict the expected state for a probe's failure to be conclusive.
 const CONCLUSIVE_ATTEMPTS: u32 = 3;
 
 /// Probes the nodes and links of a run.
@@ -49,9 +49,9 @@ pub(crate) type Probed = Result<Vec<Evidence>, ProbeFailure>;
 /// How many measurements a probe takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SampleSize {
-    /// Enough samples to verify the effect.
+    /// Enough measurements to verify a fault's effect for the first time, or its revert.
     Full,
-    /// Few measurements, for a recheck. Effects that are too small to detect with so few are skipped.
+    /// Few measurements, for rechecking an active fault. Effects that need more measurements are not checked.
     Quick,
 }
 
@@ -63,13 +63,13 @@ pub(crate) struct ProbeFailure {
     pub(crate) observed: String,
     /// The number of consecutive probe attempts that contradicted the expected state; 0 if the probe was inconclusive.
     pub(crate) mismatches: u32,
-    /// The nodes that the fault affects although it should not, max affected first. Empty if the failure is that the
-    /// fault has no effect.
+    /// The nodes that the fault affects although it should not, most affected first. Empty if the probe failed for
+    /// another reason, such as the fault having no effect.
     pub(crate) collateral: Vec<NodeName>,
 }
 
 impl ProbeFailure {
-    /// Creates a failure for one attempt that contradicted the expected state.
+    /// Creates the failure of a probe attempt that observed something other than the expected state.
     pub(crate) fn mismatch(observed: impl Into<String>) -> Self {
         Self {
             observed: observed.into(),
@@ -94,7 +94,8 @@ impl ProbeFailure {
         }
     }
 
-    /// Returns the fault state that this failure implies; `None` if the probe was inconclusive.
+    /// Returns the state to record for the probed fault: `NoEffect` or `ExceededScope`; `None` if the probe was
+    /// inconclusive.
     pub(crate) fn state(&self) -> Option<FaultState> {
         match (self.mismatches, self.collateral.is_empty()) {
             (0, _) => None,
@@ -116,7 +117,7 @@ impl<E: Display> From<TimedOut<E>> for ProbeFailure {
     }
 }
 
-/// The error of the last attempt of [`poll_until`].
+/// The error of [`poll_until`]: the timeout that expired, and the error of the last attempt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{last} (after {timeout})")]
 pub(crate) struct TimedOut<E> {
@@ -126,8 +127,9 @@ pub(crate) struct TimedOut<E> {
 
 /// Paces the attempts of a probe, and decides when the probe has failed.
 ///
-/// Inconclusive attempts extend the deadline by their duration, up to twice the timeout. A mismatch is retried past the
-/// deadline until it has occurred [`CONCLUSIVE_ATTEMPTS`] times, or three times the timeout has passed.
+/// Inconclusive attempts extend the deadline by their duration, up to twice the timeout. An attempt that contradicts
+/// the expected state is retried even after the deadline, until [`CONCLUSIVE_ATTEMPTS`] in a row have done so or three
+/// times the timeout has passed.
 struct Attempts {
     timeout: Ms,
     begun: Instant,
@@ -148,7 +150,8 @@ impl Attempts {
         }
     }
 
-    /// Counts a failed attempt, and waits for the next one. Returns `false` if the probe should give up.
+    /// Counts a failed attempt, and waits until the next one is due. `mismatches` is 0 if the attempt was inconclusive.
+    /// Returns `false` if the probe should give up.
     async fn wait_for_next(&mut self, mismatches: u32) -> bool {
         if mismatches == 0 {
             self.mismatches = 0;
@@ -167,7 +170,7 @@ impl Attempts {
         true
     }
 
-    /// Waits for the attempt after `failure`, or returns the probe's final failure.
+    /// Counts a failed attempt and waits until the next one is due. Returns the final error if the probe must give up.
     async fn retry(&mut self, failure: ProbeFailure) -> Result<(), ProbeFailure> {
         if self.wait_for_next(failure.mismatches).await {
             return Ok(());
@@ -200,7 +203,8 @@ where
     }
 }
 
-/// Polls like [`poll_until`], but an inconclusive attempt extends the timeout (see [`Attempts`]).
+/// Repeats a probe attempt until it succeeds or the timeout expires. Inconclusive attempts extend the timeout (see
+/// [`Attempts`]).
 pub(crate) async fn poll_probe<T, Fut>(timeout: Ms, mut attempt: impl FnMut() -> Fut) -> Result<T, ProbeFailure>
 where
     Fut: Future<Output = Result<T, ProbeFailure>>,

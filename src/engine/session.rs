@@ -32,7 +32,7 @@ impl SessionClient {
     /// Connects to a session's running network, whose active faults are `faults`. New records are sent to `records`.
     ///
     /// # Errors
-    /// A node's RPC has no address.
+    /// The backend has no address for a node's RPC port.
     pub fn new(
         plan: Arc<Plan>,
         (inputs, rendered): (&RenderInputs, &Rendered),
@@ -62,7 +62,7 @@ impl SessionClient {
         Ok(Box::pin(self.network.act(step)).await?)
     }
 
-    /// Heals faults, last one first, and returns when the reverts are verified.
+    /// Heals the faults in reverse order of `ids`, and returns when the reverts are verified.
     ///
     /// # Errors
     /// A fault could not be healed.
@@ -85,7 +85,7 @@ impl SessionClient {
         self.network.rpc.get(node)
     }
 
-    /// Returns the address at which this process reaches a node's RPC.
+    /// Returns the address at which this process reaches a node's RPC; `None` if the node is unknown.
     #[must_use]
     pub fn address(&self, node: &str) -> Option<SocketAddr> {
         let target = self.network.targets.iter().find(|target| target.node == node)?;

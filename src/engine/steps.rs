@@ -1,4 +1,4 @@
-//! Runs the steps of a plan. The submodules implement the actions that need more than one call.
+//! Runs the steps of a plan. The submodules implement the more complex actions.
 
 mod chaos;
 mod corrupt;
@@ -35,8 +35,8 @@ use crate::dispatcher::bug;
 use crate::faults::FaultError;
 use crate::network::Network;
 
-/// How long the observer may take to determine whether a node that did not respond to a step is unreachable. A node may
-/// be unresponsive for three seconds, and each failed request takes two.
+/// How long to wait, after a node did not respond to a `tx` step, for the observer to decide whether the node is
+/// unreachable. The judge tolerates three seconds without a response, and each failed request takes two.
 const REACHABILITY_TIMEOUT: Ms = Ms::secs(10);
 
 /// The reason why a run ends early: a failure that is already recorded, or an error that the driver must record.
@@ -54,7 +54,7 @@ pub(crate) struct StepFailure {
     observed: String,
 }
 
-/// Which side caused a [`StepFailure`].
+/// Whether trialnet or the chain caused a [`StepFailure`].
 #[derive(Clone, Copy, Debug)]
 enum Cause {
     /// Trialnet could not perform the action.
@@ -102,7 +102,7 @@ impl From<StepFailure> for StepState {
     }
 }
 
-/// Converts the failure for an interactive session, which has no judge and reports it as the command's error.
+/// Converts a step failure into the error that a command of an interactive session reports; a session has no judge.
 impl From<StepFailure> for InfraError {
     fn from(failure: StepFailure) -> Self {
         let message = format!("expected: {}; observed: {}", failure.expected, failure.observed);
@@ -122,7 +122,7 @@ async fn join_background(id: &str, step: Background) -> Result<(), Abort> {
 }
 
 impl Network {
-    /// Runs the steps in order. If they end early, the background steps and repetitions are aborted.
+    /// Runs the steps in order. If a failure ends the run, background steps and repeated faults are aborted.
     pub(crate) async fn run_steps(self: &Arc<Self>) -> Result<(), Abort> {
         let (mut background, mut series) = (BTreeMap::new(), JoinSet::new());
         let whole_run_load = self.plan.whole_run_load().map(|step| step.index);
@@ -164,7 +164,7 @@ impl Network {
         ended.unwrap_or(Ok(()))
     }
 
-    /// Waits for a step's `when`, then runs the step.
+    /// Waits until the step's start condition (`when`) holds, and then runs the step.
     pub(crate) async fn run_step(self: &Arc<Self>, step: &Step) -> Result<(), Abort> {
         if let Some(when) = &step.when {
             self.record_step(step.index, StepState::Waiting);
@@ -196,7 +196,7 @@ impl Network {
         continues.then_some(()).ok_or(Abort::Recorded)
     }
 
-    /// Records the failure of a step; returns an error if the run must end.
+    /// Records the failure of a step. Returns an error, which ends the run, unless the step has `continue_on_failure`.
     fn fail_step(&self, step: &Step, failure: StepFailure) -> Result<(), Abort> {
         self.record_step(step.index, failure.into());
         step.continue_on_failure.then_some(()).ok_or(Abort::Recorded)
@@ -206,7 +206,7 @@ impl Network {
         self.engine.record(Record::Step { step, state });
     }
 
-    /// Waits until the judge's result for a step is final. Returns `false` if the step has failed.
+    /// Waits until the judge has decided the result of a step. Returns `false` if the step has failed.
     async fn wait_for_judgment(&self, step: usize) -> bool {
         let judged = self.engine.wait_for(move |judge| match judge.step_outcome(step) {
             StepOutcome::Pending(_) => None,
@@ -220,10 +220,14 @@ impl Network {
         match when.clone() {
             StartCondition::After(duration) => tokio::time::sleep(duration.duration()).await,
             StartCondition::Moved { of, nodes, within } => {
-                let expected = format!("{of} upgrades {nodes} nodes, and they pass its health check, within {within}");
+                let expected = format!("{nodes} nodes pass the health check of the upgrade {of} within {within}");
                 let is_upgraded = move |judge: &Judge| judge.upgraded_count(&of) >= nodes;
                 if !self.engine.wait_until(within, is_upgraded).await {
-                    return Err(StepFailure::unmet("run/when", expected, "fewer nodes have passed it"));
+                    return Err(StepFailure::unmet(
+                        "run/when",
+                        expected,
+                        "too few nodes passed the health check",
+                    ));
                 }
             }
             StartCondition::Height { height, within } => {
@@ -283,7 +287,7 @@ impl Network {
         Ok(())
     }
 
-    /// Collects the evidence for an expectation until the judge has decided it. Returns `false` if it has failed.
+    /// Runs an `expect` step: collects evidence until the judge has decided the step. Returns `false` if it has failed.
     async fn expect(&self, step: usize, expect: &Expect) -> bool {
         // `never` is judged at the end of the run, and logs are searched from their first line.
         if expect.window == Window::Never && !matches!(expect.condition, Condition::Halt { .. }) {
@@ -297,8 +301,8 @@ impl Network {
         }
     }
 
-    /// Requests an eviction that the disruption budget must block. With `drain`, drains the node's cluster node and
-    /// uncordons it again.
+    /// Tries to evict a node's pod, and expects its `PodDisruptionBudget` to block the eviction. With `drain`, does so
+    /// by draining the pod's cluster node, which is uncordoned afterwards.
     async fn expect_blocked_eviction(&self, step: &Step, node: &NodeName, drain: bool) -> Result<(), StepFailure> {
         let id = format!("refused-{}", step.index + 1);
         let (action, evicted, restored) = if drain {

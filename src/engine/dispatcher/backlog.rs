@@ -1,10 +1,10 @@
-//! Orders local events against the records of the in-cluster observer.
+//! Merges this process's records and queries with the records of the in-cluster observer, in time order.
 //!
-//! The observer's records arrive late: always slightly, and for as long as its connection is down. The judge therefore
-//! runs on the observer's time. Local events are queued with their arrival time, and processed once the observer has
-//! reported everything up to that time. The judge sees all records and ticks in time order, so a connection outage
-//! delays queries but leaves no gap in the observations. An outage of [`OBSERVER_TIMEOUT`] is an infrastructure error;
-//! the judge's clock then stops, so that missing observations cause no findings.
+//! The observer's records always arrive slightly late, and much later if its connection is down. The judge's clock
+//! therefore follows the observer. Local inputs are queued with their arrival time, and processed once the observer has
+//! sent all its records up to that time. A connection outage thus delays queries, but leaves no gap in the
+//! observations. An outage of [`OBSERVER_TIMEOUT`] is an infrastructure error; the judge's clock then stops, so that
+//! missing observations cause no findings.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,7 +22,7 @@ const OBSERVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The minimum interval between the [`Record::Tick`]s that advance the judge's clock; prevents a busy loop.
 const MIN_TICK_INTERVAL: Ms = Ms(5);
 
-/// A record or request for the dispatcher that originates on the host, not in the in-cluster observer.
+/// A record or request that the dispatcher receives from this process, rather than from the in-cluster observer.
 pub(super) enum Input {
     Record(Record),
     Call(Call),
@@ -30,31 +30,32 @@ pub(super) enum Input {
     ReleaseObserver,
 }
 
-/// Whether the dispatcher holds back the host's inputs until the in-cluster observer has caught up.
+/// Whether the dispatcher delays this process's records and queries to wait for the in-cluster observer's records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum State {
-    /// Inputs are processed immediately: the run has no in-cluster observer, or the observer has not reported yet.
+    /// Inputs are processed immediately, because the run has no in-cluster observer or it has not sent anything yet.
     #[default]
     Direct,
-    /// Inputs are queued until the observer has reported everything up to their arrival time.
+    /// Each input is queued until the in-cluster observer has sent all its records up to the input's arrival time.
     Buffering,
-    /// The in-cluster observer is lost or abandoned: inputs are processed immediately, and the judge's clock stops.
+    /// The dispatcher has stopped waiting for the in-cluster observer, which was lost or is no longer needed. Inputs
+    /// are processed immediately, and the judge's clock is stopped.
     Frozen,
     /// Teardown has begun: inputs are processed immediately, and observations are no longer judged.
     Finished,
 }
 
-/// The host's records and queries that are held back until the in-cluster observer has caught up.
+/// This process's records and queries that wait until the in-cluster observer has sent all earlier records.
 #[derive(Default)]
 pub(super) struct Backlog {
     pub(super) state: State,
-    /// The inputs in arrival order, with their arrival times.
+    /// The queued records and queries in arrival order, each with its arrival time.
     waiting: VecDeque<(Ms, Input)>,
-    /// When the in-cluster observer last sent a record or a watermark.
+    /// When the in-cluster observer last sent a record, or a watermark (the time up to which it has sent all records).
     last_message_at: Option<Instant>,
     /// Whether the connection to the observer is up.
     connected: bool,
-    /// The reason for the last disconnect.
+    /// The reason why the connection to the in-cluster observer last failed.
     last_error: Option<String>,
 }
 
@@ -66,7 +67,8 @@ impl Backlog {
 }
 
 impl Dispatcher<'_> {
-    /// Returns the time of the next tick or of the observer timeout.
+    /// Returns when the dispatcher must wake up without a message: to advance the judge's clock, or because the
+    /// in-cluster observer has been silent for too long.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         match self.backlog.state {
             State::Direct | State::Finished => Some(self.clock.instant(self.next_tick()?)),
@@ -75,12 +77,12 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Returns when the judge next needs a [`Record::Tick`]; `None` if it has no pending deadline.
+    /// Returns when the judge's clock must next be advanced by a [`Record::Tick`]; `None` if no deadline is pending.
     fn next_tick(&self) -> Option<Ms> {
         Some(self.judge.next_due()?.max(self.last + MIN_TICK_INTERVAL))
     }
 
-    /// Handles the expiry of [`Self::next_deadline`].
+    /// Called at [`Self::next_deadline`]: advances the judge's clock, or declares the silent in-cluster observer lost.
     pub(super) fn on_deadline(&mut self) {
         if self.backlog.state != State::Buffering {
             return self.process_now(Record::Tick);
@@ -95,7 +97,7 @@ impl Dispatcher<'_> {
         ));
     }
 
-    /// Queues or processes an input from the host.
+    /// Processes a record or query from this process, or queues it until the in-cluster observer has caught up.
     pub(super) fn on_input(&mut self, input: Input) {
         let at = self.clock.now();
         match &input {
@@ -141,7 +143,8 @@ impl Dispatcher<'_> {
         self.on_input(Input::Record(Record::Observer { connected, detail }));
     }
 
-    /// Processes the queued inputs and the judge's ticks up to `to`, the time up to which the observer has reported.
+    /// Processes the queued inputs and the judge's deadlines in time order up to `to`. The in-cluster observer has sent
+    /// all its records up to that time.
     fn catch_up(&mut self, to: Ms) {
         self.backlog.state = State::Buffering;
         self.backlog.last_message_at = Some(Instant::now());
@@ -174,7 +177,7 @@ impl Dispatcher<'_> {
         self.flush();
     }
 
-    /// Processes all queued inputs, up to the end of the run.
+    /// Processes all queued inputs. Stops early if one of them ends the run.
     fn flush(&mut self) {
         while !self.over
             && let Some((at, input)) = self.backlog.waiting.pop_front()

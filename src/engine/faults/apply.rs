@@ -34,7 +34,7 @@ where
 }
 
 impl FaultController {
-    /// Applies the disruptions of a new fault.
+    /// Calls the backend to inject a new fault: to kill its targets, cut its links, and so on.
     pub(super) async fn apply(&self, fault: &ActiveFault, desired: &DesiredState) -> Result<(), InfraError> {
         let (ops, targets, component) = (&self.prober.ops, &fault.targets, fault.fault.component.as_deref());
         self.apply_shared(fault, targets, desired).await?;
@@ -80,7 +80,7 @@ impl FaultController {
         Ok(())
     }
 
-    /// After a fault has ended, brings `nodes` and the links into the state that the remaining faults require.
+    /// Reverts a fault that has ended: brings `nodes` and the links into the state that the remaining faults require.
     pub(super) async fn restore(
         &self,
         fault: &ActiveFault,
@@ -118,8 +118,8 @@ impl FaultController {
         Ok(())
     }
 
-    /// Applies the desired state of all links and of the stressors on `nodes`, if the fault affects links or stressors.
-    /// One backend call sets the links, or a node's stressors, for all active faults.
+    /// Applies the settings that overlapping faults share: the state of all links if `fault` affects links, and the
+    /// stressors on `nodes` if it runs a stressor. Each backend call sets the combined state for all active faults.
     pub(super) async fn apply_shared(
         &self,
         fault: &ActiveFault,
@@ -152,7 +152,7 @@ impl FaultController {
         nodes.control(&spec.name, ProcessOp::Replace(spec)).await
     }
 
-    /// Starts a node unless an earlier attempt already has, and pauses it if another fault requires that.
+    /// Starts a node unless it is already running, and then pauses it if an active fault requires it to be paused.
     pub(super) async fn ensure_started(&self, node: &str, desired: &DesiredState) -> Result<(), InfraError> {
         let nodes = &self.prober.ops.nodes;
         let is_up = |state: NodeState| state.components.iter().all(|component| component.run != RunState::Gone);
@@ -165,8 +165,8 @@ impl FaultController {
         Ok(())
     }
 
-    /// Starts the components of a node that are down, unless a fault keeps it down or paused. The caller's probe checks
-    /// the result.
+    /// Starts a node's exited components in the background, unless a fault keeps the node down or paused. Errors are
+    /// only logged; the caller probes the node afterwards.
     pub(super) fn start_components(self: &Arc<Self>, node: &str) {
         if lock(&self.state).desired().node(node).run <= DesiredRunState::Restarting {
             let node = [node.to_owned()];
@@ -174,8 +174,8 @@ impl FaultController {
         }
     }
 
-    /// Sends the active misbehaviors again to restarted nodes, which have lost them. Skips `crash`, which has already
-    /// happened.
+    /// Tells restarted nodes again to misbehave as their active faults require, because a restart clears the
+    /// misbehavior. Skips `crash`, which has already happened.
     pub(super) fn reapply_misbehavior(self: &Arc<Self>, nodes: &[NodeName]) {
         let desired = lock(&self.state).desired();
         for node in desired.select(nodes, DesiredNode::is_running) {

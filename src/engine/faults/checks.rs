@@ -15,21 +15,21 @@ use super::state::{ActiveFault, State};
 use super::{FaultController, connects, link_ids};
 use crate::probe::{DelayedLink, Probed, SampleSize, VERIFY_TIMEOUT, poll_probe};
 
-/// The verification timeout for delays, which a busy host can mask for a while.
+/// The timeout for verifying link delays. It is long because measurements are inconclusive while the host is busy.
 const DELAY_VERIFY_TIMEOUT: Ms = Ms::secs(10);
 /// Links with more latency than this are skipped when measuring throughput.
 const MAX_THROUGHPUT_LATENCY: Ms = Ms(250);
 
-/// One property that a probe verifies.
+/// An expected state of nodes or links, which a probe verifies.
 #[derive(Debug)]
 pub(super) enum Check {
     /// The [`NodeCheck`] holds for each of these nodes.
     Nodes(Vec<NodeName>, NodeCheck),
-    /// The cluster nodes of this fault are disrupted or, after its revert, schedulable.
+    /// The cluster nodes that the fault with this ID targets are disrupted or, once it is reverted, schedulable again.
     KubeNodes(String),
     /// No bytes pass over these links.
     Cut(Vec<LinkId>),
-    /// These links, which are outside the fault's cut, still deliver bytes.
+    /// These links, which the fault must not cut, still deliver bytes.
     Spared(Vec<LinkId>),
     /// A new connection over each link delivers its first byte within the given time; zero means no time limit.
     Open(Vec<(LinkId, Ms)>),
@@ -39,25 +39,25 @@ pub(super) enum Check {
     Loss(Vec<PacketShape>, SampleSize),
     /// Each rate-limited direction of a link stays within its limit.
     RateLimits(Vec<PacketShape>),
-    /// The throughput of these link directions exceeds the given rate limit (bits per second), which was reverted.
+    /// The throughput in these link directions exceeds the given former rate limit (bits per second).
     Unthrottled(Vec<PacketShape>, u64),
 }
 
-/// A property of one node.
+/// A property that a probe verifies on a single node.
 #[derive(Debug)]
 pub(super) enum NodeCheck {
-    /// All of the node's processes are gone or, if a component is named, only that one.
+    /// The named component has exited or, with `None`, all of the node's processes have.
     Gone(Option<String>),
     Paused,
     Resumed,
     Unreachable,
     /// The node runs and responds to RPC.
     Responds,
-    /// The node runs and responds to RPC. Trialnet restarts components that have exited on their own.
+    /// The node runs and responds to RPC. While it waits for that, the check restarts any component that has exited.
     Recovers,
-    /// The stressor of this fault runs as requested.
+    /// The stressor of the fault with this ID consumes the requested resources.
     Stressed(String, Stress),
-    /// The stressor of this fault is gone.
+    /// The stressor of the fault with this ID is no longer running.
     Unstressed(String),
     /// The node's volume is read-only if `true`, and otherwise writable.
     ReadOnly(bool),
@@ -67,17 +67,17 @@ pub(super) enum NodeCheck {
 /// The occasion on which an active fault is checked. It determines how thorough and how intrusive the checks are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Occasion {
-    /// The fault has just been injected: take full samples, also of the links outside its scope.
+    /// The fault has just been injected. Probes take full samples, and also check the links that it must not affect.
     Injection,
-    /// A regular recheck: no packet flood, which would disturb the chain.
+    /// A periodic recheck. It skips the rate limit probe, whose flood of packets would disturb the chain.
     Periodic,
-    /// The fault is about to be reverted: check only its own links.
+    /// The fault is about to be reverted. Probes check only the links that it affects.
     Final,
-    /// The run has findings, which a change in the fault's effect could explain.
+    /// The run has findings, so the fault is checked to rule out that it stopped working or affected non-target nodes.
     Finding,
 }
 
-/// Derives the checks for one fault from the desired state.
+/// Derives the `Check`s that verify one fault's effect or revert from the desired state of the nodes and links.
 pub(super) struct Checks<'a> {
     state: &'a State,
     desired: DesiredState,
@@ -119,7 +119,8 @@ impl<'a> Checks<'a> {
         checks
     }
 
-    /// Returns a [`Check`] that applies `check` to each remaining target whose desired state satisfies `matches`.
+    /// Returns a [`Check`] that applies `check` to each target that the fault still affects and whose desired state
+    /// satisfies `matches`.
     fn on(&self, matches: impl Fn(&DesiredNode) -> bool, check: NodeCheck) -> Check {
         Check::Nodes(self.desired.select(&self.fault.remaining_targets(), matches), check)
     }
@@ -256,7 +257,7 @@ impl<'a> Checks<'a> {
         checks
     }
 
-    /// Returns the desired loss and rate limit of each direction of `links`, omitting links that cannot be probed.
+    /// Returns the desired packet loss and rate limit for both directions of each link that can be probed.
     fn flows(&self, mut links: Vec<LinkId>) -> Vec<PacketShape> {
         links.retain(|link| !(probes_streams(&self.state.plan) && self.desired.is_cut(link)));
         let live = self.desired.live_links(links);
@@ -273,8 +274,8 @@ impl<'a> Checks<'a> {
         })
     }
 
-    /// Returns the minimum and maximum delay on each link that the fault delays, summed over all active faults. The
-    /// minimum excludes other faults that may expire during the probe.
+    /// Returns the minimum and maximum delay that a probe may measure on each link that the fault delays. Delays of
+    /// overlapping faults add up, but the minimum leaves out other faults that could expire during the probe.
     fn delays(&self) -> Vec<DelayedLink> {
         let stays = |other: &ActiveFault| {
             other.id() == self.fault.id() || !matches!(other.fault.duration, FaultDuration::For(_))
@@ -302,8 +303,10 @@ impl<'a> Checks<'a> {
 }
 
 impl NodeCheck {
-    /// Returns the check that Kubernetes has restarted a target. After the kill of one component, another may exit
-    /// inside its live container, which the kubelet does not restart; [`Self::Recovers`] then restarts it.
+    /// Returns the check that verifies that Kubernetes has restarted a target.
+    ///
+    /// If the fault killed only one component, another component's process may exit while its container keeps running.
+    /// The kubelet does not restart that process, so the check is then [`Self::Recovers`], which does.
     pub(super) fn after_auto_restart(fault: &ActiveFault) -> Self {
         if fault.fault.component.is_some() {
             Self::Recovers
@@ -313,7 +316,8 @@ impl NodeCheck {
     }
 }
 
-/// Returns whether the backend probes loss and throughput with TCP streams, which cannot cross a cut link.
+/// Returns whether the backend measures loss and throughput with TCP streams instead of datagrams. Such a probe cannot
+/// run on a link that is cut.
 pub(super) fn probes_streams(plan: &Plan) -> bool {
     plan.backend == BackendKind::Local
 }

@@ -1,4 +1,4 @@
-//! The desired state of all nodes and links: the union of the active faults' disruptions.
+//! The desired state of all nodes and links: the combined effect of all active faults.
 //!
 //! A node is down while any fault keeps it down, and a link is cut while any fault cuts it. Latencies and stressors add
 //! up, delivery probabilities multiply, and the lowest rate limit applies.
@@ -31,7 +31,7 @@ pub(super) struct DesiredState {
     nodes: BTreeMap<NodeName, DesiredNode>,
     /// The links that are cut or delayed.
     pub(super) shapes: BTreeMap<LinkId, LinkShape>,
-    /// The directions in which packets are lost or limited, by sender and receiver.
+    /// The packet loss and rate limit of each link direction that has either, by sender and receiver.
     flows: BTreeMap<(NodeName, NodeName), PacketShape>,
 }
 
@@ -54,13 +54,13 @@ pub(super) struct DesiredNode {
     /// The node's stressors, by fault ID.
     pub(super) stressors: BTreeMap<String, Stress>,
     pub(super) read_only: bool,
-    /// The node's misbehaviors, including those that have not begun yet.
+    /// The misbehaviors that active faults require of the node, including those whose start height is not reached yet.
     pub(super) misbehaviors: Vec<String>,
-    /// Whether the node cannot write to its volume, and so may have exited.
+    /// Whether a fault prevents writes to the node's volume, which may make the node exit.
     write_blocked: bool,
     /// Whether the node's containers may be missing, because Kubernetes is replacing them or their cluster node failed.
     displaced: bool,
-    /// Whether the node may still be down or paused, because the backend has not reverted a fault that has ended.
+    /// Whether the node may still be down or paused by a fault that has ended but whose revert is still in progress.
     awaits_revert: bool,
 }
 
@@ -130,7 +130,7 @@ impl DesiredNode {
 }
 
 impl DesiredState {
-    /// Computes the desired state under those active faults that `include` selects.
+    /// Computes the desired state that results from the active faults for which `include` returns `true`.
     pub(super) fn new(state: &State, include: impl Fn(&ActiveFault) -> bool) -> Self {
         let mut desired = Self::default();
         for name in &state.present {
@@ -198,12 +198,12 @@ impl DesiredState {
         self.nodes.get(name).unwrap_or(&ABSENT)
     }
 
-    /// Returns those of `nodes` whose desired state matches.
+    /// Returns the members of `nodes` whose desired state satisfies `matches`.
     pub(super) fn select(&self, nodes: &[NodeName], matches: impl Fn(&DesiredNode) -> bool) -> Vec<NodeName> {
         nodes.iter().filter(|node| matches(self.node(node))).cloned().collect()
     }
 
-    /// Returns the loss and the rate limit from one node to another.
+    /// Returns the desired packet loss and rate limit for traffic from one node to another.
     pub(super) fn flow(&self, from: &str, to: &str) -> PacketShape {
         let pair = (from.to_owned(), to.to_owned());
         let impaired = self.flows.get(&pair).cloned();

@@ -27,7 +27,8 @@ use crate::probe::{ProbeFailure, Probed, VERIFY_TIMEOUT, poll_probe, poll_until}
 const CORE_EXIT_TIMEOUT: Ms = Ms::secs(3);
 /// The patterns used to look for leftover files in a wiped volume.
 const LEFTOVER_PATTERNS: [&str; 4] = ["*", "*/*", "*/*/*", "*/*/*/*"];
-/// How many times to recheck a fault that seems to exceed its scope, if other faults started in the meantime.
+/// How often to repeat the verification of a new fault when non-target nodes are affected, but another fault that began
+/// in the meantime could be the cause.
 const SCOPE_RECHECKS: u32 = 3;
 
 /// The inputs for injecting and verifying one fault, captured under the controller's lock.
@@ -36,12 +37,12 @@ struct Injection {
     desired: DesiredState,
     routes: Option<RouteCheck>,
     checks: Vec<Check>,
-    /// The number of injections and reverts that had begun when this injection was queued, including itself.
+    /// The number of injections and reverts that had begun when this injection was queued, counting this injection.
     changes_begun: u64,
 }
 
 impl FaultController {
-    /// Injects a fault on resolved targets. The returned future resolves when the effect is verified.
+    /// Injects a fault on the nodes in `targets`. The returned future resolves when a probe has verified the effect.
     pub(crate) fn inject(self: &Arc<Self>, fault: Fault, targets: Vec<NodeName>) -> Outcome {
         let mut fault = ActiveFault::new(&self.plan, fault, targets);
         self.record(&fault, FaultState::Planned, "");
@@ -138,7 +139,8 @@ impl FaultController {
         Ok([replaced, effect?].concat())
     }
 
-    /// Verifies that Kubernetes has replaced or terminated the targets, whose earlier state is `before`.
+    /// Verifies that Kubernetes has replaced or terminated the targets' pods or containers. `before` holds the state of
+    /// each target before the injection.
     async fn verify_replaced(&self, fault: &ActiveFault, before: &[NodeState]) -> Probed {
         // A container restart is also visible only after the kubelet reports it.
         let mut timeout = REMOVAL_TIMEOUT;
@@ -157,8 +159,9 @@ impl FaultController {
         Ok(try_join_all(probes).await?.concat())
     }
 
-    /// Records that a probe contradicted a new fault's effect. An inconclusive probe is recorded only for a fault of
-    /// the chaos schedule, because a step reports that failure for its own fault.
+    /// Records that the effect of a new fault could not be verified, and returns the error.
+    ///
+    /// An inconclusive probe is recorded only for faults of the chaos schedule. For other faults, the step reports it.
     fn report_unverified(&self, fault: &Fault, targets: &[NodeName], failure: ProbeFailure) -> FaultError {
         let Fault { id, .. } = fault;
         self.record_mismatch(id, targets, &failure);
@@ -170,8 +173,8 @@ impl FaultController {
         failure.into()
     }
 
-    /// Waits for the consensus component to exit after losing its application, and kills it if it does not. With a
-    /// request in flight, CometBFT 0.38 may hang during shutdown while still serving RPC.
+    /// Waits for a node's consensus process to exit after its ABCI application was killed, and kills the process if it
+    /// does not. With a request in flight, CometBFT 0.38 may hang during shutdown while still serving RPC.
     async fn ensure_core_exits(self: &Arc<Self>, node: &str) -> Result<Option<Evidence>, InfraError> {
         let nodes = &self.prober.ops.nodes;
         let exited = poll_until(CORE_EXIT_TIMEOUT, || async {
@@ -192,8 +195,8 @@ impl FaultController {
         }))
     }
 
-    /// Wipes the targets' volumes if the fault requires it, and verifies that no files are left. The data of a removed
-    /// pod is lost with the pod.
+    /// Wipes the targets' volumes if the fault has `wipe` set, and verifies that no files are left. A fault that
+    /// removes pods needs no wipe, because the data is deleted with the pod.
     async fn wipe(&self, fault: &ActiveFault) -> Result<(), InfraError> {
         if !fault.fault.wipe {
             return Ok(());
@@ -218,7 +221,8 @@ impl FaultController {
         Ok(())
     }
 
-    /// Ends a fault for each target whose pod or container is replaced while the fault is active.
+    /// Watches the targets' pods while the fault is active. When a target's pod or container is replaced, ends the
+    /// fault on that target.
     fn watch_replacements(self: &Arc<Self>, fault: ActiveFault) {
         self.detach(|this| async move {
             let pods = this.prober.ops.pods()?;
@@ -234,7 +238,8 @@ impl FaultController {
         });
     }
 
-    /// Runs a job that restarts nodes, after all earlier changes to them. `action` names it in the error.
+    /// Spawns `job`, which restarts `nodes`, once all earlier changes to these nodes are done. `action` is the verb for
+    /// the error message, such as "upgrade".
     ///
     /// # Errors
     /// Another fault affects one of the nodes.
@@ -261,7 +266,7 @@ impl FaultController {
         }))
     }
 
-    /// Stops and starts the targets, and records each fault state from `Planned` to `RevertVerified`.
+    /// Injects a restart fault: stops the targets, starts them again, and records the result of verifying both.
     fn restart(self: &Arc<Self>, fault: ActiveFault) -> Outcome {
         let job = Arc::clone(self).run_restart(fault.clone());
         let restarting = self.spawn_restart("restart", fault.targets.clone(), job);
@@ -274,8 +279,8 @@ impl FaultController {
         Box::pin(async { restarting?.await? })
     }
 
-    /// Stops the targets of a restart or an upgrade, and verifies that they are gone. The outer error means that the
-    /// backend could not stop them, the inner one that the verification failed.
+    /// Stops the targets of a restart or an upgrade, and verifies that their processes are gone. The outer error means
+    /// that the backend could not stop them; the inner error means that the verification failed.
     pub(crate) async fn stop_targets(
         self: &Arc<Self>,
         fault: &Fault,

@@ -1,7 +1,7 @@
-//! Orders the backend calls that change the same resource, and lets all others run concurrently.
+//! Orders the backend calls that change the same node or the links, and lets all other calls run concurrently.
 //!
-//! No backend call is awaited under the controller's lock. The controller takes a [`Ticket`] for the resources that a
-//! change affects, and a job applies the change when the earlier tickets have been dropped.
+//! No backend call is awaited under the fault controller's lock. Instead, the controller takes a [`Ticket`] for the
+//! resources that a change affects, and a task applies the change once all earlier tickets have been dropped.
 
 use std::collections::BTreeMap;
 
@@ -13,27 +13,27 @@ use trialnet_model::NodeName;
 /// A part of the network that only one task of the fault controller may change at a time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Resource {
-    /// All links, because each call to the backend sets the state of all of them.
+    /// All links together: the backend sets the state of every link in a single call.
     Links,
     /// One node's processes, its volume, and the Kubernetes cluster node that hosts it.
     Node(NodeName),
 }
 
-/// Resolves when a ticket is dropped.
+/// A future that resolves when one particular `Ticket` is dropped, which lets the next task in the queue proceed.
 type Released = Shared<oneshot::Receiver<()>>;
 
-/// One queue of pending changes per resource, represented by the last [`Ticket`] issued for that resource.
+/// The queue of pending changes for each resource. Only the last [`Ticket`] of each queue is stored.
 #[derive(Default)]
 pub(super) struct Queues(BTreeMap<Resource, Released>);
 
-/// A task's turn to change some [`Resource`]s. Await [`Ticket::wait`], apply the change, and then drop the ticket.
+/// A place in the queues of some [`Resource`]s. Await [`Ticket::wait`], change the resources, and then drop the ticket.
 pub(super) struct Ticket {
     earlier: Vec<Released>,
     _release: oneshot::Sender<()>,
 }
 
 impl Queues {
-    /// Joins the queues of all `resources` at once, so that tickets cannot wait for each other.
+    /// Returns one ticket that joins the queues of all `resources`. Joining them all at once prevents deadlocks.
     pub(super) fn enter(&mut self, resources: impl IntoIterator<Item = Resource>) -> Ticket {
         let (release, released) = oneshot::channel();
         let released = released.shared();
@@ -44,7 +44,7 @@ impl Queues {
         }
     }
 
-    /// Returns a ticket for changing these nodes after all earlier changes to them.
+    /// Queues a change to these nodes, and returns the ticket with which the caller awaits its turn.
     pub(super) fn enter_nodes(&mut self, nodes: &[NodeName]) -> Ticket {
         self.enter(nodes.iter().cloned().map(Resource::Node))
     }

@@ -1,9 +1,8 @@
-//! Rechecks active faults, so that an effect that vanished or spread is detected before the chain is blamed for the
-//! consequences.
+//! Probes active faults again, so that the chain is not blamed when a fault stops working or affects non-target nodes.
 //!
 //! Each fault is checked every ten seconds, shortly before it expires, and when it is healed. If the run has findings,
 //! all faults are checked again before teardown. A failure is ignored if the probe was inconclusive, failed only once,
-//! or overlapped another change.
+//! or ran during an injection or a revert.
 
 use std::sync::Arc;
 
@@ -22,7 +21,8 @@ use crate::probe::VERIFY_TIMEOUT;
 
 /// The interval between rechecks of a fault.
 const RECHECK_INTERVAL: Ms = Ms::secs(10);
-/// How long before expiry a fault gets its final check; allows for [`FINAL_CHECK_TIMEOUT`] and two link probes.
+/// How long before its expiry a fault is probed for the last time. This leaves time for [`FINAL_CHECK_TIMEOUT`] and two
+/// link probes.
 const FINAL_CHECK_LEAD: Ms = Ms(2000);
 const FINAL_CHECK_TIMEOUT: Ms = Ms(1200);
 /// The timeout for rechecking all faults before teardown.
@@ -32,7 +32,8 @@ const POSTPONE_DELAY: Ms = Ms::secs(1);
 /// The number of consecutive failed probe attempts after which a fault's effect counts as gone.
 const MIN_FAILURES: u32 = 2;
 
-/// Counts changes to nodes and links, so that a recheck can tell whether one overlapped it. Clones share the counters.
+/// Counts injections, reverts and restarts, so that a recheck of a fault can tell whether one ran at the same time.
+/// Clones share the counters.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Changes(watch::Sender<Count>);
 
@@ -49,18 +50,18 @@ impl Changes {
         Change(self.clone())
     }
 
-    /// Returns the number of changes that have begun.
+    /// Returns the number of injections, reverts and restarts that have begun.
     pub(super) fn begun(&self) -> u64 {
         self.0.borrow().begun
     }
 
-    /// Returns the number of changes so far; `None` while one is in progress.
+    /// Returns the number of injections, reverts and restarts so far; `None` while one is in progress.
     fn stable_count(&self) -> Option<u64> {
         let count = *self.0.borrow();
         (count.begun == count.ended).then_some(count.begun)
     }
 
-    /// Waits until no change is in progress.
+    /// Waits until no injection, revert or restart is in progress.
     pub(crate) async fn wait_until_idle(&self) {
         // `self` holds the sender, so the wait cannot fail.
         drop(self.0.subscribe().wait_for(|count| count.begun == count.ended).await);
@@ -77,7 +78,8 @@ impl Drop for Change {
     }
 }
 
-/// Returns the time of the next recheck after one at `now`; `None` after the final check of a timed fault.
+/// Returns when to recheck a fault next, given a check at `now` and the fault's expiry time `ends`. Returns `None` if
+/// no further check is due before the expiry.
 fn next_check_time(now: Instant, ends: Option<Instant>) -> Option<Instant> {
     let regular = now + RECHECK_INTERVAL.duration();
     let Some(ends) = ends else { return Some(regular) };
@@ -88,7 +90,7 @@ fn next_check_time(now: Instant, ends: Option<Instant>) -> Option<Instant> {
 }
 
 impl FaultController {
-    /// Marks a fault as verified, which starts its duration and its rechecks.
+    /// Marks a fault as verified, and starts the timers for its expiry and its periodic rechecks.
     pub(super) fn start_timers(self: &Arc<Self>, id: &str) {
         let now = Instant::now();
         let timers = self.update(|state| {
@@ -132,12 +134,12 @@ impl FaultController {
         }
     }
 
-    /// Rechecks all active faults, because the run has findings.
+    /// Probes all active faults again. Called before teardown if the run has findings.
     pub(crate) fn recheck_all(self: &Arc<Self>) -> Outcome {
         self.recheck(|_| true, Occasion::Finding, RECHECK_ALL_TIMEOUT)
     }
 
-    /// Rechecks the verified faults whose ID is `selected`.
+    /// Probes each active, already verified fault again if `selected` returns `true` for its ID.
     pub(super) fn recheck(
         self: &Arc<Self>,
         selected: impl Fn(&str) -> bool,
@@ -159,8 +161,10 @@ impl FaultController {
         self.spawn(|_| join_all(rechecks).map(|_| Ok(())))
     }
 
-    /// Records a failure if a fault's effect has vanished or has spread to other nodes. `changes` is the value of
-    /// [`Changes::stable_count`] when `checks` were derived.
+    /// Probes an active fault, and records a failure if it has stopped working or affects non-target nodes.
+    ///
+    /// `changes` is the value of [`Changes::stable_count`] when `checks` were derived. If it is `None` or has changed
+    /// since, the checks may be outdated, and their result is ignored.
     async fn recheck_fault(
         self: Arc<Self>,
         fault: ActiveFault,

@@ -34,12 +34,13 @@ struct Revert {
     fault: ActiveFault,
     desired: DesiredState,
     ticket: Ticket,
-    /// The paused nodes that this revert resumes and whose misbehavior, which ended during the pause, it must clear.
+    /// The nodes that this revert resumes and must then tell to stop misbehaving, because their `misbehave` fault ended
+    /// while they were paused.
     misbehaving: Vec<NodeName>,
 }
 
 impl FaultController {
-    /// Checks faults one last time, then reverts them in order. The future resolves when all reverts are verified.
+    /// Probes the faults one last time, then reverts them in order. Resolves when all reverts are verified.
     pub(crate) fn heal(self: &Arc<Self>, ids: Vec<String>) -> Outcome {
         let is_healed = |id: &str| ids.iter().any(|healed| healed == id);
         let rechecks = self.recheck(is_healed, Occasion::Final, VERIFY_TIMEOUT);
@@ -55,7 +56,8 @@ impl FaultController {
         self.heal(newest_first.map(|stored| stored.fault.id).collect())
     }
 
-    /// Reverts and verifies these faults. Changes to the same node, or to links, happen in the order of `ids`.
+    /// Reverts these faults and verifies the reverts. Faults that share a node, or that both affect links, are reverted
+    /// in the order of `ids`.
     pub(super) fn revert(self: &Arc<Self>, ids: &[String]) -> Outcome {
         let (change, reverts, verifications) = self.update(|state| {
             let reverts: Vec<Revert> = ids.iter().filter_map(|id| self.begin_revert(state, id)).collect();
@@ -84,7 +86,7 @@ impl FaultController {
         })
     }
 
-    /// Removes a fault from the active ones, and queues its revert.
+    /// Removes a fault from the active faults, and queues its revert. Returns `None` if the fault has already ended.
     fn begin_revert(&self, state: &mut State, id: &str) -> Option<Revert> {
         let Some(fault) = state.remove(id) else {
             let targets = self.plan.fault(id).map_or(&[][..], |fault| fault.targets.nodes());
@@ -168,7 +170,8 @@ impl FaultController {
         }
     }
 
-    /// Resolves to the first target of a kill or stop that exits again after the revert has restarted it.
+    /// Watches the nodes that the revert of a kill or stop restarts, and resolves to the first one that exits again.
+    /// Resolves to `None` at once if the revert restarts no node.
     fn wait_for_crash(&self, state: &State, fault: &ActiveFault) -> impl Future<Output = Option<NodeName>> + use<> {
         let watch = |node: NodeName| {
             let mut before = None;
@@ -184,7 +187,8 @@ impl FaultController {
         async move { crashes.next().await }
     }
 
-    /// Ends a fault when Kubernetes has restarted its targets, or failed to in time.
+    /// Waits in the background until Kubernetes has restarted the fault's targets, and then ends the fault. Records a
+    /// failed revert if they do not come back in time.
     pub(super) fn end_after_auto_restart(self: &Arc<Self>, fault: ActiveFault) {
         self.detach(|this| async move {
             let check = NodeCheck::after_auto_restart(&fault);
@@ -203,8 +207,8 @@ impl FaultController {
         });
     }
 
-    /// Ends a fault on one target, because Kubernetes has replaced the target's pod or one of its containers. If the
-    /// fault then affects no node or link, it is reverted once its targets respond.
+    /// Ends a fault on one target, because Kubernetes has replaced the target's pod or one of its containers. If no
+    /// node or link remains affected, waits for the replaced nodes to respond, and then reverts the whole fault.
     pub(super) fn drop_target(self: &Arc<Self>, id: &str, node: NodeName, replacement: Replacement) {
         let nodes = [node.clone()];
         let queued = self.update(|state| {
@@ -242,8 +246,8 @@ impl FaultController {
         });
     }
 
-    /// Runs a `start` step: starts nodes that have not run yet, or that were killed or stopped. A kill or stop ends
-    /// when all its targets are started. `specs` replaces the specs of nodes that have not run yet.
+    /// Runs a `start` step: starts nodes that have not run yet, or that were killed or stopped. A kill or stop fault
+    /// ends when all its targets are started. A node's first start uses its entry in `specs`, if it has one.
     pub(crate) fn start(self: &Arc<Self>, nodes: Vec<NodeName>, mut specs: Vec<NodeSpec>) -> Outcome {
         let (change, ticket, desired, ended) = self.update(|state| {
             specs.retain(|spec| !state.present.contains(&spec.name));
@@ -286,9 +290,9 @@ impl FaultController {
         })
     }
 
-    /// Stops the controller and reverts all faults without verification, within [`RELEASE_TIMEOUT`].
+    /// Stops the controller and reverts all faults for teardown, without verification and within [`RELEASE_TIMEOUT`].
     ///
-    /// Faults that affect only their targets' own processes and volumes end with the network, and get no record.
+    /// Faults that vanish with the nodes, such as kills and read-only volumes, are neither reverted nor recorded.
     pub(crate) async fn release(&self) {
         // Pending checks would probe a network that is being torn down.
         self.stop.cancel();
@@ -315,7 +319,7 @@ impl FaultController {
         }
     }
 
-    /// Reverts one fault at teardown, without regard to other active faults.
+    /// Reverts one fault at teardown, ignoring other faults. `before` is the desired state from before the teardown.
     async fn release_fault(&self, fault: &ActiveFault, before: &DesiredState) -> Result<(), InfraError> {
         let paused = before.select(&fault.targets, |node| fault.impact.pauses && node.is_paused());
         let releasing = retry_revert(fault.id(), || async {

@@ -1,7 +1,7 @@
-//! Checks that the nodes' own traffic takes the links on which a fault acts.
+//! Checks that the nodes' own traffic passes through the link proxies that inject a fault.
 //!
-//! The other link probes open connections of their own, so they show only that the injector works. Nodes that find each
-//! other by discovery, or use UDP, are not affected by a fault that a proxy injects.
+//! The other link probes open their own connections, so they show only that the proxies apply the fault. Nodes that
+//! find each other by peer discovery, or use UDP, bypass the proxies and escape the fault.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,30 +17,32 @@ use super::state::{ActiveFault, State};
 use super::{all_links, connects};
 use crate::probe::{ProbeFailure, Prober};
 
-/// How long the nodes may take to dial a link. A fault can be injected before they have connected, or just after a
-/// restart.
+/// How long to wait for the nodes to connect through a link's proxy. A fault can be injected before they have
+/// connected, or just after a restart.
 const DIAL_TIMEOUT: Ms = Ms::secs(15);
 const POLL_INTERVAL: Ms = Ms(200);
 
 const PROBLEM: &str = "the nodes' traffic does not use the links that the fault acts on";
-/// The advice for traffic that bypasses the link proxies. It is short, because findings are truncated.
+/// The advice shown when the nodes' traffic bypasses the link proxies. Kept short, because findings are truncated.
 const REMEDY: &str =
     "turn off peer discovery, UDP and QUIC, or run on Kubernetes with `backend.kubernetes.link_faults = \"packets\"`";
 
-/// The routes that the nodes must, and must not, use while a link fault is active.
+/// A check that the nodes' own traffic passes through the proxies of a fault's links, and does not bypass them.
 pub(super) struct RouteCheck {
     plan: Arc<Plan>,
-    /// The nodes whose sockets are read.
+    /// The nodes whose open sockets are inspected to find out how they connect to their peers.
     nodes: Vec<NodeName>,
-    /// The pairs of nodes, in both orders, that the fault would miss if they connected without a link proxy.
+    /// The pairs of nodes whose traffic would escape the fault if they connected directly instead of through a link
+    /// proxy. Each pair is listed in both orders.
     exposed: BTreeSet<(NodeName, NodeName)>,
-    /// The fault's proxied links that the nodes could use: both nodes run, and no other fault cuts the link.
+    /// The fault's links whose proxies should carry traffic: both nodes are running, and no other fault cuts the link.
     usable: Vec<LinkId>,
     targets: Vec<NodeName>,
 }
 
 impl RouteCheck {
-    /// Returns the route check of a fault; `None` unless the fault depends on traffic passing through link proxies.
+    /// Returns the check that the nodes' traffic passes through the fault's link proxies; `None` if the fault does not
+    /// rely on link proxies.
     pub(super) fn new(state: &State, fault: &ActiveFault) -> Option<Self> {
         let plan = &state.plan;
         if !fault.impact.on_links || plan.has_packet_links() {
@@ -82,10 +84,10 @@ impl RouteCheck {
         })
     }
 
-    /// Waits until the nodes use the fault's links.
+    /// Waits until the nodes' own traffic passes through the proxies of the fault's links.
     ///
     /// # Errors
-    /// The nodes bypass a link, have not dialled within [`DIAL_TIMEOUT`], or their sockets could not be read.
+    /// A node bypasses a proxy, the nodes do not connect within [`DIAL_TIMEOUT`], or their sockets cannot be read.
     pub(super) async fn wait_for_use(&self, prober: &Prober) -> Result<(), ProbeFailure> {
         let deadline = Instant::now() + DIAL_TIMEOUT.duration();
         loop {
@@ -115,10 +117,10 @@ impl RouteCheck {
         }
     }
 
-    /// Checks once that no node bypasses the link proxies, which a node may begin to do after the injection.
+    /// Checks once that no node bypasses the link proxies. A node may open a direct connection at any time.
     ///
     /// # Errors
-    /// The nodes bypass a link. Sockets that cannot be read are no evidence of that.
+    /// A node bypasses a link proxy. A failure to read the sockets is ignored.
     pub(super) async fn recheck(&self, prober: &Prober) -> Result<(), ProbeFailure> {
         match prober.ops.links.probe_traffic(&self.nodes).await {
             Ok(Some(traffic)) => self.reject_bypass(&traffic),
@@ -138,7 +140,7 @@ impl RouteCheck {
             (Some(from), Transport::Udp) => {
                 format!("{to} receives UDP at {address}, bypassing the proxy of the link {from} -> {to}")
             }
-            (None, _) => format!("short connections reach {to} at {address}, bypassing the proxies of its links"),
+            (None, _) => format!("short-lived connections reach {to} at {address}, bypassing its link proxies"),
         };
         let more = describe_rest(bypasses.count());
         Err(ProbeFailure::certain(format!("{PROBLEM}: {route}{more}; {REMEDY}")))
@@ -154,7 +156,7 @@ impl RouteCheck {
         !syncs_state && self.exposed.contains(&(from.clone(), to.clone()))
     }
 
-    /// Describes the fault's links that the nodes should use but do not; `None` if there are none.
+    /// Names the fault's links whose proxies should carry the nodes' traffic but do not; `None` if there are none.
     ///
     /// Not every pair of nodes has to connect, because a chain may limit its peers. But at least one of the fault's
     /// links must be in use, and each target must use some link proxy.
@@ -174,7 +176,7 @@ impl RouteCheck {
     }
 }
 
-/// Returns the suffix for a message that omits `count` further cases.
+/// Returns the message suffix " (and `count` more)", or an empty string if `count` is 0.
 fn describe_rest(count: usize) -> String {
     match count {
         0 => String::new(),

@@ -13,29 +13,29 @@ use super::desired::{DesiredRunState, DesiredState};
 use super::link_ids;
 use super::queue::{Queues, Resource, Ticket};
 
-/// The fault controller's state, from which another controller can resume. It determines the state of every node and
-/// link.
+/// A serializable copy of the fault controller's state: the active faults and the started nodes. A session stores it
+/// between commands.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct FaultSet {
     /// The active faults, in injection order.
     pub on: Vec<StoredFault>,
-    /// The nodes that have been started, with the network or by a step.
+    /// The nodes that have been started at least once, either at the start of the run or by a `start` step.
     pub present: BTreeSet<NodeName>,
 }
 
-/// An active fault, as stored in a session.
+/// An active fault in the form that an interactive session stores between commands.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StoredFault {
-    /// The injected fault. Its duration is not timed after the command that injected it has exited.
+    /// The injected fault. If it has a duration, it expires only while the command that injected it is still running.
     pub fault: Fault,
     /// The fault's resolved target nodes.
     pub targets: Vec<NodeName>,
-    /// The targets that a `start` action has restarted since the fault killed or stopped them.
+    /// The targets that the fault killed or stopped, and that a `start` action has started again.
     pub started: BTreeSet<NodeName>,
 }
 
 impl FaultSet {
-    /// Returns the state before the first fault.
+    /// Returns the state of a new network: no faults, and only the nodes that start automatically are present.
     #[must_use]
     pub fn initial(plan: &Plan) -> Self {
         let present = (plan.network.nodes.iter())
@@ -55,24 +55,25 @@ pub(super) struct ActiveFault {
     pub(super) fault: Arc<Fault>,
     pub(super) impact: Impact,
     pub(super) targets: Vec<NodeName>,
-    /// The fault's link disruptions, each with the links that it covers.
+    /// The fault's effects on links (cut, delay, loss or rate limit), each with the links to which it applies.
     pub(super) impaired: Arc<[ImpairedLinks]>,
     /// Whether Kubernetes restarts the targets automatically.
     pub(super) auto_restarts: bool,
-    /// The targets that a `start` step has restarted since the fault killed or stopped them.
+    /// The targets that the fault killed or stopped, and that a `start` step has started again.
     pub(super) started: BTreeSet<NodeName>,
     /// The targets for which the fault ended because their pod or container was replaced.
     pub(super) dropped: BTreeSet<NodeName>,
     /// Whether a probe has verified the fault's effect.
     pub(super) verified: bool,
-    /// Whether other faults have hidden this fault's entire effect ever since its injection.
+    /// Whether this fault has had no observable effect so far, because other faults, such as a kill of its targets,
+    /// hide it.
     pub(super) masked: bool,
     pub(super) expires: Option<Instant>,
     /// Cancelled when the fault leaves the set of active faults.
     pub(super) ended: CancellationToken,
 }
 
-/// A link disruption, with the plan's links that it covers.
+/// One effect of a fault on links (a cut, delay, loss or rate limit), and the links to which it applies.
 #[derive(Debug)]
 pub(super) struct ImpairedLinks {
     pub(super) set: LinkSet,
@@ -114,7 +115,7 @@ impl ActiveFault {
         &self.fault.id
     }
 
-    /// Returns the targets for which the fault has not ended through a pod or container replacement.
+    /// Returns the targets on which the fault is still active: those whose pod or container has not been replaced.
     pub(super) fn remaining_targets(&self) -> Vec<NodeName> {
         let remaining = self.targets.iter().filter(|node| !self.dropped.contains(*node));
         remaining.cloned().collect()
@@ -125,12 +126,13 @@ impl ActiveFault {
         self.impact.keeps_dead && !self.auto_restarts
     }
 
-    /// Returns whether the fault still applies between two nodes, which it does unless either is in [`Self::dropped`].
+    /// Returns whether the fault still applies between two nodes, which it does unless either node's pod or container
+    /// has been replaced.
     pub(super) fn remains_between(&self, one: &str, other: &str) -> bool {
         !self.dropped.contains(one) && !self.dropped.contains(other)
     }
 
-    /// Returns the links that one of the fault's disruptions still affects.
+    /// Returns the links of `impaired`, except those with an end node whose pod or container has been replaced.
     pub(super) fn links_of<'a>(&'a self, impaired: &'a ImpairedLinks) -> impl Iterator<Item = &'a LinkId> {
         impaired
             .links
@@ -138,15 +140,15 @@ impl ActiveFault {
             .filter(|link| self.remains_between(&link.from, &link.to))
     }
 
-    /// Returns the links that the fault still affects with an impairment that satisfies `matches`.
+    /// Returns the links on which the fault is still active and has an effect (such as a cut) that satisfies `matches`.
     pub(super) fn links(&self, matches: impl Fn(Impairment) -> bool) -> Vec<LinkId> {
         let matching = self.impaired.iter().filter(|impaired| matches(impaired.impairment));
         let links: BTreeSet<&LinkId> = matching.flat_map(|impaired| self.links_of(impaired)).collect();
         links.into_iter().cloned().collect()
     }
 
-    /// Returns the nodes to name in the message that other faults hide this fault: its targets, or none for a link
-    /// fault.
+    /// Returns the nodes that a message lists when other faults hide this fault's effect: the targets, or none for a
+    /// link fault.
     pub(super) fn masked_nodes(&self) -> Vec<NodeName> {
         if self.impact.on_links {
             Vec::new()
@@ -162,9 +164,9 @@ pub(super) struct State {
     pub(super) active: Vec<ActiveFault>,
     /// The faults that have expired or been healed, and whose revert is still in progress.
     pub(super) reverting: Vec<ActiveFault>,
-    /// The nodes that have been started, with the network or by a step.
+    /// The nodes that have been started at least once, either at the start of the run or by a `start` step.
     pub(super) present: BTreeSet<NodeName>,
-    /// The nodes whose misbehavior fault ended while they were paused; the misbehavior is cleared when they resume.
+    /// The nodes that were paused when their `misbehave` fault ended. Their misbehavior is cleared when they resume.
     pub(super) still_misbehaving: BTreeSet<NodeName>,
     pub(super) queues: Queues,
 }
@@ -206,7 +208,7 @@ impl State {
         self.active.iter_mut().find(|active| active.id() == id)
     }
 
-    /// Removes a fault from the active ones, which stops its timers.
+    /// Removes a fault from the active faults, which stops its expiry and recheck timers. `None` if it is not active.
     pub(super) fn remove(&mut self, id: &str) -> Option<ActiveFault> {
         let position = self.active.iter().position(|active| active.id() == id)?;
         self.active[position].ended.cancel();
@@ -217,7 +219,7 @@ impl State {
         DesiredState::new(self, |_| true)
     }
 
-    /// Returns a ticket for changing the fault's nodes and links after all earlier changes to them.
+    /// Queues a change to the fault's nodes and links, and returns the ticket with which the caller awaits its turn.
     pub(super) fn ticket(&mut self, fault: &ActiveFault) -> Ticket {
         let on_nodes = fault.fault.disruptions().len() > fault.impaired.len();
         let nodes = fault.targets.iter().filter(|_| on_nodes).cloned().map(Resource::Node);
@@ -239,7 +241,7 @@ impl State {
         fault.fault.disruptions().iter().map(Disruption::impact).all(is_masked)
     }
 
-    /// Clears the `masked` flag of faults that are no longer masked.
+    /// Clears the `masked` flag of each fault whose effect is no longer hidden by other faults.
     pub(super) fn update_masking(&mut self) {
         for index in 0..self.active.len() {
             self.active[index].masked = self.active[index].masked && self.is_masked(&self.active[index]);

@@ -9,20 +9,20 @@ use trialnet_model::link::{LinkEvidence, LinkId};
 use super::links::{MAX_LINKS, endpoints_by_count};
 use super::{Attempts, ProbeFailure, Probed, Prober, SampleSize, median, sample_evenly};
 
-/// The total delay that a probe should observe across consecutive attempts. A busy host can stall a link proxy during
-/// one attempt, but not for this long across several.
+/// How much injected delay a probe should observe in total; this determines its number of attempts. A busy host can
+/// stall a link proxy during one attempt, but not for this long across several.
 const DELAY_SAMPLE_TIME: Ms = Ms(500);
-/// The minimum and maximum number of consecutive slow attempts that verify a delay.
+/// The minimum and maximum number of probe attempts that must observe an injected delay for it to count as verified.
 const DELAY_ATTEMPTS: (usize, usize) = (3, 5);
-/// How many times slower than a direct connection a connection through a link proxy may be on a busy host, without any
-/// injected delay. The proxy adds two more waits for the CPU.
+/// The factor by which a busy host alone can make a connection through a link proxy slower than a direct connection.
+/// The proxy adds two more waits for the CPU.
 const BASELINE_FACTOR: u64 = 4;
-/// The shortest delay that can be measured.
+/// The shortest injected link delay that a probe can distinguish from normal latency.
 pub(super) const MIN_MEASURABLE_DELAY: Ms = Ms(10);
-/// A connection counts as too slow if it takes this much longer than 1.5 times the expected delay.
+/// A delayed connection counts as too slow if it takes longer than 1.5 times the expected time plus this margin.
 const DELAY_SLACK: Ms = Ms(50);
 const MIN_SLOW_ATTEMPTS: u32 = 4;
-/// The number of attempts with excessive delay after which the probe fails without waiting for its timeout.
+/// The number of attempts in which a link is slower than requested after which the delay probe fails at once.
 const MAX_SLOW_ATTEMPTS: u32 = 25;
 
 /// A delayed link, with the bounds of its one-way delay.
@@ -34,11 +34,12 @@ pub(crate) struct DelayedLink {
 }
 
 impl Prober {
-    /// Verifies that the time to first byte is as requested on the delayed links, and short on the `spared` links.
+    /// Verifies that new connections are delayed as requested on the links in `delays`, and are fast on the `spared`
+    /// links.
     ///
     /// A busy host also slows connections. A slow connection therefore counts only if a direct one, which bypasses the
-    /// link, was fast, and a delay is excessive only if every attempt shows that. With [`SampleSize::Quick`], the probe
-    /// fails only on connections that are too fast.
+    /// link, was fast. A link counts as slower than requested only if it is too slow in every attempt. With
+    /// [`SampleSize::Quick`], the probe fails only on connections that are too fast.
     pub(crate) async fn verify_delay(
         &self,
         delays: &[DelayedLink],
@@ -85,22 +86,22 @@ impl Prober {
     }
 }
 
-/// Returns whether the direct connection, which bypasses the link, was so fast that a busy host cannot explain `time`.
+/// Returns whether `time` is too long to blame on a busy host, because bypassing the link was much faster.
 pub(super) fn baseline_beats(LinkEvidence { baseline, .. }: &LinkEvidence, time: Ms) -> bool {
     baseline.is_some_and(|baseline| baseline.0 * BASELINE_FACTOR < time.0)
 }
 
-/// Returns the number of attempts needed to verify delays, given the longest of them.
+/// Returns how many probe attempts must observe the injected delays, given the longest injected delay.
 fn delay_attempts(longest: Ms) -> usize {
     let attempts = usize::try_from(DELAY_SAMPLE_TIME.0 / longest.0.max(1)).unwrap_or(DELAY_ATTEMPTS.1);
     attempts.clamp(DELAY_ATTEMPTS.0, DELAY_ATTEMPTS.1)
 }
 
-/// Returns the first-byte times that are conclusive evidence of a delay. Each sample comes with its minimum expected
-/// time.
+/// Takes pairs of a link's measurement and its minimum injected delay, and returns the first-byte times that show the
+/// delay and that a busy host cannot explain.
 ///
 /// # Errors
-/// A connection was faster than its minimum.
+/// A connection was faster than its link's minimum delay.
 fn conclusive_delays<'a>(now: impl Iterator<Item = (&'a LinkEvidence, Ms)>) -> Result<Vec<Ms>, ProbeFailure> {
     let mut times = Vec::new();
     for (evidence, least) in now {
@@ -123,13 +124,15 @@ fn conclusive_delays<'a>(now: impl Iterator<Item = (&'a LinkEvidence, Ms)>) -> R
 #[derive(Default)]
 struct DelayTracker {
     delays: Vec<DelayedLink>,
-    /// The longest acceptable time to first byte, by link. For an undelayed link, this is the shortest requested delay.
+    /// The longest acceptable time to first byte, by link. A link without an injected delay must be faster than the
+    /// shortest delay injected on any other link.
     bounds: BTreeMap<LinkId, Ms>,
-    /// The links on which a first byte has arrived within the link's entry in `bounds`.
+    /// The links that have delivered a first byte in time at least once; `bounds` holds the time limits.
     within_bound: BTreeSet<LinkId>,
-    /// For each link that exceeded its bound while a direct connection was fast: the count, and the latest message.
+    /// For each link that was slower than its entry in `bounds` although the host was not busy: the number of such
+    /// attempts, and a description of the latest one.
     late: BTreeMap<LinkId, (u32, String)>,
-    /// The number of attempts in which a link was slow although a direct connection was fast.
+    /// The number of attempts that confirmed the delay: a link was slow while a connection that bypassed it was fast.
     slow: usize,
     times: Vec<Ms>,
     /// The number of consecutive attempts in which a connection was faster than its link's delay allows.
@@ -153,14 +156,15 @@ impl DelayTracker {
         }
     }
 
-    /// Returns the shortest and the longest minimum delay, and the longest round trip; `None` if no link is delayed.
+    /// Returns three values over all delayed links: the lowest minimum delay, the highest minimum delay, and twice the
+    /// highest maximum delay (the longest round trip). `None` if no link is delayed.
     fn range(&self) -> Option<(Ms, Ms, Ms)> {
         let least = || self.delays.iter().map(|delay| delay.min);
         let most = self.delays.iter().map(|delay| delay.max).max()?;
         Some((least().min()?, least().max()?, Ms(most.0 * 2)))
     }
 
-    /// Returns the links to probe next: all delayed links, and each undelayed link that has not yet been fast.
+    /// Returns the links to probe next: all delayed links, and the other links until each has been measured as fast.
     fn links(&self) -> Vec<LinkId> {
         let delayed = self.delays.iter().map(|delay| &delay.link);
         let delayed: BTreeSet<&LinkId> = delayed.collect();
@@ -169,10 +173,10 @@ impl DelayTracker {
         left.cloned().collect()
     }
 
-    /// Adds the results of one attempt.
+    /// Adds the measurements of one probe attempt. `enough` is the number of attempts that must confirm the delays.
     ///
     /// # Errors
-    /// The delays are not confirmed yet, or are contradicted.
+    /// Too few attempts have confirmed the delays so far, or a link is faster or slower than requested.
     fn add_attempt(&mut self, now: &[LinkEvidence], enough: usize) -> Result<(), ProbeFailure> {
         for evidence @ LinkEvidence { link, first_byte, .. } in now {
             let Some(&bound) = self.bounds.get(link) else { continue };
@@ -181,7 +185,7 @@ impl DelayTracker {
             } else if baseline_beats(evidence, bound) {
                 let time = first_byte.map_or_else(|| "never arrived".to_owned(), |time| format!("took {time}"));
                 let text = format!(
-                    "a byte from {} to {} {time}, but the requested delay explains at most {bound}",
+                    "a byte from {} to {} {time}, but should take at most {bound} with the requested delays",
                     link.to, link.from
                 );
                 let late = self.late.entry(link.clone()).or_default();
@@ -203,8 +207,8 @@ impl DelayTracker {
         self.times.extend(times);
         if self.slow < enough {
             return Err(ProbeFailure::inconclusive(format!(
-                "the host is too busy: a direct connection took under a quarter of the delay in only {} of {enough} \
-                 attempts",
+                "the host is too busy to measure the delay: only {} of the {enough} required attempts could \
+                 distinguish it from normal latency",
                 self.slow
             )));
         }

@@ -14,10 +14,10 @@ use super::{Attempts, ProbeFailure, Probed, Prober, sample_evenly};
 
 /// The timeout for the first byte of a new connection over a link.
 const FIRST_BYTE_TIMEOUT: Ms = Ms(250);
-/// The first-byte timeout when retrying a link that should be open. A proxy may be waiting for CPU, whereas a cut link
-/// never delivers.
+/// The timeout for the first byte when a probe retries a link that should work. It is long enough to tell a link proxy
+/// that is waiting for the CPU from a link that is cut.
 const RETRY_BYTE_TIMEOUT: Ms = Ms(1000);
-/// The maximum number of links to probe, sampled at a fixed stride.
+/// The maximum number of links that one probe tests. If there are more, it tests an evenly spaced sample.
 pub(super) const MAX_LINKS: usize = 48;
 
 impl Prober {
@@ -48,7 +48,8 @@ impl Prober {
         }
     }
 
-    /// Verifies that links outside a cut still deliver bytes. An inconclusive probe gives [`Evidence::Unchecked`].
+    /// Verifies that the links that a fault must not cut still deliver bytes. If the probe is inconclusive, returns
+    /// [`Evidence::Unchecked`] instead of an error.
     pub(crate) async fn verify_spared(&self, links: &[LinkId], timeout: Ms) -> Probed {
         let unbounded: Vec<_> = links.iter().map(|link| (link.clone(), Ms(0))).collect();
         match self.count_open_links(&unbounded, timeout).await {
@@ -64,15 +65,18 @@ impl Prober {
         }
     }
 
-    /// Verifies that a new connection over each link delivers its first byte within the link's time limit. Limits under
-    /// [`MIN_MEASURABLE_DELAY`] are not enforced. A link is skipped if a direct connection to its node fails too,
-    /// unless that holds for all links.
+    /// Verifies that a new connection over each link delivers its first byte within the time limit paired with the
+    /// link.
+    ///
+    /// Limits under [`MIN_MEASURABLE_DELAY`] are not enforced. A link is skipped if a connection that bypasses it fails
+    /// too, because the link is then not the cause. The probe fails if all links are skipped.
     pub(crate) async fn verify_open(&self, links: &[(LinkId, Ms)], timeout: Ms) -> Probed {
         let (links, unchecked) = self.count_open_links(links, timeout).await?;
         Ok([Evidence::Open { links }].into_iter().chain(unchecked).collect())
     }
 
-    /// Probes links until each delivers a byte. Returns the number that did, and [`Evidence::Unchecked`] for the rest.
+    /// Probes the links until each delivers a byte within its time limit. Returns the number of links that did, and
+    /// [`Evidence::Unchecked`] if the result for some others stayed inconclusive.
     async fn count_open_links(
         &self,
         links: &[(LinkId, Ms)],
@@ -114,7 +118,8 @@ impl Prober {
         Ok((bounds.len() - missing.len(), Some(unchecked)))
     }
 
-    /// Opens a connection over each link and, with `baseline`, one that bypasses it.
+    /// Opens a test connection over each link, and measures its time to first byte. With `baseline`, also measures a
+    /// direct connection that bypasses the link, for comparison.
     pub(super) async fn probe_links(
         &self,
         links: &[LinkId],
@@ -132,7 +137,8 @@ impl Prober {
     }
 }
 
-/// Returns the failure for links that should be open but were silent or late; `None` if there are none.
+/// Converts the results for links that should work, but delivered their first byte late or never, into a probe failure.
+/// Returns `None` if `slow` is empty.
 fn explain_slow_links(slow: &[LinkEvidence]) -> Option<ProbeFailure> {
     let describe = |LinkEvidence { link, first_byte, .. }: &LinkEvidence| match first_byte {
         None => format!("no bytes arrived from {} to {}", link.to, link.from),
@@ -145,19 +151,19 @@ fn explain_slow_links(slow: &[LinkEvidence]) -> Option<ProbeFailure> {
             ..ProbeFailure::mismatch(describe(first))
         },
         None => ProbeFailure::inconclusive(
-            describe(slow.first()?) + ", but a connection that bypasses the link is barely faster",
+            describe(slow.first()?) + ", but a direct connection was slow too, so the link may not be the cause",
         ),
     })
 }
 
-/// Returns whether a late or missing byte is due to the link rather than the node or a busy host, because a direct
-/// (baseline) connection was much faster.
+/// Returns whether the link itself made the first byte late or lost. If a direct connection (the baseline) was much
+/// faster, neither the node nor a busy host is the cause.
 fn is_caused_by_link(evidence: &LinkEvidence) -> bool {
     let is_much_faster = |time| baseline_beats(evidence, time);
     evidence.first_byte.map_or(evidence.baseline.is_some(), is_much_faster)
 }
 
-/// Returns the end nodes of these links, most frequent first.
+/// Returns the nodes at the ends of these links, starting with the node that has the most of the links.
 pub(super) fn endpoints_by_count<'a>(links: impl Iterator<Item = &'a LinkId>) -> Vec<NodeName> {
     let counts = links.flat_map(|link| [&link.from, &link.to]).counts();
     let ends = counts
@@ -184,8 +190,8 @@ fn check_no_traffic(before: &[LinkEvidence], now: &[LinkEvidence]) -> Result<(),
     Ok(())
 }
 
-/// Compares two readings of byte counters by connection port, and returns the bytes that arrived on the first
-/// connection that received any. Returns `None` if no connection did, or if a reading is missing.
+/// Compares two readings of the received-byte counters of open connections, keyed by port. Returns the increase on the
+/// first connection whose counter grew; `None` if no counter grew or a reading is missing.
 fn bytes_received(before: &Option<BTreeMap<u16, u64>>, now: &Option<BTreeMap<u16, u64>>) -> Option<u64> {
     let before = before.as_ref()?;
     let growth = |(port, bytes): (&u16, &u64)| bytes.saturating_sub(before.get(port).copied().unwrap_or(0));

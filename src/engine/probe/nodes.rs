@@ -14,7 +14,8 @@ use super::{Attempts, ProbeFailure, Probed, Prober, poll_probe, poll_until};
 
 /// The time without a response after which a node's RPC counts as unresponsive.
 const SHORT_RPC_TIMEOUT: Ms = Ms(400);
-/// The RPC timeout when a response or refusal is expected: a connection through the API server may be slow to open.
+/// The RPC timeout for probes that expect a response or a refused connection. It is long because a port-forward through
+/// the Kubernetes API server can be slow to open.
 const LONG_RPC_TIMEOUT: Ms = Ms(2000);
 /// How long a devnode may take to crash or hang once the chain has reached the misbehavior's start height.
 const MISBEHAVIOR_TIMEOUT: Ms = Ms::secs(10);
@@ -73,7 +74,7 @@ impl Prober {
         Ok(evidence)
     }
 
-    /// Checks that a fault's cluster nodes are disrupted or, after its revert, schedulable.
+    /// Checks that the cluster nodes that a fault targets are disrupted or, once it is reverted, schedulable again.
     pub(crate) async fn check_kube_nodes(&self, fault: &str) -> Probed {
         match self.ops.cluster()?.probe_kube_nodes(fault).await {
             Ok(states) => Ok(states.into_iter().map(Evidence::KubeNode).collect()),
@@ -84,7 +85,8 @@ impl Prober {
         }
     }
 
-    /// Checks that a node does not respond to RPC. With `hangs`, only a timeout is conclusive.
+    /// Checks that a node does not respond to RPC. With `hangs`, the request must time out; any other error is
+    /// inconclusive.
     pub(crate) async fn check_unreachable(&self, node: &str, hangs: bool) -> Probed {
         let (cause, detail) = self.require_rpc_failure(node, SHORT_RPC_TIMEOUT).await?;
         if hangs && cause != RpcFailure::Timeout {
@@ -118,8 +120,8 @@ impl Prober {
         }
     }
 
-    /// Verifies a fault's stressor in each component of a node. A CPU-limited container may allocate memory or disk
-    /// space slowly, so the timeout restarts as long as usage keeps growing.
+    /// Verifies that a fault's stressor consumes the requested resources in each component of a node. A CPU-limited
+    /// container may allocate memory or disk space slowly, so the timeout restarts as long as usage keeps growing.
     pub(crate) async fn verify_stress(&self, node: &str, fault: &str, requested: Stress, timeout: Ms) -> Probed {
         let stressors = self.ops.stressors()?;
         let (mut attempts, mut peak, mut growing) = (Attempts::new(timeout), None, false);
@@ -142,7 +144,7 @@ impl Prober {
         }
     }
 
-    /// Checks that a fault's stressors in a node have stopped.
+    /// Checks that the stressors (CPU, memory or disk consumers) that a fault started in a node have stopped.
     pub(crate) async fn check_unstressed(&self, node: &str, fault: &str) -> Probed {
         let measured = self.ops.stressors()?.probe_stress(node, fault).await?;
         let Some(StressEvidence { component, .. }) = measured.iter().find(|stressor| stressor.observed.is_some())
@@ -187,7 +189,8 @@ impl Prober {
         Ok(poll_until(timeout, attempt).await?)
     }
 
-    /// Waits until a node has restarted since `before` and responds. Returns the evidence and its reported version.
+    /// Waits until a node has restarted since its state was `before`, and responds to RPC. Returns the evidence and the
+    /// version that the node reports.
     pub(crate) async fn wait_for_restart(
         &self,
         node: &str,
@@ -220,7 +223,7 @@ impl Prober {
         outcome.await.map_err(|error| StartFailure::Unreachable(error.into()))?
     }
 
-    /// Returns how many times the node's most often started component has been started.
+    /// Returns the highest start count among the node's components.
     pub(crate) async fn generation(&self, node: &str) -> Result<u32, InfraError> {
         let components = self.ops.nodes.state(node).await?.components;
         let generations = components.iter().map(|component| component.generation);
@@ -232,8 +235,8 @@ impl Prober {
         try_join_all(nodes.iter().map(|node| self.ops.nodes.state(node))).await
     }
 
-    /// Waits for the height at which a devnode's misbehavior begins. Then verifies a `crash` or `hang`; a probe cannot
-    /// observe the other misbehaviors.
+    /// Waits until the chain reaches the height at which a devnode starts to misbehave. Then verifies that the node has
+    /// crashed or hangs, if `behavior` is `crash` or `hang`. A probe cannot observe other misbehaviors.
     pub(crate) async fn verify_misbehavior(&self, node: &str, behavior: &str, timeout: Ms) -> Probed {
         let (_, begins) = behavior.split_once('@').unwrap_or_default();
         let begins: u64 = begins.parse().unwrap_or(0);
@@ -249,7 +252,7 @@ impl Prober {
             }
             if highest < begins {
                 return Err(ProbeFailure::mismatch(format!(
-                    "the chain is at height {highest}, and the misbehavior begins at {begins}"
+                    "the chain is at height {highest}, and the misbehavior begins only at height {begins}"
                 )));
             }
             Ok(highest)
@@ -279,7 +282,7 @@ impl Prober {
         Ok(state)
     }
 
-    /// Returns the version that a node reports. The failure distinguishes an invalid response from no response.
+    /// Returns the software version that a node reports over RPC. An invalid or missing response is a failure.
     async fn read_version(&self, node: &str) -> Result<String, ProbeFailure> {
         let version = self.request_status(node, LONG_RPC_TIMEOUT).await;
         version
@@ -311,7 +314,7 @@ fn find_in_state(state: &NodeState, run: RunState) -> Option<&ComponentState> {
     state.components.iter().find(|component| component.run == run)
 }
 
-/// Checks that all components are in the state `run`.
+/// Checks that every component of the node is in the state `run` (running, paused or gone).
 fn require_state(node: &str, state: &NodeState, run: RunState) -> Result<(), ProbeFailure> {
     let other = state.components.iter().find(|component| component.run != run);
     other.map_or(Ok(()), |other| Err(unexpected_state(node, other)))
@@ -336,7 +339,8 @@ fn processes(node: &str, observed: &NodeState, state: RunState, rpc: Option<RpcS
     }]
 }
 
-/// Returns a number that grows as a stressor allocates memory (MiB) and disk space (percent), up to the request.
+/// Returns a measure of how much a stressor has allocated: MiB of memory plus percent of disk space, each capped at the
+/// requested amount.
 fn stress_progress(observed: &[StressEvidence], requested: Stress) -> u64 {
     let percent = requested.fill.map_or(0, |fill| fill.percent);
     let steps =
@@ -390,7 +394,8 @@ fn check_stress(
     })
 }
 
-/// Returns how a component's pod or container was replaced; `None` if it was not. With `new_pod`, only pods count.
+/// Compares two states of a component, and returns how its pod or container was replaced; `None` if neither was. With
+/// `new_pod`, a container restart within the same pod does not count.
 fn replacement(before: &ComponentState, now: &ComponentState, new_pod: bool) -> Option<Replacement> {
     match (&before.container, &now.container) {
         (Some(old), Some(new)) if old.pod_uid != new.pod_uid => Some(Replacement::PodReplaced {

@@ -15,21 +15,21 @@ use super::{Attempts, ProbeFailure, Probed, Prober, SampleSize, median, poll_pro
 
 /// The minimum and maximum number of datagrams that a packet loss probe sends per pair of nodes.
 const DATAGRAMS: (u32, u32) = (1000, 4000);
-/// The number of datagrams in a quick sample.
+/// The number of datagrams per pair of nodes that a packet loss probe sends when it rechecks an active fault.
 const QUICK_DATAGRAMS: u32 = 200;
 /// The maximum number of sender-receiver pairs to probe for packet loss.
 const MAX_LOSS_PAIRS: usize = 24;
-/// The time over which a loss probe spreads its datagrams after a faster burst could not be counted.
+/// The time over which a packet loss probe spreads its datagrams when it retries because counting a fast burst failed.
 const SLOW_BURST_TIME: Ms = Ms(2000);
-/// The maximum number of pairs to probe for a rate limit, which needs more and larger datagrams.
+/// The maximum number of node pairs to probe for a rate limit. It is low because this probe sends much more data.
 const MAX_RATE_PAIRS: usize = 4;
-/// How long a rate probe sends datagrams. It sends [`FLOOD_FACTOR`] times the volume that the limit allows.
+/// How long the probe of a rate limit sends datagrams. It sends [`FLOOD_FACTOR`] times as much as the limit allows.
 const FLOOD_TIME: Ms = Ms(1000);
 const FLOOD_FACTOR: u64 = 6;
 
 impl Prober {
-    /// Verifies the packet loss of each flow. If other faults change the loss during the probe, both values are
-    /// accepted.
+    /// Verifies that each link direction in `flows` loses the requested share of packets. If another fault changes the
+    /// loss during the probe, any value between the old and the new one is accepted.
     pub(crate) async fn verify_loss(&self, flows: &[PacketShape], samples: SampleSize, timeout: Ms) -> Probed {
         let count = match samples {
             SampleSize::Full => flows.iter().map(|flow| datagram_count(flow.loss)).max().unwrap_or(0),
@@ -58,8 +58,8 @@ impl Prober {
         }
     }
 
-    /// Verifies that the throughput of rate-limited flows is at most their limit, and at least an eighth of it: the
-    /// chain's own traffic takes a share too.
+    /// Verifies that the throughput in each rate-limited direction is between an eighth of the limit and the limit. The
+    /// lower bound is loose because the chain's own traffic shares the bandwidth.
     pub(crate) async fn verify_rate_limit(&self, flows: &[PacketShape], timeout: Ms) -> Probed {
         let chosen = sample_flows(flows, MAX_RATE_PAIRS, |flow| flow.rate.is_some());
         let Some(limit) = chosen.iter().filter_map(|flow| flow.rate).max() else {
@@ -80,7 +80,7 @@ impl Prober {
         .await
     }
 
-    /// Verifies that throughput on unimpaired flows exceeds a former limit.
+    /// Verifies that the throughput exceeds a former rate `limit` (bits per second) in fault-free link directions.
     pub(crate) async fn verify_unthrottled(&self, flows: &[PacketShape], limit: u64, timeout: Ms) -> Probed {
         let chosen = sample_flows(flows, MAX_RATE_PAIRS, is_unimpaired);
         if chosen.is_empty() {
@@ -104,8 +104,8 @@ impl Prober {
         .await
     }
 
-    /// Sends a burst of datagrams in each direction, and returns each result with the loss and rate limits that may
-    /// have applied to it.
+    /// Sends a burst of datagrams for each sender and receiver in `flows`. Returns each result with the range of packet
+    /// loss and rate limits that was configured during the burst.
     async fn send_burst(
         &self,
         flows: &[PacketShape],
@@ -123,7 +123,7 @@ fn is_unimpaired(flow: &PacketShape) -> bool {
     flow.rate.is_none() && flow.loss <= 0.0
 }
 
-/// Returns at most `max` evenly spaced flows that satisfy `keep`.
+/// Returns an evenly spaced sample of at most `max` of the link directions in `flows` that satisfy `keep`.
 fn sample_flows(flows: &[PacketShape], max: usize, keep: impl Fn(&PacketShape) -> bool) -> Vec<PacketShape> {
     let matching: Vec<PacketShape> = flows.iter().filter(|flow| keep(flow)).cloned().collect();
     sample_evenly(&matching, max)
@@ -134,25 +134,26 @@ fn sample_flows(flows: &[PacketShape], max: usize, keep: impl Fn(&PacketShape) -
 pub(crate) struct ActiveRules(Mutex<Vec<Vec<PacketShape>>>);
 
 impl ActiveRules {
-    /// Registers new rules. Until the update is committed, either the old or the new rules may apply.
+    /// Adds the packet rules that the backend is about to apply. Until `commit_update`, the old rules may also apply.
     pub(crate) fn begin_update(&self, shapes: Vec<PacketShape>) {
         lock(&self.0).push(shapes);
     }
 
-    /// Marks the latest rules as the only ones in force.
+    /// Forgets all but the newest packet rules, once the backend has applied them.
     pub(crate) fn commit_update(&self) {
         let mut all = lock(&self.0);
         let before = all.len().saturating_sub(1);
         all.drain(..before);
     }
 
-    /// Returns all rule sets that may be in force.
+    /// Returns the current set of packet rules, and any newer set that the backend is still applying.
     fn candidates(&self) -> Vec<Vec<PacketShape>> {
         lock(&self.0).clone()
     }
 }
 
-/// The minimum and maximum loss and rate limit (`None`: unlimited) that may have applied from one node to another.
+/// The range (minimum, maximum) of the packet loss and of the rate limit that may have applied from one node to another
+/// during a probe. A rate of `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct FlowRange {
     loss: (f64, f64),
@@ -184,16 +185,17 @@ fn flow_range<'a>(
     .unwrap_or_default()
 }
 
-/// Returns the allowed difference between observed and requested loss. For n packets with loss probability p, the
-/// observed share has the standard deviation √(p(1−p)/n), and deviates by more than 4.5 of those once in 150,000
-/// attempts. One more packet is allowed for loss on the hosts.
+/// Returns how far the measured packet loss may differ from the requested `loss` when `count` packets are sent.
+///
+/// The result is 4.5 standard deviations, √(p(1−p)/n), which chance exceeds once in 150,000 attempts, plus one packet
+/// for loss that the fault did not cause.
 fn tolerance(loss: f64, count: u32) -> f64 {
     let count = f64::from(count);
     4.5 * (loss * (1.0 - loss) / count).sqrt() + 1.0 / count
 }
 
-/// Returns the number of packets needed to distinguish this loss from none: with n = 40/p the tolerance is at most 0.74
-/// p.
+/// Returns how many datagrams a probe must send to distinguish the packet loss `loss` (0 to 1) from no loss. With 40 /
+/// `loss` datagrams, the tolerance is at most 0.74 times `loss`.
 fn datagram_count(loss: f64) -> u32 {
     let needed = (DATAGRAMS.0..=DATAGRAMS.1).find(|count| f64::from(*count) * loss >= 40.0);
     if loss > 0.0 {
@@ -203,7 +205,8 @@ fn datagram_count(loss: f64) -> u32 {
     }
 }
 
-/// Checks the share of lost packets in each direction, and returns its mean for each requested loss.
+/// Checks the measured packet loss in each direction against the requested loss. Returns the mean measured loss for
+/// each distinct requested value.
 fn check_loss(packets: u32, results: &[(FlowRange, PacketEvidence)]) -> Probed {
     let mut by_request = BTreeMap::<_, Vec<f64>>::new();
     // Drops by a rate limit cannot be distinguished from packet loss.
@@ -236,8 +239,8 @@ fn permille(share: f64) -> u32 {
     (share * 1000.0).round() as u32
 }
 
-/// Returns a burst of datagrams several times larger than a limit of `rate` bits per second lets pass. They are small
-/// enough not to be fragmented.
+/// Returns the burst with which to probe a limit of `rate` bits per second: several times more data than the limit lets
+/// through, in datagrams that are small enough not to be fragmented.
 fn flood(rate: u64) -> ProbeBurst {
     let size = if rate < 1_000_000 { 300 } else { 1200 };
     let passes = rate_burst(rate) + rate_queue(rate) * TYPICAL_MTU + rate / 8 * FLOOD_TIME.0 / 1000;
@@ -259,7 +262,7 @@ fn volumes(evidence: &PacketEvidence, burst: ProbeBurst, limit: u64) -> (u64, u6
     )
 }
 
-/// Checks a flow's throughput against its rate limit, and returns the throughput in bits per second.
+/// Checks the throughput from one node to another against its rate limit, and returns it in bits per second.
 ///
 /// # Errors
 /// The throughput exceeds the limit or is below an eighth of it, or too few bytes were sent to tell.
@@ -286,14 +289,14 @@ fn check_rate(evidence: &PacketEvidence, burst: ProbeBurst, range: &FlowRange) -
     // With packet loss as well, there is no lower bound.
     if range.loss.1 == 0.0 && received * 8 < least {
         return Err(ProbeFailure::mismatch(format!(
-            "{arrived}, but at least {} should have arrived",
+            "{arrived}, but at least {} bytes should have arrived",
             least / 8
         )));
     }
     Ok(received * 8 * 1000 / took.max(1))
 }
 
-/// Checks that a flow's throughput exceeds the reverted `limit`, and returns the throughput in bits per second.
+/// Checks that the throughput from one node to another exceeds a former rate `limit`, and returns it in bit/s.
 ///
 /// # Errors
 /// The throughput is still within the limit, or too few bytes were sent to tell.

@@ -8,7 +8,7 @@ use crate::faults::Outcome;
 use crate::network::Network;
 
 impl Network {
-    /// Injects each fault of the chaos schedule at its time, counted from now, and returns when all have ended.
+    /// Injects each fault of the chaos schedule at its scheduled offset from now, and returns when all have ended.
     ///
     /// Each fault is verified before the next is injected, except for restarts, which run concurrently. A fault that
     /// would take down more nodes than the chain tolerates is recorded as skipped.
@@ -34,8 +34,8 @@ impl Network {
     }
 }
 
-/// Waits for an injection that no step waits for, and returns whether it succeeded. The fault controller records
-/// failures.
+/// Waits for the injection of a chaos fault or a repeated fault, and returns whether it succeeded. A failure is only
+/// logged here, because the fault controller records it.
 pub(super) async fn wait_for_injection(injection: Outcome) -> bool {
     injection.await.inspect_err(|error| tracing::warn!("{error}")).is_ok()
 }

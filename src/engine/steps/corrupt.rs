@@ -14,7 +14,7 @@ use super::StepFailure;
 use crate::network::Network;
 
 impl Network {
-    /// Corrupts the step's files, and records their independently read digests.
+    /// Corrupts the files that the step names, and records each file's digest before and after.
     pub(super) async fn corrupt(&self, step: &Corrupt) -> Result<(), StepFailure> {
         for node in &step.nodes {
             let expected = format!("{} is corrupted on {node}", step.file);
@@ -62,7 +62,8 @@ impl Network {
     }
 }
 
-/// Returns `bytes` distinct random offsets below `size` (at most `size` of them), in ascending order.
+/// Returns distinct pseudo-random offsets into a file of `size` bytes, in ascending order. Their number is `bytes`, or
+/// `size` if that is smaller.
 fn offsets(seed: &str, size: u64, bytes: u64) -> Vec<u64> {
     let key: [u8; 32] = Sha256::digest(seed).into();
     let mut random = ChaCha8Rng::from_seed(key);

@@ -1,4 +1,4 @@
-//! Governance: passes an upgrade proposal, and waits until the nodes halt at its height.
+//! Passes a governance proposal for a software upgrade, and waits until the nodes halt at the upgrade height.
 
 use trialnet_chain::rpc::{Rpc, RpcError};
 use trialnet_chain::{Governance, ProposalStatus};
@@ -12,7 +12,7 @@ use super::upgrade::batch_failure;
 use crate::network::Network;
 use crate::probe::{TimedOut, poll_until};
 
-/// The reason why a proposal has not passed.
+/// The reason why a governance proposal has not passed.
 #[derive(Debug, thiserror::Error)]
 enum ProposalError {
     #[error("this chain has no governance")]
@@ -30,8 +30,8 @@ enum ProposalError {
 }
 
 impl Network {
-    /// Submits a governance proposal, has the validators vote for it, and waits until it passes. Requests go first to
-    /// `nodes`, the nodes that must halt at the proposal's height.
+    /// Submits a governance proposal for an upgrade, has the validators vote for it, and waits until it passes. `nodes`
+    /// are the nodes that must halt for the upgrade; RPC requests try them first.
     pub(super) async fn pass_proposal(
         &self,
         step: &str,
@@ -88,7 +88,7 @@ impl Network {
     }
 
     /// Sends a request to one node after another, and returns the first successful response or the last error. The
-    /// nodes in `first` come first, because another node may be partitioned and never propagate a transaction.
+    /// nodes in `first` are tried first, because any other node may be partitioned and never propagate a transaction.
     async fn request_any<T, Response>(
         &self,
         first: &[&NodeName],
@@ -109,7 +109,8 @@ impl Network {
         Err(last_error)
     }
 
-    /// Passes a governance proposal for an upgrade that no node's binary supports, and waits until all nodes halt.
+    /// Injects a halt fault: passes a governance proposal for an upgrade that no node's binary supports, and waits
+    /// until the nodes halt.
     pub(super) async fn halt(&self, fault: &Fault, proposal: &Proposal) -> Result<(), StepFailure> {
         let nodes = fault.targets.nodes();
         self.pass_proposal(&fault.id, proposal, &Vec::from_iter(nodes)).await?;

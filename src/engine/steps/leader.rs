@@ -14,14 +14,14 @@ use crate::probe::poll_until;
 /// The timeout for querying a node for the proposer; short, because the proposer changes quickly.
 const PROPOSER_TIMEOUT: Ms = Ms(500);
 
-/// The reason why the current proposer cannot be the target.
+/// The reason why a fault with `pick = "leader"` cannot target the current block proposer.
 #[derive(Debug, thiserror::Error)]
 enum LeaderError {
     #[error("no node reported the proposer in time")]
     Unknown,
     #[error(transparent)]
     Rpc(RpcError),
-    #[error("the proposer is {0}, which is not one of {1}")]
+    #[error("the proposer is {0}, which is not one of the nodes that the fault selects ({1})")]
     NotEligible(NodeName, String),
 }
 
@@ -68,8 +68,8 @@ impl Network {
     }
 }
 
-/// Returns the proposer of the latest round on which at least two nodes agree, and their number. This ignores a node
-/// that is cut off, lags or lies. If no two agree, the latest report wins.
+/// Returns the most recent proposer that at least two nodes report, and the number of nodes that report it. This
+/// ignores a single node that is partitioned, lags or lies. If no two nodes agree, the most recent report wins.
 fn agreed_proposer(reports: &[Leader]) -> Option<(&Leader, usize)> {
     let votes = |leader: &Leader| reports.iter().filter(|other| *other == leader).count();
     let all = reports.iter().map(|leader| (leader, votes(leader)));

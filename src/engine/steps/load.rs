@@ -1,4 +1,4 @@
-//! Sends single transactions and loads, tracks their commits, and reads balances.
+//! Sends single transactions and transaction loads, polls until they are committed, and reads account balances.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,34 +19,34 @@ use super::StepFailure;
 use super::membership::Refusal;
 use crate::network::Network;
 
-/// The interval for querying a transaction on a node that has not committed it.
+/// The interval for asking a node whether it has committed a transaction.
 const POLL_INTERVAL: Ms = Ms(100);
-/// The interval for checking that a node still has a transaction that it has committed.
+/// The interval for checking that a node still reports a committed transaction, which it could lose in a crash.
 const RECHECK_INTERVAL: Ms = Ms::secs(2);
-/// How long past its end a load may keep sending the transactions that are overdue because the host was slow.
+/// How long after its scheduled end a transaction load may still send transactions that a slow host has delayed.
 const CATCH_UP: Ms = Ms::secs(2);
-/// The maximum number of concurrent requests of a load; more would measure trialnet itself.
+/// The maximum number of concurrent requests of a load. With more, trialnet itself would distort the measurements.
 const IN_FLIGHT: usize = 64;
 const _: () = assert!(IN_FLIGHT as u64 == SENDERS, "each request in flight has its own sender");
 
-/// The limits on polling for the commits of a load's transactions: new ones per second, and concurrent ones. Polling
-/// for every transaction would cost more than sending it.
+/// The limits on the load transactions that are polled until they are committed: how many are added per second, and how
+/// many are polled at once. Polling for every transaction would cost more than sending it.
 const TRACKED: (f64, u16) = (2.0, 256);
-/// How long a load polls for the commit of a transaction. The polling continues until the load's first commit.
+/// How long to poll for the commit of a load's transaction. Until the load's first commit, there is no time limit.
 const TRACK_TIMEOUT: Ms = Ms::secs(60);
 
 /// The state of polling for the commits of one load's transactions.
 #[derive(Clone)]
 pub(crate) struct LoadTracker {
     load: Arc<Load>,
-    /// One permit per tracked transaction.
+    /// Limits how many transactions are polled for their commit at once; each holds one permit.
     slots: Arc<Semaphore>,
     /// Cancelled when polling first finds one of the load's transactions committed.
     first_commit: CancellationToken,
 }
 
 impl Network {
-    /// Sends a transaction, and then tracks it on every node.
+    /// Sends a transaction to one node, and starts polling every node for its commit.
     pub(super) async fn submit_tx(self: &Arc<Self>, tx: &Tx) -> Result<(), StepFailure> {
         let expected = || format!("{} accepts the transaction", tx.node);
         let refused = |refusal: Refusal| StepFailure::unmet("expect/tx-refused", expected(), refusal);
@@ -79,7 +79,8 @@ impl Network {
         Ok(())
     }
 
-    /// Encodes a transaction, and waits until it is safe to send. Returns the receiving node's client and the bytes.
+    /// Encodes a transaction, and returns the RPC client of the node to send it to and the bytes. For a voting power
+    /// change, first waits for any earlier change to the same validator, and checks that a removal is valid.
     async fn prepare_tx(&self, tx: &Tx) -> Result<(&Rpc, Vec<u8>), Refusal> {
         let rpc = self.rpc.get(&tx.node).ok_or(Refusal::NoNode)?;
         let version = self.version_of(&tx.node);
@@ -103,7 +104,7 @@ impl Network {
         tx.confirmations >= effects::finality_depth(&self.plan)
     }
 
-    /// Polls one node until the transaction is final there, and then keeps checking that it still is.
+    /// Polls a node until it reports the transaction as final, and then keeps checking that the node has not lost it.
     async fn track_tx(self: Arc<Self>, id: String, hash: String, node: NodeName, rpc: Rpc) {
         let mut committed = false;
         loop {
@@ -125,8 +126,8 @@ impl Network {
         }
     }
 
-    /// Polls the nodes for the data of an `expect.tx` or `expect.balances`, which the observer does not collect. Never
-    /// resolves, because the judge decides the expectation.
+    /// Polls the nodes for the data that an `expect.tx` or `expect.balances` step needs and the observer does not
+    /// collect. Never resolves, because the judge decides when the step ends.
     pub(super) async fn poll_for_expectation(&self, step: usize, expect: &Expect) -> Infallible {
         if matches!(expect.condition, Condition::Balances) {
             let depth = effects::finality_depth(&self.plan);
@@ -144,7 +145,8 @@ impl Network {
         std::future::pending().await
     }
 
-    /// Queries a node for a transaction again after each restart of the node, and records the commit.
+    /// Asks a node again whether it has committed the transaction `id` after each restart of the node, and records the
+    /// commit if so. Never resolves.
     async fn refresh_tx(&self, id: &str, node: &NodeName, rpc: &Rpc) -> Infallible {
         loop {
             let tx = (id.to_owned(), node.clone());
@@ -188,7 +190,8 @@ impl Network {
         }
     }
 
-    /// Returns a node's balances at a height, once that block is final on the node.
+    /// Queries a node for the sum of the account balances and the total supply at `height`. Fails until that block is
+    /// final on the node.
     async fn final_balances(&self, rpc: &Rpc, height: u64) -> Result<Balances, RpcError> {
         if rpc.status().await?.height < height + effects::finality_depth(&self.plan) {
             let message = format!("block {height} is not final yet");
@@ -199,8 +202,8 @@ impl Network {
         queries.balances(&self.plan, rpc, height).await
     }
 
-    /// Sends transactions at the load's rate, for its duration plus at most [`CATCH_UP`], or until all other steps have
-    /// finished.
+    /// Runs a load step: sends transactions at the load's rate until its duration is over or, if it has no duration,
+    /// until all other steps have finished. Overdue transactions may extend this by [`CATCH_UP`].
     pub(super) async fn load(self: &Arc<Self>, load: &Load) {
         let mut tick = tokio::time::interval(interval(load.rate));
         tick.set_missed_tick_behavior(MissedTickBehavior::Burst);
@@ -240,8 +243,8 @@ impl Network {
         self.engine.record(counts.record(&load.id));
     }
 
-    /// Sends a load's `n`th transaction, and returns whether the node accepted it. If `tracked`, spawns a task that
-    /// polls for the commit.
+    /// Sends the `n`th transaction of a load, and returns whether the node accepted it. If `tracked`, spawns a task
+    /// that polls until the transaction is committed.
     async fn send_load_tx(self: Arc<Self>, tracker: LoadTracker, rpc: Rpc, n: u64, tracked: bool) -> bool {
         let begun = Instant::now();
         let Some(transactions) = self.chain.capabilities().transactions else {
@@ -287,7 +290,7 @@ impl Network {
         }
     }
 
-    /// Waits up to `timeout` until each load has had a transaction committed, or is no longer polling for any commit.
+    /// Waits up to `timeout` until each load has seen one of its transactions committed, or has stopped polling.
     pub(crate) async fn wait_for_loads(&self, timeout: Ms) {
         let loads = lock(&self.loads).clone();
         let known = async {
@@ -299,8 +302,8 @@ impl Network {
         let _known = tokio::time::timeout(timeout.duration(), known).await;
     }
 
-    /// Waits until a load's next transaction is due; returns `false` if the load has ended. Transactions due before
-    /// the end are sent even if the host is late.
+    /// Waits until the next transaction of a load is due; returns `false` if the load has ended. Transactions that were
+    /// due before the end are still sent if a slow host has delayed them.
     async fn wait_until_due(&self, tick: &mut Interval, end: &mut Option<Instant>) -> bool {
         if end.is_none() && self.steps_done.run_until_cancelled(tick.tick()).await.is_some() {
             return true;
@@ -313,12 +316,12 @@ impl Network {
     }
 }
 
-/// Assigns a load's transactions to nodes and selects those to track. Each node gets the same share, evenly spaced
-/// regardless of the chain's progress, so that a stall shows in the latencies.
+/// Distributes a load's transactions over the nodes, and selects those whose commit latency is measured. The selection
+/// is evenly spaced on each node and ignores the chain's progress, so that a stall shows in the latencies.
 struct TxAssigner {
-    /// One in this many transactions is tracked.
+    /// One in this many transactions is polled until it is committed, to measure its latency.
     every: usize,
-    /// Per node, the number of transactions until the next tracked one.
+    /// For each node, how many more transactions it gets before one is selected to be polled for its commit.
     until: Vec<usize>,
 }
 
@@ -345,7 +348,7 @@ impl TxAssigner {
     }
 }
 
-/// Returns the time between two transactions.
+/// Returns the interval between transactions at `rate` transactions per second.
 fn interval(rate: f64) -> std::time::Duration {
     // No run lasts a year, and a longer interval could overflow the clock.
     std::time::Duration::try_from_secs_f64((1.0 / rate).min(365.0 * 86_400.0)).unwrap_or(Ms::secs(1).duration())

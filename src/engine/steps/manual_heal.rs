@@ -1,4 +1,4 @@
-//! Manual healing of faults during a run, as triggered by the button on the live page.
+//! Heals faults on request during a run, when a user clicks the heal button on the run's live web page.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::network::Network;
 /// The reason why a fault was not healed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HealError {
-    /// The run no longer accepts requests.
+    /// The run no longer accepts heal requests, because its steps have finished.
     #[error("the run's steps have finished, and it is reverting its faults")]
     Finished,
     /// No active fault has this ID.

@@ -1,4 +1,4 @@
-//! Requests validator changes one at a time, and waits until the chain's validator set shows each.
+//! Requests validator set changes one at a time, and waits until each change has taken effect on the chain.
 
 use tokio::time::Instant;
 use trialnet_chain::rpc::{Rpc, RpcError};
@@ -12,8 +12,8 @@ use trialnet_model::{Ms, NodeName};
 use super::StepFailure;
 use crate::network::Network;
 
-/// The interval for resending votes to Clique sealers: a sealer that was down missed the vote, and one that restarted
-/// has lost it.
+/// The interval for asking Clique validators again to vote for a validator set change. A validator that was down missed
+/// the request, and one that restarted has forgotten it.
 const VOTE_INTERVAL: Ms = Ms::secs(2);
 
 /// The reason why a transaction or a vote was not sent or not accepted.
@@ -81,7 +81,8 @@ impl Network {
         Ok(())
     }
 
-    /// Waits until the validator set shows a change, and returns its height; `None` on timeout.
+    /// Waits until a voting power change takes effect, and returns the height at which it did; `None` on timeout. On a
+    /// chain where validators vote on changes, resends the votes periodically.
     async fn wait_for_change(&self, membership: &Membership, change: &PowerChange, deadline: Instant) -> Option<u64> {
         let left = || Ms::from(deadline.saturating_duration_since(Instant::now()));
         let PowerChange { validator, power } = change;
@@ -98,7 +99,8 @@ impl Network {
         self.wait_for_power(validator, *power, left()).await
     }
 
-    /// Returns the height at which the effective validator set gives a node this power; `None` on timeout.
+    /// Waits until a node has the voting power `power`, and returns the height at which it took effect; `None` on
+    /// timeout.
     async fn wait_for_power(&self, node: &str, power: u64, timeout: Ms) -> Option<u64> {
         let node = node.to_owned();
         self.engine
@@ -106,11 +108,11 @@ impl Network {
             .await
     }
 
-    /// Waits until the power that a `tx` step requested for a node has taken effect: two changes of one key in a block
-    /// halt every CometBFT node (`processChanges` in its `types/validator_set.go`).
+    /// Waits until the voting power that an earlier `tx` step requested for a node has taken effect. Two changes to one
+    /// validator in the same block halt every CometBFT node (`processChanges` in its `types/validator_set.go`).
     ///
     /// # Errors
-    /// It does not take effect within `timeouts.settle`.
+    /// The power does not take effect within `timeouts.settle`.
     pub(super) async fn wait_for_pending_power(&self, validator: &NodeName) -> Result<(), Refusal> {
         let Some(power) = lock(&self.pending_powers).get(validator).copied() else {
             return Ok(());
@@ -128,7 +130,8 @@ impl Network {
         Ok(())
     }
 
-    /// Requests a change by the chain's mechanism, and returns the nodes that received the request.
+    /// Requests a voting power change by transaction or by votes, depending on the chain. Returns the nodes that
+    /// received the request.
     async fn request_change(
         &self,
         membership: &Membership,
@@ -140,7 +143,7 @@ impl Network {
             None => Err(Refusal::Unsupported),
         };
         let expected = format!(
-            "a node accepts the request for a validator set in which {}",
+            "a node accepts the request to change the validator set so that {}",
             describe_change(change)
         );
         result.map_err(|refusal| StepFailure::unmet("membership/refused", expected, refusal))
@@ -155,8 +158,8 @@ impl Network {
         });
     }
 
-    /// Sends the transaction to the first node that accepts it. It is never resent: a duplicate removal would halt
-    /// every CometBFT node.
+    /// Sends a voting power transaction to the first node that accepts it, and returns that node. A transaction that
+    /// may have arrived is never resent, because a duplicate removal would halt every CometBFT node.
     async fn send_change(&self, membership: &Membership, change: &PowerChange) -> Result<Vec<NodeName>, Refusal> {
         self.wait_for_pending_power(&change.validator).await?;
         let mut refusal = Refusal::NoNode;
@@ -187,10 +190,11 @@ impl Network {
         Err(refusal)
     }
 
-    /// Checks that a key can be removed. Removing a non-validator halts every CometBFT node, so that is never sent.
+    /// Checks that a node is in the validator set before its removal is sent. Removing a non-validator would halt every
+    /// CometBFT node.
     ///
     /// # Errors
-    /// The key is unknown or not a validator, or the query failed.
+    /// The node's key is unknown or not in the validator set, or the query failed.
     pub(super) async fn check_removable(&self, rpc: &Rpc, validator: &str) -> Result<(), Refusal> {
         let address = self.address_of(validator)?;
         let set = rpc.validators(None).await?;
@@ -221,7 +225,8 @@ impl Network {
         if through.is_empty() { Err(refusal) } else { Ok(through) }
     }
 
-    /// Withdraws the sealers' votes for a change. An unreachable node loses its vote when it restarts.
+    /// Tells the Clique validators to stop voting for a change. Errors are only logged, because a node that is down
+    /// forgets its vote when it restarts.
     async fn discard_votes(&self, membership: &Membership, change: &PowerChange) {
         let Some(MembershipMethod::Votes(votes)) = self.chain.capabilities().membership else {
             return;
@@ -231,7 +236,7 @@ impl Network {
         };
         for (node, rpc) in self.request_targets(membership) {
             if let Err(error) = votes.discard(rpc, &address.to_lowercase()).await {
-                tracing::debug!("{node} may still vote on {}: {error}", change.validator);
+                tracing::debug!("cannot withdraw the vote of {node} on {}: {error}", change.validator);
             }
         }
     }

@@ -20,12 +20,13 @@ use crate::network::Network;
 pub(crate) struct Series {
     /// Cancelled when the fault is healed, which prevents further occurrences.
     healed: CancellationToken,
-    /// The ID of the latest occurrence. The task that injects the occurrences holds the lock until it ends.
+    /// The ID of the fault's latest occurrence. The task that injects the repetitions holds this lock until it ends.
     last: Arc<Mutex<String>>,
 }
 
 impl Network {
-    /// Spawns the repetitions of a step's fault, whose effect has just been verified.
+    /// If the step injected a fault with `every`, spawns a task that injects the fault's later occurrences. Call this
+    /// right after the first occurrence has been verified.
     pub(super) async fn repeat(self: &Arc<Self>, step: &Step, tasks: &mut JoinSet<()>) {
         let Action::Fault(first) = &step.action else { return };
         let of_step = self.plan.repeats.iter().filter(|repeat| repeat.step == step.index);
@@ -49,8 +50,8 @@ impl Network {
         });
     }
 
-    /// Injects an occurrence once the occurrence `last` has ended, and updates `last`; skips it once the fault is
-    /// `healed`. Returns `false` if the injection failed.
+    /// Injects the next occurrence of a repeated fault once the previous one, whose ID is `last`, has ended. Updates
+    /// `last`. Skips the occurrence if `healed` is cancelled. Returns `false` if the injection failed.
     async fn inject_repeat(&self, fault: &Fault, last: &mut String, healed: &CancellationToken) -> bool {
         let (previous, max_delay) = (last.clone(), self.plan.max_repeat_delay(fault));
         let late = format!(
@@ -77,7 +78,7 @@ impl Network {
         wait_for_injection(self.faults.inject(fault.clone(), targets)).await
     }
 
-    /// Stops further repetitions of these faults, and then heals their active occurrences.
+    /// Heals these faults. For a repeated fault, cancels the remaining occurrences and heals the current one.
     pub(super) async fn heal(&self, ids: &[String]) -> Result<(), FaultError> {
         let mut active = Vec::new();
         for id in ids {

@@ -10,11 +10,11 @@ use super::StepFailure;
 use crate::network::Network;
 
 impl Network {
-    /// Saves or restores the step's snapshots.
+    /// Runs a snapshot step: saves a copy of each listed node's data or, with `restore`, restores that copy.
     pub(super) async fn snapshot(&self, Snapshot { id, nodes, restore, .. }: &Snapshot) -> Result<(), StepFailure> {
         for node in nodes {
             let copied = self.save_or_restore(node, id, *restore).await;
-            let expected = format!("the snapshot {id} of the stopped {node} is saved or restored");
+            let expected = format!("the snapshot {id} of the data of {node} is saved or restored");
             copied.map_err(|error| StepFailure::infra(InfraCode::FaultFailed, expected, error))?;
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! State sync: configures late nodes to fetch a recent application state, and to verify it against a block that most
-//! other nodes reported.
+//! State sync: configures nodes that start later to fetch a recent application state from their peers. They verify the
+//! state against a block on which most running nodes agree.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ const SERVERS: usize = 2;
 enum TrustError {
     #[error("no node has a block yet")]
     NoBlock,
-    #[error("no majority reports the same block at height {0}")]
+    #[error("no majority of the nodes reports the same block at height {0}")]
     NoMajority(u64),
 }
 
@@ -78,7 +78,8 @@ impl Network {
     }
 }
 
-/// Returns the latest height that most nodes have, the majority's hash for it, and the nodes in that majority.
+/// Returns the latest height that a majority of the responding nodes has reached, the block hash that most of them
+/// report for it, and the nodes that report this hash.
 async fn majority_block(nodes: Vec<(&NodeName, &Rpc)>) -> Result<(u64, String, Vec<NodeName>), TrustError> {
     let heights = join_all(nodes.iter().map(|(_, rpc)| rpc.status())).await;
     let mut heights: Vec<u64> = heights.into_iter().flatten().map(|status| status.height).collect();

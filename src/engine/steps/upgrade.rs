@@ -22,19 +22,19 @@ use crate::network::Network;
 use crate::prepare::INITIAL;
 use crate::probe::poll_until;
 
-/// How long to wait for the judge to receive an exit that a probe has already seen.
+/// How long to wait for a node's exit record, with its last log lines, after a probe has found that the node exited.
 const EXIT_RECORD_TIMEOUT: Ms = Ms(2000);
 /// The finding code for an upgraded node whose process exited unexpectedly.
 const EXITED: &str = "upgrade/exited";
-/// The code for any failure during a rollback.
+/// The finding code for any check that fails during the rollback of an upgrade.
 const ROLLBACK_FAILED: &str = "upgrade/rollback-failed";
 
 /// The versions that the nodes run, and ran before their upgrades.
 #[derive(Default)]
 pub(crate) struct Revisions {
-    /// The revision of each node that an upgrade has restarted.
+    /// The current version of each node that an upgrade has restarted, with the ID of that upgrade.
     current: BTreeMap<NodeName, Revision>,
-    /// The revision that a node ran before an upgrade, by upgrade ID and node. An automatic rollback removes the entry.
+    /// A node's version before an upgrade, by upgrade ID and node. An automatic rollback removes the entry.
     previous: BTreeMap<(String, NodeName), Revision>,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Revisions {
 #[derive(Clone, Debug, Default)]
 struct Revision {
     version: String,
-    /// The ID of the upgrade that installed the version, or [`INITIAL`].
+    /// The ID of the upgrade that installed the version; [`INITIAL`] for the node's original version.
     upgrade: String,
 }
 
@@ -62,7 +62,7 @@ struct NodeUpgrade {
     spec: NodeSpec,
     /// The signing state files that move with the consensus key; `None` unless the upgrade swaps two nodes' keys.
     key_files: Option<&'static [&'static str]>,
-    /// Whether a snapshot is saved before the upgrade, and restored on rollback.
+    /// Whether a snapshot of the node's data is saved before the upgrade, and restored on rollback.
     snapshot: bool,
 }
 
@@ -182,7 +182,8 @@ impl Network {
         }
     }
 
-    /// Returns the expected halt at `height`. Its timeout is three block times per block, plus `timeouts.start`.
+    /// Returns the expectation that nodes halt at `height`; `exits` says whether their processes exit. The timeout is
+    /// three times the block time for each remaining block, plus `timeouts.start`.
     pub(super) async fn expect_halt(&self, height: u64, exits: bool) -> ExpectedHalt {
         let blocks = height.saturating_sub(self.quorum_height().await);
         let within =
@@ -236,7 +237,8 @@ impl Network {
         Err(batch_failure(failures))
     }
 
-    /// Plans the upgrade or the rollback of a node, and stores its new version in [`Revisions`].
+    /// Determines the version and spec to which a node is upgraded or rolled back, and stores the version in
+    /// [`Revisions`].
     fn plan_node(&self, upgrade: &Upgrade, node: &NodeName, rollback: bool) -> Result<NodeUpgrade, InfraError> {
         let from = self.revision_of(node);
         let (mut revisions, key) = (lock(&self.revisions), (upgrade.id.clone(), node.clone()));
@@ -278,7 +280,7 @@ impl Network {
         })
     }
 
-    /// Restarts the nodes of a batch with their new specs, and waits for the batch's health check.
+    /// Restarts a batch of nodes with their new specs, and waits until the batch passes the upgrade's health check.
     async fn replace_batch(
         self: &Arc<Self>,
         fault: &Fault,
@@ -322,8 +324,8 @@ impl Network {
         Some(node.failure("upgrade/genesis", expected, observed))
     }
 
-    /// Waits for a batch's health check: its nodes catch up, and the chain commits `blocks` more blocks. Returns the
-    /// quorum height.
+    /// Waits until an upgraded batch passes its health check: its nodes catch up, and the chain commits `blocks` more
+    /// blocks. Returns the height that a quorum of validators has then reached.
     async fn wait_for_gate(&self, fault: &Fault, Gate { blocks, within }: Gate) -> Result<u64, BatchError> {
         let (id, from) = (fault.id.clone(), self.quorum_height().await);
         let status = move |judge: &Judge| judge.gate_status(&id, from.saturating_add(blocks));
@@ -415,8 +417,8 @@ impl ExpectedHalt {
     }
 }
 
-/// Converts a batch's failed checks into one step failure, with the first check's code and expectation and the
-/// observations of all.
+/// Combines the failed checks of an upgrade batch into one step failure. It takes the code and the expectation from the
+/// first check, and lists what each check observed.
 pub(super) fn batch_failure(failures: Vec<FailedCheck>) -> StepFailure {
     let observed: Vec<String> = failures.iter().map(|failure| failure.observed.clone()).collect();
     let first = failures.into_iter().next();

@@ -17,7 +17,7 @@ use crate::probe::{ProbeFailure, StartFailure, VERIFY_TIMEOUT, poll_until};
 
 impl Network {
     /// Stops a batch's nodes, starts them with their new specs, and waits until they respond and report their new
-    /// version. With `halt`, first waits until they halt. Records the states of `fault`, which represents the batch.
+    /// version. With `halt`, first waits until they halt. The restart is recorded as the fault `fault`.
     pub(super) async fn restart_batch(
         self: Arc<Self>,
         fault: Fault,
@@ -95,7 +95,7 @@ impl Network {
     }
 }
 
-/// Restarts two stopped nodes with each other's consensus keys, and copies the signing state of `from` to `to`.
+/// Starts two stopped nodes with each other's consensus keys, and copies the signing state of `from` to `to`.
 ///
 /// To prevent double signing, `from` keeps its signing state and starts first. `to` starts only if `from` has started
 /// exactly once, which shows that `from` did not run with its old key after the copy.
@@ -134,7 +134,7 @@ async fn swap_keys(faults: &FaultController, from: &NodeUpgrade, to: &NodeUpgrad
     match starts.await.map_err(|error| refused(error.to_string()))? {
         1 => faults.replace(&to.spec).await,
         starts => Err(refused(format!(
-            "the key's old owner has started {starts} times since it was stopped"
+            "the key's old owner started {starts} times instead of once, so it may have signed with that key again"
         ))),
     }
 }
