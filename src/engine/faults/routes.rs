@@ -140,7 +140,7 @@ impl RouteCheck {
             (Some(from), Transport::Udp) => {
                 format!("{to} receives UDP at {address}, bypassing the proxy of the link {from} -> {to}")
             }
-            (None, _) => format!("short-lived connections reach {to} at {address}, bypassing its link proxies"),
+            (None, _) => format!("short-lived connections reach {to} at {address}, bypassing the proxies of its links"),
         };
         let more = describe_rest(bypasses.count());
         Err(ProbeFailure::certain(format!("{PROBLEM}: {route}{more}; {REMEDY}")))
