@@ -210,7 +210,7 @@ impl fmt::Display for Evidence {
                 f,
                 "of {packets} packets per direction, {} lost in {} ({} requested)",
                 format_permille((*lost_permille, *lost_permille)),
-                count(*directions, "direction"),
+                count(*directions, "link direction"),
                 format_permille(*requested_permille)
             ),
             Self::Throttled {
@@ -232,7 +232,7 @@ impl fmt::Display for Evidence {
                 write!(
                     f,
                     "throughput {median} (median of {}; {limit} {when})",
-                    count(*directions, "direction")
+                    count(*directions, "link direction")
                 )
             }
             Self::Masked { nodes } => write!(f, "no effect yet: {}", describe_masking(nodes)),

@@ -262,7 +262,17 @@ pub async fn require(client: &Client, need: Need<'_>) -> Result<(), InfraError> 
     if missing.is_empty() {
         return Ok(());
     }
-    let message = format!("the credentials are missing permissions: {}", missing.iter().join(", "));
+    // Reports shorten long errors. One entry per resource leaves room for the help.
+    let by_resource = missing.chunk_by(|one, other| one.permission == other.permission);
+    let mut entries = by_resource.map(|missing| {
+        let Permission { resource, name, .. } = missing[0].permission;
+        let verbs = missing.iter().map(|missing| missing.verb).join(", ");
+        [verbs.as_str(), resource].into_iter().chain(name).join(" ")
+    });
+    let place = namespace
+        .map(|name| format!(" for the namespace {name}"))
+        .unwrap_or_default();
+    let message = format!("the credentials are missing permissions{place}: {}", entries.join("; "));
     let help = format!("`trialnet rbac{flags}` prints a sufficient role");
     Err(InfraError::new(InfraCode::ClusterForbidden, message).with_help(help))
 }

@@ -265,7 +265,10 @@ pub(crate) fn unknown_key(entry: &Input<'_, '_>, title: &str, known: &[&str]) ->
 /// The keys reserved for a future version of trialnet, each with the explanation that the error message gives.
 const RESERVED_KEYS: &[(&str, &str)] = &[
     ("clock", "the key is reserved for shifting a node's clock"),
-    ("disk", "the key is reserved for filling or slowing a node's disk"),
+    (
+        "disk",
+        "the key is reserved for slowing a node's disk; use `disk_fill` to fill one",
+    ),
 ];
 
 pub(crate) fn missing_key(from: &Input<'_, '_>, title: &str, key: &str, known: &[&str]) -> Problem {

@@ -117,9 +117,15 @@ async fn the_lowest_rate_limit_applies_per_link() {
         assert_eq!(ended.states(id), FULL_LIFECYCLE, "{id}");
     }
     let details = ended.verified_details();
-    assert!(details[0].contains("of 4 directions; 10mbit requested"), "{details:?}");
+    assert!(
+        details[0].contains("of 4 link directions; 10mbit requested"),
+        "{details:?}"
+    );
     assert!(details[0].contains("0.0 % lost in 8 directions"), "{details:?}");
-    assert!(details[1].contains("of 2 directions; 400kbit requested"), "{details:?}");
+    assert!(
+        details[1].contains("of 2 link directions; 400kbit requested"),
+        "{details:?}"
+    );
     // Packet loss is not probed on rate-limited links.
     assert!(details[2].contains("30.0 % lost in 8 directions"), "{details:?}");
     let ended = run(plan(steps), Tamper::CutNothing).await;

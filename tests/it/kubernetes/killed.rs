@@ -44,6 +44,14 @@ fn scenario(trial: u64) -> String {
     }
 }
 
+/// Asserts that each injected fault has a revert record. A kill has none, because teardown does not restart a node.
+fn assert_faults_reverted(verdict: &serde_json::Value) {
+    for fault in verdict["faults"].as_array().unwrap() {
+        let needs_revert = fault["injected_ms"].is_i64() && fault["kind"] != "kill";
+        assert!(!needs_revert || fault["reverted_ms"].is_i64(), "{fault}");
+    }
+}
+
 /// Sleeps for a random time of up to [`MAX_DELAY_MS`]. In odd trials, sends SIGTERM instead and sleeps until a random
 /// point in the teardown.
 async fn wait_random_delay(run: &mut Run, trial: u64, rng: &mut ChaCha8Rng) {
@@ -103,11 +111,7 @@ async fn sigkill_of_the_reaper_is_an_infra_error_and_faults_are_reverted() {
             verdict["findings"].to_string().contains("infra/supervisor-exited"),
             "{verdict}"
         );
-        for fault in verdict["faults"].as_array().unwrap() {
-            // Teardown does not restart a killed node, so a kill gets no revert record.
-            let needs_revert = fault["injected_ms"].is_i64() && fault["kind"] != "kill";
-            assert!(!needs_revert || fault["reverted_ms"].is_i64(), "{fault}");
-        }
+        assert_faults_reverted(&verdict);
         run.assert_cleaned_up().await;
         wait_for_deregistration(&api, &run).await;
         run.assert_judged_not_passed();
@@ -175,10 +179,7 @@ async fn termination_signals_interrupt_with_a_complete_run_directory() {
         assert_eq!(code, Some(3), "{termination}:\n{}", run.output());
         let verdict = run.verdict();
         assert_eq!(verdict["verdict"], "interrupted", "{}", run.output());
-        for fault in verdict["faults"].as_array().unwrap() {
-            let was_injected = fault["injected_ms"].is_i64();
-            assert!(!was_injected || fault["reverted_ms"].is_i64(), "{termination}: {fault}");
-        }
+        assert_faults_reverted(&verdict);
         let files = [
             "scenario.toml",
             "plan.json",

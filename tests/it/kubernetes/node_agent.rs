@@ -161,7 +161,7 @@ async fn bandwidth_limits_apply_only_to_the_targeted_links() {
         fault_detail(&run, "slow", "verified"),
         fault_detail(&run, "slower", "verified"),
     );
-    assert!(slow.contains("of 2 directions; 10mbit requested"), "{slow}");
+    assert!(slow.contains("of 2 link directions; 10mbit requested"), "{slow}");
     assert!(slow.contains("0.0 % lost in 10 directions"), "{slow}");
     assert!(slower.contains("400kbit requested"), "{slower}");
     println!("{slow}\n{slower}\n{}", fault_detail(&run, "slower", "revert-verified"));

@@ -182,3 +182,14 @@ fn reviews_include_subresource_and_namespace() {
     assert!(of("namespaces")["namespace"].is_null());
     assert!(of("persistentvolumes")["namespace"].is_null());
 }
+
+#[tokio::test]
+async fn missing_permissions_are_listed_by_resource_with_the_namespace() {
+    let denied = json!({ "spec": {}, "status": { "allowed": false } });
+    let (client, _) = crate::mock::server(move |_| crate::mock::MockResponse::Json(201, denied.clone()));
+    let error = require(&client, Need::Attach("chain")).await.unwrap_err().to_string();
+    assert!(
+        error.contains("for the namespace chain: get, list, watch, delete pods; get pods/log;"),
+        "{error}"
+    );
+}
