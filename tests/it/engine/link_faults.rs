@@ -82,12 +82,12 @@ async fn packet_loss_and_one_way_partitions_combine() {
         assert_eq!(ended.states(id), FULL_LIFECYCLE, "{id}");
     }
     let details = ended.verified_details();
-    assert!(details[0].contains("30.0 % lost in 12 directions"), "{details:?}");
-    assert!(details[1].contains("65.0 % lost in 12 directions"), "{details:?}");
+    assert!(details[0].contains("30.0 % lost in 12 link directions"), "{details:?}");
+    assert!(details[1].contains("65.0 % lost in 12 link directions"), "{details:?}");
     // The partitioned directions lose everything. The reverse directions and the links within each side have only the
     // other fault's loss.
-    assert!(details[2].contains("100.0 % lost in 4 directions"), "{details:?}");
-    assert!(details[2].contains("50.0 % lost in 8 directions"), "{details:?}");
+    assert!(details[2].contains("100.0 % lost in 4 link directions"), "{details:?}");
+    assert!(details[2].contains("50.0 % lost in 8 link directions"), "{details:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -121,13 +121,13 @@ async fn the_lowest_rate_limit_applies_per_link() {
         details[0].contains("of 4 link directions; 10mbit requested"),
         "{details:?}"
     );
-    assert!(details[0].contains("0.0 % lost in 8 directions"), "{details:?}");
+    assert!(details[0].contains("0.0 % lost in 8 link directions"), "{details:?}");
     assert!(
         details[1].contains("of 2 link directions; 400kbit requested"),
         "{details:?}"
     );
     // Packet loss is not probed on rate-limited links.
-    assert!(details[2].contains("30.0 % lost in 8 directions"), "{details:?}");
+    assert!(details[2].contains("30.0 % lost in 8 link directions"), "{details:?}");
     let ended = run(plan(steps), Tamper::CutNothing).await;
     ended.assert_verdict(Verdict::Infrastructure);
     assert_eq!(ended.codes()[0].0, "infra/fault-no-effect");

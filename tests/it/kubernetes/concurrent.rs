@@ -25,10 +25,11 @@ async fn ten_concurrent_scenarios_do_not_interfere() {
         .map(|entry| entry.unwrap().path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "toml"))
         // `chaos` and `flapping` inject faults on a fixed schedule regardless of load, and `chaos` has seven
-        // nodes. `matrix` expands to several runs, and `bandwidth-limit` measures throughput.
+        // nodes. `matrix` expands to several runs, and `bandwidth-limit` measures throughput. `cut-link` would be
+        // the eleventh.
         .filter(|path| {
             let stem = path.file_stem().unwrap();
-            !["chaos", "flapping", "matrix", "bandwidth-limit"]
+            !["chaos", "flapping", "matrix", "bandwidth-limit", "cut-link"]
                 .iter()
                 .any(|other| stem == *other)
         })

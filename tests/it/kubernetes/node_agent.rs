@@ -131,11 +131,11 @@ async fn cometbft_halts_under_a_one_way_partition() {
     wait_for_deregistration(&api, &run).await;
     let partition = fault_detail(&run, "deaf", "verified");
     assert!(
-        partition.contains("100.0 % lost in 4 directions (100.0 % requested)"),
+        partition.contains("100.0 % lost in 4 link directions (100.0 % requested)"),
         "{partition}"
     );
     assert!(
-        partition.contains("0.0 % lost in 8 directions (0.0 % requested)"),
+        partition.contains("0.0 % lost in 8 link directions (0.0 % requested)"),
         "{partition}"
     );
     // Established connections are cut too.
@@ -162,7 +162,7 @@ async fn bandwidth_limits_apply_only_to_the_targeted_links() {
         fault_detail(&run, "slower", "verified"),
     );
     assert!(slow.contains("of 2 link directions; 10mbit requested"), "{slow}");
-    assert!(slow.contains("0.0 % lost in 10 directions"), "{slow}");
+    assert!(slow.contains("0.0 % lost in 10 link directions"), "{slow}");
     assert!(slower.contains("400kbit requested"), "{slower}");
     println!("{slow}\n{slower}\n{}", fault_detail(&run, "slower", "revert-verified"));
     run.assert_cleaned_up().await;
@@ -181,7 +181,7 @@ async fn packet_loss_applies_to_a_replacement_pod() {
     let mut run = Run::start(&api, &four_devnodes(steps, "[timeouts]\nstart = \"3m\"\n"));
     let code = run.wait_for_exit(RUN_TIMEOUT).await;
     assert_eq!(code, Some(0), "{}", run.output());
-    assert!(fault_detail(&run, "rain", "revert-verified").contains("0.0 % lost in 12 directions"));
+    assert!(fault_detail(&run, "rain", "revert-verified").contains("0.0 % lost in 12 link directions"));
     run.assert_cleaned_up().await;
     wait_for_deregistration(&api, &run).await;
 }

@@ -123,11 +123,11 @@ expect.recovery = { of = "loss", within = "2m" }
     let run = assert_passes(&api, &scenario(DEVNODE, steps)).await;
     let verified = fault_detail(&run, "loss", "verified");
     assert!(
-        verified.contains("lost in 12 directions (20.0 % requested)"),
+        verified.contains("lost in 12 link directions (20.0 % requested)"),
         "{verified}"
     );
     let reverted = fault_detail(&run, "loss", "revert-verified");
-    assert!(reverted.contains("0.0 % lost in 12 directions"), "{reverted}");
+    assert!(reverted.contains("0.0 % lost in 12 link directions"), "{reverted}");
     wait_for_deregistration(&api, &run).await;
 }
 
