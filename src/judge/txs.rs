@@ -112,7 +112,9 @@ impl Judge {
         }
         let named = nodes.iter().map(|i| (i, &self.nodes[*i].name));
         join_list(named.map(|(i, name)| match tx.committed.get(i) {
-            Some((_, 0)) if tx.stale.contains(i) => format!("{name}: not reported since its last start"),
+            Some((_, 0)) if tx.stale.contains(i) => {
+                format!("{name}: committed earlier, unconfirmed since the node restarted")
+            }
             Some((height, 0)) => format!("{name}: height {height}"),
             Some((height, code)) => format!("{name}: height {height}, code {code}"),
             None => format!("{name}: not committed"),

@@ -174,7 +174,7 @@ impl fmt::Display for Evidence {
             Self::Misbehaving { node, behavior, height } => {
                 write!(
                     f,
-                    "{node} accepted the misbehavior {behavior}, and the chain is at height {height}"
+                    "{node} accepted the request to misbehave ({behavior}) at height {height}"
                 )
             }
             Self::Halted { nodes, height } => {
@@ -286,8 +286,8 @@ mod tests {
         assert_eq!(serde_json::to_string(&loss).unwrap(), json);
         assert_eq!(
             describe(&[loss, Evidence::Open { links: 1 }]),
-            "of 1000 packets per direction, 29.8 % lost in 1 direction (30.0 to 50.0 % requested); bytes received on \
-             1 new connection"
+            "of 1000 packets per direction, 29.8 % lost in 1 link direction (30.0 to 50.0 % requested); bytes \
+             received on 1 new connection"
         );
     }
 }

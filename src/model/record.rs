@@ -598,7 +598,7 @@ pub enum MembershipState {
     },
 }
 
-/// An event of a transaction.
+/// What happened to a transaction that trialnet sent, such as a node accepting or rejecting it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TxEvent {

@@ -38,7 +38,7 @@ pub(super) enum ProberRequest {
     Sockets {
         /// The PID of the component's main process; `None` if it is not running.
         main_pid: Option<u32>,
-        /// The component's links to other nodes, whose proxies are checked for connections.
+        /// The links from this container to other nodes. The prober looks for connections to each link's proxy.
         links: Vec<SpecLink>,
     },
     /// Hashes the files under `root` that match a glob pattern.

@@ -59,9 +59,9 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "liveness/stall",
         "the chain stalled",
-        "According to the quorum analysis, the chain had to make progress under the faults that may have been active, \
-         but the quorum height did not grow for longer than `max_stall`. The timer restarts whenever the active faults \
-         change, but not for an upgrade batch that the chain must tolerate. A stall of more than three times \
+        "The faults left enough validators online and connected for the chain to make progress, but more than \
+         `max_stall` passed without a new block on a quorum of nodes. The timer restarts whenever the active faults \
+         change, except for the restarts of an upgrade that keeps a quorum online. A stall of more than three times \
          `max_stall` fails however often the faults change.",
     ),
     (
@@ -347,8 +347,9 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "membership/refused",
         "no node accepted a validator set change",
-        "Every node rejected the transaction or the vote; the finding has their responses. Trialnet never sends the \
-         removal of a key that is not a validator, because that halts every CometBFT node.",
+        "Every node rejected the transaction or the vote that would have changed the validator set; the finding has \
+         their responses. Trialnet also reports this code, without sending anything, if the key to remove is not a \
+         validator: that request would halt every CometBFT node.",
     ),
     // The run.
     (

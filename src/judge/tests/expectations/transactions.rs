@@ -227,7 +227,7 @@ fn a_commit_reported_before_a_restart_does_not_count() {
         let observed = &assert_only_finding(&report, "expect/tx", Class::ExpectationFailed, Some(1)).observed;
         assert!(observed.contains("validator-0: height 1"), "{observed}");
         assert!(
-            observed.contains("validator-1: not reported since its last start"),
+            observed.contains("validator-1: committed earlier, unconfirmed since the node restarted"),
             "{observed}"
         );
     }
