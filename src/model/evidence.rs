@@ -185,7 +185,8 @@ impl fmt::Display for Evidence {
                 open_connections: open,
                 duration,
             } => {
-                write!(f, "no bytes on {links} new and {open} open connections in {duration}")
+                let connections = format!("{links} new and {open} open connections");
+                write!(f, "no bytes arrived on {connections} within {duration}")
             }
             Self::Open { links } => write!(f, "bytes received on {}", count(*links, "new connection")),
             Self::Spared { links: 1 } => f.write_str("1 other link carries bytes"),

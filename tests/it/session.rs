@@ -182,7 +182,7 @@ fn a_session_is_controlled_from_several_processes() {
     let partition =
         r#"partition = { sides = [["validator-0"], ["validator-1", "validator-2", "validator-3", "late-0"]] }"#;
     let text = sandbox.run_ok(&["inject", "bench", partition]);
-    assert!(text.contains("partition-1: verified: no bytes on"), "{text}");
+    assert!(text.contains("partition-1: verified: no bytes arrived on"), "{text}");
     let text = sandbox.run_ok(&["inject", "kill = { nodes = [\"validator-3\"] }", "--id", "dead"]);
     assert!(
         text.contains("dead: verified:") && text.contains("RPC port closed"),

@@ -84,7 +84,7 @@ pub(super) async fn run(args: &ShrinkArgs, context: Context<'_>) -> Result {
     ui.out(&schedule_table(&smallest.schedule));
     let form = match smallest.steps_only {
         true => "as ordinary steps",
-        false => "as a chaos schedule, because ordinary steps did not reproduce the failure",
+        false => "as a chaos schedule",
     };
     ui.out(&format!("written to {} {form}", output.display()));
     if smallest.confirmed {

@@ -194,7 +194,10 @@ impl Network {
     /// Upgrades a batch or rolls it back, and records the result for each node.
     async fn run_batch(self: &Arc<Self>, upgrade: &Upgrade, batch: &Batch, rollback: bool) -> Result<(), StepFailure> {
         let infra = |error: FaultError| {
-            let expected = format!("the nodes of {} are upgraded to version {}", upgrade.id, upgrade.to);
+            let expected = match rollback {
+                true => format!("the nodes of {} are rolled back to their previous version", upgrade.id),
+                false => format!("the nodes of {} are upgraded to version {}", upgrade.id, upgrade.to),
+            };
             StepFailure::infra(InfraCode::FaultFailed, expected, error)
         };
         let plan_node = |node| self.plan_node(upgrade, node, rollback);

@@ -54,7 +54,7 @@ struct Inner {
     /// The faults that the node agents should currently apply.
     desired: Mutex<DesiredState>,
     applied: tokio::sync::Mutex<AppliedState>,
-    /// When the leases of the run's fault rules were last renewed on all agents; `None` if there are no rules.
+    /// When the leases of the run's fault rules were last renewed on all agents; `None` if no fault is active.
     renewed: Mutex<Option<Instant>>,
     /// Spare connections to the node agents, by cluster node, so that slow probes do not delay rule updates.
     idle_connections: Mutex<BTreeMap<String, Vec<AgentConnection>>>,
@@ -116,6 +116,8 @@ enum Interruption {
     AgentExited,
     /// Trialnet did not resend the fault rules before their lease expired, so the kernel dropped them.
     LeaseExpired,
+    /// The pod started on a cluster node that had no running node agent to apply its rules.
+    NoAgent,
 }
 
 impl NodeAgents {
@@ -153,7 +155,11 @@ impl NodeAgents {
         let (api, followed) = (api.clone(), Arc::clone(&inner));
         let following = tokio::spawn(Box::pin(async move {
             let placing = placement::follow(&api, &followed.run, followed.pods.clone(), &followed.placement_error);
-            tokio::join!(Box::pin(placing), Box::pin(reapply_on_changes(Arc::clone(&followed))));
+            tokio::join!(
+                Box::pin(placing),
+                Box::pin(reapply_on_changes(Arc::clone(&followed))),
+                Box::pin(report_starts_without_agent(&followed)),
+            );
         }));
         Ok(Self {
             inner,
@@ -362,6 +368,32 @@ async fn reapply_on_changes(inner: Arc<Inner>) {
     }
 }
 
+/// Reports each pod that should have fault rules but starts on a cluster node without a node agent, for example after a
+/// drain. Such a pod runs unaffected until the agent starts. Never returns.
+async fn report_starts_without_agent(inner: &Inner) {
+    let mut pods = inner.pods.clone();
+    let mut started = BTreeSet::new();
+    loop {
+        let new = pods.with_view(|view| newly_started(view, &mut started));
+        let rules = if new.is_empty() { None } else { inner.rules().ok() };
+        for (pod, (host, rules)) in rules.iter().flatten().filter(|(pod, _)| new.contains(pod)) {
+            if !rules.is_empty() && inner.agents.with_view(|view| agent(view, host).is_none()) {
+                let error = inner.interruption_error(host, pod, Interruption::NoAgent);
+                // The receiver is gone once the run is over.
+                drop(inner.records.send(error.into()));
+            }
+        }
+        pods.changed().await;
+    }
+}
+
+/// Returns the UIDs of the running pods that are not yet in `started`, and adds them to it.
+fn newly_started(view: &NamespaceView, started: &mut BTreeSet<String>) -> Vec<String> {
+    let running = view.pods.values().filter(|pod| pod.is_running());
+    let uids = running.map(|pod| pod.uid.clone());
+    uids.filter(|uid| started.insert(uid.clone())).collect()
+}
+
 impl Inner {
     /// Sends the desired fault rules of all pods to the node agents, which also postpones the expiry of these rules.
     async fn apply(&self, state: &mut AppliedState, limit: Deadlines) -> Result<(), InfraError> {
@@ -424,7 +456,9 @@ impl Inner {
                 state.connections.insert(host, connection);
             }));
         }
-        result.inspect(|()| *lock(&self.renewed) = (!state.rules.is_empty()).then_some(begun))
+        // A fault stays active while its only target is between two pods, although no agent has rules for it then.
+        let is_active = !state.rules.is_empty() || !lock(&self.desired).is_empty();
+        result.inspect(|()| *lock(&self.renewed) = is_active.then_some(begun))
     }
 
     /// Builds the error that reports that a fault on the pod with the UID `pod` was temporarily not in effect.
@@ -438,6 +472,10 @@ impl Inner {
             Interruption::LeaseExpired => (
                 InfraCode::LeaseLost,
                 "got no lease renewal in time, which interrupted the fault until trialnet reapplied it",
+            ),
+            Interruption::NoAgent => (
+                InfraCode::AgentTimeout,
+                "was not running yet when the node's new pod started there, so the pod ran without the active fault",
             ),
         };
         let error = InfraError::new(code, format!("the node agent on {host} {cause}"));
@@ -550,6 +588,15 @@ mod tests {
     fn creating() -> watch::State {
         let (reason, message) = ("ContainerCreating".to_owned(), String::new());
         watch::State::Waiting { reason, message }
+    }
+
+    #[test]
+    fn a_pod_is_newly_started_once_when_its_containers_run() {
+        let mut started = BTreeSet::new();
+        assert!(newly_started(&view_of("", creating()), &mut started).is_empty());
+        let running = view_of("id", watch::State::Running);
+        assert_eq!(newly_started(&running, &mut started), ["uid"]);
+        assert!(newly_started(&running, &mut started).is_empty());
     }
 
     #[test]

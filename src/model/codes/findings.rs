@@ -104,9 +104,9 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "liveness/not-recovered",
         "a node did not catch up in time",
         "All faults are reverted after the last step. Within `timeouts.settle`, every node must exceed the highest \
-         height that any node had at the revert, and stay within `max_lag` blocks of the quorum height for three \
-         samples. The targets of each chaos fault must do the same within `recovery` of `[chaos]`. A node that exited \
-         unexpectedly is reported as `liveness/exit` instead.",
+         height that any node had at the revert, and stay within `max_lag` blocks of the height that a quorum has reached, for \
+         three polls. The targets of each chaos fault must do the same within `recovery` of `[chaos]`. A node that \
+         exited unexpectedly is reported as `liveness/exit` instead.",
     ),
     // Upgrades.
     (
@@ -179,8 +179,9 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "expect/progress",
         "the chain did not make the expected progress",
-        "The quorum height did not grow by the requested number of blocks. This counts as a liveness failure. A step \
-         that starts under a fault counts only the blocks committed while that fault is active.",
+        "The height that a quorum of nodes has reached did not grow by the requested number of blocks. This counts as \
+         a liveness failure. A step that starts under a fault counts only the blocks committed while that fault is \
+         active.",
     ),
     (
         "expect/halt",
@@ -192,9 +193,9 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "expect/recovery",
         "a fault's targets did not recover in time",
         "After the revert is verified, each target (for a partition, each node) must exceed the highest height that \
-         any node had at the revert, and stay within `max_lag` blocks of the quorum height for three samples. If \
-         nothing reverts the fault, the timeout runs from the start of the step. A failed revert is reported as \
-         `infra/revert-failed` instead.",
+         any node had at the revert, and stay within `max_lag` blocks of the height that a quorum has reached, for three \
+         polls. If nothing reverts the fault, the timeout runs from the start of the step. A failed revert is reported \
+         as `infra/revert-failed` instead.",
     ),
     (
         "expect/lag",

@@ -155,7 +155,7 @@ impl Checker<'_> {
         if step.shared.nodes.is_some() || step.shared.pick.is_some() {
             let message = "`between` cannot be combined with `nodes` or `pick`";
             let help = "remove either `between`, or `nodes` and `pick`";
-            return self.reject(code::WINDOW, &between.key, message, "conflicting key", help);
+            return self.reject(code::NO_EFFECT, &between.key, message, "conflicting key", help);
         }
         let sets = self.select_between(between)?;
         let mut links = self.plan.links_of(&self.all_nodes());

@@ -381,10 +381,10 @@ async fn cometbft_progresses_during_kube_node_failures() {
     let mut run = Run::start(&api, &shipped_scenario("cluster/kubernetes-node-failure.toml"));
     let code = run.wait_for_exit(RUN_TIMEOUT * 4).await;
     assert_eq!(code, Some(0), "{}", run.output());
-    for (fault, state) in [("off", "exited"), ("stuck", "paused")] {
+    for (fault, state) in [("off", "has exited"), ("stuck", "is paused")] {
         let verified = fault_details(&run, fault, "verified").concat();
         assert!(
-            verified.contains(&format!("is {state}")) && verified.contains("is unreachable"),
+            verified.contains(state) && verified.contains("is unreachable"),
             "{verified}"
         );
         println!(

@@ -190,7 +190,7 @@ fn a_session_is_controlled_from_several_processes() {
 
     let partition = r#"partition = { sides = [["validator-0"], ["validator-1", "validator-2", "validator-3"]] }"#;
     let text = session.run_ok(&["inject", name, partition, "--id", "cut"]);
-    assert!(text.contains("cut: verified: no bytes on"), "{text}");
+    assert!(text.contains("cut: verified: no bytes arrived on"), "{text}");
     let text = session.run_ok(&["inject", name, "kill = { nodes = [\"validator-3\"] }"]);
     assert!(text.contains("kill-1: verified"), "{text}");
     let status = session.status();

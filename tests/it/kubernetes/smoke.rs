@@ -87,7 +87,7 @@ expect.recovery = { of = "split", within = "2m" }
 "#;
     let run = assert_passes(&cluster().await, &scenario(DEVNODE, steps)).await;
     let verified = fault_detail(&run, "split", "verified");
-    assert!(verified.contains("no bytes on"), "{verified}");
+    assert!(verified.contains("no bytes arrived on"), "{verified}");
 }
 
 #[tokio::test]
@@ -171,5 +171,5 @@ link_faults = "packets"
     let run = assert_passes(&api, &scenario(DEVNODE, steps)).await;
     // One link for each pair across the partition.
     let verified = fault_detail(&run, "split", "verified");
-    assert!(verified.contains("no bytes on 4 new"), "{verified}");
+    assert!(verified.contains("no bytes arrived on 4 new"), "{verified}");
 }
