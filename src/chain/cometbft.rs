@@ -100,7 +100,7 @@ static INFO: ChainInfo = ChainInfo {
     files_moved_with_key: Some(&[SIGNING_STATE_FILE]),
     supports_external_app: true,
     can_generate_keys: true,
-    template: Some(include_str!("template/cometbft.toml")),
+    template: Some(include_str!("starter/cometbft.toml")),
     ..ChainInfo::new(
         "cometbft",
         "CometBFT with its built-in key-value application.",

@@ -76,7 +76,7 @@ static INFO: ChainInfo = ChainInfo {
     halt_key: Some("app.halt-height"),
     signing_state_files: Some(&[cometbft::SIGNING_STATE_FILE]),
     files_moved_with_key: Some(&[cometbft::SIGNING_STATE_FILE]),
-    template: Some(include_str!("template/cosmos-sdk.toml")),
+    template: Some(include_str!("starter/cosmos-sdk.toml")),
     ..ChainInfo::new(
         "cosmos-sdk",
         "The Cosmos SDK's `simd`, or any binary built with the SDK.",

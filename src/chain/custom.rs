@@ -32,7 +32,7 @@ pub const NAME: &str = "custom";
 
 /// The constants of the custom chain. Its default version is a placeholder, because the scenario names the binary.
 static INFO: ChainInfo = ChainInfo {
-    template: Some(include_str!("template/custom.toml")),
+    template: Some(include_str!("starter/custom.toml")),
     ..ChainInfo::new(NAME, "Any node binary, as described in `[network.custom]`.", "given")
 };
 

@@ -73,7 +73,7 @@ static INFO: ChainInfo = ChainInfo {
     needs_binary: false,
     halt_key: Some(HALT),
     can_misbehave: true,
-    template: Some(include_str!("template/devnode.toml")),
+    template: Some(include_str!("starter/devnode.toml")),
     ..ChainInfo::new(
         "devnode",
         "Trialnet's built-in minimal BFT chain. Needs no installation.",

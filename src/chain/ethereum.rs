@@ -95,7 +95,7 @@ static INFO: ChainInfo = ChainInfo {
     ],
     // A sealer has no signing state. Sealing again at the same height is normal after a reorganization (EIP-225).
     files_moved_with_key: Some(&[]),
-    template: Some(include_str!("template/ethereum.toml")),
+    template: Some(include_str!("starter/ethereum.toml")),
     ..ChainInfo::new(
         "ethereum",
         "Ethereum: geth with Clique (proof of authority).",

@@ -20,6 +20,7 @@ mod render;
 pub mod rpc;
 #[cfg(any(test, feature = "test-support"))]
 pub mod sample;
+pub mod template;
 mod topology;
 mod tx;
 

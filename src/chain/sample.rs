@@ -105,6 +105,7 @@ pub fn addresses(plan: &Plan) -> Addresses {
     let reserved = nodes.iter().enumerate().map(|(index, node)| {
         let of = NodeAddresses {
             ip: ip(index),
+            host: ip(index).to_string(),
             ports: BTreeMap::from([(P2P.to_owned(), 26656), (RPC.to_owned(), 26657)]),
             volumes: BTreeMap::from([(HOME.to_owned(), format!("homes/{}/home", node.name).into())]),
         };
@@ -121,5 +122,6 @@ pub fn addresses(plan: &Plan) -> Addresses {
     Addresses {
         nodes: reserved.collect(),
         links: links.collect(),
+        time: 1_800_000_000,
     }
 }

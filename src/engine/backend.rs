@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 pub use async_trait::async_trait;
 use trialnet_chain::endpoint::{Dialer, Endpoint};
+use trialnet_model::command::{Exec, ExecOutput};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{
     LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketEvidence, PacketShape, ProbeBurst,
@@ -163,6 +164,12 @@ pub trait Nodes: Send + Sync {
     /// error explains why lines may be missing.
     async fn sync_logs(&self, _node: &str) -> Result<(), InfraError> {
         Ok(())
+    }
+
+    /// Runs a command in the home directory and environment of a node's component, and waits for it to end. The command
+    /// is killed at its timeout and with the network. An error means that it could not be run.
+    async fn exec(&self, _node: &str, _component: &str, _exec: &Exec) -> Result<ExecOutput, InfraError> {
+        Err(unsupported("run commands inside its nodes"))
     }
 
     /// Renews the leases that keep all faults in effect. The engine calls it every two seconds. If trialnet dies, the

@@ -38,6 +38,8 @@ pub(crate) struct Prepared {
 pub struct RenderInputs {
     nodes: BTreeMap<NodeName, NodeAddresses>,
     links: Vec<(LinkId, SocketAddr)>,
+    #[serde(default)]
+    time: u64,
     /// The standard output of each of the chain's setup jobs, by job name.
     outputs: BTreeMap<String, Vec<u8>>,
 }
@@ -49,6 +51,7 @@ impl RenderInputs {
         Addresses {
             nodes: self.nodes.clone(),
             links: self.links.iter().cloned().collect(),
+            time: self.time,
         }
     }
 
@@ -70,7 +73,8 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     if let Some(attach) = &plan.network.attach {
         return prepare_attached(plan, chain, deployer, attach).await;
     }
-    let addresses = deployer.reserve(&node_requests(plan, chain), &all_links(plan)).await?;
+    let mut addresses = deployer.reserve(&node_requests(plan, chain), &all_links(plan)).await?;
+    addresses.time = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let jobs = chain.capabilities().setup.map(|setup| setup.prepare(plan, &addresses));
     let jobs = jobs.transpose().context(InfraCode::Render, RENDER_FAILED)?;
     let outputs = run_jobs(deployer, &jobs.unwrap_or_default()).await?;
@@ -84,6 +88,7 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     let replacements: Vec<NodeSpec> = upgrade_specs.values().chain(state_sync).cloned().collect();
     deployer.prepare_replacements(&replacements).await?;
     let inputs = Some(RenderInputs {
+        time: addresses.time,
         nodes: addresses.nodes,
         links: addresses.links.into_iter().collect(),
         outputs: outputs.into_iter().map(|(name, job)| (name, job.stdout)).collect(),

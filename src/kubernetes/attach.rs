@@ -139,6 +139,7 @@ impl Deployer for Attached {
         let nodes = requests.iter().map(|request| request.node.clone()).collect_vec();
         let of_node = |request: &NodeRequest| NodeAddresses {
             ip: Ipv4Addr::UNSPECIFIED.into(),
+            host: String::new(),
             ports: request
                 .ports
                 .iter()
@@ -151,7 +152,7 @@ impl Deployer for Attached {
             api,
             addresses: Addresses {
                 nodes: nodes.into_iter().zip(requests.iter().map(of_node)).collect(),
-                links: BTreeMap::new(),
+                ..Addresses::default()
             },
             sample_links: links.iter().take(SAMPLE_LINKS).cloned().collect(),
         };

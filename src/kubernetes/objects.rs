@@ -175,6 +175,7 @@ pub fn addresses(node_requests: &[NodeRequest], links: &[LinkId]) -> Result<Addr
     let nodes = node_requests.iter().map(|node| {
         let of = NodeAddresses {
             ip: IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+            host: node.node.clone(),
             ports: (node.ports.iter())
                 .map(|port| (port.name.to_string(), port.number))
                 .collect(),
@@ -193,7 +194,7 @@ pub fn addresses(node_requests: &[NodeRequest], links: &[LinkId]) -> Result<Addr
         Ok((link.clone(), address))
     });
     let links = reserved.collect::<Result<_, InfraError>>()?;
-    Ok(Addresses { nodes, links })
+    Ok(Addresses { nodes, links, time: 0 })
 }
 
 /// Returns the loopback address at which the proxy for `link` listens, in the pod of the node that opens the

@@ -137,6 +137,7 @@ fn with_default_ports(slot: u8, homes: &Path, requests: &[NodeRequest], links: &
         let ports = request.ports.iter().map(|port| (port.name.to_string(), port.number));
         let node = NodeAddresses {
             ip: ip(0, octets[&request.node]),
+            host: ip(0, octets[&request.node]).to_string(),
             ports: ports.collect(),
             volumes: volumes(homes, request),
         };
@@ -196,7 +197,7 @@ fn check_free(address: SocketAddr) -> io::Result<()> {
 fn on_free_ports(homes: &Path, requests: &[NodeRequest], links: &[LinkId]) -> io::Result<Addresses> {
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let mut addresses = with_default_ports(0, homes, requests, links);
-    addresses.nodes.values_mut().for_each(|node| node.ip = ip);
+    (addresses.nodes.values_mut()).for_each(|node| (node.ip, node.host) = (ip, ip.to_string()));
     addresses.links.values_mut().for_each(|proxy| proxy.set_ip(ip));
     // Keep all listeners open until the end, so that no port is assigned twice.
     let mut kept = Vec::new();

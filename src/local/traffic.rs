@@ -139,6 +139,7 @@ mod tests {
     fn classified(holder: &str, sockets: &[Socket]) -> Traffic {
         let node = |last: u8| NodeAddresses {
             ip: [127, 5, 0, last].into(),
+            host: String::new(),
             ports: BTreeMap::from([("p2p".to_owned(), 80)]),
             volumes: BTreeMap::new(),
         };
@@ -150,6 +151,7 @@ mod tests {
         let addresses = Addresses {
             nodes: BTreeMap::from([("a".to_owned(), node(1)), ("b".to_owned(), node(2))]),
             links: BTreeMap::from([(link, PROXY.parse().unwrap())]),
+            time: 0,
         };
         let by_node = BTreeMap::from([(holder.to_owned(), sockets.to_vec())]);
         classify(&addresses, sockets, &by_node)

@@ -4,6 +4,7 @@
 //! `plan.json` in the run directory, so that a run can be judged again without that file.
 
 pub mod codes;
+pub mod command;
 pub mod crash;
 pub mod custom;
 pub mod duration;

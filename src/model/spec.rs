@@ -183,13 +183,18 @@ pub struct Addresses {
     /// For each link, the address that the dialing node connects to. If proxies inject link faults, it is the proxy's
     /// address.
     pub links: BTreeMap<LinkId, SocketAddr>,
+    /// When the addresses were reserved, in seconds since the Unix epoch. Set by the engine, not by the backend.
+    pub time: u64,
 }
 
 /// The reserved addresses of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeAddresses {
-    /// The node's own address.
+    /// The address that the node listens on.
     pub ip: IpAddr,
+    /// The IP address or DNS name at which other nodes and services reach the node, bypassing any link proxy.
+    #[serde(default)]
+    pub host: String,
     /// Port numbers by name.
     pub ports: BTreeMap<String, u16>,
     /// Mount paths as the node's processes see them, by volume name.

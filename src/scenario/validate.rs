@@ -15,6 +15,7 @@ mod repeat;
 mod scale;
 mod session;
 mod steps;
+mod template;
 mod transactions;
 mod upgrade;
 mod vacuous;

@@ -84,6 +84,7 @@ impl Net {
         for (index, node) in plan.network.nodes.iter().enumerate() {
             let node_addresses = NodeAddresses {
                 ip: IpAddr::V4(ip(index)),
+                host: ip(index).to_string(),
                 ports: BTreeMap::from([
                     (trialnet_chain::P2P.to_owned(), 26656),
                     (trialnet_chain::RPC.to_owned(), 26657),

@@ -53,14 +53,22 @@ impl Deployer for Memory {
                 .iter()
                 .map(|volume| (volume.clone(), PathBuf::from("/").join(volume)))
                 .collect();
-            (requested.node.clone(), NodeAddresses { ip, ports, volumes })
+            (
+                requested.node.clone(),
+                NodeAddresses {
+                    ip,
+                    host: ip.to_string(),
+                    ports,
+                    volumes,
+                },
+            )
         };
         let nodes = requests.iter().map(node).collect();
         let links = links
             .iter()
             .map(|link| (link.clone(), SocketAddr::new(ip, 1)))
             .collect();
-        Ok(Addresses { nodes, links })
+        Ok(Addresses { nodes, links, time: 0 })
     }
 
     async fn run_job(&self, _job: &Job) -> Result<JobOutput, InfraError> {

@@ -368,8 +368,10 @@ async fn reapply_on_changes(inner: Arc<Inner>) {
     }
 }
 
-/// Reports each pod that should have fault rules but starts on a cluster node without a node agent, for example after a
-/// drain. Such a pod runs unaffected until the agent starts. Never returns.
+/// Reports each pod that starts on a cluster node without a node agent while a fault cuts its links. Never returns.
+///
+/// Such a pod reaches its peers until the agent starts, while the judge assumes that it cannot. A delay or partial loss
+/// may start late, because no verdict depends on its continuity.
 async fn report_starts_without_agent(inner: &Inner) {
     let mut pods = inner.pods.clone();
     let mut started = BTreeSet::new();
@@ -377,7 +379,8 @@ async fn report_starts_without_agent(inner: &Inner) {
         let new = pods.with_view(|view| newly_started(view, &mut started));
         let rules = if new.is_empty() { None } else { inner.rules().ok() };
         for (pod, (host, rules)) in rules.iter().flatten().filter(|(pod, _)| new.contains(pod)) {
-            if !rules.is_empty() && inner.agents.with_view(|view| agent(view, host).is_none()) {
+            let is_cut = rules.losses.iter().any(|rule| rule.loss >= 1.0);
+            if is_cut && inner.agents.with_view(|view| agent(view, host).is_none()) {
                 let error = inner.interruption_error(host, pod, Interruption::NoAgent);
                 // The receiver is gone once the run is over.
                 drop(inner.records.send(error.into()));
@@ -475,7 +478,7 @@ impl Inner {
             ),
             Interruption::NoAgent => (
                 InfraCode::AgentTimeout,
-                "was not running yet when the node's new pod started there, so the pod ran without the active fault",
+                "was not running yet when the node's new pod started there, so the pod's links were not cut",
             ),
         };
         let error = InfraError::new(code, format!("the node agent on {host} {cause}"));

@@ -254,6 +254,11 @@ codes! {
          peered if a port named `p2p` exists. `consensus` selects the consensus model; without it, there is no quorum \
          analysis and only `expect` steps determine the result. A chain with reorgs needs `consensus = \
          \"longest-chain\"` and a `depth`.";
+    TEMPLATE = "scenario/template", "a template is invalid or uses an unknown name",
+        "Templates use the syntax of MiniJinja (Jinja2): `{{ node.home }}` inserts a value, and \
+         `{% for peer in peers %}…{% endfor %}` repeats text. An unknown name is always an error; the message lists \
+         the valid names. Write `{{ '{{' }}` for literal braces. The page \"Templates\" of the book lists all variables \
+         and filters.";
     ATTACH = "scenario/attach", "a feature is not supported for attached pods",
         "With `attach`, trialnet does not create the nodes, so it cannot set their configuration, application or \
          keys, or delay their start. It also does not know which node has which validator key, so it cannot pick the \

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use toml::de::{DeInteger, DeValue};
 use trialnet_model::Ms;
 use trialnet_model::codes::scenario as code;
+use trialnet_model::command::CommandLine;
 
 use super::{At, Definitions, Input, Read, RpcRequest};
 use crate::diag::Problem;
@@ -182,6 +183,23 @@ impl Read for Power {
 
     fn schema(definitions: &mut Definitions) -> Value {
         json!({ "anyOf": [u64::schema(definitions), Vec::<At<u64>>::schema(definitions)] })
+    }
+}
+
+impl Read for CommandLine {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        match from.value {
+            DeValue::String(text) => Some(Self::Text(text.as_ref().to_owned())),
+            DeValue::Array(_) => {
+                let args = Vec::<At<String>>::read(from, out)?;
+                Some(Self::List(args.into_iter().map(|arg| arg.value).collect()))
+            }
+            _ => from.wrong_type("a string or a list of strings", "", out),
+        }
+    }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "anyOf": [String::schema(definitions), Vec::<At<String>>::schema(definitions)] })
     }
 }
 

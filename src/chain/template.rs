@@ -1,0 +1,344 @@
+//! Renders the MiniJinja templates in chain definitions, services and steps. An undefined name is always an error.
+
+mod network;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use minijinja::syntax::SyntaxConfig;
+use minijinja::value::{Enumerator, Object, ObjectRepr, ValueKind};
+use minijinja::{Environment, Error, ErrorKind, UndefinedBehavior, Value};
+use serde_json::Value as Json;
+use trialnet_model::command::CommandLine;
+
+pub use self::network::{NetworkVariables, placeholder_addresses};
+
+/// The text that stands for a value that is known only during a run, such as the output of a job. A template that
+/// reads it cannot be checked completely before the run.
+pub const PLACEHOLDER: &str = "<output>";
+
+/// The characters that are special on a command line. Inside the output of an expression, each is replaced with a
+/// character from Unicode's private use area until the line has been split, so that a value stays in one argument.
+const SPECIAL: &str = " \t\r\n'\"\\#";
+/// The replacement of the first character of [`SPECIAL`]; the others follow it.
+const FIRST_REPLACEMENT: u32 = 0x10_FF00;
+/// Precedes the output of each expression on a command line, so that an empty value still forms an argument.
+const VALUE_START: char = '\u{10FEFF}';
+
+static TEXT: LazyLock<Environment<'static>> = LazyLock::new(|| environment(|text| text));
+static COMMAND: LazyLock<Environment<'static>> = LazyLock::new(|| environment(|text| protect(&text)));
+
+thread_local! {
+    /// The last name that the current rendering looked up in vain, and the names that the same table has.
+    static UNKNOWN: RefCell<Option<(String, Vec<String>)>> = const { RefCell::new(None) };
+    /// Whether the current rendering has read a [`PLACEHOLDER`].
+    static READ_PLACEHOLDER: Cell<bool> = const { Cell::new(false) };
+}
+
+/// The reason why a template cannot be rendered.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct TemplateError {
+    /// What is wrong, such as ``unknown name `hom` ``.
+    pub message: String,
+    /// The line of the template that has the mistake; empty if that is not known.
+    pub line: String,
+    /// If a name is unknown: that name, and the names that are valid in its place.
+    pub unknown: Option<(String, Vec<String>)>,
+}
+
+/// The values that a template can use, by name. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct Variables(BTreeMap<String, Value>);
+
+impl Variables {
+    /// Returns these variables with one more. The elements of a list of tables can also be selected by their `name`.
+    #[must_use]
+    pub fn with(mut self, name: &str, value: &Json) -> Self {
+        self.0.insert(name.to_owned(), from_json(value));
+        self
+    }
+
+    /// Renders a template as text.
+    ///
+    /// # Errors
+    /// If the template is invalid or uses an undefined name.
+    pub fn render(&self, template: &str) -> Result<String, TemplateError> {
+        self.evaluate(&TEXT, template)
+    }
+
+    /// Renders every string in a JSON value. A string that is exactly one `{{ expression }}` becomes the expression's
+    /// value, which may be a number, a boolean, a list or a table.
+    ///
+    /// # Errors
+    /// As [`Self::render`].
+    pub fn render_json(&self, template: &Json) -> Result<Json, TemplateError> {
+        match template {
+            Json::String(text) => {
+                let rendered = self.render(text)?;
+                let inner = text.strip_prefix("{{").and_then(|rest| rest.strip_suffix("}}"));
+                let value = inner.and_then(|inner| TEXT.compile_expression(inner).ok()?.eval(self.context()).ok());
+                let value = value.and_then(|value| serde_json::to_value(value).ok());
+                Ok(value.unwrap_or(Json::String(rendered)))
+            }
+            Json::Array(list) => list.iter().map(|element| self.render_json(element)).collect(),
+            Json::Object(table) => {
+                let entry = |(key, value): (&String, &Json)| Ok((key.clone(), self.render_json(value)?));
+                table.iter().map(entry).collect::<Result<_, _>>().map(Json::Object)
+            }
+            Json::Null | Json::Bool(_) | Json::Number(_) => Ok(template.clone()),
+        }
+    }
+
+    /// Renders a command line as one list of arguments. Line breaks separate arguments like spaces.
+    ///
+    /// # Errors
+    /// As [`Self::render`], or if a quote is not closed.
+    pub fn render_args(&self, command: &CommandLine) -> Result<Vec<String>, TemplateError> {
+        self.render_commands(command).map(|commands| commands.concat())
+    }
+
+    /// Renders a command line as one list of arguments per line that is not empty. A backslash at the end of a line
+    /// continues it. A [`CommandLine::List`] is always one command.
+    ///
+    /// # Errors
+    /// As [`Self::render_args`].
+    pub fn render_commands(&self, command: &CommandLine) -> Result<Vec<Vec<String>>, TemplateError> {
+        let template = match command {
+            CommandLine::Text(template) => template,
+            CommandLine::List(args) => {
+                let args: Result<_, _> = args.iter().map(|arg| self.render(arg)).collect();
+                return args.map(|args| vec![args]);
+            }
+        };
+        let text = self.evaluate(&COMMAND, template)?;
+        let (mut commands, mut pending) = (Vec::new(), String::new());
+        for line in text.replace("\\\n", "").split_inclusive('\n') {
+            // A quoted argument may span several lines.
+            pending.push_str(line);
+            if let Some(words) = shlex::split(&pending) {
+                commands.push(words.iter().map(|word| unprotect(word)).collect::<Vec<_>>());
+                pending.clear();
+            }
+        }
+        commands.retain(|command| !command.is_empty());
+        let unclosed = TemplateError {
+            message: format!("a quote is not closed in `{}`", unprotect(pending.trim())),
+            line: String::new(),
+            unknown: None,
+        };
+        pending.is_empty().then_some(commands).ok_or(unclosed)
+    }
+
+    fn context(&self) -> Value {
+        Value::from_object(Table(self.0.clone()))
+    }
+
+    /// Renders a template. Returns [`PLACEHOLDER`] if that fails on a value that may derive from a placeholder.
+    fn evaluate(&self, environment: &Environment<'_>, template: &str) -> Result<String, TemplateError> {
+        UNKNOWN.set(None);
+        READ_PLACEHOLDER.set(false);
+        let error = match environment.render_str(template, self.context()) {
+            Ok(rendered) => return Ok(rendered),
+            Err(error) => error,
+        };
+        let depends_on_values = matches!(error.kind(), ErrorKind::UndefinedError | ErrorKind::InvalidOperation);
+        let unknown = UNKNOWN.take().filter(|_| depends_on_values);
+        let message = match (&unknown, error.detail()) {
+            (Some((name, _)), _) => format!("unknown name `{name}`"),
+            (None, _) if depends_on_values && READ_PLACEHOLDER.get() => return Ok(PLACEHOLDER.to_owned()),
+            (None, Some(detail)) => format!("{}: {detail}", error.kind()),
+            (None, None) => error.kind().to_string(),
+        };
+        let line = error.line().and_then(|line| template.lines().nth(line.checked_sub(1)?));
+        let line = line.unwrap_or_default().trim().to_owned();
+        Err(TemplateError { message, line, unknown })
+    }
+}
+
+/// Creates the template engine. `escape` transforms the output of each expression.
+fn environment(escape: fn(String) -> String) -> Environment<'static> {
+    let mut environment = Environment::new();
+    environment.set_undefined_behavior(UndefinedBehavior::Strict);
+    let syntax = SyntaxConfig::builder().keep_trailing_newline(true).build();
+    environment.set_syntax(syntax.expect("the default delimiters are valid"));
+    environment.set_formatter(move |out, _, value| {
+        let text = match value.kind() {
+            // The result of an inline `if` without `else`.
+            ValueKind::Undefined => return Ok(()),
+            // Flags and configuration files take `true`, not Python's `True`.
+            ValueKind::Bool => value.is_true().to_string(),
+            _ => value.to_string(),
+        };
+        Ok(out.write_str(&escape(text))?)
+    });
+    let invalid = |error: &dyn std::fmt::Display| Error::new(ErrorKind::InvalidOperation, error.to_string());
+    environment.add_filter("fromjson", move |text: &str| {
+        let parsed = serde_json::from_str(text).map_err(|error| invalid(&error));
+        parsed.map(|json| from_json(&json))
+    });
+    environment.add_filter("b64encode", |text: &str| BASE64.encode(text));
+    environment.add_filter("b64decode", move |text: &str| {
+        let bytes = BASE64.decode(text).map_err(|error| invalid(&error))?;
+        String::from_utf8(bytes).map_err(|error| invalid(&error))
+    });
+    environment.add_filter("hex", |value: Value| match value.as_i64() {
+        Some(number) => format!("{number:#x}"),
+        None => format!("0x{}", hex::encode(value.to_string())),
+    });
+    environment.add_filter("rfc3339", |seconds: u32| {
+        let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds.into());
+        humantime::format_rfc3339_seconds(time).to_string()
+    });
+    environment
+}
+
+fn replacements() -> impl Iterator<Item = (char, char)> {
+    SPECIAL.chars().zip((FIRST_REPLACEMENT..).filter_map(char::from_u32))
+}
+
+/// Replaces the [`SPECIAL`] characters in the output of an expression.
+fn protect(text: &str) -> String {
+    let replace = |char| {
+        replacements()
+            .find(|(from, _)| *from == char)
+            .map_or(char, |(_, to)| to)
+    };
+    std::iter::once(VALUE_START).chain(text.chars().map(replace)).collect()
+}
+
+/// Reverses [`protect`].
+fn unprotect(word: &str) -> String {
+    let restore = |char| {
+        replacements()
+            .find(|(_, to)| *to == char)
+            .map_or(char, |(from, _)| from)
+    };
+    word.chars().filter(|char| *char != VALUE_START).map(restore).collect()
+}
+
+fn from_json(json: &Json) -> Value {
+    match json {
+        Json::Null => Value::from(()),
+        Json::Bool(value) => Value::from(*value),
+        Json::Number(number) => (number.as_i128().map(Value::from)).unwrap_or_else(|| number.as_f64().into()),
+        Json::String(text) => Value::from(text),
+        Json::Array(list) => Value::from_object(List(list.iter().map(from_json).collect())),
+        Json::Object(table) => {
+            let entries = table.iter().map(|(key, value)| (key.clone(), from_json(value)));
+            Value::from_object(Table(entries.collect()))
+        }
+    }
+}
+
+/// A table that notes failed lookups, because MiniJinja's errors do not list the valid names.
+#[derive(Clone, Debug)]
+struct Table(BTreeMap<String, Value>);
+
+impl Object for Table {
+    fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
+        let name = key.as_str()?;
+        let value = self.0.get(name).cloned();
+        match &value {
+            Some(value) if value.as_str() == Some(PLACEHOLDER) => READ_PLACEHOLDER.set(true),
+            Some(_) => {}
+            // MiniJinja looks up its own functions, such as `range`, among the variables first.
+            None if TEXT.globals().any(|(global, _)| global == name) => {}
+            None => UNKNOWN.set(Some((name.to_owned(), self.0.keys().cloned().collect()))),
+        }
+        value
+    }
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        Enumerator::Values(self.0.keys().map(Value::from).collect())
+    }
+}
+
+/// A list whose elements can be selected by index or, if they are tables, by their `name`.
+#[derive(Debug)]
+struct List(Vec<Value>);
+
+impl Object for List {
+    fn repr(self: &Arc<Self>) -> ObjectRepr {
+        ObjectRepr::Seq
+    }
+
+    fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
+        let Some(name) = key.as_str() else {
+            return self.0.get(key.as_usize()?).cloned();
+        };
+        let name_of = |element: &Value| Some(element.downcast_object_ref::<Table>()?.0.get("name")?.to_string());
+        let found = (self.0.iter()).find(|element| name_of(element).as_deref() == Some(name));
+        if found.is_none() {
+            UNKNOWN.set(Some((name.to_owned(), self.0.iter().filter_map(name_of).collect())));
+        }
+        found.cloned()
+    }
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        Enumerator::Seq(self.0.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn variables() -> Variables {
+        let nodes =
+            json!([{ "name": "a-0", "home": "/my home", "port": 80 }, { "name": "a-1", "home": "", "port": 81 }]);
+        (Variables::default().with("nodes", &nodes))
+            .with("height", &json!(16))
+            .with("job", &json!({ "stdout": PLACEHOLDER }))
+    }
+
+    fn commands(text: &str) -> Vec<Vec<String>> {
+        variables().render_commands(&CommandLine::Text(text.into())).unwrap()
+    }
+
+    #[test]
+    fn a_value_stays_in_one_argument() {
+        let text = "run --home {{ nodes[0].home }} {{ nodes['a-1'].home }} '{\"at\": {{ height }}}' {{ 'x' if false }}";
+        assert_eq!(commands(text), [["run", "--home", "/my home", "", "{\"at\": 16}"]]);
+    }
+
+    #[test]
+    fn each_line_is_a_command() {
+        let text = "{% for node in nodes %}\nadd {{ node.port }} \\\n  now # a comment\n{% endfor %}\nsay 'a\nb' c";
+        let expected = [["add", "80", "now"], ["add", "81", "now"], ["say", "a\nb", "c"]];
+        assert_eq!(commands(text), expected);
+        let unclosed = variables().render_args(&CommandLine::Text("say 'a".into()));
+        assert_eq!(unclosed.unwrap_err().message, "a quote is not closed in `say 'a`");
+    }
+
+    #[test]
+    fn an_unknown_name_lists_the_known_ones() {
+        let unknown = |template| variables().render(template).unwrap_err().unknown.unwrap();
+        let names = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
+        let fields = ("hom".to_owned(), names(&["home", "name", "port"]));
+        assert_eq!(unknown("{% for _ in range(2) %}{{ nodes[0].hom }}{% endfor %}"), fields);
+        assert_eq!(unknown("{{ nodes[0].hom + 1 }}"), fields);
+        assert_eq!(unknown("{{ nodes['b-0'].home }}").1, ["a-0", "a-1"]);
+        assert_eq!(unknown("{{ job.stdout }} {{ heigth }}").1, ["height", "job", "nodes"]);
+    }
+
+    #[test]
+    fn a_single_expression_keeps_its_type() {
+        let template = json!(["{{ height }}", "{{ height | hex }}", { "at": "{{ height }}{{ 1 > 0 }}" }, false]);
+        let rendered = variables().render_json(&template).unwrap();
+        assert_eq!(rendered, json!([16, "0x10", { "at": "16true" }, false]));
+    }
+
+    #[test]
+    fn a_failure_on_a_placeholder_is_not_an_error() {
+        let rendered = variables().render("{{ (job.stdout | fromjson).address }}");
+        assert_eq!(rendered.unwrap(), PLACEHOLDER);
+        variables().render("{{ job.stdout | fromjsn }}").unwrap_err();
+        variables().render("{{ 'x' | fromjson }}").unwrap_err();
+    }
+}

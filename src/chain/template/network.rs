@@ -1,0 +1,142 @@
+//! The template variables that describe a network. `docs/templates.md` documents them.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use minijinja::Value;
+use serde_json::{Map, Value as Json, json};
+use trialnet_model::link::LinkId;
+use trialnet_model::spec::{Addresses, JobOutput, NodeAddresses};
+use trialnet_model::{Node, Plan};
+
+use super::{List, Table, Variables, from_json};
+use crate::keys::{Key, Purpose};
+use crate::{HOME, P2P, RPC, chain_by_name, chain_id, ethereum};
+
+/// The template variables of a network and of each of its nodes.
+#[derive(Debug)]
+pub struct NetworkVariables<'a> {
+    plan: &'a Plan,
+    addresses: &'a Addresses,
+    /// The variables that are the same for all nodes.
+    pub shared: Variables,
+    /// The elements of the variable `nodes`, in plan order.
+    nodes: Vec<Value>,
+}
+
+impl<'a> NetworkVariables<'a> {
+    /// Describes the network of `plan`. `outputs` holds the finished jobs: under `JOB` if a job ran once for the
+    /// network, and under `JOB/NODE` if it ran for each node.
+    #[must_use]
+    pub fn new(plan: &'a Plan, addresses: &'a Addresses, outputs: &BTreeMap<String, JobOutput>) -> Self {
+        let mut jobs: BTreeMap<&str, Map<String, Json>> = BTreeMap::new();
+        for (name, output) in outputs {
+            let (job, node) = name.split_once('/').unwrap_or((name, ""));
+            let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+            let output = json!({ "stdout": text(&output.stdout).trim() });
+            jobs.entry(node).or_default().insert(job.to_owned(), output);
+        }
+        let mut jobs_of = |node: &str| Json::Object(jobs.remove(node).unwrap_or_default());
+        let nodes = plan.network.nodes.iter().enumerate().map(|(index, node)| {
+            let mut table = describe_node(plan, node, addresses.nodes.get(&node.name));
+            (table["index"], table["jobs"]) = (index.into(), jobs_of(&node.name));
+            from_json(&table)
+        });
+        let nodes: Vec<Value> = nodes.collect();
+        let mut shared = Variables::default()
+            .with("chain_id", &chain_id(plan).into())
+            .with("seed", &plan.seed.into())
+            .with("genesis_time", &addresses.time.into())
+            .with("block_time_ms", &plan.network.block_time.0.into())
+            .with("config", &json!(plan.network.config))
+            .with("jobs", &jobs_of(""));
+        shared.0.insert("nodes".into(), Value::from_object(List(nodes.clone())));
+        Self {
+            plan,
+            addresses,
+            shared,
+            nodes,
+        }
+    }
+
+    /// Returns the shared variables plus `node` and `peers` for the node with this index, and with its own `config`.
+    #[must_use]
+    pub fn of_node(&self, index: usize) -> Variables {
+        let (network, node) = (&self.plan.network, &self.plan.network.nodes[index]);
+        let dialed = network.links.iter().filter(|(from, _)| *from == index);
+        let peers = dialed.filter_map(|(_, to)| {
+            let first = LinkId {
+                from: node.name.clone(),
+                to: network.nodes[*to].name.clone(),
+                port: String::new(),
+            };
+            let links = (self.addresses.links.range(&first..))
+                .take_while(|(link, _)| link.from == first.from && link.to == first.to);
+            let dial = links.map(|(link, address)| (link.port.clone(), address.to_string().into()));
+            let mut peer = self.nodes[*to].downcast_object_ref::<Table>()?.clone();
+            peer.0.insert("dial".into(), from_json(&Json::Object(dial.collect())));
+            Some(Value::from_object(peer))
+        });
+        let config: BTreeMap<_, _> = network.config.iter().chain(&node.config).collect();
+        let mut variables = self.shared.clone().with("config", &json!(config));
+        variables.0.insert("node".into(), self.nodes[index].clone());
+        (variables.0).insert("peers".into(), Value::from_object(List(peers.collect())));
+        variables
+    }
+}
+
+fn describe_node(plan: &Plan, node: &Node, reserved: Option<&NodeAddresses>) -> Json {
+    let (private, public) = ethereum::node_key(plan.seed, &node.name);
+    let ed25519 = |purpose, owner| {
+        let key = Key::derive(plan.seed, purpose, owner);
+        json!({ "private": key.private_base64(), "public": key.validator().public, "id": key.id() })
+    };
+    let mut table = json!({
+        "name": node.name,
+        "group": node.group,
+        "role": node.role,
+        "power": node.power,
+        "version": node.version,
+        "keys": {
+            "consensus": ed25519(Purpose::Validator, node.key_owner()),
+            "ed25519": ed25519(Purpose::Node, &node.name),
+            "secp256k1": { "private": private, "public": public },
+        },
+    });
+    if let Some(reserved) = reserved {
+        table["ip"] = json!(reserved.ip);
+        table["host"] = json!(reserved.host);
+        table["ports"] = json!(reserved.ports);
+        table["home"] = json!(reserved.volumes.get(HOME).map(|path| path.to_string_lossy()));
+        if let Some(port) = reserved.ports.get(RPC) {
+            table["rpc"] = format!("http://{}:{port}", reserved.host).into();
+        }
+    }
+    table
+}
+
+/// Returns made-up addresses for the nodes and links of a plan, with which templates can be checked before a run.
+#[must_use]
+pub fn placeholder_addresses(plan: &Plan) -> Addresses {
+    let (network, mut addresses) = (&plan.network, Addresses::default());
+    let layout = chain_by_name(&network.chain).layout(network);
+    let ports = layout.ports.iter().map(|port| (port.name.to_string(), port.number));
+    let volumes = layout.volumes.iter().map(|name| (name.clone(), name.into()));
+    let reserved = NodeAddresses {
+        ip: Ipv4Addr::LOCALHOST.into(),
+        host: Ipv4Addr::LOCALHOST.to_string(),
+        ports: ports.collect(),
+        volumes: volumes.collect(),
+    };
+    for (from, to) in &network.links {
+        let link = LinkId {
+            from: network.nodes[*from].name.clone(),
+            to: network.nodes[*to].name.clone(),
+            port: P2P.to_owned(),
+        };
+        addresses.links.insert(link, SocketAddr::new(reserved.ip, 1));
+    }
+    let nodes = network.nodes.iter().map(|node| (node.name.clone(), reserved.clone()));
+    addresses.nodes = nodes.collect();
+    addresses
+}
