@@ -47,7 +47,7 @@ impl LinkProbe {
             link: link.clone(),
             address,
             direct: options.baseline.then_some(direct),
-            handshake: options.handshakes.get(&link.to).cloned().unwrap_or_default(),
+            handshake: link.find_handshake(&options.handshakes).cloned().unwrap_or_default(),
             accepts: None,
         }
     }

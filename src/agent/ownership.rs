@@ -1,7 +1,9 @@
 //! Reads the socket table of this network namespace, and finds out which process tree holds which socket.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
+use trialnet_model::NodeName;
 use trialnet_model::traffic::Socket;
 
 use super::process_table;
@@ -33,6 +35,19 @@ pub fn held_by(roots: &BTreeSet<u32>, sockets: &[Socket]) -> BTreeMap<u32, Vec<S
         }
     }
     held
+}
+
+/// Returns the node of the run `run` that holds the client's end of the TCP connection from `client` to `server`; `None`
+/// if no node does, or if that end is already closed. Blocks.
+pub(crate) fn find_dialing_node(run: &str, client: SocketAddr, server: SocketAddr) -> Option<NodeName> {
+    let is_client = |socket: &Socket| (socket.local, socket.remote) == (client, server) && socket.inode != 0;
+    let inode = socket_table()?.into_iter().find(is_client)?.inode;
+    process_table::list_pids().find_map(|pid| {
+        // A process that has cleared its environment belongs to the node of its group's leader.
+        let of_leader = || process_table::node_of(process_table::group_of(pid)?, run);
+        let node = process_table::node_of(pid, run).or_else(of_leader)?;
+        socket_inodes(pid).any(|held| held == inode).then_some(node)
+    })
 }
 
 /// Returns the inode numbers of the sockets that a process has open; empty if the process has exited.

@@ -99,7 +99,7 @@ pub(super) fn list_processes() -> impl Iterator<Item = (u32, Stat)> {
     list_pids().filter_map(|pid| Some((pid, read_stat(pid)?)))
 }
 
-fn list_pids() -> impl Iterator<Item = u32> {
+pub(super) fn list_pids() -> impl Iterator<Item = u32> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten();
     entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
 }

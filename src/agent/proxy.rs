@@ -9,6 +9,7 @@
 //! ones, then for the delay. A connection with a full queue is no longer read, which applies backpressure to the
 //! sender.
 
+mod advertised;
 #[cfg(test)]
 mod tests;
 
@@ -34,6 +35,7 @@ use trialnet_model::link::{LinkId, LinkShape, STREAM_HEADERS, TYPICAL_MTU, rate_
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName};
 
+pub use self::advertised::AdvertisedDef;
 use super::supervise::protocol::SpecLink;
 
 /// How many bytes a proxy may buffer in each direction of a delayed connection. Allows 40 MB/s at a delay of 100 ms.
@@ -213,6 +215,8 @@ pub(crate) struct Links {
     links: BTreeMap<LinkId, Link>,
     /// One rate limiter per (sender, receiver) pair of nodes, shared by all links between the two nodes.
     pacers: BTreeMap<(NodeName, NodeName), Arc<Pacer>>,
+    /// The tasks that listen at the nodes' advertised addresses.
+    advertised: Vec<AbortOnDropHandle<()>>,
 }
 
 #[derive(Debug)]
@@ -229,6 +233,7 @@ impl Links {
             runtime,
             links: BTreeMap::new(),
             pacers: BTreeMap::new(),
+            advertised: Vec::new(),
         }
     }
 
@@ -259,21 +264,16 @@ impl Links {
 
     fn add(&mut self, id: LinkId, address: SocketAddr, route: Route) -> Result<(), InfraError> {
         let _entered = self.runtime.enter();
-        let listen = |socket: TcpSocket| {
-            socket.set_reuseaddr(true)?;
-            socket.bind(address)?;
-            socket.listen(128)
-        };
         let failure = format!("cannot listen on {address} for the link {} -> {}", id.from, id.to);
-        let listener = socket_for(address)
-            .and_then(listen)
-            .context(InfraCode::Address, failure)?;
+        let listener = listen(address).context(InfraCode::Address, failure)?;
         let (shape, watched) = watch::channel(Shape::default());
         let directions = [(&id.from, &id.to, false), (&id.to, &id.from, true)].map(|(from, to, reverse)| {
             let pacer = Arc::clone(self.pacers.entry((from.clone(), to.clone())).or_default());
             Direction { pacer, reverse }
         });
-        let task = tokio::spawn(serve(listener, Arc::new(route), directions.clone(), watched));
+        let (route, both) = (Arc::new(route), directions.clone());
+        let proxy = move |client| proxy_connection(client, Arc::clone(&route), both.clone(), watched.clone());
+        let task = tokio::spawn(serve(listener, proxy));
         let link = Link {
             shape,
             directions,
@@ -338,6 +338,7 @@ impl Links {
     /// Closes all proxies and their connections.
     pub(crate) fn close(&mut self) {
         self.links.clear();
+        self.advertised.clear();
     }
 
     /// Returns the number of links that are cut, delayed or rate-limited.
@@ -376,14 +377,23 @@ impl Route {
     }
 }
 
-async fn serve(listener: TcpListener, route: Arc<Route>, directions: [Direction; 2], shape: watch::Receiver<Shape>) {
+fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = socket_for(address)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(128)
+}
+
+/// Runs `handle` for each accepted connection and its client's address. Dropping the future closes all connections.
+async fn serve<F>(listener: TcpListener, handle: impl Fn((TcpStream, SocketAddr)) -> F)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((client, address)) => {
-                    connections.spawn(proxy_connection((client, address), route.clone(), directions.clone(), shape.clone()));
-                }
+                Ok(client) => drop(connections.spawn(handle(client))),
                 // Out of file descriptors, or the client has disconnected; an immediate retry would not help.
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             },

@@ -63,7 +63,10 @@ impl Chain for Custom {
     ) -> Result<Rendered, ChainError> {
         let missing = || ChainError::new("the network", "`[network.custom]` is missing");
         let described = plan.network.custom.as_ref().ok_or_else(missing)?;
-        let handshake = |node: &Node| Some((node.name.clone(), handshake_payload(plan, described, node)?));
+        let handshake = |node: &Node| {
+            let payload = handshake_payload(plan, described, node)?;
+            Some((node.name.clone(), [(crate::P2P.to_owned(), payload)].into()))
+        };
         Ok(Rendered {
             handshakes: plan.network.nodes.iter().filter_map(handshake).collect(),
             ..render_nodes(plan, addresses, |context| node_spec(context, described))?
@@ -289,13 +292,13 @@ mod tests {
             peer: "enode://{enode}@{address}".into(),
             ..described()
         };
-        assert!(handshakes(enode.clone())["validator-0"].len() > 100);
+        assert!(handshakes(enode.clone())["validator-0"][P2P].len() > 100);
         let payload = |handshake: &str| {
             let handshake = handshake.to_owned();
             handshakes(Described {
                 handshake,
                 ..enode.clone()
-            })["validator-0"]
+            })["validator-0"][P2P]
                 .clone()
         };
         assert_eq!(payload("hello\n"), b"hello\n");

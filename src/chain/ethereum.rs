@@ -146,7 +146,10 @@ impl Chain for Ethereum {
         _outputs: &BTreeMap<String, JobOutput>,
     ) -> Result<Rendered, ChainError> {
         let genesis = genesis(plan);
-        let handshake = |node: &Node| (node.name.clone(), handshake_payload(plan.seed, &node.name));
+        let handshake = |node: &Node| {
+            let payload = handshake_payload(plan.seed, &node.name);
+            (node.name.clone(), BTreeMap::from([(P2P.to_owned(), payload)]))
+        };
         Ok(Rendered {
             handshakes: plan.network.nodes.iter().map(handshake).collect(),
             ..render_nodes(plan, addresses, |context| node_spec(context, &genesis))?

@@ -44,6 +44,7 @@ pub use render::{
 };
 use rpc::{Connection, NodeClient, RpcError};
 pub use trialnet_model::custom::Dialect;
+pub use trialnet_model::link::Handshakes;
 
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::spec::{Addresses, JobOutput, NodeSpec, Port, Program};
@@ -227,12 +228,9 @@ pub struct Rendered {
     pub nodes: Vec<NodeSpec>,
     /// The public consensus keys that validators generated themselves (`keys = "in-place"`).
     pub keys: ExternalKeys,
-    /// The bytes that a probe sends to each node's P2P port to get a response. Nodes that send first have no entry.
+    /// The bytes that a probe sends to each node's peer ports to get a response. Ports that send first have no entry.
     pub handshakes: Handshakes,
 }
-
-/// For each node, the bytes that a connectivity probe sends to the node's P2P port to get a response.
-pub type Handshakes = BTreeMap<NodeName, Vec<u8>>;
 
 /// The public consensus keys that nodes generated themselves instead of deriving them from the seed, by node name.
 pub type ExternalKeys = BTreeMap<NodeName, ValidatorKey>;

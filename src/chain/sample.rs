@@ -76,6 +76,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
             app: None,
             keys: trialnet_model::Keys::Seed,
             attach: None,
+            ..Network::default()
         },
         versions: IndexMap::from([(version.clone(), definition.version(&version).unwrap_or_default())]),
         timeouts: Timeouts {
@@ -107,6 +108,7 @@ pub fn addresses(plan: &Plan) -> Addresses {
             ip: ip(index),
             host: ip(index).to_string(),
             ports: BTreeMap::from([(P2P.to_owned(), 26656), (RPC.to_owned(), 26657)]),
+            advertised: BTreeMap::from([(P2P.to_owned(), SocketAddr::from(([127, 77, 0, 1], 36656)))]),
             volumes: BTreeMap::from([(HOME.to_owned(), format!("homes/{}/home", node.name).into())]),
         };
         (node.name.clone(), of)

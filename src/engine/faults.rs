@@ -162,19 +162,21 @@ impl FaultController {
     }
 }
 
-/// Returns every link of the plan.
+/// Returns every link of the plan: one for each dialing node, dialed node and peer port.
 pub fn all_links(plan: &Plan) -> Vec<LinkId> {
     link_ids(plan, &plan.network.links)
 }
 
 fn link_ids(plan: &Plan, pairs: &[(usize, usize)]) -> Vec<LinkId> {
     let name = |index: usize| plan.network.nodes[index].name.clone();
-    let link = |&(from, to): &(usize, usize)| LinkId {
+    let link = |(&(from, to), port): (&(usize, usize), &str)| LinkId {
         from: name(from),
         to: name(to),
-        port: "p2p".to_owned(),
+        port: port.to_owned(),
     };
-    pairs.iter().map(link).collect()
+    itertools::iproduct!(pairs, plan.network.peer_port_names())
+        .map(link)
+        .collect()
 }
 
 /// Returns whether a link connects these two nodes, in either direction.

@@ -37,7 +37,7 @@ const CONCLUSIVE_ATTEMPTS: u32 = 3;
 pub(crate) struct Prober {
     pub(crate) ops: NodeOps,
     pub(crate) rpc: BTreeMap<NodeName, Rpc>,
-    /// The handshake bytes that a probe sends to each node's P2P port to get a response.
+    /// The handshake bytes that a probe sends to each node's peer ports to get a response.
     pub(crate) handshakes: Handshakes,
     /// The packet loss and rate limit rules that may currently apply.
     pub(crate) rules: ActiveRules,

@@ -107,6 +107,7 @@ fn plan(nodes: usize) -> Plan {
             config: BTreeMap::new(),
             nodes: names.iter().map(node).collect(),
             links: (0..nodes).flat_map(|a| (a + 1..nodes).map(move |b| (a, b))).collect(),
+            ..Network::default()
         },
         versions: indexmap::IndexMap::new(),
         timeouts: Timeouts {

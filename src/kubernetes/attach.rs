@@ -145,6 +145,7 @@ impl Deployer for Attached {
                 .iter()
                 .map(|port| (port.name.to_string(), port.number))
                 .collect(),
+            advertised: BTreeMap::new(),
             volumes: BTreeMap::new(),
         };
         let discovered = Discovered {

@@ -24,7 +24,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde_json::{Value, json};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkId, LinkShape};
-use trialnet_model::spec::{Addresses, Component, NodeAddresses, NodeRequest, NodeSpec, Program};
+use trialnet_model::spec::{Addresses, Component, NodeAddresses, NodeRequest, NodeSpec, Port, Program};
 use trialnet_model::{Kubernetes, LinkFaults, Ms, NodeName, Persistence, PullPolicy, PullSecret};
 
 use self::manifest::with;
@@ -172,13 +172,15 @@ pub(crate) fn control_port(component_index: usize) -> u16 {
 /// # Errors
 /// If a node's port conflicts with one of its link proxies, or is too high for the link port offset.
 pub fn addresses(node_requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
-    let nodes = node_requests.iter().map(|node| {
+    let nodes = node_requests.iter().enumerate().map(|(index, node)| {
+        let advertised = |port: &Port| Some((port.name.to_string(), proxy_address(index, port.number)?));
         let of = NodeAddresses {
             ip: IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             host: node.node.clone(),
             ports: (node.ports.iter())
                 .map(|port| (port.name.to_string(), port.number))
                 .collect(),
+            advertised: node.ports.iter().filter_map(advertised).collect(),
             volumes: (node.volumes.iter())
                 .map(|volume| (volume.clone(), pod::volume_path(volume)))
                 .collect(),
@@ -214,22 +216,27 @@ fn link_address(
             "the link {from} -> {to} ({port}) names an unknown node or port"
         ));
     };
-    let Some(listen) = number.checked_add(LINK_PORT_OFFSET) else {
+    let Some(address) = proxy_address(at, number) else {
         return reject(format!(
             "port `{port}` of {to} is {number}, but must be at most 55535, because trialnet proxies it on that \
              port plus 10000"
         ));
     };
+    let listen = address.port();
     if let Some((name, _)) = dialer.ports.iter().find(|(_, number)| **number == listen) {
         return reject(format!(
             "port `{name}` is {listen}, but trialnet needs that port to proxy connections to {to}:{number}"
         ));
     }
-    let fourth = u8::try_from(1 + at % 250).expect("at most 250");
-    match u8::try_from(at / 250) {
-        Ok(third) => Ok(SocketAddr::from(([127, 77, third, fourth], listen))),
-        Err(_) => reject(format!("the network has {} nodes, but the limit is 64000", index.len())),
-    }
+    Ok(address)
+}
+
+/// Returns the address of the proxy that leads to the port `number` of the node with this index; `None` if the port is
+/// too high. The address is the same in every pod, so the node can advertise it.
+fn proxy_address(index: usize, number: u16) -> Option<SocketAddr> {
+    let (third, fourth) = (u8::try_from(index / 250).ok()?, u8::try_from(1 + index % 250).ok()?);
+    let port = number.checked_add(LINK_PORT_OFFSET)?;
+    Some(SocketAddr::from(([127, 77, third, fourth], port)))
 }
 
 /// Builds the run's Namespace, which enforces the `restricted` Pod Security Standard.

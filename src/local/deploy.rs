@@ -97,6 +97,8 @@ impl Deployer for Local {
         let defs = links.iter().map(define).collect::<Result<_, InfraError>>()?;
         let baseline = blocking(traffic::Baseline::read).await?;
         self.command(LocalRequest::OpenLinks(defs)).await?;
+        let advertised = address::define_advertised(&addresses);
+        self.command(LocalRequest::OpenAdvertised(advertised)).await?;
         self.shared.network.get_or_init(|| (addresses.clone(), baseline));
         Ok(addresses)
     }

@@ -141,6 +141,7 @@ mod tests {
             ip: [127, 5, 0, last].into(),
             host: String::new(),
             ports: BTreeMap::from([("p2p".to_owned(), 80)]),
+            advertised: BTreeMap::new(),
             volumes: BTreeMap::new(),
         };
         let link = LinkId {

@@ -17,6 +17,18 @@ pub struct LinkId {
     pub port: String,
 }
 
+impl LinkId {
+    /// Returns the bytes that make the dialed port respond; `None` if it sends data unprompted.
+    #[must_use]
+    pub fn find_handshake<'a>(&self, handshakes: &'a Handshakes) -> Option<&'a Vec<u8>> {
+        handshakes.get(&self.to)?.get(&self.port)
+    }
+}
+
+/// The bytes that a probe sends to a peer port to get a response, by node and then by port name. Ports that send data
+/// unprompted are absent.
+pub type Handshakes = BTreeMap<NodeName, BTreeMap<String, Vec<u8>>>;
+
 /// The combined effect of all active faults on one link: whether it is cut, and how much it is delayed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkShape {
@@ -41,9 +53,8 @@ pub struct LinkProbeOptions {
     pub timeout: Ms,
     /// Whether to also connect to the same node directly, bypassing the fault, to measure the delay without the fault.
     pub baseline: bool,
-    /// The bytes that the probe must send to a node to get a response, by node. Nodes that send data unprompted are
-    /// absent.
-    pub handshakes: BTreeMap<NodeName, Vec<u8>>,
+    /// The bytes that the probe must send to the dialed nodes to get a response.
+    pub handshakes: Handshakes,
 }
 
 impl From<Ms> for LinkProbeOptions {

@@ -39,6 +39,9 @@ pub struct Network {
     pub nodes: Vec<Node>,
     /// The (dialing, dialed) pairs, as indices into `nodes`. Two nodes are peers if either dials the other.
     pub links: Vec<(usize, usize)>,
+    /// The names of the ports that peers dial; empty for only `p2p`. Each pair in `links` has one link per port.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub peer_ports: Vec<String>,
     /// The out-of-process application; `None` if it is built into the chain's binary.
     #[serde(default)]
     pub app: Option<App>,
@@ -109,6 +112,13 @@ impl Network {
         let unexposed = unexposed.into_iter().filter(|(data, _)| !self.exposes(*data));
         let uncounted = (self.consensus == ConsensusModel::Unknown).then_some(Invariant::Minority);
         unexposed.map(|(_, invariant)| invariant).chain(uncounted).collect()
+    }
+
+    /// Returns the names of the ports that peers dial.
+    #[must_use]
+    pub fn peer_port_names(&self) -> Vec<&str> {
+        let default = self.peer_ports.is_empty().then_some("p2p");
+        self.peer_ports.iter().map(String::as_str).chain(default).collect()
     }
 
     /// Returns whether trialnet knows each node's consensus key. It does not for attached pods or custom chains.

@@ -197,6 +197,10 @@ pub struct NodeAddresses {
     pub host: String,
     /// Port numbers by name.
     pub ports: BTreeMap<String, u16>,
+    /// By port name, the one address at which every node that has a link to that port reaches it, through the link's
+    /// proxy. Empty on a host whose only loopback address is 127.0.0.1.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub advertised: BTreeMap<String, SocketAddr>,
     /// Mount paths as the node's processes see them, by volume name.
     pub volumes: BTreeMap<String, PathBuf>,
 }

@@ -65,6 +65,7 @@ pub fn plan() -> Plan {
             config: BTreeMap::from([("timeout".to_owned(), serde_json::json!("1s"))]),
             nodes,
             links: vec![(0, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 3), (4, 0)],
+            ..Network::default()
         },
         versions: indexmap::IndexMap::from([(
             "1".to_owned(),

@@ -89,6 +89,7 @@ impl Net {
                     (trialnet_chain::P2P.to_owned(), 26656),
                     (trialnet_chain::RPC.to_owned(), 26657),
                 ]),
+                advertised: BTreeMap::new(),
                 volumes: BTreeMap::from([("home".to_owned(), dir.path().join(&node.name))]),
             };
             addresses.nodes.insert(node.name.clone(), node_addresses);
@@ -227,6 +228,7 @@ fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: 
             config: BTreeMap::new(),
             links: definition.topology(&nodes),
             nodes,
+            ..Network::default()
         },
         versions: IndexMap::from([(version.to_owned(), definition.version(version).unwrap())]),
         timeouts: Timeouts {

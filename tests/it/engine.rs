@@ -83,6 +83,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
             links: (0..4)
                 .flat_map(|a| (0..4).filter(move |b| *b != a).map(move |b| (a, b)))
                 .collect(),
+            ..Network::default()
         },
         versions: [("0.1.0".to_owned(), Version::default())].into_iter().collect(),
         timeouts: Timeouts {

@@ -59,6 +59,9 @@ impl Deployer for Memory {
                     ip,
                     host: ip.to_string(),
                     ports,
+                    advertised: (requested.ports.iter())
+                        .map(|port| (port.name.to_string(), SocketAddr::new(ip, 1)))
+                        .collect(),
                     volumes,
                 },
             )

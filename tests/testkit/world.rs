@@ -235,7 +235,7 @@ impl World {
                 });
             }
             if matches!(route, None | Some(Route::Both(_))) {
-                let port = "p2p".to_owned();
+                let port = self.plan.network.peer_port_names()[0].to_owned();
                 traffic.proxied.insert(LinkId { from, to, port });
             }
         }

@@ -165,6 +165,9 @@ impl LocalSupervisor {
             LocalRequest::Job(job) => return run_job(&core.platform.setup.exe, job, responder),
             LocalRequest::Define(defs) => defs.into_iter().try_for_each(|def| core.define(def)),
             LocalRequest::OpenLinks(defs) => defs.into_iter().try_for_each(|def| core.links.open(def)),
+            LocalRequest::OpenAdvertised(defs) => {
+                (defs.into_iter()).try_for_each(|def| core.links.open_advertised(def, &self.entry.run))
+            }
             LocalRequest::SetLinks { shapes, rates } => core.set_links(&shapes, &rates),
             LocalRequest::Renew => {
                 core.renew_lease();

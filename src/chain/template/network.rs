@@ -11,7 +11,7 @@ use trialnet_model::{Node, Plan};
 
 use super::{List, Table, Variables, from_json};
 use crate::keys::{Key, Purpose};
-use crate::{HOME, P2P, RPC, chain_by_name, chain_id, ethereum};
+use crate::{HOME, RPC, chain_by_name, chain_id, ethereum};
 
 /// The template variables of a network and of each of its nodes.
 #[derive(Debug)]
@@ -107,6 +107,9 @@ fn describe_node(plan: &Plan, node: &Node, reserved: Option<&NodeAddresses>) -> 
         table["ip"] = json!(reserved.ip);
         table["host"] = json!(reserved.host);
         table["ports"] = json!(reserved.ports);
+        let peer_ports = plan.network.peer_port_names().into_iter();
+        let advertised = peer_ports.filter_map(|port| reserved.advertised.get_key_value(port));
+        table["advertised"] = json!(advertised.collect::<BTreeMap<_, _>>());
         table["home"] = json!(reserved.volumes.get(HOME).map(|path| path.to_string_lossy()));
         if let Some(port) = reserved.ports.get(RPC) {
             table["rpc"] = format!("http://{}:{port}", reserved.host).into();
@@ -122,19 +125,22 @@ pub fn placeholder_addresses(plan: &Plan) -> Addresses {
     let layout = chain_by_name(&network.chain).layout(network);
     let ports = layout.ports.iter().map(|port| (port.name.to_string(), port.number));
     let volumes = layout.volumes.iter().map(|name| (name.clone(), name.into()));
+    let proxy = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
+    let advertised = (network.peer_port_names().into_iter()).map(|port| (port.to_owned(), proxy));
     let reserved = NodeAddresses {
         ip: Ipv4Addr::LOCALHOST.into(),
         host: Ipv4Addr::LOCALHOST.to_string(),
         ports: ports.collect(),
+        advertised: advertised.collect(),
         volumes: volumes.collect(),
     };
     for (from, to) in &network.links {
-        let link = LinkId {
+        let link = |port: &String| LinkId {
             from: network.nodes[*from].name.clone(),
             to: network.nodes[*to].name.clone(),
-            port: P2P.to_owned(),
+            port: port.clone(),
         };
-        addresses.links.insert(link, SocketAddr::new(reserved.ip, 1));
+        (addresses.links).extend(reserved.advertised.keys().map(|port| (link(port), proxy)));
     }
     let nodes = network.nodes.iter().map(|node| (node.name.clone(), reserved.clone()));
     addresses.nodes = nodes.collect();

@@ -48,7 +48,7 @@ impl Prober {
         timeout: Ms,
     ) -> Probed {
         let (delays, spared) = (sample_evenly(delays, MAX_LINKS), sample_evenly(spared, MAX_LINKS));
-        let mut tracker = DelayTracker::new(delays, spared, |link| self.handshakes.contains_key(&link.to));
+        let mut tracker = DelayTracker::new(delays, spared, |link| link.find_handshake(&self.handshakes).is_some());
         let Some((shortest, longest, round_trip)) = tracker.range() else {
             return Ok(Vec::new());
         };

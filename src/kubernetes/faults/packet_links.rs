@@ -25,6 +25,9 @@ pub(crate) async fn set_packet_rules(
     shapes: &[LinkShape],
     packets: &[PacketShape],
 ) -> Result<(), InfraError> {
+    // The rules cover all ports, and the links between two nodes have the same faults.
+    let mut shapes = shapes.to_vec();
+    shapes.dedup_by(|a, b| (&a.link.from, &a.link.to) == (&b.link.from, &b.link.to));
     let drop_all = |from: &NodeName, to: &NodeName| PacketShape {
         from: from.clone(),
         to: to.clone(),
@@ -34,7 +37,7 @@ pub(crate) async fn set_packet_rules(
     let cuts = (shapes.iter().filter(|shape| shape.cut))
         .flat_map(|LinkShape { link, .. }| [drop_all(&link.from, &link.to), drop_all(&link.to, &link.from)]);
     let packets: Vec<_> = cuts.chain(packets.iter().cloned()).collect();
-    let mut delayed = shapes.to_vec();
+    let mut delayed = shapes;
     delayed.retain(|shape| shape.latency + shape.jitter > Ms(0));
     let is_empty = packets.is_empty() && delayed.is_empty();
     let replace = |desired: &mut DesiredState| (desired.packets, desired.delayed) = (packets, delayed);

@@ -50,6 +50,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
             config: BTreeMap::new(),
             nodes,
             links,
+            ..Network::default()
         },
         versions: indexmap::IndexMap::new(),
         timeouts: Timeouts {

@@ -8,7 +8,7 @@ use trialnet_model::link::LinkShape;
 use trialnet_model::{Ms, NodeName};
 
 use crate::process_table::ProcessId;
-use crate::proxy::{LinkDef, LinkRateLimit};
+use crate::proxy::{AdvertisedDef, LinkDef, LinkRateLimit};
 use crate::supervise::protocol::{NodeDef, SupervisorRequest};
 
 /// The subcommand that starts the local supervisor.
@@ -33,6 +33,8 @@ pub enum LocalRequest {
     },
     /// Opens the proxies of these links.
     OpenLinks(Vec<LinkDef>),
+    /// Opens the listeners at the addresses that nodes advertise.
+    OpenAdvertised(Vec<AdvertisedDef>),
     /// Runs a setup job, such as generating a node's keys, and waits for it to exit. Returns a [`JobExit`].
     Job(JobDef),
     /// Registers nodes and their command lines, without starting them. A node that is down can be redefined.
