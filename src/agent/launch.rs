@@ -8,9 +8,8 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::Command;
 
 use nix::unistd::{AccessFlags, access, getuid};
 
@@ -18,44 +17,6 @@ use nix::unistd::{AccessFlags, access, getuid};
 pub const NOT_FOUND_CODE: u8 = 127;
 /// The prefix of the last log line of a container whose image has no usable binary. The reason follows it.
 pub const NOT_FOUND_PREFIX: &str = "trialnet: no binary to run: ";
-
-/// Arguments of the subcommand `launch-job`.
-#[derive(Clone, Debug, clap::Args)]
-pub struct LaunchJobArgs {
-    /// The job's working directory
-    #[arg(long)]
-    pub home: PathBuf,
-    /// The name of the scenario's TOML table in which the user sets `program`, for error messages
-    #[arg(long)]
-    pub table: String,
-    /// A prefix of environment variables that the job does not inherit from the image
-    #[arg(long)]
-    pub unset: Vec<String>,
-    /// An environment variable to set for the job, as NAME=VALUE
-    #[arg(long)]
-    pub env: Vec<String>,
-    /// The binary and its arguments
-    #[arg(last = true, required = true)]
-    pub command: Vec<OsString>,
-}
-
-/// Replaces this process with the job's binary. Returns only if that fails.
-#[must_use]
-pub fn run_job(args: &LaunchJobArgs) -> ExitCode {
-    let pairs = args.env.iter().filter_map(|pair| pair.split_once('='));
-    let env = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    let Some((program, arguments)) = args.command.split_first() else {
-        return report_not_found("the job's command is empty").into();
-    };
-    let binary = match find_binary(Path::new(program), &env, &args.table) {
-        Ok(binary) => binary,
-        Err(reason) => return report_not_found(reason).into(),
-    };
-    let mut command = Command::new(&binary);
-    unset_inherited(&mut command, &args.unset);
-    let error = command.args(arguments).envs(env).current_dir(&args.home).exec();
-    report_not_found(format!("{} cannot be executed: {error}", binary.display())).into()
-}
 
 /// Logs `reason` after [`NOT_FOUND_PREFIX`], for the Kubernetes backend to find, and returns [`NOT_FOUND_CODE`].
 pub(super) fn report_not_found(reason: impl std::fmt::Display) -> u8 {

@@ -18,6 +18,7 @@ pub mod process_group;
 pub mod process_table;
 pub mod proxy;
 pub mod registry;
+pub mod runner;
 pub mod shim;
 pub mod snapshots;
 #[cfg(target_os = "linux")]

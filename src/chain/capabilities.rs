@@ -86,12 +86,17 @@ impl Configuration for NoConfiguration {
 
 /// Commands that run before the nodes start, and whose output [`Chain::render`](crate::Chain::render) needs.
 pub trait SetupJobs: Send + Sync {
-    /// Returns the setup jobs that must run before rendering. The jobs of one node run in order, and those of different
-    /// nodes run concurrently.
+    /// Returns the next round of jobs, which run concurrently. `outputs` holds the finished jobs by name, and a job that
+    /// is among them does not run again. The engine calls this until it returns no new job.
     ///
     /// # Errors
-    /// If a job cannot be built from the plan.
-    fn prepare(&self, plan: &Plan, addresses: &Addresses) -> Result<Vec<Job>, ChainError>;
+    /// If a job cannot be built from the plan and the outputs.
+    fn next_jobs(
+        &self,
+        plan: &Plan,
+        addresses: &Addresses,
+        outputs: &BTreeMap<String, JobOutput>,
+    ) -> Result<Vec<Job>, ChainError>;
 
     /// Returns placeholder output for the setup jobs, so that a plan can be rendered without running them.
     fn placeholder_outputs(&self, plan: &Plan) -> BTreeMap<String, JobOutput>;

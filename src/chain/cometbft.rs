@@ -209,27 +209,29 @@ impl Configuration for Cometbft {
 impl SetupJobs for Cometbft {
     /// Returns the jobs for `keys = "in-place"`. For each validator, they create a consensus key in its home directory
     /// if there is none, and print the public key.
-    fn prepare(&self, plan: &Plan, addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
-        let mut jobs = Vec::new();
-        for node in validators_in_place(plan) {
-            let home = home(node, addresses_of(addresses, node)?)?;
-            for (name, command) in [
-                (format!("init-{}", node.name), "init"),
-                (key_job(node), "show-validator"),
-            ] {
-                jobs.push(Job {
-                    name,
-                    program: program(plan, node)?,
-                    args: vec![command.into(), "--home".into(), home.clone()],
-                    env: BTreeMap::new(),
-                    user: user(plan, node),
-                    timeout: KEY_JOB_TIMEOUT,
-                    node: Some(node.name.clone()),
-                    volumes: self.layout(&plan.network).volumes,
-                });
-            }
-        }
-        Ok(jobs)
+    fn next_jobs(
+        &self,
+        plan: &Plan,
+        addresses: &Addresses,
+        _: &BTreeMap<String, JobOutput>,
+    ) -> Result<Vec<Job>, ChainError> {
+        let job = |node: &Node| {
+            let (program, home) = (program(plan, node)?, home(node, addresses_of(addresses, node)?)?);
+            let commands = ["init", "show-validator"].map(|command| program.command(&[command, "--home", &home]));
+            Ok(Job {
+                name: key_job(node),
+                program,
+                commands: commands.into(),
+                files: Vec::new(),
+                outputs: Vec::new(),
+                env: BTreeMap::new(),
+                user: user(plan, node),
+                timeout: KEY_JOB_TIMEOUT,
+                node: Some(node.name.clone()),
+                volumes: self.layout(&plan.network).volumes,
+            })
+        };
+        validators_in_place(plan).map(job).collect()
     }
 
     /// Returns keys derived from the seed, as stand-ins for the public keys that the setup jobs would print.
@@ -238,7 +240,13 @@ impl SetupJobs for Cometbft {
             let stdout = public_key_json(&ed25519(plan.seed, &node.name))
                 .to_string()
                 .into_bytes();
-            (key_job(node), JobOutput { stdout })
+            (
+                key_job(node),
+                JobOutput {
+                    stdout,
+                    ..JobOutput::default()
+                },
+            )
         };
         validators_in_place(plan).map(output).collect()
     }
@@ -262,7 +270,7 @@ fn validators_in_place(plan: &Plan) -> impl Iterator<Item = &Node> {
 
 /// Returns the name of the job that prints a node's public key.
 fn key_job(node: &Node) -> String {
-    format!("key-{}", node.name)
+    format!("key/{}", node.name)
 }
 
 /// Parses the public key from a job's output. CometBFT's `show-validator` prints

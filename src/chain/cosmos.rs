@@ -179,7 +179,7 @@ impl Configuration for CosmosSdk {
 
 impl SetupJobs for CosmosSdk {
     /// Returns the job that runs the chain binary's `init` command, which prints the initial state of each SDK module.
-    fn prepare(&self, plan: &Plan, _addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
+    fn next_jobs(&self, plan: &Plan, _: &Addresses, _: &BTreeMap<String, JobOutput>) -> Result<Vec<Job>, ChainError> {
         let version = &plan.network.version;
         let missing = || {
             genesis::error(&format!(
@@ -188,11 +188,14 @@ impl SetupJobs for CosmosSdk {
         };
         let node = plan.network.nodes.iter().find(|node| node.version == *version);
         let node = node.ok_or_else(missing)?;
-        let args = ["init", "trialnet", "--chain-id", &chain_id(plan), "--home", INIT];
+        let init = ["init", "trialnet", "--chain-id", &chain_id(plan), "--home", INIT];
+        let program = program(plan, node)?;
         Ok(vec![Job {
             name: INIT.into(),
-            program: program(plan, node)?,
-            args: args.map(str::to_owned).into(),
+            commands: vec![program.command(&init)],
+            program,
+            files: Vec::new(),
+            outputs: Vec::new(),
             env: BTreeMap::new(),
             user: user(plan, node),
             timeout: INIT_TIMEOUT,
@@ -205,7 +208,13 @@ impl SetupJobs for CosmosSdk {
     fn placeholder_outputs(&self, _plan: &Plan) -> BTreeMap<String, JobOutput> {
         let printed = json!({ "app_message": genesis::placeholder_state() });
         let stdout = printed.to_string().into_bytes();
-        BTreeMap::from([(INIT.to_owned(), JobOutput { stdout })])
+        BTreeMap::from([(
+            INIT.to_owned(),
+            JobOutput {
+                stdout,
+                ..JobOutput::default()
+            },
+        )])
     }
 }
 
@@ -492,7 +501,13 @@ mod tests {
         let mut state = genesis::placeholder_state();
         state["gov"] = json!({ "deposit_params": { "min_deposit": [] } });
         let stdout = json!({ "app_message": state }).to_string().into_bytes();
-        genesis::document(&plan, &JobOutput { stdout })
+        genesis::document(
+            &plan,
+            &JobOutput {
+                stdout,
+                ..JobOutput::default()
+            },
+        )
     }
 
     #[test]

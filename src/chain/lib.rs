@@ -98,7 +98,7 @@ pub trait Chain: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Generates the command line and files of each node. `outputs` holds the output of each [`SetupJobs::prepare`]
+    /// Generates the command line and files of each node. `outputs` holds the output of each [`SetupJobs::next_jobs`]
     /// job, by job name. Equal arguments must give equal bytes, so derive keys from the plan's seed.
     ///
     /// # Errors

@@ -8,7 +8,7 @@
 //! [`Volumes::digests`] do, through the operating system or the cluster rather than the code that injected the fault.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use async_trait::async_trait;
@@ -36,7 +36,7 @@ pub trait Deployer: Send + Sync {
     /// Reserves addresses, ports and mount paths for all nodes, before their configuration is generated. Called once.
     async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError>;
 
-    /// Runs a chain's setup command to completion, and returns its output.
+    /// Runs a chain's setup job to completion, and returns its output. Several jobs may run at once.
     async fn run_job(&self, job: &Job) -> Result<JobOutput, InfraError>;
 
     /// Checks in advance that the binaries exist for the specs that nodes may get later through [`ProcessOp::Replace`].
@@ -145,6 +145,12 @@ pub fn unsupported(action: &str) -> InfraError {
     InfraError::new(InfraCode::Unsupported, format!("this backend cannot {action}"))
 }
 
+/// Returns the error for a component that a node does not have.
+#[must_use]
+pub fn unknown_component(node: &str, component: &str) -> InfraError {
+    InfraError::new(InfraCode::Io, format!("the node has no component {component}")).on_node(node)
+}
+
 /// Controls and reaches the processes of the nodes.
 #[async_trait]
 pub trait Nodes: Send + Sync {
@@ -170,6 +176,12 @@ pub trait Nodes: Send + Sync {
     /// is killed at its timeout and with the network. An error means that it could not be run.
     async fn exec(&self, _node: &str, _component: &str, _exec: &Exec) -> Result<ExecOutput, InfraError> {
         Err(unsupported("run commands inside its nodes"))
+    }
+
+    /// Runs a command on the host, in `directory` and with trialnet's environment, and waits for it to end. The command
+    /// is killed at its timeout, when the future is dropped, and when trialnet dies.
+    async fn exec_on_host(&self, _exec: &Exec, _directory: &Path) -> Result<ExecOutput, InfraError> {
+        Err(unsupported("run commands on the host"))
     }
 
     /// Renews the leases that keep all faults in effect. The engine calls it every two seconds. If trialnet dies, the

@@ -9,7 +9,7 @@ use trialnet_chain::observe::pod::Settings as ObserverSettings;
 use trialnet_chain::{Chain, ChainError, ExternalKeys, RPC, Rendered, observe, validator_key};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::link::LinkId;
-use trialnet_model::spec::{Addresses, Component, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec, Program};
+use trialnet_model::spec::{Addresses, Component, JobOutput, NodeAddresses, NodeRequest, NodeSpec, Program};
 use trialnet_model::upgrade::{KeyMove, Settings, Upgrade};
 use trialnet_model::{Attach, Ms, NodeName, ObserveFrom, Plan, SyncMode, effects};
 
@@ -40,8 +40,8 @@ pub struct RenderInputs {
     links: Vec<(LinkId, SocketAddr)>,
     #[serde(default)]
     time: u64,
-    /// The standard output of each of the chain's setup jobs, by job name.
-    outputs: BTreeMap<String, Vec<u8>>,
+    /// The output of each of the chain's setup jobs, by job name.
+    pub(crate) outputs: BTreeMap<String, JobOutput>,
 }
 
 impl RenderInputs {
@@ -60,10 +60,8 @@ impl RenderInputs {
     /// # Errors
     /// Rendering fails, for example because another version of trialnet created the plan.
     pub fn render(&self, plan: &Plan, chain: &dyn Chain) -> Result<Rendered, InfraError> {
-        let output = |stdout: &Vec<u8>| JobOutput { stdout: stdout.clone() };
-        let outputs = self.outputs.iter().map(|(name, stdout)| (name.clone(), output(stdout)));
         chain
-            .render(plan, &self.addresses(), &outputs.collect())
+            .render(plan, &self.addresses(), &self.outputs)
             .context(InfraCode::Render, RENDER_FAILED)
     }
 }
@@ -75,9 +73,7 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     }
     let mut addresses = deployer.reserve(&node_requests(plan, chain), &all_links(plan)).await?;
     addresses.time = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let jobs = chain.capabilities().setup.map(|setup| setup.prepare(plan, &addresses));
-    let jobs = jobs.transpose().context(InfraCode::Render, RENDER_FAILED)?;
-    let outputs = run_jobs(deployer, &jobs.unwrap_or_default()).await?;
+    let outputs = run_jobs(plan, chain, deployer, &addresses).await?;
     let render = |plan: &Plan| chain.render(plan, &addresses, &outputs);
     let rendered = render(plan).context(InfraCode::Render, RENDER_FAILED)?;
     let upgrade_specs =
@@ -91,7 +87,7 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
         time: addresses.time,
         nodes: addresses.nodes,
         links: addresses.links.into_iter().collect(),
-        outputs: outputs.into_iter().map(|(name, job)| (name, job.stdout)).collect(),
+        outputs,
     });
     Ok(Prepared {
         rendered,
@@ -100,21 +96,25 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     })
 }
 
-/// Runs the chain's setup jobs, sequentially per node and concurrently across nodes. Returns the outputs by job name.
-async fn run_jobs(deployer: &dyn Deployer, jobs: &[Job]) -> Result<BTreeMap<String, JobOutput>, InfraError> {
-    let mut by_node: BTreeMap<_, Vec<Job>> = BTreeMap::new();
-    for job in jobs {
-        by_node.entry(job.node.clone()).or_default().push(job.clone());
-    }
-    let run_in_order = |jobs: Vec<Job>| async move {
-        let mut outputs = Vec::new();
-        for job in jobs {
-            outputs.push((job.name.clone(), deployer.run_job(&job).await?));
+/// Runs the chain's setup jobs round by round, and those of one round concurrently. Returns the outputs by job name.
+async fn run_jobs(
+    plan: &Plan,
+    chain: &dyn Chain,
+    deployer: &dyn Deployer,
+    addresses: &Addresses,
+) -> Result<BTreeMap<String, JobOutput>, InfraError> {
+    let mut outputs = BTreeMap::new();
+    while let Some(setup) = chain.capabilities().setup {
+        let jobs = setup.next_jobs(plan, addresses, &outputs);
+        let mut jobs = jobs.context(InfraCode::Render, "cannot generate a setup job")?;
+        jobs.retain(|job| !outputs.contains_key(&job.name));
+        if jobs.is_empty() {
+            break;
         }
-        Ok::<_, InfraError>(outputs)
-    };
-    let outputs = try_join_all(by_node.into_values().map(run_in_order)).await?;
-    Ok(outputs.into_iter().flatten().collect())
+        let finished = try_join_all(jobs.iter().map(|job| deployer.run_job(job))).await?;
+        outputs.extend(jobs.into_iter().map(|job| job.name).zip(finished));
+    }
+    Ok(outputs)
 }
 
 /// Builds placeholder specs for existing pods that the run attaches to. The specs contain only the RPC port.

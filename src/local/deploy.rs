@@ -7,16 +7,17 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use trialnet_agent::host;
 use trialnet_agent::proxy::LinkDef;
-use trialnet_agent::supervise::local::protocol::{JobDef, JobExit, LocalRequest};
+use trialnet_agent::runner::{Runner, Task, TaskOutput};
+use trialnet_agent::supervise::local::protocol::LocalRequest;
 use trialnet_agent::supervise::protocol::{ComponentDef, NodeDef, SupervisorRequest};
 use trialnet_agent::wire::Helper;
 use trialnet_engine::backend::{Deployer, NodeOps, Teardown, async_trait};
-use trialnet_model::error::{Context, InfraCode, InfraError};
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::LinkId;
 use trialnet_model::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::sync::lock;
 
-use super::{Local, REQUEST_TIMEOUT, SLOW_REQUEST_TIMEOUT, address, blocking, home, traffic};
+use super::{Local, SLOW_REQUEST_TIMEOUT, address, blocking, home, traffic};
 
 /// How much longer than the nodes' grace period the local supervisor may take to tear down before trialnet kills it.
 const TEARDOWN_SLACK: Duration = Duration::from_millis(1500);
@@ -104,39 +105,21 @@ impl Deployer for Local {
     }
 
     async fn run_job(&self, job: &Job) -> Result<JobOutput, InfraError> {
-        let (options, Job { name, timeout, .. }) = (&self.shared.options, job);
-        let mut home = options.homes();
-        if let Some(node) = &job.node {
-            home.push(node);
-            let volumes = job.volumes.clone();
-            self.write_home(node, move |dir| home::create_volumes(dir, &volumes))
-                .await?;
-        }
-        let file_name = name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_");
-        let outputs = ["out", "err"].map(|extension| options.logs().join(format!("job.{file_name}.{extension}")));
-        let [stdout, stderr] = outputs.clone();
-        let request = LocalRequest::Job(JobDef {
-            name: name.clone(),
-            binary: home::resolve_binary(&job.program, &options.exe)?,
-            args: job.args.clone(),
-            env: home::environment(&options.run_id, job.node.as_deref(), &home, &job.env),
-            home,
-            timeout: *timeout,
-            stdout,
-            stderr,
-        });
-        let (code, outcome) = match self.request(request, timeout.duration() + REQUEST_TIMEOUT).await? {
-            JobExit::Code(0) => {
-                let read = blocking(move || outputs.iter().map(std::fs::read).collect::<Result<Vec<_>, _>>()).await?;
-                let read = read.context(InfraCode::RunDirectory, format!("cannot read the output of job {name}"))?;
-                return Ok(JobOutput { stdout: read.concat() });
-            }
-            JobExit::Code(code) => (InfraCode::JobFailed, format!("failed with exit code {code}")),
-            JobExit::Signal => (InfraCode::JobFailed, "was killed by a signal".to_owned()),
-            JobExit::TimedOut => (InfraCode::JobTimeout, format!("was still running after {timeout}")),
+        let options = &self.shared.options;
+        // Node names do not start with a dot.
+        let scratch = format!(".job-{}", job.name.replace('/', "."));
+        let (name, volumes) = (job.node.as_ref().unwrap_or(&scratch), job.volumes.clone());
+        self.write_home(name, move |dir| home::create_volumes(dir, &volumes))
+            .await?;
+        let home = options.homes().join(name);
+        let binary = home::resolve_binary(&job.program, &options.exe)?;
+        let task = Task {
+            env: home::environment(&options.run_id, None, &home, &job.env),
+            unset_env: vec![String::new()],
+            ..Task::from_job(job, &binary, &home::working_directory(&home, &job.volumes))
         };
-        let explanation = home::explain_job_failure([&outputs[1], &outputs[0]]);
-        Err(InfraError::new(code, format!("job {name} {outcome}{explanation}")))
+        let result = Runner::spawn(&[&options.exe])?.run(task).await;
+        TaskOutput::finish_job(result, job, &options.logs())
     }
 
     async fn prepare_replacements(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {

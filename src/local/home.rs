@@ -6,7 +6,6 @@ use std::path::{Component as Part, Path, PathBuf};
 
 use trialnet_agent::binary::{find_binary, is_executable};
 use trialnet_agent::{NODE_VARIABLE, RUN_VARIABLE, files};
-use trialnet_model::crash::{self, ExitLog};
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::spec::{NodeSpec, Program};
 
@@ -100,15 +99,11 @@ fn join_inside(home: &Path, path: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Explains why a job failed, for an error message: the cause found in its output, and the output's last lines.
-/// `outputs` are the job's two output files; the first takes precedence.
-pub(super) fn explain_job_failure(outputs: [&Path; 2]) -> String {
-    let logs = outputs.map(|path| ExitLog::from_file(path, 0).unwrap_or_default());
-    let tail = logs.iter().map(ExitLog::tail).find(|tail| !tail.is_empty());
-    crash::explanation(
-        logs.iter().find_map(ExitLog::cause).as_deref(),
-        &tail.unwrap_or_default(),
-    )
+/// Returns the working directory of jobs and commands: as in a pod, the first of the node's volumes.
+pub(super) fn working_directory(home: &Path, volumes: &[String]) -> PathBuf {
+    volumes
+        .first()
+        .map_or_else(|| home.to_owned(), |volume| home.join(volume))
 }
 
 #[cfg(test)]

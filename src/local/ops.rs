@@ -1,17 +1,21 @@
 //! The operations on the nodes, links and volumes of a local run.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use trialnet_agent::proxy::LinkRateLimit;
+use trialnet_agent::runner::{self, Runner, Task};
 use trialnet_agent::supervise::local::protocol::{LocalRequest, log_path};
 use trialnet_agent::supervise::protocol::SupervisorRequest;
 use trialnet_agent::{corrupt, snapshots};
 use trialnet_chain::endpoint::Endpoint;
-use trialnet_engine::backend::{LinkState, Links, Nodes, ProcessOp, Volumes, async_trait, unsupported};
+use trialnet_engine::backend::{
+    LinkState, Links, Nodes, ProcessOp, Volumes, async_trait, unknown_component, unsupported,
+};
 use trialnet_model::NodeName;
+use trialnet_model::command::{Exec, ExecOutput};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, PacketShape, ProbeBurst};
 use trialnet_model::process::{ComponentState, NodeState, RunState};
@@ -106,6 +110,32 @@ impl Nodes for Local {
 
     fn log(&self, node: &str, component: &str) -> PathBuf {
         log_path(&self.shared.options.run_dir, node, component)
+    }
+
+    async fn exec(&self, node: &str, component: &str, exec: &Exec) -> Result<ExecOutput, InfraError> {
+        let (options, spec) = (
+            &self.shared.options,
+            self.with_node(node, |tracked| tracked.spec.clone())?,
+        );
+        let found = spec.components.iter().find(|known| known.name == component);
+        let component = found.ok_or_else(|| unknown_component(node, component))?;
+        let home = options.homes().join(node);
+        let env = component.env.clone().into_iter().chain(exec.env.clone()).collect();
+        let task = Task {
+            binary: home::resolve_binary(&component.program, &options.exe)?,
+            aliases: component.program.aliases(),
+            // Without the node's name, so that faults on the node's processes do not affect the command.
+            env: home::environment(&options.run_id, None, &home, &env),
+            unset_env: vec![String::new()],
+            ..Task::from_exec(exec, &home::working_directory(&home, &spec.volumes))
+        };
+        let output = Runner::spawn(&[&options.exe])?.exec(task).await;
+        output.map_err(|error| error.on_node(node))
+    }
+
+    async fn exec_on_host(&self, exec: &Exec, directory: &Path) -> Result<ExecOutput, InfraError> {
+        let options = &self.shared.options;
+        runner::exec_on_host(&options.exe, &options.run_id, exec, directory).await
     }
 
     async fn renew_leases(&self) -> Result<(), InfraError> {

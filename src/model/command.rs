@@ -5,6 +5,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::Ms;
+use crate::crash::{self, ExitLog};
+
+/// The maximum length of an argument in a message, in characters.
+const ARGUMENT_CHARS: usize = 120;
 
 /// The template of a command line. No shell runs it, so it has no pipes, redirections or `$VARIABLES`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +50,18 @@ pub enum Exit {
     TimedOut,
 }
 
+impl Exit {
+    /// Describes how a command with this `timeout` ended, such as "exited with code 1".
+    #[must_use]
+    pub fn describe(self, timeout: Ms) -> String {
+        match self {
+            Self::Code(code) => format!("exited with code {code}"),
+            Self::Signal => "was killed by a signal".to_owned(),
+            Self::TimedOut => format!("was still running after {timeout}"),
+        }
+    }
+}
+
 /// The result of an [`Exec`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecOutput {
@@ -55,4 +71,44 @@ pub struct ExecOutput {
     pub stdout: String,
     /// The command's standard error, with invalid UTF-8 replaced.
     pub stderr: String,
+}
+
+impl ExecOutput {
+    /// Returns the line that states why the command failed, or else its last lines, as a suffix for a message. Empty if
+    /// there was no output. Standard error takes precedence.
+    #[must_use]
+    pub fn explain(&self) -> String {
+        let logs = [&self.stderr, &self.stdout].map(|text| ExitLog::from_bytes(text.as_bytes()));
+        let tail = logs.iter().map(ExitLog::tail).find(|tail| !tail.is_empty());
+        crash::explanation(
+            logs.iter().find_map(ExitLog::cause).as_deref(),
+            &tail.unwrap_or_default(),
+        )
+    }
+
+    /// Formats the command `args` and its output for a log file.
+    #[must_use]
+    pub fn to_log(&self, args: &[String]) -> String {
+        let parts = [&format!("$ {}", format_command(args)), &self.stdout, &self.stderr];
+        let parts = parts.into_iter().filter(|text| !text.is_empty());
+        parts.flat_map(|text| [text.trim_end(), "\n"]).collect()
+    }
+}
+
+/// Formats a command on one line for a message. Quotes arguments that have spaces, and shortens long ones.
+#[must_use]
+pub fn format_command(args: &[String]) -> String {
+    let format = |arg: &String| {
+        let more = if arg.chars().count() > ARGUMENT_CHARS {
+            "…"
+        } else {
+            ""
+        };
+        let word = format!("{:.ARGUMENT_CHARS$}{more}", arg.replace('\n', " "));
+        match word.is_empty() || word.contains(' ') {
+            true => format!("'{word}'"),
+            false => word,
+        }
+    };
+    args.iter().map(format).collect::<Vec<_>>().join(" ")
 }

@@ -83,6 +83,26 @@ impl Program {
             Self::Trialnet | Self::Attached => ("", &[]),
         }
     }
+
+    /// Returns the names that stand for this program as the first word of a command: the file names of its `program`
+    /// and its `binary`.
+    #[must_use]
+    pub fn aliases(&self) -> Vec<String> {
+        let paths = match self {
+            Self::Chain { binary, program, .. } => vec![program.as_str(), binary.as_deref().unwrap_or_default()],
+            Self::Trialnet => vec!["trialnet"],
+            Self::Attached => Vec::new(),
+        };
+        let names = paths.into_iter().filter_map(|path| path.rsplit('/').next());
+        names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// Returns the command that runs this program with `args`, for a [`Job`].
+    #[must_use]
+    pub fn command(&self, args: &[&str]) -> Vec<String> {
+        let name = self.aliases().into_iter().take(1);
+        name.chain(args.iter().map(|&arg| arg.to_owned())).collect()
+    }
 }
 
 /// A file that a component needs.
@@ -111,16 +131,24 @@ pub enum WritePolicy {
     Absent,
 }
 
-/// A setup command of the chain that runs to completion before the nodes start.
+/// Setup commands of the chain that run to completion before the nodes start.
+///
+/// The working directory is the first of `volumes`, or an empty scratch directory if the job has no `node`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Job {
-    /// The name used in messages.
+    /// The job's unique name: `JOB`, or `JOB/NODE` if it runs once for each node.
     pub name: String,
     /// The binary or image to run.
     pub program: Program,
-    /// The program's arguments.
-    pub args: Vec<String>,
-    /// The program's environment variables.
+    /// The commands, each a program and its arguments. They run in order until one fails. One of the
+    /// [aliases](Program::aliases) of `program` stands for that binary; any other program is searched on PATH.
+    pub commands: Vec<Vec<String>>,
+    /// The files to write into the working directory first. Only their `path` and `content` are used.
+    pub files: Vec<File>,
+    /// Glob patterns for the files in the working directory to return. A directory stands for all files in it. The job
+    /// fails if a path without wildcards does not exist.
+    pub outputs: Vec<String>,
+    /// The commands' environment variables.
     pub env: BTreeMap<String, String>,
     /// The user ID that runs the program; `None` for the current user, or for 1000 in a pod.
     pub user: Option<u32>,
@@ -133,10 +161,38 @@ pub struct Job {
 }
 
 /// The output of a job.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobOutput {
-    /// Standard output, followed by or interleaved with standard error, because Kubernetes merges the two.
+    /// The standard output of the last command.
     pub stdout: Vec<u8>,
+    /// The standard error of the last command.
+    pub stderr: Vec<u8>,
+    /// The files that match [`Job::outputs`], by their path in the job's working directory.
+    #[serde(with = "base64_files")]
+    pub files: BTreeMap<String, Vec<u8>>,
+}
+
+/// Serializes the contents of files as Base64, which is a third of the size of JSON's lists of numbers.
+#[doc(hidden)]
+pub mod base64_files {
+    use std::collections::BTreeMap;
+
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
+    use serde::de::Error as _;
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(files: &BTreeMap<String, Vec<u8>>, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_map(files.iter().map(|(path, content)| (path, STANDARD.encode(content))))
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, Vec<u8>>, D::Error> {
+        let decode = |(path, text): (String, String)| Ok((path, STANDARD.decode(text).map_err(D::Error::custom)?));
+        BTreeMap::<String, String>::deserialize(from)?
+            .into_iter()
+            .map(decode)
+            .collect()
+    }
 }
 
 /// The name of the volume for the Unix sockets between a node's processes.

@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use trialnet_agent::binary::AGENT_PATH;
-use trialnet_agent::{launch, node_agent, shim, stress, supervise};
+use trialnet_agent::{node_agent, runner, shim, stress, supervise};
 use trialnet_chain::observe;
 
 /// A subcommand that runs in a pod.
@@ -23,8 +23,8 @@ pub enum Command {
     Shim(shim::ShimArgs),
     /// Consume CPU, memory or disk space.
     Stress(stress::StressArgs),
-    /// Execute the command of a setup job.
-    LaunchJob(launch::LaunchJobArgs),
+    /// Run the commands of a setup job, a step or a query.
+    RunTask(runner::RunnerArgs),
     /// Run the node agent, which injects faults that need privileges on a cluster node.
     Agent(node_agent::AgentArgs),
     /// Poll the nodes from inside the cluster.
@@ -46,7 +46,7 @@ impl Command {
             Self::SuperviseProbe => supervise::probe::run(),
             Self::Shim(args) => shim::run(args),
             Self::Stress(args) => stress::run(&args),
-            Self::LaunchJob(args) => launch::run_job(&args),
+            Self::RunTask(args) => runner::run(&args),
             Self::Agent(args) => node_agent::run(&args),
             Self::ObservePod(args) => observe::pod::run(&args),
             #[cfg(feature = "test-support")]

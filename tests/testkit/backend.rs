@@ -77,7 +77,10 @@ impl Deployer for Memory {
     async fn run_job(&self, _job: &Job) -> Result<JobOutput, InfraError> {
         // Only the genesis job's output is used for rendering.
         let stdout = GENESIS.as_bytes().to_vec();
-        Ok(JobOutput { stdout })
+        Ok(JobOutput {
+            stdout,
+            ..JobOutput::default()
+        })
     }
 
     async fn apply(&self, specs: &[NodeSpec]) -> Result<NodeOps, InfraError> {

@@ -239,6 +239,7 @@ impl ContainerSupervisor {
                 let started = core.platform.stressors.set(&desired);
                 result = started.context(InfraCode::StartFailed, "cannot start a stressor");
             }
+            SupervisorRequest::Exec { exec, aliases } => return core.platform.exec(&exec, aliases, responder),
             request => return self.delegate(request, responder),
         }
         let node = &self.core.platform.spec.node;

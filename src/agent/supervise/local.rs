@@ -14,7 +14,6 @@ use std::process::ExitCode;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::{self, FuturesUnordered};
-use nix::sys::signal::Signal;
 use tokio::net::UnixListener;
 use tokio::process::Command;
 use tokio::runtime::Handle;
@@ -24,7 +23,7 @@ use trialnet_model::crash::ExitLog;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::record::NodeEvent;
 
-use self::protocol::{ComponentProcess, JobDef, JobExit, LocalRequest, Setup, log_path};
+use self::protocol::{ComponentProcess, LocalRequest, Setup, log_path};
 use super::node::{Exit, KILL_TIMEOUT, Process};
 use super::protocol::{ComponentDef, Event, NodeDef};
 use super::supervisor::{Platform, Supervisor, Wakeup};
@@ -162,7 +161,6 @@ impl LocalSupervisor {
                 core.platform.clients.push(responder.outbox());
                 return responder.respond(Ok(self.list_processes()));
             }
-            LocalRequest::Job(job) => return run_job(&core.platform.setup.exe, job, responder),
             LocalRequest::Define(defs) => defs.into_iter().try_for_each(|def| core.define(def)),
             LocalRequest::OpenLinks(defs) => defs.into_iter().try_for_each(|def| core.links.open(def)),
             LocalRequest::OpenAdvertised(defs) => {
@@ -239,35 +237,6 @@ impl LocalSupervisor {
         self.slot = None;
         left
     }
-}
-
-/// Runs a setup job in the background, and sends its result to `responder` when it ends. At teardown, any leftover
-/// processes are found by the run ID in their environment.
-fn run_job(exe: &Path, job: JobDef, responder: Responder) {
-    // Spawn from the main thread, as for nodes.
-    let spawn = || {
-        Command::from(shim::command(&[exe], &job.binary, &job.args))
-            .env_clear()
-            .envs(&job.env)
-            .current_dir(&job.home)
-            .stdout(File::create(&job.stdout)?)
-            .stderr(File::create(&job.stderr)?)
-            .spawn()
-    };
-    let failure = format!("cannot start {} for job {}", job.binary.display(), job.name);
-    let mut child = match spawn().context(InfraCode::StartFailed, failure) {
-        Ok(child) => child,
-        Err(error) => return responder.fail(error),
-    };
-    tokio::spawn(async move {
-        let pid = child.id().unwrap_or_default();
-        let exit = match tokio::time::timeout(job.timeout.duration(), child.wait()).await {
-            Ok(status) => (status.ok().and_then(|status| status.code())).map_or(JobExit::Signal, JobExit::Code),
-            Err(_) => JobExit::TimedOut,
-        };
-        process_table::signal_group(pid, Signal::SIGKILL);
-        responder.respond(Ok(exit));
-    });
 }
 
 /// The [`Platform`] of the local supervisor. It runs nodes on the host, and identifies their processes by the run ID

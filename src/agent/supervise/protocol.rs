@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
+use trialnet_model::command::Exec;
 use trialnet_model::error::InfraError;
 use trialnet_model::link::{LinkId, LinkProbeOptions, LinkShape};
 use trialnet_model::process::RunState;
@@ -197,6 +198,14 @@ pub enum SupervisorRequest {
     /// Tells the supervisor whether a fault has made the node's data volume read-only. If `true`, the supervisor exits
     /// when the fault lease expires, because a container restart makes the volume writable again.
     MarkReadOnly(bool),
+    /// Runs a command in the component's home directory and environment, and returns an `ExecOutput` when it has ended.
+    /// Faults on the component's process do not affect the command.
+    Exec {
+        /// The command to run.
+        exec: Exec,
+        /// The program names that stand for the component's binary.
+        aliases: Vec<String>,
+    },
 
     // The prober, a child process of the supervisor, serves the following requests.
     /// Reads whether the component's process is running, paused or gone. Returns a [`ProcessState`].

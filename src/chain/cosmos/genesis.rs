@@ -21,7 +21,9 @@ const BALANCE: u128 = 1_000_000_000_000;
 /// Builds the `genesis.json` of a plan from the output of the binary's `init` command.
 pub(super) fn document(plan: &Plan, printed: &JobOutput) -> Result<Value, ChainError> {
     let missing = || error("the output of the binary's `init` command has no `app_message`");
-    let mut state = app_state(&printed.stdout).ok_or_else(missing)?;
+    // Which of the two streams has the state depends on the SDK version.
+    let state = app_state(&printed.stdout).or_else(|| app_state(&printed.stderr));
+    let mut state = state.ok_or_else(missing)?;
     let placeholder = state == placeholder_state();
     add_accounts_and_validators(plan, &mut state)?;
     let (document, errors) = assemble(plan, state, placeholder);

@@ -33,7 +33,9 @@ impl<'a> NetworkVariables<'a> {
         for (name, output) in outputs {
             let (job, node) = name.split_once('/').unwrap_or((name, ""));
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-            let output = json!({ "stdout": text(&output.stdout).trim() });
+            let files: BTreeMap<_, _> = output.files.iter().map(|(path, bytes)| (path, text(bytes))).collect();
+            let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
+            let output = json!({ "stdout": stdout.trim(), "stderr": stderr.trim(), "files": files });
             jobs.entry(node).or_default().insert(job.to_owned(), output);
         }
         let mut jobs_of = |node: &str| Json::Object(jobs.remove(node).unwrap_or_default());

@@ -1,8 +1,8 @@
 //! The control connection to a supervisor. It reconnects automatically, across container restarts and pod replacements.
 //!
 //! Requests made while disconnected wait until the connection is back or the caller gives up. All requests except
-//! [`SupervisorRequest::Crash`] are idempotent, so those in flight are resent after a reconnect. The supervisor numbers
-//! its events, so each is delivered exactly once.
+//! [`SupervisorRequest::Crash`] and [`SupervisorRequest::Exec`] are idempotent, so those in flight are resent after a
+//! reconnect. The supervisor numbers its events, so each is delivered exactly once.
 
 #[cfg(test)]
 mod tests;
@@ -283,10 +283,10 @@ impl Follower {
                 status.reason = reason;
                 status.connecting = cause == RpcFailure::Opening;
             });
-            // A crash request succeeds by breaking the connection.
+            // A crash request succeeds by breaking the connection, and a command must not run twice.
             self.shared
                 .client
-                .detach(|request| *request == SupervisorRequest::Crash);
+                .detach(|request| matches!(request, SupervisorRequest::Crash | SupervisorRequest::Exec { .. }));
             tokio::time::sleep(RECONNECT_DELAY).await;
         }
     }

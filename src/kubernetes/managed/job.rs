@@ -8,6 +8,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, LogParams};
 use tokio::time::Instant;
+use trialnet_agent::runner::{SLACK, TaskOutput};
 use trialnet_model::crash::ExitLog;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::spec::{Job, JobOutput, Program};
@@ -42,7 +43,7 @@ impl Jobs {
             // Start the watch before creating the pod, so that no state change is missed.
             let watcher = PodWatcher::spawn(&env.api, &env.namespace, Some(&format!("{JOB}={name}")));
             let mut objects = object::claims(job, &options);
-            objects.push(object::pod(job, image, &options));
+            objects.extend([object::secret(job, image, &options)?, object::pod(job, image, &options)]);
             env.api.apply(&objects).await?;
             let terminated = wait_for_exit(env, watcher, job, &name).await?;
             read_output(env, job, &name, &terminated).await
@@ -86,7 +87,7 @@ async fn wait_for_exit(
         match container.map(|container| (&container.state, container.missing_binary())) {
             Some((State::Terminated(ended), None)) if !ended.never_ran() => return Ok(ended.clone()),
             Some((State::Running, _)) if !has_started => {
-                (has_started, deadline) = (true, Instant::now() + job.timeout.duration());
+                (has_started, deadline) = (true, Instant::now() + job.timeout.duration() + SLACK);
             }
             _ => {}
         }
@@ -117,11 +118,6 @@ async fn read_output(env: &Environment, job: &Job, pod: &str, ended: &Terminated
     };
     let pods = kube::Api::<Pod>::namespaced(env.api.client().clone(), &env.namespace);
     let read = Box::pin(with_retries(LOG_TIMEOUT, || pods.logs(pod, &params))).await;
-    if let Ok(text) = &read {
-        let path = env.options.run_dir.join(format!("logs/{pod}.out"));
-        (fs_err::tokio::write(&path, text).await)
-            .context(InfraCode::RunDirectory, "cannot save the output of a job")?;
-    }
     if ended.code != 0 {
         let explanation = match read {
             Ok(text) => ExitLog::from_bytes(text.as_bytes()).explanation(),
@@ -130,6 +126,10 @@ async fn read_output(env: &Environment, job: &Job, pod: &str, ended: &Terminated
         let message = format!("the job {} failed: {ended}{explanation}", job.name);
         return Err(InfraError::new(InfraCode::JobFailed, message));
     }
-    let stdout = read.context(InfraCode::Io, format!("cannot read the output of the job {}", job.name))?;
-    Ok(JobOutput { stdout: stdout.into() })
+    let failure = format!("cannot read the output of the job {}", job.name);
+    let log = read.context(InfraCode::Io, &failure)?;
+    // The runner prints its result as one line. The kubelet truncates a log that exceeds its rotation size.
+    let result = serde_json::from_str(log.lines().last().unwrap_or_default()).context(InfraCode::Io, failure);
+    let result = result.map_err(|error| error.with_help("the job's `outputs` may be too large for a pod's log"))?;
+    TaskOutput::finish_job(result, job, &env.options.run_dir.join("logs"))
 }

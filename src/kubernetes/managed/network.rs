@@ -12,7 +12,8 @@ use itertools::Itertools as _;
 use tokio::time::Instant;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
 use trialnet_chain::endpoint::Endpoint;
-use trialnet_engine::backend::{NodeOps, Nodes, Pods, ProcessOp, async_trait};
+use trialnet_engine::backend::{NodeOps, Nodes, Pods, ProcessOp, async_trait, unknown_component};
+use trialnet_model::command::{Exec, ExecOutput};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::process::{ContainerIdentity, NodeState, Replacement};
 use trialnet_model::record::Record;
@@ -344,6 +345,12 @@ impl Nodes for Network {
 
     async fn sync_logs(&self, node: &str) -> Result<(), InfraError> {
         self.pods.sync_logs(node).await
+    }
+
+    async fn exec(&self, node: &str, component: &str, exec: &Exec) -> Result<ExecOutput, InfraError> {
+        let found = (self.node(node)?.supervisors.iter()).find(|one| one.component.name == component);
+        let supervisor = found.ok_or_else(|| unknown_component(node, component))?;
+        supervisor.exec(exec).await.map_err(|error| error.on_node(node))
     }
 
     async fn renew_leases(&self) -> Result<(), InfraError> {

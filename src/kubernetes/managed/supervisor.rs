@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
+use trialnet_agent::runner;
 use trialnet_agent::supervise::protocol::{ProcessState, SupervisorRequest};
 use trialnet_chain::endpoint::ByteStream;
 use trialnet_model::NodeName;
-use trialnet_model::error::InfraError;
+use trialnet_model::command::{Exec, ExecOutput};
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::LinkId;
 use trialnet_model::process::{ComponentState, ContainerIdentity, RunState};
 use trialnet_model::record::RpcFailure;
@@ -77,6 +79,17 @@ impl Supervisor {
             _ => REQUEST_TIMEOUT,
         };
         self.control.request(request, timeout).await
+    }
+
+    /// Runs a command in the supervisor's container.
+    pub(super) async fn exec(&self, exec: &Exec) -> Result<ExecOutput, InfraError> {
+        let timeout = exec.timeout.duration() + runner::SLACK + REQUEST_TIMEOUT;
+        let (exec, aliases) = (exec.clone(), self.component.program.aliases());
+        let request = SupervisorRequest::Exec { exec, aliases };
+        // A request that is in flight when the connection breaks gets an empty reply.
+        let output: Option<ExecOutput> = self.control.request(request, timeout).await?;
+        let lost = "the connection to the node's container broke while a command was running";
+        output.ok_or_else(|| InfraError::new(InfraCode::Command, lost))
     }
 
     /// Sends a request that sets state in the supervisor, such as link faults. Succeeds even if the container is down,

@@ -14,7 +14,7 @@ use trialnet_model::spec::{Addresses, Component, NodeSpec};
 use super::{Manifest, Options, control_port, image_of, pod, render_error};
 
 /// The maximum size of a ConfigMap or Secret, in bytes (the API's `MaxSecretSize`).
-const MAX_OBJECT_BYTES: usize = 1024 * 1024;
+pub(super) const MAX_OBJECT_BYTES: usize = 1024 * 1024;
 
 /// The contents of a node's ConfigMap and Secret, which are mounted into its containers.
 #[derive(Default)]

@@ -1,11 +1,22 @@
 //! Builds the pod of a setup job, such as key generation, and the PersistentVolumeClaims that it fills for a node.
 
-use k8s_openapi::api::core::v1::Pod;
+use std::path::Path;
+
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::{Pod, Secret};
 use serde_json::json;
 use trialnet_agent::binary::AGENT_PATH;
+use trialnet_agent::runner::{self, Task};
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::spec::{Job, NodeSpec};
 
+use super::files::MAX_OBJECT_BYTES;
 use super::{Image, Manifest, NODE, Options, label_value, meta, pod};
+
+/// The key of the task in a job's Secret.
+const TASK: &str = "task.json";
+/// The volume that is the working directory of a job without a node.
+const SCRATCH: &str = "scratch";
 
 /// The label with a job's name. Job pods have no node label.
 pub const JOB: &str = "trialnet.dev/job";
@@ -29,7 +40,7 @@ pub fn spec(job: &Job) -> NodeSpec {
             name: CONTAINER.to_owned(),
             program: job.program.clone(),
             version: String::new(),
-            args: job.args.clone(),
+            args: Vec::new(),
             env: job.env.clone(),
             ports: Vec::new(),
             files: Vec::new(),
@@ -53,7 +64,29 @@ pub fn claims(job: &Job, options: &Options) -> Vec<Manifest> {
     job.volumes.iter().map(claim).collect()
 }
 
-/// Builds a pod that runs the job's binary once, with the same environment as a node; see [`trialnet_agent::launch`].
+/// Builds the Secret that holds the job's commands and files, as a [`Task`].
+///
+/// # Errors
+/// If they do not fit into a Secret.
+pub fn secret(job: &Job, image: &Image, options: &Options) -> Result<Manifest, InfraError> {
+    let home = pod::volume_path(job.volumes.first().map_or(SCRATCH, String::as_str));
+    let task = Task {
+        env: pod::environment(&home, &job.env),
+        ..Task::from_job(job, Path::new(image.program.as_deref().unwrap_or(AGENT_PATH)), &home)
+    };
+    let task = serde_json::to_vec(&task).expect("a task has only string keys");
+    if task.len() > MAX_OBJECT_BYTES {
+        let (name, size) = (&job.name, task.len());
+        let message =
+            format!("job {name} and its files take {size} bytes, but a Secret holds at most {MAX_OBJECT_BYTES}");
+        let help = "give the job fewer `inputs`, or include the files in its image";
+        return Err(InfraError::new(InfraCode::ObjectTooLarge, message).with_help(help));
+    }
+    let secret = json!({ "metadata": meta(&pod_name(&job.name), options), "data": { TASK: ByteString(task) } });
+    Ok(Manifest::new::<Secret>(secret))
+}
+
+/// Builds a pod that runs the task in the job's [`secret`] and prints its result; see [`trialnet_agent::runner`].
 #[must_use]
 pub fn pod(job: &Job, image: &Image, options: &Options) -> Manifest {
     let name = pod_name(&job.name);
@@ -62,13 +95,19 @@ pub fn pod(job: &Job, image: &Image, options: &Options) -> Manifest {
         |name: &String| json!({ "name": name, "persistentVolumeClaim": { "claimName": claim_name(name, node) } });
     let mut volumes: Vec<_> = job.volumes.iter().map(volume).collect();
     let mut mounts: Vec<_> = job.volumes.iter().map(|volume| pod::data_mount(volume)).collect();
+    if job.volumes.is_empty() {
+        volumes.push(json!({ "name": SCRATCH, "emptyDir": {} }));
+        mounts.push(pod::data_mount(SCRATCH));
+    }
+    volumes.push(json!({ "name": "trialnet-spec", "secret": { "secretName": name } }));
+    mounts.push(pod::read_only_mount("trialnet-spec", pod::SPEC));
     let foreign = image.name != options.own_image.name;
     if foreign {
         mounts.extend(pod::foreign_mounts());
         volumes.extend(pod::foreign_volumes());
     }
-    let command = launch_command(job, image);
-    let fields = json!({ "name": CONTAINER, "command": command, "args": job.args, "volumeMounts": mounts });
+    let command = pod::agent_command(&[runner::SUBCOMMAND, "--task", &format!("{}/{TASK}", pod::SPEC)]);
+    let fields = json!({ "name": CONTAINER, "command": command, "volumeMounts": mounts });
     let container = pod::restricted_container(image, job.user, fields);
     let mut object = json!({
         "metadata": meta(&name, options),
@@ -77,20 +116,6 @@ pub fn pod(job: &Job, image: &Image, options: &Options) -> Manifest {
     object["metadata"]["labels"][JOB] = name.into();
     object["spec"]["restartPolicy"] = "Never".into();
     Manifest::new::<Pod>(object)
-}
-
-/// Returns the command that starts a job's binary through `trialnet launch-job`; the job's arguments follow it.
-fn launch_command(job: &Job, image: &Image) -> Vec<String> {
-    let home = job.volumes.first().map(|volume| pod::volume_path(volume));
-    let home = home.unwrap_or_else(|| pod::TMP.into());
-    let (table, unset_env) = job.program.launch_settings();
-    let mut command = pod::agent_command(&["launch-job", "--home", &home.to_string_lossy()]);
-    command.push(format!("--table={table}"));
-    command.extend(unset_env.iter().map(|prefix| format!("--unset={prefix}")));
-    let env = pod::environment(&home, &job.env);
-    command.extend(env.iter().map(|(name, value)| format!("--env={name}={value}")));
-    command.extend(["--", image.program.as_deref().unwrap_or(AGENT_PATH)].map(str::to_owned));
-    command
 }
 
 /// Returns the name of the PersistentVolumeClaim for a node's `volume`, as the node's StatefulSet would name it.
@@ -111,7 +136,7 @@ mod tests {
     #[test]
     fn a_job_is_a_restricted_pod_that_mounts_the_nodes_claims() {
         let job = Job {
-            name: "init-validator-0".into(),
+            name: "init/validator-0".into(),
             program: Program::Chain {
                 binary: Some("chaind".into()),
                 image: None,
@@ -120,7 +145,9 @@ mod tests {
                 table: "`[versions.\"1\"]`".into(),
                 unset_env: vec!["CHAIN_".into()],
             },
-            args: vec!["init".into()],
+            commands: vec![vec!["chaind".into(), "init".into()]],
+            files: Vec::new(),
+            outputs: Vec::new(),
             env: BTreeMap::new(),
             user: None,
             timeout: Ms::secs(5),
@@ -143,10 +170,14 @@ mod tests {
         assert_eq!(spec["restartPolicy"], "Never");
         assert_eq!(spec["securityContext"]["runAsNonRoot"], true);
         let container = &spec["containers"][0];
-        let command = container["command"].as_array().unwrap();
-        assert!(command.contains(&"--unset=CHAIN_".into()), "{command:?}");
-        assert_eq!(command.last().unwrap(), "/bin/chaind");
-        assert_eq!(container["volumeMounts"][2]["mountPath"], "/tmp");
+        let secret = secret(&job, &image, &options).unwrap();
+        assert_eq!(spec["volumes"][1]["secret"]["secretName"], secret.name());
+        let ByteString(task) = serde_json::from_value(secret.value["data"][TASK].clone()).unwrap();
+        let task: Task = serde_json::from_slice(&task).unwrap();
+        assert_eq!(task.unset_env, ["CHAIN_"]);
+        assert_eq!(task.binary, Path::new("/bin/chaind"));
+        assert_eq!(task.directory, Path::new("/trialnet/data/home"));
+        assert_eq!(container["volumeMounts"][3]["mountPath"], "/tmp");
         assert_eq!(container["volumeMounts"][0]["mountPath"], "/trialnet/data/home");
         assert_eq!(container["securityContext"]["allowPrivilegeEscalation"], false);
         let claims = claims(&job, &options);

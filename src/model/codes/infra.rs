@@ -71,8 +71,12 @@ infra_codes! {
          removes leftover ones.";
     Io = "infra/io", "a file or directory could not be read or written",
         "The finding has the path and the operating system's error.";
+    Command = "infra/command", "a command could not be run",
+        "The program of a setup job, a `run` step or a query does not exist or is not executable, or its result was \
+         lost. Commands run without a shell, and an image that trialnet builds contains only the chain's binary.";
     JobFailed = "infra/job-failed", "a setup job failed",
-        "A chain command that runs before the nodes start failed or timed out.";
+        "A chain command that runs before the nodes start failed. The finding has the command and the cause. The \
+         output of all the job's commands is in `logs/job.NAME.out` in the run directory.";
     AttachPods = "infra/attach-pods", "the attached pods do not match the scenario",
         "With `attach`, each pod that the selector matches becomes one node of the scenario, in the natural order of \
          the pod names. The finding lists the matching pods; terminating and terminated pods do not count. Trialnet \

@@ -65,7 +65,9 @@ async fn jobs_run_to_completion_or_time_out() {
             table: String::new(),
             unset_env: Vec::new(),
         },
-        args: vec!["-c".to_owned(), script.to_owned()],
+        commands: vec![vec!["sh".to_owned(), "-c".to_owned(), script.to_owned()]],
+        files: Vec::new(),
+        outputs: Vec::new(),
         env: BTreeMap::from([("WORD".to_owned(), "key".to_owned())]),
         user: None,
         timeout: limit,
@@ -77,13 +79,16 @@ async fn jobs_run_to_completion_or_time_out() {
         .run_job(&job("echo $WORD; echo noise >&2", Ms::secs(60)))
         .await
         .unwrap();
-    assert_eq!(output.stdout, b"key\nnoise\n");
+    assert_eq!(output.stdout, b"key\n");
+    assert_eq!(output.stderr, b"noise\n");
     // A node's job can use the node's volumes before the node is created.
-    let mut own = job("pwd; ls", Ms::secs(60));
+    let mut own = job("pwd | tee made", Ms::secs(60));
+    own.outputs = vec!["m*".to_owned()];
     own.node = Some("later".to_owned());
     own.volumes = vec!["home".to_owned()];
-    let output = String::from_utf8(net.local.run_job(&own).await.unwrap().stdout).unwrap();
-    assert!(output.ends_with("/homes/later\nhome\n"), "{output}");
+    let output = net.local.run_job(&own).await.unwrap();
+    assert!(output.stdout.ends_with(b"/homes/later/home\n"), "{output:?}");
+    assert_eq!(output.files["made"], output.stdout);
     let failed = net
         .local
         .run_job(&job("echo reason >&2; exit 3", Ms::secs(60)))
@@ -91,7 +96,9 @@ async fn jobs_run_to_completion_or_time_out() {
         .unwrap_err();
     assert_eq!(failed.code().as_str(), "infra/job-failed");
     assert!(
-        failed.to_string().contains("exit code 3; its last lines: reason"),
+        failed
+            .to_string()
+            .contains("exit 3'` exited with code 3; its last lines: reason"),
         "{failed}"
     );
     let late = net.local.run_job(&job("sleep 600", Ms(50))).await.unwrap_err();

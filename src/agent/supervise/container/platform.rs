@@ -7,6 +7,7 @@ use std::time::UNIX_EPOCH;
 use nix::errno::Errno;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use trialnet_model::command::Exec;
 use trialnet_model::crash::ExitLog;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::link::LinkShape;
@@ -15,7 +16,8 @@ use trialnet_model::record::NodeEvent;
 use super::output::{Log, Output};
 use super::state::State;
 use super::stressors::Stressors;
-use crate::process_table::{self, Member};
+use crate::process_table::{self, Member, ProcessId};
+use crate::runner::{Runner, Task};
 use crate::supervise::node::{Exit, Process};
 use crate::supervise::probe::Prober;
 use crate::supervise::protocol::{ComponentDef, Event, Hello, NodeDef, Spec};
@@ -27,12 +29,14 @@ use crate::{files, host, launch, shim};
 const MAX_UNACKNOWLEDGED: usize = 100;
 
 /// The [`Platform`] of a supervisor in a container. Every descendant of the supervisor counts as a process of the node,
-/// except those that it starts to verify faults or to cause stress.
+/// except those that it starts to verify faults, to cause stress or to run commands.
 pub(super) struct Container {
     pub(super) spec: Spec,
     pub(super) state: State,
     pub(super) prober: Prober,
     pub(super) stressors: Stressors,
+    /// The runners that execute commands, some of which may have exited.
+    runners: Vec<ProcessId>,
     /// Whether a fault has made the node's data volume read-only.
     pub(super) read_only: bool,
     /// The exit status of the component's process when it last exited.
@@ -58,6 +62,7 @@ impl Container {
             prober: Prober::new(spec.agent_command.clone()),
             stressors: Stressors::new(spec.agent_command.clone(), spec.volumes.first().cloned()),
             spec,
+            runners: Vec::new(),
             read_only: false,
             last_exit: Exit::default(),
             // Install the handler before starting any child, so that no exit is missed.
@@ -88,6 +93,28 @@ impl Container {
             client.send_event(&Event::Node { number, node, event });
         }
         self.clients.push(client);
+    }
+
+    /// Runs a command in the background, and sends its output to `responder`. `aliases` stand for the component's
+    /// binary.
+    pub(super) fn exec(&mut self, exec: &Exec, aliases: Vec<String>, responder: Responder) {
+        let spec = &self.spec;
+        let binary = spec
+            .program
+            .clone()
+            .or_else(|| spec.agent_command.first().map(Into::into));
+        let task = Task {
+            binary: binary.unwrap_or_default(),
+            aliases,
+            env: spec.env.clone().into_iter().chain(exec.env.clone()).collect(),
+            unset_env: spec.unset_env.clone(),
+            ..Task::from_exec(exec, &spec.home)
+        };
+        let runner = Runner::spawn(&spec.agent_command);
+        self.runners.retain(|runner| runner.is_alive());
+        self.runners
+            .extend(runner.iter().map(Runner::pid).map(ProcessId::of_child));
+        tokio::spawn(async move { responder.respond(async { runner?.exec(task).await }.await) });
     }
 
     /// Marks an error as received by a client, so that it is not sent again on new connections.
@@ -181,12 +208,17 @@ impl Platform for Container {
     }
 
     fn members(&self, _: &[u32]) -> Vec<Member> {
-        let all = process_table::descendants(std::process::id()).into_iter();
+        let mut all = process_table::descendants(std::process::id());
+        for runner in self.runners.iter().filter(|runner| runner.is_alive()) {
+            let commands = process_table::descendants(runner.pid);
+            all.retain(|pid| *pid != runner.pid && !commands.contains(pid));
+        }
         let member = |pid| {
             let (group, node) = (process_table::group_of(pid)?, Some(self.spec.node.clone()));
             Some(Member { pid, group, node })
         };
-        all.filter(|&pid| !self.prober.pids.contains(&pid) && !self.stressors.pids.contains(&pid))
+        all.into_iter()
+            .filter(|&pid| !self.prober.pids.contains(&pid) && !self.stressors.pids.contains(&pid))
             .filter_map(member)
             .collect()
     }

@@ -1,6 +1,5 @@
 //! The requests to the local supervisor, on its standard input or, in a session, on the run's Unix socket.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -35,8 +34,6 @@ pub enum LocalRequest {
     OpenLinks(Vec<LinkDef>),
     /// Opens the listeners at the addresses that nodes advertise.
     OpenAdvertised(Vec<AdvertisedDef>),
-    /// Runs a setup job, such as generating a node's keys, and waits for it to exit. Returns a [`JobExit`].
-    Job(JobDef),
     /// Registers nodes and their command lines, without starting them. A node that is down can be redefined.
     Define(Vec<NodeDef>),
     /// Acts on the processes or files of a node.
@@ -101,36 +98,4 @@ pub struct ComponentProcess {
     pub process: ProcessId,
     /// The number of times that the component was started.
     pub generation: u32,
-}
-
-/// The definition of a job: a process that runs to completion.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct JobDef {
-    /// The job name, for messages.
-    pub name: String,
-    /// The path of the binary.
-    pub binary: PathBuf,
-    /// The binary's command-line arguments.
-    pub args: Vec<String>,
-    /// The job's environment variables. It inherits no others.
-    pub env: BTreeMap<String, String>,
-    /// The job's working directory.
-    pub home: PathBuf,
-    /// The time after which the job is killed.
-    pub timeout: Ms,
-    /// The file that receives the job's standard output.
-    pub stdout: PathBuf,
-    /// The file that receives the job's standard error.
-    pub stderr: PathBuf,
-}
-
-/// How a job ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum JobExit {
-    /// The job exited with this code.
-    Code(i32),
-    /// A signal terminated the job.
-    Signal,
-    /// The supervisor killed the job because it exceeded its timeout.
-    TimedOut,
 }

@@ -1,0 +1,306 @@
+//! The runner: a process that runs the commands of a setup job, a `run` step or a query, on the host or in a container.
+//!
+//! The runner adopts orphaned processes, and kills whatever a command leaves behind. It also does so when its standard
+//! input closes, so no command outlives the process that started the runner, even after SIGKILL.
+
+mod job;
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{ExitCode, Stdio};
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::process::Command;
+use tokio::time::Instant;
+use trialnet_model::Ms;
+use trialnet_model::command::{Exec, ExecOutput, Exit};
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+
+use crate::process_group::{self, Signals};
+use crate::wire::{Connection, Helper};
+use crate::{RUN_VARIABLE, launch, process_table};
+
+/// The subcommand that starts the runner.
+pub const SUBCOMMAND: &str = "run-task";
+/// How much longer than a task's timeout the runner may take to report its result.
+pub const SLACK: Duration = Duration::from_secs(10);
+/// How many bytes at the end of a command's standard output, and of its standard error, are kept.
+const MAX_OUTPUT: usize = 1 << 20;
+/// How long the runner waits for processes to exit, and for their pipes to close, after SIGKILL.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Arguments of the subcommand [`SUBCOMMAND`].
+#[derive(Clone, Debug, clap::Args)]
+pub struct RunnerArgs {
+    /// A JSON file with the task, whose result is then printed; by default, the task is a request on standard input
+    #[arg(long)]
+    pub task: Option<PathBuf>,
+}
+
+/// Commands to run in order until one fails.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Task {
+    /// The commands, each a program and its arguments.
+    pub commands: Vec<Vec<String>>,
+    /// The chain's binary; empty if the task has none.
+    pub binary: PathBuf,
+    /// The program names that stand for `binary`.
+    pub aliases: Vec<String>,
+    /// The scenario table that sets `program`, for the error message if an image lacks `binary`.
+    pub table: String,
+    /// Environment variables, in addition to the inherited ones.
+    pub env: BTreeMap<String, String>,
+    /// Prefixes of the runner's environment variables that are not inherited. An empty prefix matches all.
+    pub unset_env: Vec<String>,
+    /// The working directory.
+    pub directory: PathBuf,
+    /// The files to write before the first command, by their path in `directory`.
+    #[serde(with = "trialnet_model::spec::base64_files")]
+    pub files: BTreeMap<String, Vec<u8>>,
+    /// Glob patterns for the files in `directory` to return if all commands succeed.
+    pub outputs: Vec<String>,
+    /// How long all commands together may run.
+    pub timeout: Ms,
+}
+
+/// The result of a [`Task`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct TaskOutput {
+    /// The result of each command that ran.
+    commands: Vec<ExecOutput>,
+    /// The files that match [`Task::outputs`].
+    #[serde(with = "trialnet_model::spec::base64_files")]
+    files: BTreeMap<String, Vec<u8>>,
+}
+
+impl Task {
+    /// Creates a task of one command that inherits the runner's environment.
+    #[must_use]
+    pub fn from_exec(exec: &Exec, directory: &Path) -> Self {
+        Self {
+            commands: vec![exec.args.clone()],
+            env: exec.env.clone(),
+            directory: directory.to_owned(),
+            timeout: exec.timeout,
+            ..Self::default()
+        }
+    }
+}
+
+/// A runner that is a child of this process. Dropping it kills the commands that it runs.
+#[derive(Debug)]
+pub struct Runner(Helper<Task>);
+
+impl Runner {
+    /// Starts a runner. `agent_command` is the command line that runs trialnet's binary.
+    ///
+    /// # Errors
+    /// If the process cannot be started.
+    pub fn spawn(agent_command: &[impl AsRef<OsStr>]) -> Result<Self, InfraError> {
+        let mut words = agent_command.iter().map(AsRef::as_ref);
+        let mut command = Command::new(words.next().unwrap_or_default());
+        crate::remove_markers(command.args(words).arg(SUBCOMMAND).as_std_mut());
+        let helper = Helper::spawn::<()>("command runner", &mut command, drop, drop);
+        helper
+            .map(Self)
+            .context(InfraCode::Command, "cannot start the command runner")
+    }
+
+    /// Returns the runner's PID.
+    #[must_use]
+    pub const fn pid(&self) -> u32 {
+        self.0.pid()
+    }
+
+    /// Runs a task.
+    ///
+    /// # Errors
+    /// If a command cannot be started, or a file cannot be written or read. A command that fails is not an error.
+    pub async fn run(self, task: Task) -> Result<TaskOutput, InfraError> {
+        let timeout = task.timeout.duration() + SLACK;
+        self.0.request(task, timeout).await
+    }
+
+    /// Runs a task of one command.
+    ///
+    /// # Errors
+    /// As [`Self::run`].
+    pub async fn exec(self, task: Task) -> Result<ExecOutput, InfraError> {
+        let output = self.run(task).await?.commands.pop();
+        output.ok_or_else(|| InfraError::new(InfraCode::Command, "there is no command to run"))
+    }
+}
+
+/// Runs a command of the run with the ID `run` on this host, in `directory` and with trialnet's environment. `exe` is
+/// trialnet's executable.
+///
+/// # Errors
+/// If the command cannot be started.
+pub async fn exec_on_host(exe: &Path, run: &str, exec: &Exec, directory: &Path) -> Result<ExecOutput, InfraError> {
+    let mut task = Task::from_exec(exec, directory);
+    task.env.insert(RUN_VARIABLE.to_owned(), run.to_owned());
+    Runner::spawn(&[exe])?.exec(task).await
+}
+
+/// Runs the runner until its task ends.
+#[must_use]
+pub fn run(args: &RunnerArgs) -> ExitCode {
+    #[cfg(target_os = "linux")]
+    if nix::sys::prctl::set_child_subreaper(true).is_err() {
+        return ExitCode::FAILURE;
+    }
+    let Some(path) = &args.task else {
+        return process_group::run(serve());
+    };
+    let read = fs_err::read(path).and_then(|json| Ok(serde_json::from_slice::<Task>(&json)?));
+    let mut task = match read {
+        Ok(task) => task,
+        Err(error) => {
+            drop(writeln!(io::stderr(), "error: cannot read the task: {error}"));
+            return ExitCode::FAILURE;
+        }
+    };
+    task.binary = match launch::find_binary(&task.binary, &task.env, &task.table) {
+        Ok(binary) => binary,
+        Err(reason) => return launch::report_not_found(reason).into(),
+    };
+    process_group::run(async { writeln!(io::stdout(), "{}", serde_json::to_string(&run_task(&task).await)?) })
+}
+
+/// Answers one request on standard input.
+async fn serve() -> io::Result<()> {
+    let (mut parent, mut signals) = (Connection::stdio()?, Signals::install()?);
+    if let Some((task, responder)) = parent.next_request::<Task>().await {
+        tokio::select! {
+            result = run_task(&task) => responder.respond(result),
+            _ = parent.next_request::<Task>() => {}
+            () = signals.terminated() => return kill_descendants().await,
+        }
+    }
+    kill_descendants().await?;
+    // The parent closes the connection when it has read the response.
+    drop(tokio::time::timeout(SLACK, parent.next_request::<Task>()).await);
+    Ok(())
+}
+
+async fn run_task(task: &Task) -> Result<TaskOutput, InfraError> {
+    job::write_files(task).context(InfraCode::Home, "cannot write the input files")?;
+    let deadline = Instant::now() + task.timeout.duration();
+    let mut output = TaskOutput::default();
+    for command in &task.commands {
+        let result = run_command(task, command, deadline).await?;
+        let has_failed = result.exit != Exit::Code(0);
+        output.commands.push(result);
+        if has_failed {
+            return Ok(output);
+        }
+    }
+    output.files = job::read_outputs(task).context(InfraCode::JobFailed, "cannot read the `outputs`")?;
+    Ok(output)
+}
+
+/// A process group, whose processes are killed when this is dropped.
+struct Group(u32);
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        process_table::signal_group(self.0, Signal::SIGKILL);
+    }
+}
+
+async fn run_command(task: &Task, words: &[String], deadline: Instant) -> Result<ExecOutput, InfraError> {
+    let name = words.first().map_or("", String::as_str);
+    let mut command = Command::new(match name {
+        _ if task.aliases.iter().any(|alias| alias == name) => task.binary.clone(),
+        _ if name.contains('/') => task.directory.join(name),
+        _ => name.into(),
+    });
+    launch::unset_inherited(command.as_std_mut(), &task.unset_env);
+    command.args(words.iter().skip(1)).envs(&task.env);
+    command.current_dir(&task.directory).process_group(0);
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let mut child = command
+        .spawn()
+        .map_err(|error| explain_start_failure(task, name, error))?;
+    let group = Group(child.id().unwrap_or_default());
+    let stdout = tokio::spawn(read_end(child.stdout.take()));
+    let stderr = tokio::spawn(read_end(child.stderr.take()));
+    let exit = match tokio::time::timeout_at(deadline, child.wait()).await {
+        Ok(status) => (status.ok().and_then(|status| status.code())).map_or(Exit::Signal, Exit::Code),
+        Err(_) => Exit::TimedOut,
+    };
+    drop(group);
+    let read = async {
+        kill_descendants().await?;
+        let (stdout, stderr) = tokio::time::timeout(KILL_TIMEOUT, futures::future::try_join(stdout, stderr)).await??;
+        io::Result::Ok(ExecOutput { exit, stdout, stderr })
+    };
+    (read.await).context(InfraCode::Command, format!("cannot stop the processes of `{name}`"))
+}
+
+fn explain_start_failure(task: &Task, name: &str, error: io::Error) -> InfraError {
+    let help = match (error.kind(), task.aliases.first()) {
+        (io::ErrorKind::NotFound, Some(alias)) => format!("the chain's binary is called `{alias}` in commands"),
+        (io::ErrorKind::NotFound, None) if !name.contains('/') => {
+            format!("for a file that is not on PATH, write `./{name}`")
+        }
+        _ => "the program must be an executable binary, or a script whose `#!` interpreter exists".to_owned(),
+    };
+    let message = format!("cannot start `{name}` in {}", task.directory.display());
+    (InfraError::new(InfraCode::Command, message).caused_by(error)).with_help(help)
+}
+
+/// Reads a pipe until it closes, and returns the last [`MAX_OUTPUT`] bytes.
+async fn read_end(pipe: Option<impl AsyncRead + Unpin>) -> String {
+    let Some(mut pipe) = pipe else { return String::new() };
+    let (mut kept, mut omitted) = (Vec::new(), 0);
+    let limit = MAX_OUTPUT as u64;
+    while let Ok(1..) = (&mut pipe).take(limit).read_to_end(&mut kept).await {
+        omitted += kept.drain(..kept.len().saturating_sub(MAX_OUTPUT)).len();
+    }
+    match (omitted, String::from_utf8_lossy(&kept)) {
+        (0, text) => text.into_owned(),
+        (_, text) => format!("[trialnet omitted the first {omitted} bytes]\n{text}"),
+    }
+}
+
+/// Kills all processes that the commands have started, including those that have left their process group.
+async fn kill_descendants() -> io::Result<()> {
+    let deadline = Instant::now() + KILL_TIMEOUT;
+    loop {
+        let left = process_table::descendants(std::process::id());
+        match (left.is_empty(), Instant::now() < deadline) {
+            (true, _) => return Ok(()),
+            (false, true) => left.iter().for_each(|&pid| process_table::signal(pid, Signal::SIGKILL)),
+            (false, false) => {
+                return Err(io::Error::other(format!(
+                    "processes {left:?} still exist after SIGKILL"
+                )));
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_end_of_a_long_output_is_kept() {
+        assert_eq!(read_end(Some(&b"short"[..])).await, "short");
+        let long = "x".repeat(3 * MAX_OUTPUT) + "end";
+        let kept = read_end(Some(long.as_bytes())).await;
+        let (note, text) = kept.split_once('\n').unwrap();
+        assert_eq!(note, "[trialnet omitted the first 2097155 bytes]");
+        assert!(text.len() == MAX_OUTPUT && text.ends_with("end"));
+    }
+}

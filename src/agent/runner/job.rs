@@ -1,0 +1,138 @@
+//! The parts of the runner that only setup jobs use: input files, output files, and the job's log.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Component, Path};
+
+use trialnet_model::command::{ExecOutput, Exit, format_command};
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::spec::{File, Job, JobOutput, WritePolicy};
+
+use super::{Task, TaskOutput};
+use crate::files;
+
+/// The maximum total size of a job's output files, in bytes. They must fit into one message of the wire protocol.
+const MAX_FILES: u64 = 32 << 20;
+
+impl Task {
+    /// Creates the task of a setup job that runs `binary` in `directory`.
+    #[must_use]
+    pub fn from_job(job: &Job, binary: &Path, directory: &Path) -> Self {
+        let (table, unset_env) = job.program.launch_settings();
+        let file = |file: &File| (file.path.to_string_lossy().into_owned(), file.content.clone());
+        Self {
+            commands: job.commands.clone(),
+            binary: binary.to_owned(),
+            aliases: job.program.aliases(),
+            table: table.to_owned(),
+            env: job.env.clone(),
+            unset_env: unset_env.to_vec(),
+            directory: directory.to_owned(),
+            files: job.files.iter().map(file).collect(),
+            outputs: job.outputs.clone(),
+            timeout: job.timeout,
+        }
+    }
+}
+
+impl TaskOutput {
+    /// Converts the `result` of a job's task, and saves the output of its commands in the directory `logs`.
+    ///
+    /// # Errors
+    /// If the job failed. The error shows the command, and the line of its output that states the cause.
+    pub fn finish_job(result: Result<Self, InfraError>, job: &Job, logs: &Path) -> Result<JobOutput, InfraError> {
+        let name = &job.name;
+        let output = result.map_err(|error| InfraError::new(error.code(), format!("job {name} failed: {error}")))?;
+        let ran: Vec<_> = job.commands.iter().zip(&output.commands).collect();
+        let log: String = ran.iter().map(|(args, result)| result.to_log(args)).collect();
+        let file = name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', ".");
+        let saved = fs_err::write(logs.join(format!("job.{file}.out")), log);
+        saved.context(InfraCode::RunDirectory, format!("cannot save the output of job {name}"))?;
+        let Some((args, last)) = ran.last() else {
+            let files = output.files;
+            return Ok(JobOutput {
+                files,
+                ..JobOutput::default()
+            });
+        };
+        let ExecOutput { exit, stdout, stderr } = last;
+        let code = match exit {
+            Exit::Code(0) => {
+                let (stdout, stderr, files) = (stdout.clone().into(), stderr.clone().into(), output.files);
+                return Ok(JobOutput { stdout, stderr, files });
+            }
+            Exit::TimedOut => InfraCode::JobTimeout,
+            Exit::Code(_) | Exit::Signal => InfraCode::JobFailed,
+        };
+        let (command, exit, cause) = (format_command(args), exit.describe(job.timeout), last.explain());
+        Err(InfraError::new(
+            code,
+            format!("job {name} failed: `{command}` {exit}{cause}"),
+        ))
+    }
+}
+
+fn check_inside(path: &str) -> io::Result<()> {
+    let is_inside = (Path::new(path).components()).all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
+    let outside = || io::Error::other(format!("{path} is outside the job's directory"));
+    is_inside.then_some(()).ok_or_else(outside)
+}
+
+pub(super) fn write_files(task: &Task) -> io::Result<()> {
+    task.files.iter().try_for_each(|(path, content)| {
+        check_inside(path)?;
+        files::write(&task.directory.join(path), WritePolicy::Always, true, || Ok(content))
+    })
+}
+
+/// Reads the files that match the task's `outputs`, or are in a directory that matches. A pattern with wildcards may
+/// match nothing, but a plain path must exist.
+pub(super) fn read_outputs(task: &Task) -> io::Result<BTreeMap<String, Vec<u8>>> {
+    let (mut found, mut size) = (BTreeMap::new(), 0);
+    let root = glob::Pattern::escape(&task.directory.to_string_lossy());
+    for pattern in &task.outputs {
+        check_inside(pattern)?;
+        if !pattern.contains(['*', '?', '[']) && !task.directory.join(pattern).exists() {
+            return Err(io::Error::other(format!("the commands did not create {pattern}")));
+        }
+        let expand = |suffix| glob::glob(&format!("{root}/{}{suffix}", pattern.trim_end_matches('/')));
+        let (direct, nested) = (expand(""), expand("/**/*"));
+        for path in direct.map_err(io::Error::other)?.chain(nested.into_iter().flatten()) {
+            let path = path.map_err(io::Error::other)?;
+            let Some(relative) = path.strip_prefix(&task.directory).ok().filter(|_| path.is_file()) else {
+                continue;
+            };
+            size += fs_err::metadata(&path)?.len();
+            if size > MAX_FILES {
+                return Err(io::Error::other(format!("the files exceed {} MiB", MAX_FILES >> 20)));
+            }
+            found.insert(relative.to_string_lossy().into_owned(), fs_err::read(&path)?);
+        }
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outputs_select_files_and_directories() {
+        let directory = tempfile::Builder::new().prefix("[x]").tempdir().unwrap();
+        let paths = ["config/a.json", "config/b.toml", "keys/deep/.key", "other"];
+        let mut task = Task {
+            directory: directory.path().to_owned(),
+            files: paths.map(|path| (path.to_owned(), path.into())).into(),
+            outputs: ["config/*.json", "keys", "none/*"].map(str::to_owned).into(),
+            ..Task::default()
+        };
+        write_files(&task).unwrap();
+        let found = read_outputs(&task).unwrap();
+        assert_eq!(Vec::from_iter(found.keys()), ["config/a.json", "keys/deep/.key"]);
+        assert_eq!(found["config/a.json"], b"config/a.json");
+        for (pattern, error) in [("gone", "did not create gone"), ("../*", "outside the job's directory")] {
+            task.outputs = vec![pattern.to_owned()];
+            assert!(read_outputs(&task).unwrap_err().to_string().contains(error));
+        }
+    }
+}
