@@ -117,7 +117,7 @@ pub use trialnet_scenario::{Diagnostics, LoadedScenario};
 ///         Ok(rendered)
 ///     }
 ///
-///     fn client(&self, connection: Connection, _dialect: Option<&Dialect>) -> Box<dyn NodeClient> {
+///     fn client(&self, connection: Connection, _queries: Option<&Queries>) -> Box<dyn NodeClient> {
 ///         Box::new(CometClient::new(connection))
 ///     }
 /// }
@@ -134,10 +134,10 @@ pub mod chain {
     };
     pub use trialnet_chain::{
         BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration,
-        Contracts, Dialect, GenesisReports, Governance, HOME, Jailing, MembershipMethod, NodeLayout, P2P, PathError,
-        PowerTransactions, ProposalStatus, RPC, Registry, Rendered, RpcFuture, SetupJobs, StateSync, Transactions,
-        TrustOptions, ValidatorKey, ValidatorVotes, addresses_of, chain_id, dialed_peers, home, listen_address,
-        resolve_program, single_component_spec,
+        Contracts, GenesisReports, Governance, HOME, Jailing, MembershipMethod, NodeLayout, P2P, PathError,
+        PowerTransactions, ProposalStatus, Queries, RPC, Registry, Rendered, RpcFuture, SetupJobs, StateSync,
+        Transactions, TrustOptions, ValidatorKey, ValidatorVotes, addresses_of, chain_id, dialed_peers, home,
+        listen_address, resolve_program, single_component_spec,
     };
     pub use trialnet_model::membership::PowerChange;
     pub use trialnet_model::quorum::ConsensusModel;

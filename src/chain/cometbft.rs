@@ -31,8 +31,8 @@ use super::render::{
 use super::rpc::{CometClient, Connection, NodeClient};
 use super::tx::Kvstore;
 use super::{
-    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Dialect, ExternalKeys, HOME,
-    MembershipMethod, NodeLayout, P2P, PathError, PowerTransactions, RPC, Rendered, SetupJobs, ValidatorKey,
+    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, ExternalKeys, HOME,
+    MembershipMethod, NodeLayout, P2P, PathError, PowerTransactions, Queries, RPC, Rendered, SetupJobs, ValidatorKey,
     addresses_of, chain_id, comet_ports, genesis, home, resolve_program,
 };
 
@@ -166,7 +166,7 @@ impl Chain for Cometbft {
         Ok(Rendered { keys, ..rendered })
     }
 
-    fn client(&self, connection: Connection, _dialect: Option<&Dialect>) -> Box<dyn NodeClient> {
+    fn client(&self, connection: Connection, _queries: Option<&Queries>) -> Box<dyn NodeClient> {
         Box::new(CometClient::new(connection))
     }
 

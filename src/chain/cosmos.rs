@@ -36,8 +36,8 @@ use super::render::{
 use super::rpc::{CometClient, Connection, NodeClient, Rpc, RpcError};
 use super::tx::{sender, senders};
 use super::{
-    BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Dialect,
-    Jailing, MembershipMethod, NodeLayout, PowerTransactions, Rendered, RpcFuture, SENDERS, SetupJobs, Transactions,
+    BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Jailing,
+    MembershipMethod, NodeLayout, PowerTransactions, Queries, Rendered, RpcFuture, SENDERS, SetupJobs, Transactions,
     TrustOptions, ValidatorKey, chain_id, comet_ports, resolve_program,
 };
 
@@ -124,7 +124,7 @@ impl Chain for CosmosSdk {
         render_nodes(plan, addresses, |context| node_spec(context, &genesis))
     }
 
-    fn client(&self, connection: Connection, _dialect: Option<&Dialect>) -> Box<dyn NodeClient> {
+    fn client(&self, connection: Connection, _queries: Option<&Queries>) -> Box<dyn NodeClient> {
         Box::new(CometClient::new(connection).with_app_version())
     }
 

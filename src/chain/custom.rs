@@ -13,10 +13,10 @@ use trialnet_model::spec::{Addresses, File, JobOutput, NodeSpec, Port, Program};
 use trialnet_model::{Network, Node, Plan, Version};
 
 use super::render::{NodeContext, file, last_segment, named_by_version, render_nodes, version_table};
-use super::rpc::{CometClient, Connection, EthClient, NodeClient, QueryClient};
+use super::rpc::{Connection, NodeClient, QueryClient};
 use super::tx::Kvstore;
 use super::{
-    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Dialect, NodeLayout, Rendered,
+    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, NodeLayout, Queries, Rendered,
     chain_id, ethereum,
 };
 
@@ -73,12 +73,8 @@ impl Chain for Custom {
         })
     }
 
-    fn client(&self, connection: Connection, dialect: Option<&Dialect>) -> Box<dyn NodeClient> {
-        match dialect {
-            Some(Dialect::Comet) => Box::new(CometClient::new(connection)),
-            Some(Dialect::Eth) | None => Box::new(EthClient::new(connection)),
-            Some(Dialect::Own(queries)) => Box::new(QueryClient::new(connection, queries.clone())),
-        }
+    fn client(&self, connection: Connection, queries: Option<&Queries>) -> Box<dyn NodeClient> {
+        Box::new(QueryClient::new(connection, queries.cloned().unwrap_or_default()))
     }
 
     fn configuration(&self) -> &dyn Configuration {
@@ -239,7 +235,7 @@ mod tests {
             peer: "{name}@{address}".into(),
             separator: ";".into(),
             handshake: String::new(),
-            dialect: Dialect::Eth,
+            queries: crate::BuiltinClient::Ethereum.into(),
         }
     }
 

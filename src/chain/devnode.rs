@@ -24,8 +24,8 @@ use super::render::{
 use super::rpc::{CometClient, Connection, NodeClient};
 use super::tx::Kvstore;
 use super::{
-    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Dialect, MembershipMethod,
-    NodeLayout, P2P, PowerTransactions, RPC, Rendered, ValidatorKey, chain_id, comet_ports, topology,
+    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, MembershipMethod, NodeLayout, P2P,
+    PowerTransactions, Queries, RPC, Rendered, ValidatorKey, chain_id, comet_ports, topology,
 };
 
 /// The [`Chain`] implementation that configures and queries trialnet's built-in nodes.
@@ -131,7 +131,7 @@ impl Chain for Devnode {
         render_nodes(plan, addresses, |context| node_spec(context, &genesis))
     }
 
-    fn client(&self, connection: Connection, _dialect: Option<&Dialect>) -> Box<dyn NodeClient> {
+    fn client(&self, connection: Connection, _queries: Option<&Queries>) -> Box<dyn NodeClient> {
         Box::new(CometClient::new(connection))
     }
 

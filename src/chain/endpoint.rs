@@ -5,11 +5,13 @@ use std::sync::{Arc, Mutex};
 
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
+use trialnet_model::command::{Exec, ExecOutput};
 use trialnet_model::error::BoxError;
 use trialnet_model::record::RpcFailure;
 use trialnet_model::sync::lock;
 
 use crate::rpc::ClientFactory;
+use crate::template::Variables;
 
 /// How trialnet connects to one port of a node.
 #[derive(Clone, Debug)]
@@ -20,6 +22,33 @@ pub struct Endpoint {
     pub port_forward: Option<PortForwardStatus>,
     /// Creates the RPC client of a simulated node, which does not listen at `address`. `None` uses the chain's client.
     pub client: Option<ClientFactory>,
+    /// Reaches the rest of the node. If `None`, every request goes to `address`, and commands fail.
+    pub node: Option<Arc<dyn NodeAccess>>,
+}
+
+/// The parts of a node that requests can use besides its RPC port. Errors are descriptions of the cause.
+pub trait NodeAccess: Send + Sync {
+    /// Returns the endpoint of the port with this name.
+    ///
+    /// # Errors
+    /// If the node has no such port, or it cannot be forwarded.
+    fn endpoint(&self, port: &str) -> Result<Endpoint, String>;
+
+    /// Runs a command in one of the node's components. An error means that it could not be started.
+    fn exec<'a>(&'a self, _component: &'a str, _exec: &'a Exec) -> BoxFuture<'a, Result<ExecOutput, String>> {
+        Box::pin(async { Err("the node accepts no commands".to_owned()) })
+    }
+
+    /// Returns the template variables for the queries of a chain definition.
+    fn variables(&self) -> Variables {
+        Variables::default()
+    }
+}
+
+impl std::fmt::Debug for dyn NodeAccess {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("NodeAccess")
+    }
 }
 
 impl From<SocketAddr> for Endpoint {
@@ -28,6 +57,7 @@ impl From<SocketAddr> for Endpoint {
             address,
             port_forward: None,
             client: None,
+            node: None,
         }
     }
 }

@@ -42,7 +42,7 @@ use super::rpc::{Connection, EthClient, NodeClient, Rpc, RpcError};
 use super::tx::{sender, senders};
 use super::{
     BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Contracts,
-    Dialect, GenesisReports, MembershipMethod, NodeLayout, P2P, RPC, Rendered, RpcFuture, Transactions, ValidatorKey,
+    GenesisReports, MembershipMethod, NodeLayout, P2P, Queries, RPC, Rendered, RpcFuture, Transactions, ValidatorKey,
     ValidatorVotes, chain_id, resolve_program,
 };
 
@@ -156,7 +156,7 @@ impl Chain for Ethereum {
         })
     }
 
-    fn client(&self, connection: Connection, _dialect: Option<&Dialect>) -> Box<dyn NodeClient> {
+    fn client(&self, connection: Connection, _queries: Option<&Queries>) -> Box<dyn NodeClient> {
         Box::new(EthClient::new(connection))
     }
 

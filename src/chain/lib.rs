@@ -43,8 +43,8 @@ pub use render::{
     single_component_spec,
 };
 use rpc::{Connection, NodeClient, RpcError};
-pub use trialnet_model::custom::Dialect;
 pub use trialnet_model::link::Handshakes;
+pub use trialnet_model::query::{BuiltinClient, Queries};
 
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::spec::{Addresses, JobOutput, NodeSpec, Port, Program};
@@ -110,8 +110,8 @@ pub trait Chain: Send + Sync {
         outputs: &BTreeMap<String, JobOutput>,
     ) -> Result<Rendered, ChainError>;
 
-    /// Creates the RPC client for one node. `dialect` is the RPC protocol from `[network.custom]`, if there is one.
-    fn client(&self, connection: Connection, dialect: Option<&Dialect>) -> Box<dyn NodeClient>;
+    /// Creates the RPC client for one node. `queries` is `None` unless the chain is a chain definition.
+    fn client(&self, connection: Connection, queries: Option<&Queries>) -> Box<dyn NodeClient>;
 
     /// Returns the validation rules for a scenario's `config` keys. The default rejects every key.
     fn configuration(&self) -> &dyn Configuration {

@@ -6,9 +6,11 @@
 
 mod comet;
 mod connection;
-mod custom;
 mod eth;
+mod grpc;
 mod json;
+mod query;
+mod request;
 
 use std::fmt;
 use std::ops::Deref;
@@ -16,12 +18,15 @@ use std::sync::Arc;
 
 pub use comet::CometClient;
 pub use connection::{Client, Connection, MAX_BODY};
-pub(crate) use custom::QueryClient;
 pub use eth::EthClient;
+pub use grpc::select_descriptors;
+pub(crate) use query::QueryClient;
+pub use request::RenderedRequest;
 use trialnet_model::Ms;
+use trialnet_model::query::{BuiltinClient, Queries};
 use trialnet_model::record::{Header, RpcFailure};
 
-use super::{Chain, Dialect, RpcFuture};
+use super::{Chain, RpcFuture};
 
 /// The maximum number of block headers that one [`NodeClient::headers`] request returns.
 pub const MAX_HEADERS: u64 = 20;
@@ -90,14 +95,20 @@ impl ClientFactory {
 
     /// Returns the factory that calls [`Chain::client`].
     #[must_use]
-    pub fn for_chain(chain: &'static dyn Chain, dialect: Option<Dialect>) -> Self {
-        Self::new(move |connection| chain.client(connection, dialect.as_ref()))
+    pub fn for_chain(chain: &'static dyn Chain, queries: Option<Queries>) -> Self {
+        Self::new(move |connection| chain.client(connection, queries.as_ref()))
     }
 }
 
-impl From<Dialect> for ClientFactory {
-    fn from(dialect: Dialect) -> Self {
-        Self::for_chain(&crate::custom::Custom, Some(dialect))
+impl From<Queries> for ClientFactory {
+    fn from(queries: Queries) -> Self {
+        Self::new(move |connection| Box::new(QueryClient::new(connection, queries.clone())))
+    }
+}
+
+impl From<BuiltinClient> for ClientFactory {
+    fn from(client: BuiltinClient) -> Self {
+        Queries::from(client).into()
     }
 }
 
@@ -137,10 +148,12 @@ pub enum RpcError {
 }
 
 /// The status that a node reports.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// The latest height; 0 before the first block.
     pub height: u64,
+    /// The highest finalized height; `None` if the chain does not report one.
+    pub finalized: Option<u64>,
     /// The hash of the latest block, in upper-case hex; empty before the first block.
     pub hash: String,
     /// The lowest height that the node still has; 0 before the first block.
@@ -237,6 +250,17 @@ impl RpcError {
     fn failed(cause: RpcFailure, detail: impl fmt::Display) -> Self {
         let detail = detail.to_string();
         Self::Failed { cause, detail }
+    }
+
+    fn not_sent(detail: impl fmt::Display) -> Self {
+        Self::failed(RpcFailure::NotSent, json::truncate(detail.to_string()))
+    }
+
+    /// Adds a response and its `source`, such as `HTTP 200 OK for /status`, to the error about that response.
+    fn quoting(self, source: &str, body: &[u8]) -> Self {
+        let Self::Failed { detail, .. } = self else { return self };
+        let (detail, body) = (json::truncate(detail), json::quote(body));
+        Self::invalid_response(format!("{source}: {detail}; received {body}"))
     }
 
     pub(super) fn invalid_response(detail: impl fmt::Display) -> Self {

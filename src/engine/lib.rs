@@ -4,6 +4,7 @@
 //! queries about the judge's state. The driver, the steps and the fault controller run in their own tasks and only send
 //! records and queries; they never print or judge.
 
+mod access;
 pub mod backend;
 mod dispatcher;
 mod driver;

@@ -7,10 +7,12 @@ use std::sync::{Arc, Mutex};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::observe::Target;
 use trialnet_chain::rpc::{Client, ClientFactory, Rpc};
+use trialnet_chain::template::Variables;
 use trialnet_chain::{Chain, ExternalKeys, RPC};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::{Ms, NodeName, Plan};
 
+use crate::access;
 use crate::backend::NodeOps;
 use crate::dispatcher::EngineHandle;
 use crate::faults::{FaultController, FaultSet};
@@ -63,10 +65,11 @@ impl Network {
         over: CancellationToken,
     ) -> Result<Self, InfraError> {
         let http = Client::new().context(InfraCode::Rpc, "cannot create an HTTP client")?;
-        let factory = ClientFactory::for_chain(chain, plan.network.custom_dialect());
+        let factory = ClientFactory::for_chain(chain, plan.network.queries().cloned());
         let (mut rpc, mut targets) = (BTreeMap::new(), Vec::new());
         for node in prepared.rendered.nodes.iter().map(|spec| spec.name.clone()) {
-            let (endpoint, client) = (ops.nodes.endpoint(&node, RPC)?, factory.clone());
+            let endpoint = access::endpoint(&ops.nodes, &node, RPC, Variables::default())?;
+            let client = factory.clone();
             rpc.insert(node.clone(), http.node(endpoint.clone(), client.clone(), RPC_TIMEOUT));
             targets.push(Target { node, endpoint, client });
         }

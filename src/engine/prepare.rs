@@ -127,8 +127,7 @@ async fn prepare_attached(
     let mut requests = node_requests(plan, chain);
     for request in &mut requests {
         request.volumes.clear();
-        request.ports.retain(|port| port.name == RPC);
-        for port in &mut request.ports {
+        for port in request.ports.iter_mut().filter(|port| port.name == RPC) {
             port.number = attach.rpc_port.unwrap_or(port.number);
         }
     }
@@ -250,10 +249,12 @@ pub fn observer(plan: &Plan, chain: &dyn Chain, rendered: &Rendered) -> Option<O
     if plan.kubernetes.observe != ObserveFrom::Cluster {
         return None;
     }
+    let ports = chain.layout(&plan.network).ports.into_iter();
     let settings = ObserverSettings {
         protocol: observe::pod::PROTOCOL,
         chain: chain.info().name.to_owned(),
-        dialect: plan.network.custom_dialect(),
+        queries: plan.network.queries().cloned(),
+        ports: ports.map(|port| (port.name.to_string(), port.number)).collect(),
         config: observer_config(plan, &rendered.keys, Vec::new()),
     };
     let target = |spec: &NodeSpec| (spec.name.clone(), RPC.to_owned());

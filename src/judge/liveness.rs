@@ -141,6 +141,7 @@ impl Judge {
         let (code, timeout) = match streak.cause {
             RpcFailure::Opening => ("infra/port-forward", FORWARD_OPEN_TIMEOUT),
             RpcFailure::PortForward => ("infra/port-forward", FORWARD_LOST_TIMEOUT),
+            RpcFailure::NotSent => ("infra/rpc", FORWARD_LOST_TIMEOUT),
             RpcFailure::Timeout => ("liveness/hang", RPC_FAILURE_TIMEOUT),
             RpcFailure::Refused | RpcFailure::Broken | RpcFailure::InvalidResponse => {
                 ("liveness/unreachable", RPC_FAILURE_TIMEOUT)

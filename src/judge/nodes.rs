@@ -169,7 +169,7 @@ impl NodeTrack {
 
 /// Whether a request failed in trialnet's port-forward, and not on the node.
 pub(crate) const fn is_forward_failure(cause: RpcFailure) -> bool {
-    matches!(cause, RpcFailure::PortForward | RpcFailure::Opening)
+    cause.is_infrastructure()
 }
 
 /// Returns a short phrase for the cause of an RPC failure, such as "connection refused".
@@ -181,6 +181,7 @@ pub(crate) const fn describe_cause(cause: RpcFailure) -> &'static str {
         RpcFailure::InvalidResponse => "invalid responses",
         RpcFailure::PortForward => "trialnet's port-forward is down",
         RpcFailure::Opening => "trialnet's port-forward is not open yet",
+        RpcFailure::NotSent => "trialnet cannot send its request",
     }
 }
 

@@ -11,7 +11,7 @@ use crate::crash::{self, ExitLog};
 const ARGUMENT_CHARS: usize = 120;
 
 /// The template of a command line. No shell runs it, so it has no pipes, redirections or `$VARIABLES`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum CommandLine {
     /// One template per argument.

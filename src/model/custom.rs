@@ -5,7 +5,8 @@ use std::sync::LazyLock;
 
 use regex::{Captures, Regex};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+
+use crate::query::Queries;
 
 /// The definition of a custom chain. Strings may contain placeholders: see [`fill`] and [`PLACEHOLDERS`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +27,7 @@ pub struct Custom {
     /// if the node sends data unprompted.
     pub handshake: String,
     /// The RPC protocol with which trialnet queries the nodes.
-    pub dialect: Dialect,
+    pub queries: Queries,
 }
 
 /// The placeholders allowed in `args`, `env` and `files` besides the port names, with descriptions.
@@ -54,103 +55,6 @@ pub const PEER_PLACEHOLDERS: [(&str, &str); 6] = [
     ("index", "the peer's index in the network, from 0"),
     ("enode", "the public key of the peer's `{nodekey}`, 64 bytes in hex"),
 ];
-
-/// The RPC dialect of a custom chain's nodes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-#[expect(clippy::large_enum_variant, reason = "a network has one")]
-pub enum Dialect {
-    /// CometBFT's RPC, which the devnode speaks too.
-    Comet,
-    /// Ethereum's JSON-RPC.
-    Eth,
-    /// Queries defined in the scenario.
-    Own(RpcQueries),
-}
-
-/// The queries for a node's data. Data without a query is unknown and is not judged.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RpcQueries {
-    /// Headers of every request, for example `Authorization`.
-    pub headers: BTreeMap<String, String>,
-    /// The format of heights in requests.
-    pub numbers: HeightFormat,
-    /// The query for the node's latest height.
-    pub height: RpcQuery,
-    /// The query for the block at a given height.
-    pub block: Option<BlockQuery>,
-    /// The query for the number of peers, or for a list of them.
-    pub peers: Option<RpcQuery>,
-    /// The query for whether the node is catching up; `false` or a missing value means that it is not.
-    pub syncing: Option<RpcQuery>,
-    /// The query for the node's version string.
-    pub version: Option<RpcQuery>,
-}
-
-/// The format of block heights in RPC requests. Heights in responses are accepted in every format.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum HeightFormat {
-    /// A JSON number: `16`.
-    #[default]
-    Number,
-    /// A decimal string: `"16"`.
-    Decimal,
-    /// A hexadecimal string: `"0x10"`.
-    Hex,
-}
-
-/// An RPC request, and where to find the queried value in its response.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RpcQuery {
-    /// The RPC request to send to the node.
-    pub request: RpcRequest,
-    /// A JSON pointer (RFC 6901) into a method's result or a GET's response body. Empty for the whole value.
-    pub at: String,
-}
-
-/// An RPC request to a node. `{height}` in it stands for the queried block height.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum RpcRequest {
-    /// A JSON-RPC 2.0 call.
-    Call {
-        /// The name of the JSON-RPC method.
-        method: String,
-        /// The method's parameters: a list, or a table of named ones.
-        params: Value,
-    },
-    /// A GET of this path.
-    Get(String),
-}
-
-/// The request for a block, and the locations of the values that are compared between nodes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BlockQuery {
-    /// The request for the block at `{height}`; a `null` response means that the node has no such block.
-    pub request: RpcRequest,
-    /// A JSON pointer to the block's hash in the response.
-    pub hash: String,
-    /// A JSON pointer to the parent block's hash; `None` if the chain does not report it.
-    pub parent: Option<String>,
-    /// A JSON pointer to the application state after the block; `None` if the chain does not report it.
-    pub state: Option<String>,
-}
-
-impl RpcRequest {
-    /// Parses a request: a path if it starts with `/`, otherwise a method.
-    #[must_use]
-    pub fn of(text: &str, params: Value) -> Self {
-        if text.starts_with('/') {
-            Self::Get(text.to_owned())
-        } else {
-            Self::Call {
-                method: text.to_owned(),
-                params,
-            }
-        }
-    }
-}
 
 impl Custom {
     /// Returns whether nodes are configured with peers.

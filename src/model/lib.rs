@@ -18,6 +18,7 @@ pub mod link;
 pub mod membership;
 pub mod misbehave;
 pub mod process;
+pub mod query;
 pub mod quorum;
 pub mod record;
 #[cfg(any(test, feature = "test-support"))]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::query::{BuiltinClient, Queries};
 use crate::quorum::ConsensusModel;
 use crate::{Attach, Invariant, Ms, Resources, custom};
 
@@ -71,31 +72,21 @@ pub enum RpcData {
 }
 
 impl Network {
-    /// Returns the RPC dialect that `[network.custom]` declares.
+    /// Returns how the nodes of a chain definition are queried; `None` for a chain that is written in Rust.
     #[must_use]
-    pub fn custom_dialect(&self) -> Option<custom::Dialect> {
-        self.custom.as_ref().map(|custom| custom.dialect.clone())
+    pub fn queries(&self) -> Option<&Queries> {
+        self.custom.as_ref().map(|custom| &custom.queries)
     }
 
     /// Returns whether nodes expose this data over RPC.
     #[must_use]
     pub fn exposes(&self, data: RpcData) -> bool {
-        use custom::{BlockQuery, Dialect, RpcQueries};
-        match self.custom.as_ref().map(|custom| &custom.dialect) {
-            None | Some(Dialect::Comet) => true,
-            // Only Clique names its sealers.
-            Some(Dialect::Eth) => data != RpcData::Validators || self.consensus == ConsensusModel::Clique,
-            Some(Dialect::Own(RpcQueries {
-                block, peers, version, ..
-            })) => match data {
-                RpcData::Blocks => block.is_some(),
-                RpcData::Parents => matches!(block, Some(BlockQuery { parent: Some(_), .. })),
-                RpcData::States => matches!(block, Some(BlockQuery { state: Some(_), .. })),
-                RpcData::Peers => peers.is_some(),
-                RpcData::Version => version.is_some(),
-                RpcData::Validators => false,
-            },
-        }
+        self.queries().is_none_or(|queries| {
+            // Ethereum's JSON-RPC names the validators only for Clique.
+            let lacks_validators =
+                queries.client == Some(BuiltinClient::Ethereum) && self.consensus != ConsensusModel::Clique;
+            (queries.provides(data)).unwrap_or(data != RpcData::Validators || !lacks_validators)
+        })
     }
 
     /// Returns the invariants that cannot be judged, because nodes do not expose the data or the consensus model is

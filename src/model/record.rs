@@ -474,13 +474,23 @@ pub enum RpcFailure {
     Timeout,
     /// The connection broke.
     Broken,
-    /// The response is invalid for the chain's RPC dialect.
+    /// The response is invalid for the chain's RPC protocol.
     InvalidResponse,
     /// Trialnet's port-forward to the node is down; the node may be healthy.
     #[serde(alias = "tunnel")]
     PortForward,
     /// Trialnet's port-forward to the node is still opening because the cluster is busy; the node may be healthy.
     Opening,
+    /// Trialnet could not build the request, or could not start its command inside the node; the node may be healthy.
+    NotSent,
+}
+
+impl RpcFailure {
+    /// Returns whether the failure is trialnet's or the cluster's, so that it says nothing about the node.
+    #[must_use]
+    pub const fn is_infrastructure(self) -> bool {
+        matches!(self, Self::PortForward | Self::Opening | Self::NotSent)
+    }
 }
 
 /// The progress of a step.

@@ -8,6 +8,7 @@
 mod expect;
 mod matrix;
 mod network;
+mod query;
 mod read;
 mod steps;
 mod table;
@@ -19,6 +20,7 @@ use trialnet_model::{Invariant, LinkFaults, Ms, ObserveFrom, Provider, PullPolic
 pub(crate) use self::expect::*;
 pub(crate) use self::matrix::{Case, Matrix, cases};
 pub(crate) use self::network::*;
+pub(crate) use self::query::*;
 pub(crate) use self::read::*;
 pub(crate) use self::steps::*;
 pub(crate) use self::table::*;

@@ -10,6 +10,7 @@ mod kubernetes;
 mod membership;
 mod move_key;
 mod network;
+mod query;
 mod references;
 mod repeat;
 mod scale;
@@ -32,6 +33,7 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::{FORMAT, Ms, Network, Outcome, Plan, Timeouts};
 
 pub(crate) use self::kubernetes::{MEBI, parse_bytes};
+pub(crate) use self::query::RequestScope;
 use self::references::NamedStep;
 pub(crate) use self::references::RefKind;
 use self::values::MAX_DURATION;

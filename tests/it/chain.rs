@@ -404,7 +404,7 @@ async fn the_observer_records_devnode_headers_state_peers_and_power() {
     let target = |(node, address): (&String, &SocketAddr)| Target {
         node: node.clone(),
         endpoint: (*address).into(),
-        client: trialnet_chain::Dialect::Comet.into(),
+        client: trialnet_chain::BuiltinClient::Cometbft.into(),
     };
     let key = |name: &String| {
         (

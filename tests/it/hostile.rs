@@ -21,9 +21,9 @@ use std::time::{Duration, Instant};
 use nix::sys::resource::{Resource, setrlimit};
 use rand::RngExt as _;
 use serde_json::json;
-use trialnet_chain::Dialect;
+use trialnet_chain::BuiltinClient;
 use trialnet_chain::rpc::{Client, ClientFactory, CometClient, EthClient, Rpc};
-use trialnet_model::custom::{BlockQuery, HeightFormat, RpcQueries, RpcQuery, RpcRequest};
+use trialnet_model::query::{BlockQuery, Operation, Queries, Query, Request};
 use trialnet_model::record::Event;
 use trialnet_model::{BackendKind, Ms};
 use trialnet_report::run_dir::RunDir;
@@ -374,7 +374,7 @@ fn eth_answers() {
     if run_in_subprocess("eth_answers") {
         return;
     }
-    let node = AssertUnwindSafe(FakeNode::new(Dialect::Eth));
+    let node = AssertUnwindSafe(FakeNode::new(BuiltinClient::Ethereum));
     node.fuzz(
         "eth_answers",
         &[
@@ -403,28 +403,35 @@ fn custom_answers() {
     if run_in_subprocess("custom_answers") {
         return;
     }
-    let dialect = |request: &str, under: &str| {
-        let query = |at: &str| RpcQuery {
-            request: RpcRequest::of(request, json!([])),
-            at: format!("{under}{at}"),
+    let queries = |request: &Request, under: &str| {
+        let query = |at: &str| Query {
+            request: request.clone(),
+            pointer: format!("{under}{at}"),
         };
-        Dialect::Own(RpcQueries {
-            headers: std::collections::BTreeMap::new(),
-            numbers: HeightFormat::Hex,
-            height: query("/height"),
+        Queries {
+            height: Some(query("/height")),
             block: Some(BlockQuery {
-                request: RpcRequest::of(request, json!(["{height}"])),
-                hash: format!("{under}/block/hash"),
-                parent: Some(format!("{under}/block/parent")),
-                state: Some(format!("{under}/block/state")),
+                query: query("/block"),
+                hash: "/hash".into(),
+                parent: Some("/parent".into()),
+                state: Some("/state".into()),
             }),
             peers: Some(query("/peers")),
             syncing: Some(query("/syncing")),
             version: Some(query("/version")),
-        })
+            ..Queries::default()
+        }
     };
-    let nodes = [("ask", ""), ("/ask", "/result")]
-        .map(|(request, under)| AssertUnwindSafe(FakeNode::new(dialect(request, under))));
+    let call = Operation::JsonRpc {
+        path: "/".into(),
+        method: "ask".into(),
+        params: json!([]),
+    };
+    let nodes = [
+        (Request::new("rpc", call), ""),
+        (Request::get("rpc", "/ask"), "/result"),
+    ]
+    .map(|(request, under)| AssertUnwindSafe(FakeNode::new(queries(&request, under))));
     for node in &nodes {
         node.fuzz("custom_answers", &["status", "headers", "app_state", "peers"]);
     }

@@ -117,6 +117,7 @@ impl NodeClient for Rpc {
             let earliest = world.plan.network.initial_height.unwrap_or(1);
             drop(world);
             Ok(Status {
+                finalized: None,
                 height,
                 hash: self.hash(height),
                 earliest,

@@ -4,6 +4,7 @@
 //! newline-delimited JSON over a TCP connection that only a port-forward can reach. Timestamps come from the cluster
 //! node's monotonic clock, which continues across container restarts.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -29,11 +30,12 @@ use trialnet_model::spec::ObserverFile;
 use super::spool::{Reader, Spool};
 use super::{Config, Target, observe};
 use crate::clock::Clock;
+use crate::endpoint::{Endpoint, NodeAccess};
 use crate::rpc::ClientFactory;
-use crate::{Dialect, Registry};
+use crate::{Queries, Registry};
 
 /// The version of the in-cluster observer's settings file and of its protocol with trialnet.
-pub const PROTOCOL: u32 = 4;
+pub const PROTOCOL: u32 = 5;
 /// How often an idle observer tells its client that all records so far have been sent.
 const WATERMARK_INTERVAL: Duration = Duration::from_millis(50);
 /// The approximate number of bytes of records that are sent to the client in one write.
@@ -66,8 +68,11 @@ pub struct Settings {
     pub protocol: u32,
     /// The name of the chain, which determines the RPC client for the nodes.
     pub chain: String,
-    /// The RPC protocol that `[network.custom]` declares; `None` for other chains.
-    pub dialect: Option<Dialect>,
+    /// The queries of a chain definition; `None` for other chains.
+    pub queries: Option<Queries>,
+    /// The numbers of each node's ports, by name.
+    #[serde(default)]
+    pub ports: BTreeMap<String, u16>,
     /// How to poll the nodes. The list of nodes is not serialized here; it comes from [`ObserverFile::targets`].
     #[serde(flatten)]
     pub config: Config,
@@ -81,7 +86,7 @@ impl Settings {
     pub fn client_factory(&self) -> io::Result<ClientFactory> {
         let unknown = || io::Error::other(format!("this binary does not have the chain `{}`", self.chain));
         let chain = Registry::current().get(&self.chain).ok_or_else(unknown)?;
-        Ok(ClientFactory::for_chain(chain, self.dialect.clone()))
+        Ok(ClientFactory::for_chain(chain, self.queries.clone()))
     }
 }
 
@@ -321,8 +326,11 @@ async fn observe_and_serve(file: ObserverFile, settings: Settings) -> io::Result
     let client = settings.client_factory()?;
     let mut config = settings.config;
     for (node, host_port) in file.targets {
+        let mut endpoint = Endpoint::from(resolve(&node, &host_port).await?);
+        let (ip, ports) = (endpoint.address.ip(), settings.ports.clone());
+        endpoint.node = Some(Arc::new(ServicePorts { ip, ports }));
         config.targets.push(Target {
-            endpoint: resolve(&node, &host_port).await?.into(),
+            endpoint,
             node,
             client: client.clone(),
         });
@@ -345,6 +353,19 @@ async fn observe_and_serve(file: ObserverFile, settings: Settings) -> io::Result
             _ = term.recv() => return Ok(()),
             _ = interrupt.recv() => return Ok(()),
         }
+    }
+}
+
+/// The ports of a node's Service.
+struct ServicePorts {
+    ip: std::net::IpAddr,
+    ports: BTreeMap<String, u16>,
+}
+
+impl NodeAccess for ServicePorts {
+    fn endpoint(&self, port: &str) -> Result<Endpoint, String> {
+        let number = self.ports.get(port).ok_or_else(|| format!("unknown port `{port}`"))?;
+        Ok(SocketAddr::new(self.ip, *number).into())
     }
 }
 

@@ -377,7 +377,7 @@ mod tests {
                     node: "n-0".into(),
                     // This port is closed, so each poll is refused immediately.
                     endpoint: std::net::SocketAddr::from(([127, 0, 0, 1], 1)).into(),
-                    client: crate::Dialect::Comet.into(),
+                    client: crate::BuiltinClient::Cometbft.into(),
                 }],
                 interval: Ms(20),
                 timeout: HANG_GUARD,

@@ -185,7 +185,7 @@ impl Net {
             targets.push(Target {
                 node: format!("n{index}"),
                 endpoint: address.into(),
-                client: crate::Dialect::Comet.into(),
+                client: crate::BuiltinClient::Cometbft.into(),
             });
         }
         Self::observe_targets(nodes, addresses, targets, interval)
@@ -407,7 +407,7 @@ async fn blocks_within_the_reorg_depth_are_not_read() {
     let target = Target {
         node: "n0".into(),
         endpoint: address.into(),
-        client: crate::Dialect::Comet.into(),
+        client: crate::BuiltinClient::Cometbft.into(),
     };
     let mut net = Net::with_depth(2, vec![node.clone()], vec![address], vec![target], Ms(20));
     let highest = |records: &[Record]| {
@@ -433,7 +433,7 @@ async fn node_may_start_late_and_stop_again() {
     let target = Target {
         node: "n0".into(),
         endpoint: address.into(),
-        client: crate::Dialect::Comet.into(),
+        client: crate::BuiltinClient::Cometbft.into(),
     };
     let mut net = Net::observe_targets(vec![node.clone()], vec![address], vec![target], Ms(20));
     net.wait_until("refusals", |records| rpc_failures(records, "n0").len() >= 2)
@@ -682,7 +682,7 @@ fn a_hundred_nodes_at_five_hertz() {
             Target {
                 node: format!("n{index}"),
                 endpoint: address.into(),
-                client: crate::Dialect::Comet.into(),
+                client: crate::BuiltinClient::Cometbft.into(),
             }
         })
         .collect();

@@ -1,4 +1,4 @@
-//! CometBFT's RPC dialect (0.37, 0.38, 1.0), which the devnode also implements.
+//! CometBFT's RPC protocol (0.37, 0.38, 1.0), which the devnode also implements.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -96,6 +96,7 @@ impl NodeClient for CometClient {
             let status = self.connection.exchange(request, MAX_STATUS, parse::<StatusResult>);
             let (StatusResult { node_info, sync_info }, app_version) = tokio::try_join!(status, self.app_version())?;
             Ok(Status {
+                finalized: None,
                 height: sync_info.latest_block_height.0,
                 hash: normalize_hex(sync_info.latest_block_hash)?,
                 earliest: sync_info.earliest_block_height.0,

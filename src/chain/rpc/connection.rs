@@ -1,19 +1,26 @@
 //! The HTTP transport to the nodes: bounded bodies, timeouts, and the classification of connection errors.
 
+use std::collections::HashMap;
 use std::error::Error;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use reqwest::{RequestBuilder, Url};
+use http_body_util::BodyExt as _;
+use reqwest::header::HeaderMap;
+use reqwest::{ClientBuilder, RequestBuilder, StatusCode, Url};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use trialnet_model::Ms;
+use trialnet_model::query::Request;
 use trialnet_model::record::RpcFailure;
 
-use super::json::{from_json, quote, truncate};
+use super::grpc::Channel;
+use super::json::{from_json, truncate};
 use super::{ClientFactory, Rpc, RpcError};
-use crate::endpoint::{Endpoint, PortForwardStatus};
+use crate::endpoint::{Endpoint, NodeAccess, PortForwardStatus};
 
 /// The HTTP clients that all RPC connections to nodes share. Created once per run and cheap to clone.
 #[derive(Clone, Debug)]
@@ -22,6 +29,8 @@ pub struct Client {
     pooled: reqwest::Client,
     /// The HTTP client that opens a new connection for each request.
     unpooled: reqwest::Client,
+    /// The number of transactions that `send_tx` queries have submitted.
+    pub(super) transactions: Arc<AtomicU64>,
 }
 
 impl Client {
@@ -31,56 +40,89 @@ impl Client {
     /// If the HTTP client cannot be initialized.
     pub fn new() -> Result<Self, RpcError> {
         let build = |idle_connections| {
-            reqwest::Client::builder()
-                // Nodes are reached on local addresses, so ignore any proxy in the environment.
-                .no_proxy()
-                .redirect(reqwest::redirect::Policy::none())
-                .tcp_nodelay(true)
-                .pool_max_idle_per_host(idle_connections)
-                // CometBFT closes idle connections after ten seconds. Closing them first avoids a race.
-                .pool_idle_timeout(Duration::from_secs(8))
-                .build()
-                .map_err(|error| {
-                    RpcError::failed(
-                        RpcFailure::PortForward,
-                        format!("cannot create an HTTP client: {error}"),
-                    )
-                })
+            let builder = reqwest::Client::builder().http1_only();
+            http_client(builder.pool_max_idle_per_host(idle_connections))
         };
         Ok(Self {
             pooled: build(4)?,
             unpooled: build(0)?,
+            transactions: Arc::default(),
         })
     }
 
     /// Returns an RPC client for the node at `endpoint`, built by `factory`, with the given request timeout.
     #[must_use]
     pub fn node(&self, endpoint: impl Into<Endpoint>, factory: impl Into<ClientFactory>, timeout: Ms) -> Rpc {
-        let endpoint = endpoint.into();
-        let base = format!("http://{}/", endpoint.address).parse();
-        let connection = Connection {
+        let mut endpoint: Endpoint = endpoint.into();
+        let factory = endpoint.client.take().unwrap_or_else(|| factory.into());
+        Rpc::new(self.connect(endpoint, timeout), factory)
+    }
+
+    /// Returns the transport to the node at `endpoint`, with the given request timeout. It connects on first use.
+    #[must_use]
+    pub fn connect(&self, endpoint: Endpoint, timeout: Ms) -> Connection {
+        Connection {
             client: self.clone(),
             address: endpoint.address,
-            base: base.expect("a socket address is a valid URL host"),
+            base: base_url(endpoint.address, false),
             timeout: timeout.duration(),
             port_forward: endpoint.port_forward,
-        };
-        Rpc::new(connection, endpoint.client.unwrap_or_else(|| factory.into()))
+            node: endpoint.node,
+            channels: Arc::default(),
+        }
     }
+}
+
+/// Builds an HTTP client with the settings that all requests to nodes share.
+pub(super) fn http_client(builder: ClientBuilder) -> Result<reqwest::Client, RpcError> {
+    #[cfg(feature = "tls")]
+    let builder = {
+        // This fails if the process already has a provider, which is then used.
+        drop(rustls::crypto::ring::default_provider().install_default());
+        // Test networks have self-signed certificates, and no certificate names the address of a port-forward.
+        builder.tls_danger_accept_invalid_certs(true)
+    };
+    builder
+        // Nodes are reached on local addresses, so ignore any proxy in the environment.
+        .no_proxy()
+        .redirect(reqwest::redirect::Policy::none())
+        .tcp_nodelay(true)
+        // CometBFT closes idle connections after ten seconds. Closing them first avoids a race.
+        .pool_idle_timeout(Duration::from_secs(8))
+        .build()
+        .map_err(|error| RpcError::not_sent(format!("cannot create an HTTP client: {error}")))
+}
+
+fn base_url(address: SocketAddr, tls: bool) -> Url {
+    let url = format!("{}://{address}/", if tls { "https" } else { "http" }).parse();
+    url.expect("a socket address is a valid URL host")
+}
+
+/// A complete HTTP response.
+pub(super) struct Received {
+    pub(super) status: StatusCode,
+    /// The path of the request.
+    pub(super) path: String,
+    /// The headers and the trailers.
+    pub(super) headers: HeaderMap,
+    pub(super) body: Vec<u8>,
 }
 
 /// The maximum size of a response body, in bytes.
 pub const MAX_BODY: usize = 8 * 1024 * 1024;
 
-/// The HTTP transport to one node's RPC port, with a request timeout.
+/// The transport to one node, with a request timeout.
 #[derive(Clone, Debug)]
 pub struct Connection {
-    client: Client,
+    pub(super) client: Client,
     address: SocketAddr,
     pub(super) base: Url,
-    timeout: Duration,
+    pub(super) timeout: Duration,
     /// The port-forward to the node, if the node does not run on the host.
     port_forward: Option<PortForwardStatus>,
+    pub(super) node: Option<Arc<dyn NodeAccess>>,
+    /// The open gRPC channel of each request.
+    pub(super) channels: Arc<Mutex<HashMap<Request, Channel>>>,
 }
 
 impl Connection {
@@ -95,8 +137,27 @@ impl Connection {
     /// # Errors
     /// If the node does not respond in time, or the response is too large or not a `T`.
     pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, RpcError> {
-        let url = format!("{}{}", self.base, path.trim_start_matches('/'));
-        self.exchange(self.client.pooled.get(url), MAX_BODY, from_json).await
+        self.exchange(self.http().get(self.url(path)), MAX_BODY, from_json)
+            .await
+    }
+
+    pub(super) fn url(&self, path: &str) -> String {
+        format!("{}{}", self.base, path.trim_start_matches('/'))
+    }
+
+    pub(super) const fn http(&self) -> &reqwest::Client {
+        &self.client.pooled
+    }
+
+    /// Returns a copy of this transport that connects to the node's port with this name.
+    pub(super) fn to_port(&self, port: &str, tls: bool) -> Result<Self, RpcError> {
+        let mut copy = self.clone();
+        if let Some(node) = &self.node {
+            let endpoint = node.endpoint(port).map_err(RpcError::not_sent)?;
+            (copy.address, copy.port_forward) = (endpoint.address, endpoint.port_forward);
+        }
+        copy.base = base_url(copy.address, tls);
+        Ok(copy)
     }
 
     /// Returns a copy of this transport that opens a new TCP connection for each request, with the given request
@@ -104,6 +165,7 @@ impl Connection {
     pub(super) fn unpooled(&self, timeout: Ms) -> Self {
         let mut copy = self.clone();
         copy.client.pooled = self.client.unpooled.clone();
+        copy.channels = Arc::default();
         copy.timeout = timeout.duration();
         copy
     }
@@ -124,16 +186,14 @@ impl Connection {
         max_bytes: usize,
         decode: impl FnOnce(&[u8]) -> Result<T, RpcError>,
     ) -> Result<T, RpcError> {
+        let Received { status, path, body, .. } = self.fetch(request, max_bytes).await?;
+        decode(&body).map_err(|error| error.quoting(&format!("HTTP {status} for {path}"), &body))
+    }
+
+    /// Sends a request and returns its response, whose body may have at most `max_bytes` bytes.
+    pub(super) async fn fetch(&self, request: RequestBuilder, max_bytes: usize) -> Result<Received, RpcError> {
         let fetched = self.with_timeout(fetch(request, max_bytes)).await;
-        let (response, body) = fetched.map_err(|error| self.attribute_error(error))?;
-        decode(&body).map_err(|error| match error {
-            RpcError::Failed { detail, .. } => {
-                let (status, path) = (response.status(), response.url().path());
-                let (detail, body) = (truncate(detail), quote(&body));
-                RpcError::invalid_response(format!("HTTP {status} for {path}: {detail}; received {body}"))
-            }
-            RpcError::Refused { .. } => error,
-        })
+        fetched.map_err(|error| self.attribute_error(error))
     }
 
     /// Applies the request timeout to a future.
@@ -160,29 +220,43 @@ impl Connection {
 
 /// Sends a request and returns the response and its body. An HTTP error status is not a failure, because CometBFT sends
 /// its JSON-RPC errors with status 500.
-async fn fetch(request: RequestBuilder, max_bytes: usize) -> Result<(reqwest::Response, Vec<u8>), RpcError> {
-    let mut response = request.send().await.map_err(|error| transport_error(&error))?;
+async fn fetch(request: RequestBuilder, max_bytes: usize) -> Result<Received, RpcError> {
+    let response = request.send().await.map_err(|error| transport_error(&error))?;
     let status = response.status();
     if status.is_redirection() {
         return Err(RpcError::invalid_response(format!(
             "the response is a redirect ({status})"
         )));
     }
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(|error| transport_error(&error))? {
+    let (path, mut headers) = (response.url().path().to_owned(), response.headers().clone());
+    let (mut frames, mut body) = (reqwest::Body::from(response), Vec::new());
+    while let Some(frame) = frames.frame().await {
+        let chunk = match frame.map_err(|error| transport_error(&error))?.into_data() {
+            Ok(chunk) => chunk,
+            Err(frame) => {
+                headers.extend(frame.into_trailers().unwrap_or_default());
+                continue;
+            }
+        };
         if body.len() + chunk.len() > max_bytes {
             let detail = format!("the response has more than {max_bytes} bytes");
             return Err(RpcError::invalid_response(detail));
         }
         body.extend_from_slice(&chunk);
     }
-    Ok((response, body))
+    Ok(Received {
+        status,
+        path,
+        headers,
+        body,
+    })
 }
 
 fn transport_error(error: &reqwest::Error) -> RpcError {
     let sources = || std::iter::successors(error.source(), |&source| source.source());
     let io_error = sources().filter_map(|source| source.downcast_ref::<io::Error>()).last();
     let cause = match io_error.map(io::Error::kind) {
+        _ if error.is_builder() => RpcFailure::NotSent,
         _ if error.is_timeout() => RpcFailure::Timeout,
         Some(io::ErrorKind::ConnectionRefused) => RpcFailure::Refused,
         Some(io::ErrorKind::TimedOut) => RpcFailure::Timeout,

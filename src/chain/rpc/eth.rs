@@ -120,6 +120,7 @@ impl NodeClient for EthClient {
             let (moniker, version) = name_and_version(&client);
             let height = latest.number.0;
             Ok(Status {
+                finalized: None,
                 height,
                 hash: if height == 0 { String::new() } else { latest.hash.0 },
                 earliest: height.min(1),

@@ -110,9 +110,8 @@ pub fn open_dynamic(
     let accepting = tokio::spawn(accept(listener, target, status.clone()));
     Ok(PortForward {
         endpoint: Endpoint {
-            address,
             port_forward: Some(status),
-            client: None,
+            ..address.into()
         },
         _accepting: AbortOnDropHandle::new(accepting),
     })

@@ -254,6 +254,11 @@ codes! {
          peered if a port named `p2p` exists. `consensus` selects the consensus model; without it, there is no quorum \
          analysis and only `expect` steps determine the result. A chain with reorgs needs `consensus = \
          \"longest-chain\"` and a `depth`.";
+    QUERY = "scenario/query", "a query or a request to a node is invalid",
+        "A request has one of three keys: `request` (an HTTP path such as \"/status\", or a JSON-RPC method), `grpc` \
+         (\"package.Service/Method\") or `command`. A JSON pointer, in `pointer` or after a `#`, selects a value from \
+         the response: `height = \"/status#/result/height\"`. A chain definition needs a `client` or a `height` query. \
+         The page \"Queries\" of the book describes all keys.";
     TEMPLATE = "scenario/template", "a template is invalid or uses an unknown name",
         "Templates use the syntax of MiniJinja (Jinja2): `{{ node.home }}` inserts a value, and \
          `{% for peer in peers %}…{% endfor %}` repeats text. An unknown name is always an error; the message lists \

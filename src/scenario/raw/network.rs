@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 use trialnet_chain::Registry;
-use trialnet_model::custom::{Dialect, HeightFormat};
+use trialnet_model::query::BuiltinClient;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::{Keys, Ms, Persistence, Role, Start, SyncMode};
 
-use super::{At, Config, Definitions, Input, Named, Power, Read, RpcQuery, keywords, tables, unknown_value};
+use super::{At, Config, Definitions, Input, Named, Power, Queries, Read, keywords, tables, unknown_value};
 use crate::diag::Problem;
 
 tables! {
@@ -63,59 +63,15 @@ tables! {
         /// Bytes that make a node answer on its `p2p` port, as text or as hex with a `0x` prefix. Trialnet sends them
         /// when it probes a link to verify a fault. Omit this key if the node sends data first on a new connection.
         handshake: String,
-        /// A built-in RPC dialect. Use `rpc` instead to define the queries yourself.
-        dialect: Dialect,
-        /// Custom RPC queries, as an alternative to `dialect`.
-        rpc: Rpc,
+        /// A built-in client, which provides the data that has no query.
+        client: BuiltinClient,
+        /// The queries with which trialnet reads a node.
+        queries: Queries,
         /// Consensus model for quorum analysis. Default: "none", which does not predict whether the chain makes
         /// progress.
         consensus: ConsensusModel,
         /// Number of confirmations after which a block counts as final. Only with `consensus = "longest-chain"`.
         depth: u64,
-    }
-
-    /// RPC queries. Each is an HTTP path ("/status") or a JSON-RPC method ("getinfo"), followed by `#` and a JSON
-    /// pointer into the response: "/status#/sync/height". For a method, the pointer is relative to `result`. Checks
-    /// that depend on an omitted query are skipped.
-    Rpc "`rpc`" {
-        /// Query for the latest height.
-        height: RpcQuery = required,
-        /// Query for the block at a given height.
-        block: Block,
-        /// Query for the number of peers, or for a list of peers.
-        peers: RpcQuery,
-        /// Query for whether the node is catching up.
-        syncing: RpcQuery,
-        /// Query for the version that the node reports.
-        version: RpcQuery,
-        /// How trialnet encodes block heights in requests. Default: "number". Responses may encode heights as JSON
-        /// numbers, decimal strings or hexadecimal strings.
-        numbers: HeightFormat,
-        /// HTTP headers for every request, for example { Authorization = "Basic …" }.
-        headers: Named<String>,
-    }
-
-    /// An RPC query with parameters.
-    RpcRequest "an RPC query" {
-        /// An HTTP path or a JSON-RPC method, followed by `#` and a JSON pointer.
-        request: String = required,
-        /// Parameters of the JSON-RPC method.
-        params: Vec<At<Value>>,
-    }
-
-    /// Query for a block. Use `{height}` in the path or the parameters. A `null` or error response means that the node
-    /// does not have the block.
-    Block "`block`" {
-        /// An HTTP path or a JSON-RPC method.
-        request: String = required,
-        /// Parameters of the JSON-RPC method, for example ["{height}", false].
-        params: Vec<At<Value>>,
-        /// JSON pointer to the block hash. Default: the whole response.
-        hash: String,
-        /// JSON pointer to the parent block's hash.
-        parent: String,
-        /// JSON pointer to the state hash after the block.
-        state: String,
     }
 
     /// An application that runs next to each node as the component `app`, connected over a Unix socket.
@@ -198,13 +154,6 @@ tables! {
 }
 
 keywords! {
-    Dialect {
-        /// Ethereum's JSON-RPC.
-        "ethereum" => Self::Eth,
-        /// CometBFT's RPC.
-        "cometbft" => Self::Comet,
-    }
-
     ConsensusModel {
         /// The consensus model is unknown, so trialnet does not predict whether faults halt the chain.
         "none" => Self::Unknown,
@@ -217,15 +166,6 @@ keywords! {
         "raft" => Self::Raft,
         /// Any block producer can make progress. Blocks are final after `depth` confirmations.
         "longest-chain" => Self::LongestChain { depth: 0 },
-    }
-
-    HeightFormat {
-        /// A JSON number, such as 16.
-        "number" => Self::Number,
-        /// A decimal string, such as "16".
-        "decimal" => Self::Decimal,
-        /// A hexadecimal string, such as "0x10".
-        "hex" => Self::Hex,
     }
 
     Role {

@@ -6,7 +6,7 @@ use trialnet_model::Ms;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::command::CommandLine;
 
-use super::{At, Definitions, Input, Read, RpcRequest};
+use super::{At, Definitions, Input, Read};
 use crate::diag::Problem;
 
 impl Read for String {
@@ -247,25 +247,6 @@ impl Read for Value {
 
     fn schema(_: &mut Definitions) -> Value {
         json!({})
-    }
-}
-
-/// An RPC query: a string, or a table with parameters.
-pub(crate) enum RpcQuery {
-    Text(String),
-    Table(RpcRequest),
-}
-
-impl Read for RpcQuery {
-    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
-        match from.value {
-            DeValue::Table(_) => RpcRequest::read(from, out).map(Self::Table),
-            _ => String::read(from, out).map(Self::Text),
-        }
-    }
-
-    fn schema(definitions: &mut Definitions) -> Value {
-        json!({ "anyOf": [{ "type": "string" }, RpcRequest::schema(definitions)] })
     }
 }
 

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use trialnet_chain::NodeLayout;
+use trialnet_chain::template::Variables;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::custom::{
-    BlockQuery, Custom, Dialect, PEER_PLACEHOLDERS, PLACEHOLDERS, RpcQueries, RpcQuery, RpcRequest, placeholders,
-};
+use trialnet_model::custom::{Custom, PEER_PLACEHOLDERS, PLACEHOLDERS, placeholders};
 use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::spec::Port;
 use trialnet_model::{BackendKind, Corrupt, RpcData, Version};
 
-use super::Checker;
+use super::{Checker, RequestScope};
 use crate::diag::{Span, did_you_mean};
 use crate::raw::{self, At, Config, Named, OptionalKey as _};
 
@@ -30,8 +30,7 @@ impl Checker<'_> {
             (true, Some(custom)) => self.plan.network.custom = self.custom_definition(custom, version),
             (true, None) => {
                 let message = "`chain = \"custom\"` requires a `[network.custom]` table";
-                let help =
-                    "add `[network.custom]` with `binary = \"…\"`, `args = [\"…\"]` and `dialect = \"ethereum\"`";
+                let help = "add `[network.custom]` with `binary = \"…\"`, `args = [\"…\"]` and `client = \"ethereum\"`";
                 self.report(code::CUSTOM, &chain.at, message, "missing definition", help);
             }
             (false, Some(custom)) => {
@@ -46,8 +45,11 @@ impl Checker<'_> {
     fn custom_definition(&mut self, custom: &At<raw::Custom>, version: Option<&At<String>>) -> Option<Custom> {
         let (handshake, files) = (&custom.handshake, &custom.files);
         self.plan.network.consensus = self.consensus_model(custom.consensus.as_ref(), custom.depth.as_ref());
-        let dialect = self.dialect(custom);
         let ports = self.ports(custom.ports.as_ref());
+        let named = ports.iter().map(|(name, number)| Port::new(name.clone(), *number));
+        let (variables, layout) = (Variables::default(), NodeLayout::single("node", named.collect()));
+        let scope = RequestScope::new(&variables, &layout);
+        let queries = self.queries(custom.client.as_ref(), custom.queries.as_ref(), &custom.key, scope);
         if self.plan.network.attach.is_some() {
             let launch_keys = ["binary", "image", "program", "args", "env", "files"];
             for (_, at) in custom.present.among(&launch_keys) {
@@ -65,7 +67,7 @@ impl Checker<'_> {
             peer: custom.peer.value().unwrap_or_else(|| "{address}".into()),
             separator: custom.separator.value().unwrap_or_else(|| ",".into()),
             handshake: handshake.value().unwrap_or_default(),
-            dialect: dialect?,
+            queries: queries?,
         };
         if let Some(handshake) = handshake
             && definition.handshake_bytes().is_none()
@@ -263,125 +265,22 @@ impl Checker<'_> {
         }
     }
 
-    fn dialect(&mut self, custom: &At<raw::Custom>) -> Option<Dialect> {
-        match (custom.dialect.value(), &custom.rpc) {
-            (Some(builtin), None) => Some(builtin),
-            (None, Some(rpc)) => self.rpc_queries(rpc).map(Dialect::Own),
-            (Some(_), Some(rpc)) => {
-                let message = "`rpc` cannot be combined with `dialect`";
-                let help = "remove one of the two keys";
-                self.reject(code::CUSTOM, &rpc.key, message, "conflicts with `dialect`", help)
-            }
-            (None, None) if custom.present.has_any(&["dialect", "rpc"]) => None,
-            (None, None) => {
-                let message = "a custom chain requires `dialect` or `rpc` to query the nodes' height";
-                let help = "add `dialect = \"ethereum\"` or \"cometbft\", or `rpc = { height = \"/status#/height\" }`";
-                self.reject(code::CUSTOM, &custom.key, message, "missing `dialect` or `rpc`", help)
-            }
-        }
-    }
-
-    fn rpc_queries(&mut self, rpc: &At<raw::Rpc>) -> Option<RpcQueries> {
-        // An invalid query has already been reported; keep checking the others.
-        let [height, peers, syncing, version] =
-            [&rpc.height, &rpc.peers, &rpc.syncing, &rpc.version].map(|query| self.rpc_query(query.as_ref()?));
-        let block = rpc.block.as_ref().and_then(|block| self.block_query(block));
-        for (name, value) in rpc.headers.iter().flat_map(|headers| &headers.value.0) {
-            let token =
-                |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
-            if !token(name) || !value.chars().all(|c| c == ' ' || c.is_ascii_graphic()) {
-                let message = format!("invalid HTTP header `{name}`");
-                let help = "use letters, digits and dashes in the name, and printable ASCII characters in the value";
-                self.report(code::CUSTOM, &name.at, message, "invalid header", help);
-            }
-        }
-        Some(RpcQueries {
-            headers: Named::to_map(rpc.headers.as_ref()),
-            numbers: rpc.numbers.value().unwrap_or_default(),
-            height: height?,
-            block,
-            peers,
-            syncing,
-            version,
-        })
-    }
-
-    fn rpc_query(&mut self, query: &At<raw::RpcQuery>) -> Option<RpcQuery> {
-        let (text, params) = match &query.value {
-            raw::RpcQuery::Text(text) => (text, None),
-            raw::RpcQuery::Table(table) => (&table.request.as_ref()?.value, table.params.as_ref()),
-        };
-        let (request, at) = text.split_once('#').unwrap_or((text.as_str(), ""));
-        let at = self.json_pointer(at, &query.at)?;
-        Some(RpcQuery {
-            request: self.request(request, &query.at, params)?,
-            at,
-        })
-    }
-
-    fn block_query(&mut self, block: &At<raw::Block>) -> Option<BlockQuery> {
-        let query = block.request.as_ref()?;
-        let parsed = self.request(query, &query.at, block.params.as_ref())?;
-        let [hash, parent, state] = [&block.hash, &block.parent, &block.state]
-            .map(|at| at.as_ref().and_then(|at| self.json_pointer(at, &at.at)));
-        let has_height = |text: &str| text.contains("{height}");
-        let uses_height = match &parsed {
-            RpcRequest::Get(path) => has_height(path),
-            RpcRequest::Call { params, .. } => has_height(&params.to_string()),
-        };
-        if !uses_height {
-            let message = "the block query does not depend on the height";
-            let help = "write `{height}` in the path, or in the parameters: `params = [\"{height}\"]`";
-            return self.reject(code::CUSTOM, &query.at, message, "missing `{height}`", help);
-        }
-        Some(BlockQuery {
-            request: parsed,
-            hash: hash.unwrap_or_default(),
-            parent,
-            state,
-        })
-    }
-
-    fn request(&mut self, text: &str, at: &Span, params: Option<&At<Vec<At<Value>>>>) -> Option<RpcRequest> {
-        let path = text.starts_with('/');
-        let valid = !text.is_empty() && !text.starts_with("//") && text.chars().all(|c| c.is_ascii_graphic());
-        if !valid {
-            let message = format!("\"{text}\" is not a valid HTTP path or JSON-RPC method");
-            let help = "a path starts with a single `/` (\"/status\") and a method does not (\"getinfo\"); neither may \
-                 contain spaces";
-            return self.reject(code::CUSTOM, at, message, "invalid request", help);
-        }
-        if let Some(params) = params.filter(|_| path) {
-            let help = "put the parameters in the path: \"/blocks/{height}?full=false\"";
-            let message = "`params` cannot be used with an HTTP path";
-            return self.reject(code::CUSTOM, &params.key, message, "only for JSON-RPC methods", help);
-        }
-        Some(RpcRequest::of(text, raw::values(params).into()))
-    }
-
-    /// Returns `text` if it is a JSON pointer (empty, or starting with `/`), and otherwise reports it.
-    fn json_pointer(&mut self, text: &str, at: &Span) -> Option<String> {
-        if text.is_empty() || text.starts_with('/') {
-            return Some(text.to_owned());
-        }
-        let message = format!("invalid JSON pointer \"{text}\"");
-        let help = "start each key with `/`, as in \"/result/height\"; use an index for a list element, as in \"/0\"";
-        self.reject(code::CUSTOM, at, message, "must start with `/`", help)
-    }
-
     /// Rejects the expectation or upgrade at the span `at` if the nodes cannot report the data `what` over RPC.
     pub(super) fn require_query(&mut self, what: RpcData, at: &Span) -> Option<()> {
         if self.plan.network.exposes(what) {
             return Some(());
         }
         let (message, help) = match what {
-            RpcData::Peers => ("no RPC query is defined for the nodes' peers", "add `peers` to `rpc`"),
+            RpcData::Peers => (
+                "no RPC query is defined for the nodes' peers",
+                "add `peers` to `[queries]`",
+            ),
             RpcData::Version => (
                 "no RPC query is defined for the nodes' version",
-                "add `version` to `rpc`",
+                "add `version` to `[queries]`",
             ),
             RpcData::Blocks | RpcData::Parents | RpcData::States => {
-                ("no RPC query is defined for blocks", "add `block` to `rpc`")
+                ("no RPC query is defined for blocks", "add `block` to `[queries]`")
             }
             RpcData::Validators => ("these nodes do not report the validator set", "remove this expectation"),
         };
@@ -399,9 +298,13 @@ impl Checker<'_> {
 
     /// Rejects the key at `at` if trialnet cannot build transactions for the scenario's chain.
     pub(super) fn require_transactions(&mut self, at: &Span) -> Option<()> {
-        let custom = self.plan.network.custom.as_ref();
-        let message = if custom.is_some_and(|custom| custom.dialect != Dialect::Comet) {
-            "trialnet cannot build transactions for this custom chain"
+        let message = if self
+            .plan
+            .network
+            .queries()
+            .is_some_and(|queries| !queries.can_send_tx())
+        {
+            "the chain definition has no `send_tx` query"
         } else if self
             .chain
             .is_some_and(|chain| chain.capabilities().transactions.is_none())

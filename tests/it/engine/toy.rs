@@ -2,7 +2,7 @@
 
 use trialnet_chain::rpc::{CometClient, Connection, NodeClient, Rpc};
 use trialnet_chain::{
-    Chain, ChainCapabilities, ChainError, ChainInfo, Dialect, GenesisReports, NodeLayout, RPC, Rendered, RpcFuture,
+    Chain, ChainCapabilities, ChainError, ChainInfo, GenesisReports, NodeLayout, Queries, RPC, Rendered, RpcFuture,
     Transactions,
 };
 use trialnet_model::link::LinkId;
@@ -84,7 +84,7 @@ impl Chain for Toy {
         })
     }
 
-    fn client(&self, connection: Connection, _dialect: Option<&Dialect>) -> Box<dyn NodeClient> {
+    fn client(&self, connection: Connection, _queries: Option<&Queries>) -> Box<dyn NodeClient> {
         Box::new(CometClient::new(connection))
     }
 

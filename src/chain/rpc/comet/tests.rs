@@ -37,7 +37,7 @@ fn body(status: u16, body: impl Into<Body>) -> Response {
 }
 
 fn rpc(address: SocketAddr, limit: Ms) -> Rpc {
-    Client::new().unwrap().node(address, Dialect::Comet, limit)
+    Client::new().unwrap().node(address, BuiltinClient::Cometbft, limit)
 }
 
 /// Returns a client of a server that always sends this response.
@@ -280,11 +280,10 @@ async fn port_forward_failure_overrides_connection_error() {
     ] {
         let port_forward = PortForwardStatus::default();
         let endpoint = Endpoint {
-            address,
             port_forward: Some(port_forward.clone()),
-            client: None,
+            ..address.into()
         };
-        let rpc = Client::new().unwrap().node(endpoint, Dialect::Comet, limit);
+        let rpc = Client::new().unwrap().node(endpoint, BuiltinClient::Cometbft, limit);
         assert_eq!(cause(rpc.status().await), own);
         for known in [RpcFailure::Refused, RpcFailure::PortForward] {
             port_forward.record_failure(known, "the pod is gone");

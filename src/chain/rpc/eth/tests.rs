@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use trialnet_testutil::HANG_GUARD;
 
 use super::*;
-use crate::Dialect;
+use crate::BuiltinClient;
 use crate::rpc::{Client, Rpc};
 
 /// Starts a server that responds to each request, single or batched, by its method and parameters. `None` omits the
@@ -29,7 +29,9 @@ async fn serve(respond: impl Fn(&str, &Value) -> Option<Value> + Clone + Send + 
 }
 
 fn rpc(address: SocketAddr) -> Rpc {
-    Client::new().unwrap().node(address, Dialect::Eth, HANG_GUARD)
+    Client::new()
+        .unwrap()
+        .node(address, BuiltinClient::Ethereum, HANG_GUARD)
 }
 
 async fn always(text: &'static str) -> Rpc {

@@ -1,0 +1,246 @@
+//! gRPC calls whose messages are JSON, with message types from a descriptor set or from server reflection.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use prost::Message as _;
+use prost_reflect::prost_types::{FileDescriptorProto, FileDescriptorSet};
+use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, SerializeOptions};
+use reqwest::header::HeaderMap;
+use serde_json::Value;
+use trialnet_model::query::{Operation, Request};
+use trialnet_model::sync::lock;
+
+use super::connection::{Received, http_client};
+use super::json::quote;
+use super::{Connection, MAX_BODY, RpcError};
+
+/// The gRPC status code for a method that the server does not have.
+const UNIMPLEMENTED: i64 = 12;
+/// The maximum number of reflection requests for one symbol, and of `Any` types that are resolved for one response.
+const MAX_LOOKUPS: usize = 200;
+
+/// The HTTP/2 connection of one request, and the message types known so far.
+#[derive(Clone, Debug)]
+pub(super) struct Channel {
+    http: reqwest::Client,
+    types: DescriptorPool,
+}
+
+/// `ServerReflectionRequest` of the reflection protocol.
+#[derive(prost::Message)]
+struct Lookup {
+    #[prost(string, optional, tag = "3")]
+    file: Option<String>,
+    #[prost(string, optional, tag = "4")]
+    symbol: Option<String>,
+}
+
+/// `ServerReflectionResponse` of the reflection protocol. Its list of files has the encoding of a descriptor set.
+#[derive(prost::Message)]
+struct LookupResult {
+    #[prost(message, optional, tag = "4")]
+    files: Option<FileDescriptorSet>,
+}
+
+/// Checks that the encoded `FileDescriptorSet` `set` defines `method`, and returns the files that the method needs, as
+/// a set in base64. Also checks that `body`, if given, is a valid request message.
+///
+/// # Errors
+/// The reason why the method cannot be called.
+pub fn select_descriptors(set: &[u8], method: &str, body: Option<&Value>) -> Result<String, String> {
+    let types = DescriptorPool::decode(set).map_err(|error| format!("invalid descriptor set: {error}"))?;
+    let method = find_method(&types, method)?;
+    body.map(|body| encode(&method, body)).transpose()?;
+    let (mut needed, mut pending) = (BTreeMap::new(), vec![method.parent_file()]);
+    while let Some(file) = pending.pop() {
+        let mut proto = file.file_descriptor_proto().clone();
+        proto.source_code_info = None;
+        if needed.insert(file.name().to_owned(), proto).is_none() {
+            pending.extend(file.dependencies());
+        }
+    }
+    let file = needed.into_values().collect();
+    Ok(BASE64.encode(FileDescriptorSet { file }.encode_to_vec()))
+}
+
+/// Finds `package.Service/Method`. The error lists the alternatives.
+fn find_method(types: &DescriptorPool, name: &str) -> Result<MethodDescriptor, String> {
+    let full_name = |method: &MethodDescriptor| format!("{}/{}", method.parent_service().full_name(), method.name());
+    let methods = (types.services()).flat_map(|service| service.methods().collect::<Vec<_>>());
+    let methods: Vec<_> = methods.collect();
+    let found = methods.iter().find(|method| full_name(method) == name);
+    found.cloned().ok_or_else(|| {
+        let mut known: Vec<_> = methods.iter().map(full_name).collect();
+        known.sort_by_key(|known| strsim::levenshtein(known, name));
+        known.truncate(5);
+        format!("unknown gRPC method `{name}`; similar methods: {}", known.join(", "))
+    })
+}
+
+fn encode(method: &MethodDescriptor, body: &Value) -> Result<Vec<u8>, String> {
+    let input = method.input();
+    let message = DynamicMessage::deserialize(input.clone(), body).map_err(|error| {
+        let fields: Vec<_> = input.fields().map(|field| field.name().to_owned()).collect();
+        let (name, fields) = (input.full_name(), fields.join(", "));
+        format!("the body is not a valid `{name}` (fields: {fields}): {error}")
+    });
+    Ok(message?.encode_to_vec())
+}
+
+impl Connection {
+    /// Calls the method of a gRPC request with the message `body`, and returns the response as JSON.
+    pub(super) async fn call_grpc(
+        &self,
+        request: &Request,
+        headers: HeaderMap,
+        body: &Value,
+    ) -> Result<Value, RpcError> {
+        let Operation::Grpc {
+            method, descriptors, ..
+        } = &request.operation
+        else {
+            return Err(RpcError::not_sent(format!("`{request}` is not a gRPC request")));
+        };
+        let known = lock(&self.channels).get(request).cloned();
+        let channel = known.map_or_else(|| open_channel(descriptors.as_deref()), Ok)?;
+        let mut call = Call {
+            connection: self,
+            channel,
+            headers,
+            use_reflection: descriptors.is_none(),
+        };
+        let result = call.run(method, body).await;
+        // After a failure the connection may hang, and the node may return with other message types.
+        match result {
+            Err(RpcError::Failed { .. }) => lock(&self.channels).remove(request),
+            _ => lock(&self.channels).insert(request.clone(), call.channel),
+        };
+        result
+    }
+}
+
+fn open_channel(descriptors: Option<&str>) -> Result<Channel, RpcError> {
+    let set = BASE64.decode(descriptors.unwrap_or_default());
+    let types = DescriptorPool::decode(set.map_err(RpcError::not_sent)?.as_slice());
+    Ok(Channel {
+        http: http_client(reqwest::Client::builder().http2_prior_knowledge())?,
+        types: types.map_err(RpcError::not_sent)?,
+    })
+}
+
+/// One gRPC call, with the reflection requests that it needs.
+struct Call<'a> {
+    connection: &'a Connection,
+    channel: Channel,
+    headers: HeaderMap,
+    use_reflection: bool,
+}
+
+impl Call<'_> {
+    async fn run(&mut self, name: &str, body: &Value) -> Result<Value, RpcError> {
+        let service = name.split('/').next().unwrap_or_default();
+        if self.use_reflection && self.channel.types.get_service_by_name(service).is_none() {
+            self.reflect(service).await?;
+        }
+        let method = find_method(&self.channel.types, name).map_err(RpcError::invalid_response)?;
+        let message = encode(&method, body).map_err(RpcError::not_sent)?;
+        let response = self.exchange(name, &message).await?;
+        let invalid = |error: String| RpcError::invalid_response(format!("invalid response of {name}: {error}"));
+        let options = SerializeOptions::new().use_proto_field_name(true);
+        let options = options.skip_default_fields(false);
+        for _ in 0..MAX_LOOKUPS {
+            let output = find_method(&self.channel.types, name).map_err(invalid)?.output();
+            let message = DynamicMessage::decode(output, response.as_slice());
+            let message = message.map_err(|error| invalid(error.to_string()))?;
+            let error = match message.serialize_with_options(serde_json::value::Serializer, &options) {
+                Ok(json) => return Ok(json),
+                Err(error) => error.to_string(),
+            };
+            // The error for an `Any` value of an unknown type quotes the name of the type.
+            match error.split('\'').nth(1).filter(|_| self.use_reflection) {
+                Some(symbol) => self.reflect(symbol).await?,
+                None => return Err(invalid(error)),
+            }
+        }
+        Err(invalid("it contains too many unknown types".into()))
+    }
+
+    /// Adds the file that defines `symbol`, and its imports, to the known types.
+    async fn reflect(&mut self, symbol: &str) -> Result<(), RpcError> {
+        let (file, name) = (None, Some(symbol.to_owned()));
+        let mut files = self.look_up(&Lookup { file, symbol: name }).await?;
+        if files.is_empty() {
+            return Err(RpcError::refused(
+                UNIMPLEMENTED,
+                format!("the server has no `{symbol}`"),
+            ));
+        }
+        let mut next = 0;
+        while let Some(imports) = files.get(next).map(|file| file.dependency.clone()) {
+            for import in imports {
+                if files.len() >= MAX_LOOKUPS || files.iter().any(|file| file.name() == import) {
+                    continue;
+                }
+                let (file, symbol) = (Some(import.clone()), None);
+                let found = self.look_up(&Lookup { file, symbol }).await?.into_iter().next();
+                // Servers built with gogoproto lack or rename the files that only define options.
+                let mut found = found.unwrap_or_default();
+                found.name = Some(import);
+                files.push(found);
+            }
+            next += 1;
+        }
+        for file in &mut files {
+            file.extension.clear();
+        }
+        let added = self.channel.types.add_file_descriptor_protos(files);
+        added.map_err(|error| RpcError::invalid_response(format!("invalid descriptors for `{symbol}`: {error}")))
+    }
+
+    /// Sends one reflection request. Returns no files if the server does not know the name.
+    async fn look_up(&self, lookup: &Lookup) -> Result<Vec<FileDescriptorProto>, RpcError> {
+        for version in ["v1", "v1alpha"] {
+            let method = format!("grpc.reflection.{version}.ServerReflection/ServerReflectionInfo");
+            let response = match self.exchange(&method, &lookup.encode_to_vec()).await {
+                Err(RpcError::Refused {
+                    code: UNIMPLEMENTED, ..
+                }) => continue,
+                response => response?,
+            };
+            let result = LookupResult::decode(response.as_slice()).map_err(RpcError::invalid_response)?;
+            return Ok(result.files.unwrap_or_default().file);
+        }
+        let message = "the server does not support gRPC reflection; set `proto` or `descriptor_set`";
+        Err(RpcError::refused(UNIMPLEMENTED, message.into()))
+    }
+
+    /// Sends one encoded message to a method, and returns the first message of the response.
+    async fn exchange(&self, method: &str, message: &[u8]) -> Result<Vec<u8>, RpcError> {
+        let length = u32::try_from(message.len()).map_err(RpcError::not_sent)?;
+        let request = (self.channel.http.post(self.connection.url(method)))
+            .header("content-type", "application/grpc")
+            .header("te", "trailers")
+            .headers(self.headers.clone())
+            .body([&[0_u8][..], &length.to_be_bytes()[..], message].concat());
+        let Received {
+            status, headers, body, ..
+        } = self.connection.fetch(request, MAX_BODY).await?;
+        let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+        let code = header("grpc-status").and_then(|code| code.parse::<i64>().ok());
+        if let Some(code @ 1..) = code {
+            let message = header("grpc-message").unwrap_or_default();
+            return Err(RpcError::refused(code, format!("{method}: {message}")));
+        }
+        // A message starts with a compression flag and its length.
+        let message = match (code, body.split_first_chunk::<5>()) {
+            (Some(0), Some((&[0, a, b, c, d], rest))) => rest.get(..u32::from_be_bytes([a, b, c, d]) as usize),
+            _ => None,
+        };
+        message.map(<[u8]>::to_vec).ok_or_else(|| {
+            let body = quote(&body);
+            RpcError::invalid_response(format!("HTTP {status} for {method}: no gRPC message; received {body}"))
+        })
+    }
+}

@@ -1,0 +1,300 @@
+//! The client for a chain definition: its queries, and its built-in client for the data that has no query.
+
+use std::sync::atomic::Ordering;
+
+use futures::{StreamExt as _, stream};
+use serde_json::{Value, json};
+use trialnet_model::query::{BlockQuery, BuiltinClient, Queries, Query, TxQuery, ValidatorsQuery};
+use trialnet_model::record::Header;
+
+use super::json::{normalize_hex, number, quote, truncate};
+use super::{
+    AppState, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS, NodeClient, Peers, RpcError, Status,
+    Validator, ValidatorSet,
+};
+use crate::RpcFuture;
+use crate::template::Variables;
+
+/// The number of blocks requested concurrently.
+const CONCURRENT_REQUESTS: usize = 4;
+
+/// A client that reads a node as a chain definition's [`Queries`] describe.
+pub(crate) struct QueryClient {
+    connection: Connection,
+    queries: Queries,
+    builtin: Option<Box<dyn NodeClient>>,
+    /// The template variables of the node.
+    variables: Variables,
+}
+
+impl QueryClient {
+    pub(crate) fn new(connection: Connection, queries: Queries) -> Self {
+        let builtin = queries.client.map(|client| -> Box<dyn NodeClient> {
+            match client {
+                BuiltinClient::Cometbft => Box::new(CometClient::new(connection.clone())),
+                BuiltinClient::Ethereum => Box::new(EthClient::new(connection.clone())),
+            }
+        });
+        let variables = connection.node.as_ref().map(|node| node.variables());
+        Self {
+            variables: variables.unwrap_or_default(),
+            connection,
+            queries,
+            builtin,
+        }
+    }
+
+    /// Returns the built-in client, for the request with this name.
+    fn builtin(&self, request: &str) -> Result<&dyn NodeClient, RpcError> {
+        self.builtin.as_deref().ok_or_else(|| RpcError::unsupported(request))
+    }
+
+    /// Sends `query`, if there is one, and applies `decode` to the queried value.
+    async fn query<T>(
+        &self,
+        query: Option<&Query>,
+        decode: impl FnOnce(&Value) -> Result<T, RpcError>,
+    ) -> Result<Option<T>, RpcError> {
+        let Some(query) = query else { return Ok(None) };
+        let decode = |response: &Value| decode(find(response, &query.pointer)?).map(Some);
+        self.connection.send_with(&query.request, &self.variables, decode).await
+    }
+
+    /// Sends `query` with one more template variable. Returns `None` if the response or the queried value is `null`.
+    async fn look_up<T>(
+        &self,
+        query: &Query,
+        (name, value): (&str, Value),
+        decode: impl FnOnce(&Value) -> Result<T, RpcError>,
+    ) -> Result<Option<T>, RpcError> {
+        let decode = |response: &Value| {
+            if response.is_null() || response.pointer(&query.pointer).is_some_and(Value::is_null) {
+                return Ok(None);
+            }
+            decode(find(response, &query.pointer)?).map(Some)
+        };
+        let variables = self.variables.clone().with(name, &value);
+        self.connection.send_with(&query.request, &variables, decode).await
+    }
+
+    /// Queries the transaction with the hash `id`.
+    async fn find_tx(&self, tx: &TxQuery, id: &str) -> Result<Option<Committed>, RpcError> {
+        let decode = |found: &Value| {
+            let height = find(found, &tx.height)?;
+            let height = (!height.is_null()).then(|| number(height)).transpose()?;
+            let code = tx.code.as_ref().map(|code| number(find(found, code)?));
+            height.map(|height| Ok((height, code.unwrap_or(Ok(0))?))).transpose()
+        };
+        let found = match self.look_up(&tx.query, ("hash", id.into()), decode).await {
+            Err(RpcError::Refused { message, .. }) if message.to_lowercase().contains("not found") => None,
+            found => found?.flatten(),
+        };
+        let Some((height, code)) = found else { return Ok(None) };
+        Ok(Some(Committed {
+            height,
+            code,
+            confirmations: self.status().await?.height.saturating_sub(height),
+        }))
+    }
+}
+
+impl NodeClient for QueryClient {
+    fn status(&self) -> RpcFuture<'_, Status> {
+        Box::pin(async {
+            let queries = &self.queries;
+            let mut status = Status::default();
+            let overridden = queries.height.is_some() && queries.version.is_some() && queries.syncing.is_some();
+            if let Some(builtin) = self.builtin.as_ref().filter(|_| !overridden) {
+                status = builtin.status().await?;
+            }
+            if let Some(height) = self.query(queries.height.as_ref(), number).await? {
+                (status.height, status.earliest, status.hash) = (height, height.min(1), String::new());
+            }
+            // Some chains return their sync progress instead of `true`.
+            let is_set = |value: &Value| Ok(!matches!(value, Value::Null | Value::Bool(false)));
+            let (version, syncing) = tokio::try_join!(
+                self.query(queries.version.as_ref(), text),
+                self.query(queries.syncing.as_ref(), is_set),
+            )?;
+            status.version = version.unwrap_or(status.version);
+            status.catching_up = syncing.unwrap_or(status.catching_up);
+            if let Some(finalized) = &queries.finalized {
+                let found = self.look_up(finalized, ("height", status.height.into()), number).await;
+                status.finalized = Some(match found {
+                    // geth returns an error until the first block is finalized.
+                    Err(RpcError::Refused { message, .. }) if message.contains("not found") => 0,
+                    found => found?.unwrap_or_default().min(status.height),
+                });
+            }
+            if queries.block.is_some() {
+                // The built-in client's hash need not be the one that the block query returns.
+                status.hash.clear();
+            }
+            Ok(status)
+        })
+    }
+
+    fn headers(&self, from: u64, to: u64) -> RpcFuture<'_, Vec<Header>> {
+        Box::pin(async move {
+            let block = match (&self.queries.block, &self.builtin) {
+                (Some(block), _) => block,
+                (None, Some(builtin)) => return builtin.headers(from, to).await,
+                (None, None) => return Ok(Vec::new()),
+            };
+            let from = from.max(to.saturating_sub(MAX_HEADERS - 1));
+            let fetch = |height: u64| {
+                let decode = move |found: &Value| parse_header(block, height, found);
+                self.look_up(&block.query, ("height", height.into()), decode)
+            };
+            let mut responses = stream::iter(from..=to).map(fetch).buffered(CONCURRENT_REQUESTS);
+            let mut headers = Vec::new();
+            while let Some(response) = responses.next().await {
+                match response {
+                    Ok(Some(header)) => headers.push(header),
+                    Err(error) if headers.is_empty() => return Err(error),
+                    // Headers after a gap are requested again later.
+                    Ok(None) | Err(_) => break,
+                }
+            }
+            Ok(headers)
+        })
+    }
+
+    fn app_state(&self, height: u64) -> RpcFuture<'_, Option<String>> {
+        Box::pin(async move {
+            let block = self.queries.block.as_ref();
+            let state = block.and_then(|block| Some((&block.query, block.state.as_ref()?)));
+            match (state, &self.builtin) {
+                (Some((query, state)), _) => {
+                    let decode = |found: &Value| hash(find(found, state)?);
+                    let found = self.look_up(query, ("height", height.into()), decode).await?;
+                    found.map(Some).ok_or_else(|| RpcError::no_block(height))
+                }
+                (None, Some(builtin)) => builtin.app_state(height).await,
+                (None, None) => Ok(None),
+            }
+        })
+    }
+
+    fn latest_app_state(&self) -> RpcFuture<'_, Option<AppState>> {
+        match &self.builtin {
+            Some(builtin) => builtin.latest_app_state(),
+            None => Box::pin(async { Ok(None) }),
+        }
+    }
+
+    fn peers(&self) -> RpcFuture<'_, Peers> {
+        Box::pin(async move {
+            let count = |value: &Value| match value {
+                Value::Array(list) => Ok(list.len() as u64),
+                Value::Object(table) => Ok(table.len() as u64),
+                one => number(one),
+            };
+            let names = Vec::new();
+            match self.query(self.queries.peers.as_ref(), count).await? {
+                Some(count) => Ok(Peers { count, names }),
+                None => self.builtin("peers")?.peers().await,
+            }
+        })
+    }
+
+    fn validators(&self, height: Option<u64>) -> RpcFuture<'_, ValidatorSet> {
+        Box::pin(async move {
+            let Some(list) = self.queries.validators.as_ref().filter(|_| height.is_none()) else {
+                return self.builtin("validators")?.validators(height).await;
+            };
+            let height = self.status().await?.height;
+            let decode = |found: &Value| parse_validators(list, found);
+            let validators = self.query(Some(&list.query), decode).await?.unwrap_or_default();
+            Ok(ValidatorSet { height, validators })
+        })
+    }
+
+    fn leader(&self) -> RpcFuture<'_, Leader> {
+        Box::pin(async { self.builtin("leader")?.leader().await })
+    }
+
+    fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> RpcFuture<'a, String> {
+        Box::pin(async move {
+            let Some(send) = &self.queries.send_tx else {
+                return self.builtin("send_tx")?.send_tx(bytes).await;
+            };
+            let sent = self.connection.client.transactions.fetch_add(1, Ordering::Relaxed);
+            let tx = json!({ "text": String::from_utf8_lossy(bytes), "number": sent });
+            let decode = |response: &Value| {
+                let code = send.code.as_ref().map(|code| number(find(response, code)?));
+                match code.unwrap_or(Ok(0))? {
+                    0 => text(find(response, &send.query.pointer)?),
+                    code => Err(RpcError::refused(code, quote(response.to_string().as_bytes()))),
+                }
+            };
+            let variables = self.variables.clone().with("tx", &tx);
+            self.connection.send_with(&send.query.request, &variables, decode).await
+        })
+    }
+
+    fn tx<'a>(&'a self, id: &'a str) -> RpcFuture<'a, Option<Committed>> {
+        Box::pin(async move {
+            let found = match &self.queries.tx {
+                Some(tx) => self.find_tx(tx, id).await?,
+                None => self.builtin("tx")?.tx(&hash(&id.into())?).await?,
+            };
+            if let Some(tx) = found.as_ref().filter(|_| self.queries.finalized.is_some())
+                && self.status().await?.finalized < Some(tx.height)
+            {
+                return Err(RpcError::refused(0, format!("block {} is not final yet", tx.height)));
+            }
+            Ok(found)
+        })
+    }
+}
+
+fn parse_header(block: &BlockQuery, height: u64, found: &Value) -> Result<Header, RpcError> {
+    let parent = block.parent.as_ref().map(|parent| find(found, parent)).transpose()?;
+    // The first block may have an empty parent.
+    let parent = parent.filter(|parent| !parent.is_null() && parent.as_str() != Some(""));
+    Ok(Header {
+        height,
+        hash: hash(find(found, &block.hash)?)?,
+        parent: parent.map(hash).transpose()?.unwrap_or_default(),
+        time: String::new(),
+    })
+}
+
+fn parse_validators(query: &ValidatorsQuery, found: &Value) -> Result<Vec<Validator>, RpcError> {
+    let list = found.as_array();
+    let parse = |entry: &Value| {
+        let id = text(find(entry, &query.id)?)?;
+        let power = query.power.as_ref().map(|power| number(find(entry, power)?));
+        Ok(Validator {
+            address: id.clone(),
+            key: id,
+            power: power.unwrap_or(Ok(1))?,
+        })
+    };
+    let list = list.ok_or_else(|| RpcError::invalid_value(found, "a list"))?;
+    list.iter().map(parse).collect()
+}
+
+fn find<'a>(response: &'a Value, at: &str) -> Result<&'a Value, RpcError> {
+    let missing = || RpcError::invalid_response(format!("the response has no value at the JSON pointer `{at}`"));
+    response.pointer(at).ok_or_else(missing)
+}
+
+fn text(value: &Value) -> Result<String, RpcError> {
+    match value {
+        Value::String(text) => Ok(truncate(text.clone())),
+        Value::Number(number) => Ok(number.to_string()),
+        _ => Err(RpcError::invalid_value(value, "a string")),
+    }
+}
+
+/// Parses a block or state hash. Hex is normalized, so that different spellings do not look like a fork.
+fn hash(value: &Value) -> Result<String, RpcError> {
+    let text = text(value)?;
+    let digits = text.strip_prefix("0x").unwrap_or(&text);
+    if text.is_empty() {
+        return Err(RpcError::invalid_response("the response has an empty hash"));
+    }
+    Ok(normalize_hex(digits.to_owned()).unwrap_or(text))
+}

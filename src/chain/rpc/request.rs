@@ -1,0 +1,193 @@
+//! Sends the [`Request`]s that a scenario or a chain definition describes.
+
+use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName};
+use serde_json::Value;
+use trialnet_model::command::{Exec, Exit};
+use trialnet_model::query::{Operation, Request};
+use trialnet_model::record::RpcFailure;
+
+use super::connection::Received;
+use super::json::{self, parse_result, quote, truncate};
+use super::{Connection, MAX_BODY, RpcError};
+use crate::template::{TemplateError, Variables};
+
+/// A [`Request`] whose templates are rendered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RenderedRequest {
+    /// The HTTP path; empty for a command.
+    pub path: String,
+    /// The HTTP body, the JSON-RPC call or the gRPC message; `null` for none.
+    pub body: Value,
+    /// The arguments of a command.
+    pub args: Vec<String>,
+    /// The header values, by name.
+    pub headers: Vec<(String, String)>,
+}
+
+impl RenderedRequest {
+    /// Renders the templates of `request`.
+    ///
+    /// # Errors
+    /// If a template is invalid or uses an undefined name.
+    pub fn new(request: &Request, variables: &Variables) -> Result<Self, TemplateError> {
+        let mut args = Vec::new();
+        let (path, body) = match &request.operation {
+            Operation::Http { path, body } => {
+                let body = variables.render_json(body.as_ref().unwrap_or(&Value::Null))?;
+                (variables.render(path)?, body)
+            }
+            Operation::JsonRpc { path, method, params } => {
+                let call = json::request(1, method, &variables.render_json(params)?);
+                (variables.render(path)?, call)
+            }
+            Operation::Grpc { method, body, .. } => (format!("/{method}"), variables.render_json(body)?),
+            Operation::Command { command, .. } => {
+                args = variables.render_args(command)?;
+                (String::new(), Value::Null)
+            }
+        };
+        let header = |(name, value): (&String, &String)| Ok((name.clone(), variables.render(value)?));
+        let headers = request
+            .headers
+            .iter()
+            .map(header)
+            .collect::<Result<_, TemplateError>>()?;
+        Ok(Self {
+            path,
+            body,
+            args,
+            headers,
+        })
+    }
+
+    /// Converts the headers.
+    ///
+    /// # Errors
+    /// The name of a header that HTTP does not allow.
+    pub fn header_map(&self) -> Result<HeaderMap, &str> {
+        let mut map = HeaderMap::new();
+        for (name, value) in &self.headers {
+            let header = name.parse::<HeaderName>().ok().zip(value.parse().ok());
+            let (name, value) = header.ok_or(name.as_str())?;
+            map.insert(name, value);
+        }
+        Ok(map)
+    }
+}
+
+/// A successful response.
+struct Response {
+    /// Where the response came from, for error messages, such as `HTTP 200 OK for /status`.
+    source: String,
+    body: Vec<u8>,
+}
+
+impl Connection {
+    /// Sends a request and returns its response, as [`Operation`] defines it. A response that is not JSON becomes a
+    /// string, without surrounding white space.
+    ///
+    /// # Errors
+    /// [`RpcError::Refused`] for an HTTP, JSON-RPC or gRPC error, or a command that fails. [`RpcFailure::NotSent`] if
+    /// trialnet could not send the request. Another [`RpcError::Failed`] if the node gives no valid response.
+    pub async fn send(&self, request: &Request, variables: &Variables) -> Result<Value, RpcError> {
+        self.send_with(request, variables, |value| Ok(value.clone())).await
+    }
+
+    /// Sends a request and returns the unparsed body of its response.
+    ///
+    /// # Errors
+    /// As [`Self::send`], except that a JSON-RPC error is returned as text.
+    pub async fn send_text(&self, request: &Request, variables: &Variables) -> Result<String, RpcError> {
+        let response = self.receive(request, variables).await?;
+        Ok(String::from_utf8_lossy(&response.body).into_owned())
+    }
+
+    /// Sends a request and applies `decode` to its response. If the response is invalid, the error quotes it.
+    pub(super) async fn send_with<T>(
+        &self,
+        request: &Request,
+        variables: &Variables,
+        decode: impl FnOnce(&Value) -> Result<T, RpcError>,
+    ) -> Result<T, RpcError> {
+        let Response { source, body } = self.receive(request, variables).await?;
+        let value = match request.operation {
+            Operation::JsonRpc { .. } => parse_result(&body),
+            _ => Ok(parse_text(&body)),
+        };
+        let decoded = value.and_then(|value| decode(&value));
+        decoded.map_err(|error| error.quoting(&source, &body))
+    }
+
+    async fn receive(&self, request: &Request, variables: &Variables) -> Result<Response, RpcError> {
+        let not_sent = |reason: String| RpcError::not_sent(format!("cannot send `{request}`: {reason}"));
+        let rendered = RenderedRequest::new(request, variables).map_err(|error| not_sent(error.to_string()))?;
+        if let Operation::Command { component, .. } = &request.operation {
+            return self.run_command(component, rendered.args).await;
+        }
+        let mut headers = (rendered.header_map()).map_err(|name| not_sent(format!("invalid header `{name}`")))?;
+        let port = self.to_port(&request.port, request.tls)?;
+        if let Operation::Grpc { method, .. } = &request.operation {
+            let message = Box::pin(port.call_grpc(request, headers, &rendered.body)).await?;
+            let (source, body) = (method.clone(), message.to_string().into_bytes());
+            return Ok(Response { source, body });
+        }
+        let url = port.url(&rendered.path);
+        let sent = match rendered.body {
+            Value::Null => port.http().get(url),
+            Value::String(text) => port.http().post(url).body(text),
+            body => {
+                let json = reqwest::header::HeaderValue::from_static("application/json");
+                headers.entry(CONTENT_TYPE).or_insert(json);
+                port.http().post(url).body(body.to_string())
+            }
+        };
+        let Received { status, path, body, .. } = port.fetch(sent.headers(headers), MAX_BODY).await?;
+        let source = format!("HTTP {status} for {path}");
+        // Some servers send their JSON-RPC errors with an HTTP error status.
+        let is_call = matches!(request.operation, Operation::JsonRpc { .. });
+        if status.is_success() || (is_call && matches!(parse_result(&body), Err(RpcError::Refused { .. }))) {
+            return Ok(Response { source, body });
+        }
+        let message = format!("{source}; received {}", quote(&body));
+        Err(RpcError::refused(status.as_u16(), message))
+    }
+
+    async fn run_command(&self, component: &str, args: Vec<String>) -> Result<Response, RpcError> {
+        let source = format!("`{}`", args.iter().take(3).cloned().collect::<Vec<_>>().join(" "));
+        let exec = Exec {
+            args,
+            env: std::collections::BTreeMap::new(),
+            timeout: self.timeout.into(),
+        };
+        let not_sent = |reason: String| RpcError::not_sent(format!("cannot run {source}: {reason}"));
+        let node = self.node.as_ref();
+        let node = node.ok_or_else(|| not_sent("the node accepts no commands".into()))?;
+        let output = node.exec(component, &exec).await.map_err(not_sent)?;
+        let code = match output.exit {
+            Exit::Code(0) => {
+                let body = output.stdout.into_bytes();
+                return Ok(Response { source, body });
+            }
+            Exit::Code(code) => code,
+            Exit::Signal => -1,
+            Exit::TimedOut => {
+                let detail = format!("{source} did not finish within {}", exec.timeout);
+                return Err(RpcError::failed(RpcFailure::Timeout, detail));
+            }
+        };
+        let printed = [output.stderr.trim(), output.stdout.trim()].join("\n");
+        let message = format!("{source} failed and printed {}", quote(printed.as_bytes()));
+        Err(RpcError::refused(code, truncate(message)))
+    }
+}
+
+/// Parses a response as JSON, or else as a string.
+fn parse_text(body: &[u8]) -> Value {
+    let text = || Value::from(String::from_utf8_lossy(body).trim());
+    match serde_json::from_slice::<Value>(body) {
+        // A version such as `1.10`, or a hash of decimal digits, would change as a floating-point number.
+        Ok(value) if value.is_f64() && value.to_string().as_bytes() != body.trim_ascii() => text(),
+        Ok(value) => value,
+        Err(_) => text(),
+    }
+}

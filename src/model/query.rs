@@ -1,0 +1,224 @@
+//! Requests to a node, and the queries with which trialnet reads a chain that it has no Rust code for.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::RpcData;
+use crate::command::CommandLine;
+
+/// A request to a node. Its path, parameters, body, header values and command line are templates.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Request {
+    /// The protocol and the content of the request.
+    pub operation: Operation,
+    /// The name of the node's port that receives the request. A command ignores it.
+    pub port: String,
+    /// Whether the connection uses TLS. The node's certificate is not verified.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tls: bool,
+    /// The HTTP headers or gRPC metadata, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub headers: BTreeMap<String, String>,
+}
+
+/// The protocol and the content of a [`Request`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Operation {
+    /// An HTTP GET, or a POST if there is a body. The response is the body that the node returns.
+    Http {
+        /// The path with any query string, starting with `/`.
+        path: String,
+        /// The body. A string is sent as it is, and any other value as JSON.
+        body: Option<Value>,
+    },
+    /// A JSON-RPC 2.0 call. The response is its `result`.
+    JsonRpc {
+        /// The HTTP path to which the call is posted.
+        path: String,
+        /// The name of the method.
+        method: String,
+        /// The method's parameters: a list, or a table of named ones.
+        params: Value,
+    },
+    /// A gRPC call. The response is the first message that the node returns, as JSON.
+    Grpc {
+        /// The method, as `package.Service/Method`.
+        method: String,
+        /// The request message, as JSON.
+        body: Value,
+        /// A `FileDescriptorSet` that defines the method, in base64; `None` to use server reflection.
+        descriptors: Option<String>,
+    },
+    /// A command that runs inside the node. The response is its standard output.
+    Command {
+        /// The program and its arguments.
+        command: CommandLine,
+        /// The component in whose environment the command runs.
+        component: String,
+    },
+}
+
+impl Request {
+    /// Returns a request to the port with this name, without TLS or headers.
+    #[must_use]
+    pub fn new(port: &str, operation: Operation) -> Self {
+        Self {
+            operation,
+            port: port.to_owned(),
+            tls: false,
+            headers: BTreeMap::new(),
+        }
+    }
+
+    /// Returns a GET request for a path on the port with this name.
+    #[must_use]
+    pub fn get(port: &str, path: &str) -> Self {
+        let path = path.to_owned();
+        Self::new(port, Operation::Http { path, body: None })
+    }
+
+    /// Returns whether the request is a command that runs inside the node.
+    #[must_use]
+    pub const fn is_command(&self) -> bool {
+        matches!(self.operation, Operation::Command { .. })
+    }
+}
+
+impl std::fmt::Display for Request {
+    /// Writes the path, method or command line, as the scenario has it.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.operation {
+            Operation::Http { path, .. } => f.write_str(path),
+            Operation::JsonRpc { method, .. } | Operation::Grpc { method, .. } => f.write_str(method),
+            Operation::Command { command, .. } => match command {
+                CommandLine::Text(text) => f.write_str(text.trim()),
+                CommandLine::List(args) => f.write_str(&args.join(" ")),
+            },
+        }
+    }
+}
+
+/// A request, and the location of the queried value in its response.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Query {
+    /// The request to send to the node.
+    pub request: Request,
+    /// A JSON pointer (RFC 6901) into the response. Empty for the whole response.
+    pub pointer: String,
+}
+
+/// A client that is built into trialnet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum BuiltinClient {
+    /// CometBFT's RPC, which the devnode implements too.
+    Cometbft,
+    /// Ethereum's JSON-RPC.
+    Ethereum,
+}
+
+/// How trialnet reads the nodes of a chain: with a built-in client, with queries, or with both. Data that neither
+/// provides is unknown and is not judged.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Queries {
+    /// The client for the data that has no query.
+    pub client: Option<BuiltinClient>,
+    /// The query for the node's latest height.
+    pub height: Option<Query>,
+    /// The query for the node's highest finalized height.
+    pub finalized: Option<Query>,
+    /// The query for the block at the template variable `height`.
+    pub block: Option<BlockQuery>,
+    /// The query for the number of peers, or for a list of them.
+    pub peers: Option<Query>,
+    /// The query for whether the node is catching up; `false` or `null` means that it is not.
+    pub syncing: Option<Query>,
+    /// The query for the node's version string.
+    pub version: Option<Query>,
+    /// The query for the current validators.
+    pub validators: Option<ValidatorsQuery>,
+    /// The request that submits a transaction, given the template variables `tx.text` and `tx.number`.
+    pub send_tx: Option<SendTxQuery>,
+    /// The query for the transaction with the template variable `hash`.
+    pub tx: Option<TxQuery>,
+}
+
+/// The query for a block. The pointers are relative to the queried value; `null` means that there is no such block.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlockQuery {
+    /// The query for the block.
+    pub query: Query,
+    /// A JSON pointer to the block's hash.
+    pub hash: String,
+    /// A JSON pointer to the parent block's hash; `None` if the chain does not report it.
+    pub parent: Option<String>,
+    /// A JSON pointer to the application state after the block; `None` if the chain does not report it.
+    pub state: Option<String>,
+}
+
+/// The query for a list of validators. The pointers are relative to each element.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ValidatorsQuery {
+    /// The query for the list.
+    pub query: Query,
+    /// A JSON pointer to the text or number that identifies the validator.
+    pub id: String,
+    /// A JSON pointer to the voting power; `None` if each validator has one vote.
+    pub power: Option<String>,
+}
+
+/// The request that submits a transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SendTxQuery {
+    /// The request, and the location of the transaction's hash in its response.
+    pub query: Query,
+    /// A JSON pointer into the whole response, to a number that is 0 if the node accepted the transaction.
+    pub code: Option<String>,
+}
+
+/// The query for a committed transaction. The pointers are relative to the queried value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TxQuery {
+    /// The query for the transaction.
+    pub query: Query,
+    /// A JSON pointer to the height of the transaction's block.
+    pub height: String,
+    /// A JSON pointer to the result code, of which 0 is success; `None` if committed transactions cannot fail.
+    pub code: Option<String>,
+}
+
+impl From<BuiltinClient> for Queries {
+    fn from(client: BuiltinClient) -> Self {
+        Self {
+            client: Some(client),
+            ..Self::default()
+        }
+    }
+}
+
+impl Queries {
+    /// Returns whether a query provides `data`, or `None` if that is left to the built-in client.
+    #[must_use]
+    pub fn provides(&self, data: RpcData) -> Option<bool> {
+        let block = self.block.as_ref();
+        let provided = match data {
+            RpcData::Blocks => block.map(|_| true),
+            RpcData::Parents => block.map(|block| block.parent.is_some()),
+            RpcData::States => block.and_then(|block| block.state.as_ref()).map(|_| true),
+            RpcData::Peers => self.peers.as_ref().map(|_| true),
+            RpcData::Version => self.version.as_ref().map(|_| true),
+            RpcData::Validators => self.validators.as_ref().map(|_| true),
+        };
+        provided.or_else(|| self.client.is_none().then_some(false))
+    }
+
+    /// Returns whether trialnet can submit transactions: with `send_tx`, or as plain text to a CometBFT application.
+    #[must_use]
+    pub fn can_send_tx(&self) -> bool {
+        self.send_tx.is_some() || self.client == Some(BuiltinClient::Cometbft)
+    }
+}

@@ -1,0 +1,142 @@
+//! The keys of requests to a node, and of a chain definition's `[queries]`.
+
+use serde_json::{Value, json};
+use toml::de::DeValue;
+use trialnet_model::command::CommandLine;
+use trialnet_model::query::BuiltinClient;
+
+use super::{At, Definitions, Input, Named, Read, keywords, tables};
+use crate::diag::Problem;
+
+tables! {
+    /// How a request reaches the node.
+    TransportKeys "a request" {
+        /// Name of the node's port that receives the request. Default: "rpc".
+        port: String,
+        /// HTTP path to which JSON-RPC calls are posted. Default: "/".
+        path: String,
+        /// Whether to connect with TLS. The node's certificate is not verified. Default: false.
+        tls: bool,
+        /// HTTP headers or gRPC metadata, for example { Authorization = "Basic …" }. The values are templates.
+        headers: Named<String>,
+        /// Path of a `.proto` file that defines the gRPC method. Default: the node is asked by server reflection.
+        proto: String,
+        /// Path of a file that defines the gRPC method, from `protoc --include_imports --descriptor_set_out`.
+        descriptor_set: String,
+    }
+
+    /// A request to a node: one of `request`, `grpc` and `command`.
+    RequestKeys "a request" {
+        /// An HTTP path ("/status"), which is a template, or the name of a JSON-RPC method ("eth_blockNumber").
+        request: String,
+        /// Parameters of the JSON-RPC method: a list or a table. Strings in it are templates.
+        params: Value,
+        /// A gRPC method, as "package.Service/Method".
+        grpc: String,
+        /// The gRPC request message, or the body that makes an HTTP request a POST. Strings in it are templates.
+        body: Value,
+        /// A command that runs inside the node. Its standard output is the response.
+        command: CommandLine,
+        /// The component in which `command` runs. Default: the first.
+        component: String,
+        ..transport: TransportKeys,
+    }
+
+    /// A request, and the location of a value in its response.
+    QueryKeys "a query" {
+        /// JSON pointer to the value, such as "/sync/height". For a JSON-RPC method, it is relative to `result`. It may
+        /// also follow a `#` in `request` or `grpc`. Default: the whole response.
+        pointer: String,
+        ..request: RequestKeys,
+    }
+
+    /// The queries with which trialnet reads a node. A query is a table, or a string of the form "REQUEST#POINTER".
+    /// The keys `port`, `path`, `tls`, `headers`, `proto` and `descriptor_set` are defaults for all queries. Checks
+    /// that need an omitted query are skipped, unless `client` provides the data.
+    Queries "`queries`" {
+        /// Query for the latest height. Required without `client`.
+        height: Query,
+        /// Query for the highest finalized height. Blocks above it are not compared between nodes.
+        finalized: Query,
+        /// Query for the block at `{{ height }}`.
+        block: BlockQuery,
+        /// Query for the number of peers, or for a list of peers.
+        peers: Query,
+        /// Query for whether the node is catching up. Any value but `false` and `null` means that it is.
+        syncing: Query,
+        /// Query for the version that the node reports.
+        version: Query,
+        /// Query for the list of current validators.
+        validators: ValidatorsQuery,
+        /// Request that submits a transaction, built from `{{ tx.text }}` or `{{ tx.number }}`.
+        send_tx: SendTxQuery,
+        /// Query for the transaction with the hash `{{ hash }}`.
+        tx: TxQuery,
+        ..defaults: TransportKeys,
+    }
+
+    /// Query for a block. A `null` or error response means that the node does not have the block. `hash`, `parent` and
+    /// `state` are relative to `pointer`.
+    BlockQuery "`block`" {
+        /// JSON pointer to the block hash. Default: the whole value.
+        hash: String,
+        /// JSON pointer to the parent block's hash.
+        parent: String,
+        /// JSON pointer to the state hash after the block.
+        state: String,
+        ..query: QueryKeys,
+    }
+
+    /// Query for a list of validators. `id` and `power` are relative to each element.
+    ValidatorsQuery "`validators`" {
+        /// JSON pointer to the validator's name, address or key. Default: the whole element.
+        id: String,
+        /// JSON pointer to the voting power. Default: each validator has the power 1.
+        power: String,
+        ..query: QueryKeys,
+    }
+
+    /// Request that submits a transaction. `pointer` locates the transaction's hash.
+    SendTxQuery "`send_tx`" {
+        /// JSON pointer into the whole response, to a number that is 0 if the node accepted the transaction.
+        code: String,
+        ..query: QueryKeys,
+    }
+
+    /// Query for a committed transaction. A `null` response or height, or an error that says "not found", means that
+    /// it is not committed. `height` and `code` are relative to `pointer`.
+    TxQuery "`tx`" {
+        /// JSON pointer to the height of the transaction's block.
+        height: String = required,
+        /// JSON pointer to the result code, of which 0 is success.
+        code: String,
+        ..query: QueryKeys,
+    }
+}
+
+keywords! {
+    BuiltinClient {
+        /// CometBFT's RPC.
+        "cometbft" => Self::Cometbft,
+        /// Ethereum's JSON-RPC.
+        "ethereum" => Self::Ethereum,
+    }
+}
+
+/// A query: a table, or a string that stands for its `request`.
+pub(crate) struct Query(pub(crate) QueryKeys);
+
+impl Read for Query {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        if let DeValue::Table(_) = from.value {
+            return QueryKeys::read(from, out).map(Self);
+        }
+        let (text, mut keys): (At<String>, _) = (from.read(out)?, QueryKeys::default());
+        keys.request.request = Some(text);
+        Some(Self(keys))
+    }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "anyOf": [{ "type": "string" }, QueryKeys::schema(definitions)] })
+    }
+}

@@ -1,0 +1,333 @@
+//! Validates requests to nodes, and the queries of a chain definition.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+use trialnet_chain::rpc::{RenderedRequest, select_descriptors};
+use trialnet_chain::template::{PLACEHOLDER, Variables};
+use trialnet_chain::{NodeLayout, RPC};
+use trialnet_model::codes::scenario as code;
+use trialnet_model::query::{
+    BlockQuery, BuiltinClient, Operation, Queries, Query, Request, SendTxQuery, TxQuery, ValidatorsQuery,
+};
+
+use super::Checker;
+use crate::diag::{Span, did_you_mean};
+use crate::raw::{self, At, Named, OptionalKey as _, QueryKeys, RequestKeys, TransportKeys};
+
+/// What a request can refer to.
+#[derive(Clone, Copy)]
+pub(crate) struct RequestScope<'a> {
+    /// The template variables, with made-up values.
+    variables: &'a Variables,
+    /// The ports and components of the node that receives the request.
+    layout: &'a NodeLayout,
+    /// The values of the keys that the request omits.
+    defaults: Option<&'a TransportKeys>,
+}
+
+impl<'a> RequestScope<'a> {
+    /// Returns the scope of a request to a node that has this `layout`.
+    pub(crate) const fn new(variables: &'a Variables, layout: &'a NodeLayout) -> Self {
+        Self {
+            variables,
+            layout,
+            defaults: None,
+        }
+    }
+
+    /// Returns the key that `select` picks from the request's own keys, or else from the defaults.
+    fn inherit<T>(self, own: &'a TransportKeys, select: fn(&TransportKeys) -> &Option<At<T>>) -> Option<&'a At<T>> {
+        select(own).as_ref().or_else(|| select(self.defaults?).as_ref())
+    }
+}
+
+impl Checker<'_> {
+    /// Validates a chain definition's `client` and `[queries]`. `at` is the place to report that both are missing.
+    pub(crate) fn queries(
+        &mut self,
+        client: Option<&At<BuiltinClient>>,
+        raw: Option<&At<raw::Queries>>,
+        at: &Span,
+        scope: RequestScope<'_>,
+    ) -> Option<Queries> {
+        let (before, none) = (self.problems.len(), raw::Queries::default());
+        let (at, raw) = raw.map_or((at, &none), |raw| (&raw.key, &raw.value));
+        if client.is_none() && !raw.present.has("height") && self.parse_errors.is_empty() {
+            let message = "trialnet cannot read the nodes' height without `client` or a `height` query";
+            let help = "add `client = \"cometbft\"` or \"ethereum\", or `queries.height = \"/status#/height\"`";
+            self.report(code::QUERY, at, message, "missing `height` query", help);
+        }
+        let scope = RequestScope {
+            defaults: Some(&raw.defaults),
+            ..scope
+        };
+        let mut plain = |query: &Option<At<raw::Query>>| {
+            let query = query.as_ref()?;
+            self.query(&query.0, &query.at, scope)
+        };
+        let queries = Queries {
+            client: client.map(|client| client.value),
+            height: plain(&raw.height),
+            finalized: plain(&raw.finalized),
+            peers: plain(&raw.peers),
+            syncing: plain(&raw.syncing),
+            version: plain(&raw.version),
+            block: raw.block.as_ref().and_then(|block| {
+                let query = self.lookup(&block.query, &block.at, scope, "height", [1, 2].map(Value::from));
+                Some(BlockQuery {
+                    hash: self.pointer(block.hash.as_ref()).unwrap_or_default(),
+                    parent: self.pointer(block.parent.as_ref()),
+                    state: self.pointer(block.state.as_ref()),
+                    query: query?,
+                })
+            }),
+            validators: raw.validators.as_ref().and_then(|list| {
+                Some(ValidatorsQuery {
+                    id: self.pointer(list.id.as_ref()).unwrap_or_default(),
+                    power: self.pointer(list.power.as_ref()),
+                    query: self.query(&list.query, &list.at, scope)?,
+                })
+            }),
+            send_tx: raw.send_tx.as_ref().and_then(|send| {
+                let examples = [0, 1].map(|number| json!({ "text": format!("key{number}=value"), "number": number }));
+                Some(SendTxQuery {
+                    code: self.pointer(send.code.as_ref()),
+                    query: self.lookup(&send.query, &send.at, scope, "tx", examples)?,
+                })
+            }),
+            tx: raw.tx.as_ref().and_then(|tx| {
+                Some(TxQuery {
+                    code: self.pointer(tx.code.as_ref()),
+                    query: self.lookup(&tx.query, &tx.at, scope, "hash", ["1000", "2000"].map(Value::from))?,
+                    height: self.pointer(tx.height.as_ref())?,
+                })
+            }),
+        };
+        let defaults = raw::keys_of::<TransportKeys>();
+        if let (Some((name, at)), None) = (raw.present.0.first(), raw.present.other_than(&defaults)) {
+            let message = format!("`{name}` applies only to queries, not to the built-in client");
+            self.report(
+                code::QUERY,
+                at,
+                message,
+                "no effect",
+                "define a query, or remove this key",
+            );
+        }
+        (self.problems.len() == before).then_some(queries)
+    }
+
+    /// Validates a query that must depend on the template variable `name`, of which `examples` are two values.
+    fn lookup(
+        &mut self,
+        keys: &QueryKeys,
+        at: &Span,
+        scope: RequestScope<'_>,
+        name: &str,
+        examples: [Value; 2],
+    ) -> Option<Query> {
+        let [one, other] = examples.map(|example| scope.variables.clone().with(name, &example));
+        let variables = &one;
+        let query = self.query(keys, at, RequestScope { variables, ..scope })?;
+        let rendered = RenderedRequest::new(&query.request, &one);
+        // A template that reads the output of a job may render as a placeholder.
+        if rendered == RenderedRequest::new(&query.request, &other) && !format!("{rendered:?}").contains(PLACEHOLDER) {
+            let name = if name == "tx" { "tx.text" } else { name };
+            let message = format!("this request does not depend on `{name}`");
+            let help = format!("write `{{{{ {name} }}}}` in the path, the parameters, the body or the command");
+            return self.reject(code::QUERY, at, message, "always the same request", help);
+        }
+        Some(query)
+    }
+
+    /// Validates a request and the pointer into its response. `at` is the span of the table that has the keys.
+    pub(crate) fn query(&mut self, keys: &QueryKeys, at: &Span, scope: RequestScope<'_>) -> Option<Query> {
+        let named = keys.request.request.as_ref().or(keys.request.grpc.as_ref());
+        let short = named.and_then(|named| Some(named.with(named.split_once('#')?.1.to_owned())));
+        if let (Some(_), Some(pointer)) = (&short, &keys.pointer) {
+            let (message, help) = ("the query has two pointers", "remove `pointer`, or the part after `#`");
+            self.report(code::QUERY, &pointer.key, message, "second pointer", help);
+        }
+        let pointer = self.pointer(short.as_ref().or(keys.pointer.as_ref()));
+        Some(Query {
+            request: self.request(&keys.request, at, scope)?,
+            pointer: pointer.unwrap_or_default(),
+        })
+    }
+
+    /// Validates a request, ignoring any `#POINTER`. `at` is the span of the table that has the keys.
+    pub(crate) fn request(&mut self, keys: &RequestKeys, at: &Span, scope: RequestScope<'_>) -> Option<Request> {
+        let (operation, given) = self.operation(keys, at, scope)?;
+        self.reject_unused_keys(keys, &operation);
+        let (own, mut request) = (&keys.transport, Request::new(RPC, operation));
+        if !request.is_command() {
+            let port = scope.inherit(own, |keys| &keys.port).cloned();
+            let ports = scope.layout.ports.iter().map(|port| &*port.name);
+            request.port = self.known_name("port", port.unwrap_or_else(|| At::new(&given, RPC.into())), ports)?;
+            request.tls = scope.inherit(own, |keys| &keys.tls).is_some_and(|tls| tls.value);
+            request.headers = Named::to_map(scope.defaults.and_then(|keys| keys.headers.as_ref()));
+            request.headers.extend(Named::to_map(own.headers.as_ref()));
+        }
+        let headers = scope.defaults.into_iter().chain([own]).flat_map(|keys| &keys.headers);
+        for (_, value) in headers.flat_map(|headers| &headers.0) {
+            self.check_template(&value.at, scope.variables.render(value))?;
+        }
+        for value in [&keys.params, &keys.body].into_iter().flatten() {
+            self.check_template(&value.at, scope.variables.render_json(value))?;
+        }
+        let rendered = self.check_template(&given, RenderedRequest::new(&request, scope.variables))?;
+        if let Err(name) = rendered.header_map() {
+            let help = "use letters, digits and dashes in the name, and printable ASCII characters in the value";
+            let message = format!("invalid HTTP header `{name}`");
+            return self.reject(code::QUERY, &given, message, "in this request", help);
+        }
+        if let Operation::Grpc {
+            method, descriptors, ..
+        } = &mut request.operation
+        {
+            let has_file = |keys: &&TransportKeys| keys.proto.is_some() || keys.descriptor_set.is_some();
+            if let Some(keys) = [own].into_iter().chain(scope.defaults).find(has_file) {
+                let set = self.read_descriptors(keys)?;
+                let body = Some(&rendered.body).filter(|body| !body.to_string().contains(PLACEHOLDER));
+                let help = "use the names in the file that defines the service";
+                match select_descriptors(&set, method, body) {
+                    Ok(selected) => *descriptors = Some(selected),
+                    Err(message) => return self.reject(code::QUERY, &given, message, "invalid gRPC request", help),
+                }
+            }
+        }
+        Some(request)
+    }
+
+    /// Returns the operation of a request, and the span of its path, method or command.
+    fn operation(&mut self, keys: &RequestKeys, at: &Span, scope: RequestScope<'_>) -> Option<(Operation, Span)> {
+        let name = |text: &str| text.split('#').next().unwrap_or_default().to_owned();
+        let is_word = |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_graphic() && c != '{');
+        let (given, message, help) = match (&keys.request, &keys.grpc, &keys.command) {
+            (Some(path), None, None) if path.starts_with('/') => {
+                let (given, path, body) = (path.at.clone(), name(path), keys.body.value());
+                return Some((Operation::Http { path, body }, given));
+            }
+            (Some(method), None, None) if is_word(&name(method)) && !method.contains("://") => {
+                let path = scope.inherit(&keys.transport, |keys| &keys.path);
+                let operation = Operation::JsonRpc {
+                    path: path.map_or_else(|| "/".into(), |path| path.value.clone()),
+                    method: name(method),
+                    params: keys.params.value().unwrap_or_else(|| json!([])),
+                };
+                return Some((operation, method.at.clone()));
+            }
+            (Some(text), None, None) => (
+                &text.at,
+                format!("\"{text}\" is not an HTTP path or a JSON-RPC method"),
+                "a path starts with `/` (\"/status\"), and a method is one word (\"getinfo\")",
+            ),
+            (None, Some(method), None) if name(method).split('/').map(is_word).eq([true, true]) => {
+                let operation = Operation::Grpc {
+                    method: name(method),
+                    body: keys.body.value().unwrap_or_else(|| json!({})),
+                    descriptors: None,
+                };
+                return Some((operation, method.at.clone()));
+            }
+            (None, Some(text), None) => (
+                &text.at,
+                format!("\"{text}\" is not a gRPC method"),
+                "write \"package.Service/Method\"",
+            ),
+            (None, None, Some(command)) => {
+                let message = "trialnet cannot run commands in attached pods";
+                self.forbid_attached(&command.key, message, "use `request` or `grpc`")?;
+                let components = scope.layout.components.iter().map(|name| &**name);
+                let first = At::new(&command.key, components.clone().next()?.to_owned());
+                let operation = Operation::Command {
+                    component: self.known_name("component", keys.component.clone().unwrap_or(first), components)?,
+                    command: command.value.clone(),
+                };
+                return Some((operation, command.at.clone()));
+            }
+            // One of the keys may have an invalid value.
+            (None, None, None) if !self.parse_errors.is_empty() => return None,
+            _ => (
+                at,
+                "a request needs exactly one of `request`, `grpc` and `command`".to_owned(),
+                "write `request = \"/status\"` for HTTP, or `request = \"getinfo\"` for JSON-RPC",
+            ),
+        };
+        self.reject(code::QUERY, given, message, "invalid request", help)
+    }
+
+    /// Reports each key of a request that has no meaning for its kind of operation.
+    fn reject_unused_keys(&mut self, keys: &RequestKeys, operation: &Operation) {
+        let (kind, used) = match operation {
+            Operation::Http { .. } => ("an HTTP path", "body, port, tls, headers"),
+            Operation::JsonRpc { .. } => ("a JSON-RPC method", "params, path, port, tls, headers"),
+            Operation::Grpc { .. } => ("a gRPC method", "body, proto, descriptor_set, port, tls, headers"),
+            Operation::Command { .. } => ("a command", "component"),
+        };
+        let transport = &keys.transport;
+        for (name, at) in [
+            ("params", keys.params.key_span()),
+            ("body", keys.body.key_span()),
+            ("component", keys.component.key_span()),
+            ("port", transport.port.key_span()),
+            ("path", transport.path.key_span()),
+            ("tls", transport.tls.key_span()),
+            ("headers", transport.headers.key_span()),
+            ("proto", transport.proto.key_span()),
+            ("descriptor_set", transport.descriptor_set.key_span()),
+        ] {
+            if let Some(at) = at.filter(|_| !used.split(", ").any(|used| used == name)) {
+                let message = format!("`{name}` cannot be used with {kind}");
+                self.report(code::QUERY, at, message, "no effect", format!("{kind} takes: {used}"));
+            }
+        }
+    }
+
+    /// Returns `name` if it is one of `known`, and otherwise reports an unknown `what`.
+    fn known_name<'n>(&mut self, what: &str, name: At<String>, known: impl Iterator<Item = &'n str>) -> Option<String> {
+        let known: Vec<&str> = known.collect();
+        if known.contains(&name.as_str()) {
+            return Some(name.value);
+        }
+        let (message, help) = (
+            format!("unknown {what} `{name}`"),
+            did_you_mean(&name, known.iter().copied()),
+        );
+        self.reject(code::QUERY, &name.at, message, "not defined", help)
+    }
+
+    /// Returns the encoded descriptor set of the `proto` or `descriptor_set` file.
+    fn read_descriptors(&mut self, keys: &TransportKeys) -> Option<Vec<u8>> {
+        let file = keys.proto.as_ref().or(keys.descriptor_set.as_ref())?;
+        let path = Path::new(&file.value);
+        let read = match (&keys.proto, &keys.descriptor_set) {
+            (Some(_), Some(_)) => Err("`proto` cannot be combined with `descriptor_set`".to_owned()),
+            (Some(_), None) => compile_proto(path).map_err(|error| format!("cannot compile {file}: {error:?}")),
+            (None, _) => std::fs::read(path).map_err(|error| format!("cannot read {file}: {error}")),
+        };
+        let help = "the path is relative to this file; imports are searched in its directory and those above it";
+        read.map_or_else(
+            |message| self.reject(code::QUERY, &file.at, message, "no gRPC definitions", help),
+            Some,
+        )
+    }
+
+    /// Returns the text if it is a JSON pointer (empty, or starting with `/`), and otherwise reports it.
+    pub(crate) fn pointer(&mut self, text: Option<&At<String>>) -> Option<String> {
+        let text = text?;
+        if text.is_empty() || text.starts_with('/') {
+            return Some(text.value.clone());
+        }
+        let message = format!("invalid JSON pointer \"{text}\"");
+        let help = "start each key with `/`, as in \"/result/height\"; use an index for a list element, as in \"/0\"";
+        self.reject(code::QUERY, &text.at, message, "must start with `/`", help)
+    }
+}
+
+fn compile_proto(path: &Path) -> Result<Vec<u8>, protox::Error> {
+    let mut compiler = protox::Compiler::new(path.ancestors().skip(1))?;
+    compiler.include_imports(true).open_file(path)?;
+    Ok(compiler.encode_file_descriptor_set())
+}
