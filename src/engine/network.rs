@@ -48,6 +48,8 @@ pub(crate) struct Network {
     pub(crate) loads: Mutex<Vec<LoadTracker>>,
     /// The repeated faults, by the ID of the first occurrence.
     pub(crate) series: Mutex<BTreeMap<String, Series>>,
+    /// The output of each `run` step that has an ID, by that ID: the template variable `steps`.
+    pub(crate) step_outputs: Mutex<BTreeMap<String, serde_json::Value>>,
     pub(crate) revisions: Mutex<Revisions>,
     /// The voting power that a `tx` step has requested for each node, until the validator set is seen to contain it.
     pub(crate) pending_powers: Mutex<BTreeMap<NodeName, u64>>,
@@ -82,6 +84,7 @@ impl Network {
         Ok(Self {
             faults: FaultController::new(Arc::clone(&plan), engine.clone(), prober, faults, over.clone()),
             keys: Mutex::new(prepared.rendered.keys.clone()),
+            step_outputs: Mutex::default(),
             revisions: Mutex::default(),
             plan,
             chain,

@@ -8,6 +8,7 @@ mod load;
 pub(crate) mod manual_heal;
 mod membership;
 mod repeat;
+mod run;
 mod snapshots;
 mod state_sync;
 mod upgrade;
@@ -265,6 +266,7 @@ impl Network {
             }
             Action::Wait(duration) => tokio::time::sleep(duration.duration()).await,
             Action::Load(load) => self.load(load).await,
+            Action::Run(run) => Box::pin(self.run_command(step, run)).await?,
             Action::Tx(tx) => self.submit_tx(tx).await?,
             Action::Join { .. } | Action::Expect(_) => {}
             Action::Evict { nodes, drain } => {

@@ -120,12 +120,17 @@ impl Judge {
         signed(at) - signed(self.run.ready.unwrap_or(self.now))
     }
 
-    /// Returns why the result of an `expect` step is invalid: a fault that overlapped the step did not work or could
+    /// Returns why the result of an `expect` or `run` step is invalid: a fault that overlapped the step did not work or could
     /// not be reverted. `None` if the result is valid.
     pub(crate) fn taint_reason(&self, step: usize) -> Option<String> {
         let track = self.steps.get(step)?;
-        let began = track.began.filter(|_| self.is_expect(step))?;
-        let decided = track.decided.as_ref().map(|(at, _)| *at);
+        let is_run = matches!(self.plan.steps[step].action, Action::Run(_));
+        let began = track.began.filter(|_| is_run || self.is_expect(step))?;
+        let decided = track
+            .decided
+            .as_ref()
+            .map(|(at, _)| *at)
+            .or(track.ended.filter(|_| is_run));
         let until = decided.or(self.run.closed).unwrap_or(self.now);
         self.faults.iter().find_map(|tracked| {
             let id = &tracked.fault.id;
@@ -154,6 +159,7 @@ impl Judge {
             Action::Heal { faults } => format!("heal {}", list(faults)),
             Action::Wait(time) => format!("wait {time}"),
             Action::Load(load) => format!("load of {} tx/s", load.rate),
+            Action::Run(run) => format!("run {}", run.command),
             Action::Tx(tx) => format!("transaction to {}", tx.node),
             Action::Evict { nodes, drain } => {
                 let name = if *drain { "drain" } else { "eviction" };

@@ -202,7 +202,8 @@ impl Run {
         watcher: PodWatcher,
         addresses: Addresses,
     ) -> Result<Arc<RunPods>, InfraError> {
-        let pods = RunPods::new(api, watcher, addresses, self.records.clone());
+        let mut pods = RunPods::new(api, watcher, addresses, self.records.clone());
+        pods.host = (self.options.exe.clone(), self.options.run_id.clone());
         let pods = Arc::new(pods.tracked(&self.options.run_dir, self.stopping.clone())?);
         let twice = |_| InfraError::new(InfraCode::Internal, "the network was already deployed");
         self.pods.set(Arc::clone(&pods)).map_err(twice)?;

@@ -1,11 +1,12 @@
 //! Commands that trialnet runs for a scenario, on the host or inside a node.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Ms;
 use crate::crash::{self, ExitLog};
+use crate::{Ms, NodeName, Window};
 
 /// The maximum length of an argument in a message, in characters.
 const ARGUMENT_CHARS: usize = 120;
@@ -21,10 +22,71 @@ pub enum CommandLine {
     Text(String),
 }
 
+impl std::fmt::Display for CommandLine {
+    /// Writes the template on one line.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::List(args) => f.write_str(&args.join(" ")),
+            Self::Text(text) => f.write_str(&Vec::from_iter(text.split_whitespace()).join(" ")),
+        }
+    }
+}
+
 impl Default for CommandLine {
     fn default() -> Self {
         Self::List(Vec::new())
     }
+}
+
+/// A step that runs a command and checks its exit code.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Run {
+    /// The template of the command.
+    pub command: CommandLine,
+    /// The templates of additional environment variables, by name.
+    pub env: BTreeMap<String, String>,
+    /// Where the command runs.
+    pub place: Place,
+    /// The node whose RPC URL is in the environment variable `TRIALNET_RPC`.
+    pub rpc_node: NodeName,
+    /// How long one execution of the command may take.
+    pub timeout: Ms,
+    /// The exit code that counts as success.
+    pub exit_code: u8,
+    /// When the command must succeed. It runs once for [`Window::Now`], and otherwise repeatedly.
+    pub window: Window,
+}
+
+impl Run {
+    /// Describes what the step requires of its command, such as "exits with code 0 within 30s".
+    #[must_use]
+    pub fn describe_outcome(&self) -> String {
+        let exits = format!("exits with code {}", self.exit_code);
+        match self.window {
+            Window::Now => exits,
+            Window::Within(time) => format!("{exits} within {time}"),
+            Window::For(time) => format!("{exits} each time for {time}"),
+            Window::Never => format!("never {exits}"),
+        }
+    }
+}
+
+/// Where the command of a [`Run`] step runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Place {
+    /// On the host.
+    Host {
+        /// The working directory.
+        directory: PathBuf,
+    },
+    /// Inside a node.
+    Node {
+        /// The node's name.
+        node: NodeName,
+        /// The component whose container, binary and environment the command uses.
+        component: String,
+    },
 }
 
 /// A command to run to completion while the network is up.

@@ -80,6 +80,8 @@ pub enum Action {
     Wait(Ms),
     /// Sends transactions at a rate.
     Load(Load),
+    /// Runs a command and checks its exit code.
+    Run(crate::command::Run),
     /// Sends one transaction.
     Tx(Tx),
     /// Waits until an earlier step that runs in the background has finished.

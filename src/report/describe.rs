@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use itertools::Itertools;
+use trialnet_model::command::Place;
 pub use trialnet_model::count;
 use trialnet_model::membership::ChangeMethod;
 use trialnet_model::upgrade::{KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
@@ -225,6 +226,17 @@ pub fn describe_action(action: &Action) -> String {
                 "load of {} {subject} {duration} on {}",
                 load.rate,
                 format_node_names(&load.nodes)
+            )
+        }
+        Action::Run(run) => {
+            let place = match &run.place {
+                Place::Host { .. } => "on the host".to_owned(),
+                Place::Node { node, .. } => format!("in {node}"),
+            };
+            format!(
+                "run `{}` {place}: {}",
+                ellipsize(&run.command.to_string().replace('\n', " "), 60),
+                run.describe_outcome()
             )
         }
         Action::Tx(tx) => match &tx.body {

@@ -19,6 +19,14 @@ pub(super) fn resolve(text: &str, directory: &Path) -> Option<String> {
     for (key, value) in &root {
         collect(key.get_ref(), value, &mut paths);
     }
+    let mut steps = root
+        .get("steps")
+        .and_then(|steps| steps.get_ref().as_array())
+        .into_iter()
+        .flatten();
+    if !root.contains_key("commands") && steps.any(|step| step.get_ref().get("run").is_some()) {
+        return resolve(&format!("{text}\n[commands]\ndirectory = \".\"\n"), directory);
+    }
     if paths.is_empty() {
         return None;
     }
@@ -49,6 +57,9 @@ fn collect<'a>(key: &str, value: &'a Spanned<DeValue<'_>>, paths: &mut Vec<(Rang
             }
         }
         DeValue::Array(values) => values.iter().for_each(|value| collect(key, value, paths)),
+        DeValue::String(path) if key == "commands.directory" && !path.starts_with('/') => {
+            paths.push((value.span(), path))
+        }
         // A name without a slash is looked up on PATH.
         DeValue::String(path) if is_path_key(key) && path.contains('/') && !path.starts_with('/') => {
             paths.push((value.span(), path));
@@ -75,6 +86,14 @@ mod tests {
         };
         assert_eq!(resolve(&text(""), Path::new("/work")), Some(text("/work/")));
         assert_eq!(resolve(&text("/work/"), Path::new("/other")), None);
+    }
+
+    #[test]
+    fn commands_keep_the_directory_of_the_file() {
+        let text = "[[steps]]\nrun.command = \"./check\"\n";
+        let resolved = resolve(text, Path::new("/work")).unwrap();
+        assert_eq!(resolved, format!("{text}\n[commands]\ndirectory = \"/work\"\n"));
+        assert_eq!(resolve(&resolved, Path::new("/other")), None);
     }
 
     #[test]

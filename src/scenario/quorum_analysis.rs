@@ -167,6 +167,7 @@ impl Analyzer<'_> {
             // `corrupt_files` and `snapshot` act on nodes that are down already.
             Action::Wait(_)
             | Action::Load(_)
+            | Action::Run(_)
             | Action::Join { .. }
             | Action::Evict { .. }
             | Action::CorruptFiles(_)

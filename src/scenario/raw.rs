@@ -10,6 +10,7 @@ mod matrix;
 mod network;
 mod query;
 mod read;
+mod run;
 mod steps;
 mod table;
 mod value;
@@ -22,6 +23,7 @@ pub(crate) use self::matrix::{Case, Matrix, cases};
 pub(crate) use self::network::*;
 pub(crate) use self::query::*;
 pub(crate) use self::read::*;
+pub(crate) use self::run::*;
 pub(crate) use self::steps::*;
 pub(crate) use self::table::*;
 pub(crate) use self::value::*;
@@ -60,6 +62,8 @@ tables! {
         /// A chaos schedule: faults injected at seeded random times, concurrently with the steps. Its `budget` limits
         /// how many nodes are affected at once.
         chaos: Chaos,
+        /// Settings for the `run` steps on the host.
+        commands: Commands,
         /// Settings for a specific backend, such as Kubernetes. Each backend ignores the settings of the others.
         backend: Backend,
         /// Settings for the observer, which polls the nodes.

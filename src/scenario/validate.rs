@@ -13,6 +13,7 @@ mod network;
 mod query;
 mod references;
 mod repeat;
+mod run;
 mod scale;
 mod session;
 mod steps;
@@ -65,6 +66,9 @@ pub(super) fn validate(
     }
     check.plan.description = raw.description.value();
     check.plan.seed = seed;
+    check
+        .directory
+        .extend(raw.commands.as_ref().and_then(|commands| commands.directory.value()));
     check.kubernetes(raw);
     check.check_quorum_input(|check| {
         if let Some(network) = &raw.network {
@@ -128,6 +132,8 @@ pub(super) struct Checker<'a> {
     spans: Vec<Span>,
     /// The byte range of the `timeouts.run` value, if the scenario sets it.
     run_limit: Option<Span>,
+    /// The working directory of commands on the host.
+    directory: std::path::PathBuf,
     /// The voting power of each node after the steps validated so far, by node index.
     pub(super) powers: Vec<u64>,
     /// The validators that are jailed at the current step, by node index, each with its voting power before jailing.
@@ -206,6 +212,7 @@ impl<'a> Checker<'a> {
             current: 0,
             spans: Vec::new(),
             run_limit: None,
+            directory: ".".into(),
             powers: Vec::new(),
             jailed: BTreeMap::new(),
             node_versions: Vec::new(),

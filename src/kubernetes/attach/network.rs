@@ -1,13 +1,14 @@
 //! A network of attached pods: records what happens to them, and injects faults through the node agents.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use tokio::time::Instant;
 use trialnet_agent::node_agent::protocol::AgentRequest;
 use trialnet_chain::endpoint::Endpoint;
 use trialnet_engine::backend::{LinkState, Links, NodeOps, Nodes, Pods, ProcessOp, Stressors, async_trait};
+use trialnet_model::command::{Exec, ExecOutput};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};
 use trialnet_model::process::{NodeState, Replacement, RunState, StressEvidence};
@@ -210,6 +211,10 @@ impl Nodes for AttachedNetwork {
 
     async fn sync_logs(&self, node: &str) -> Result<(), InfraError> {
         self.pods.sync_logs(node).await
+    }
+
+    async fn exec_on_host(&self, exec: &Exec, directory: &Path) -> Result<ExecOutput, InfraError> {
+        self.pods.exec_on_host(exec, directory).await
     }
 
     async fn renew_leases(&self) -> Result<(), InfraError> {

@@ -1,7 +1,7 @@
 //! A deployed network: controls its processes and pods, and reports nodes that cannot run.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -351,6 +351,10 @@ impl Nodes for Network {
         let found = (self.node(node)?.supervisors.iter()).find(|one| one.component.name == component);
         let supervisor = found.ok_or_else(|| unknown_component(node, component))?;
         supervisor.exec(exec).await.map_err(|error| error.on_node(node))
+    }
+
+    async fn exec_on_host(&self, exec: &Exec, directory: &Path) -> Result<ExecOutput, InfraError> {
+        self.pods.exec_on_host(exec, directory).await
     }
 
     async fn renew_leases(&self) -> Result<(), InfraError> {

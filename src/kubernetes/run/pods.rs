@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::endpoint::Endpoint;
+use trialnet_model::command::{Exec, ExecOutput};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::process::{ContainerIdentity, Replacement};
 use trialnet_model::record::Record;
@@ -36,6 +37,8 @@ pub(crate) struct RunPods {
     pub(crate) records: mpsc::UnboundedSender<Record>,
     pub(crate) deletions: Arc<Deletions>,
     run_dir: PathBuf,
+    /// Trialnet's executable and the run ID, for commands on the host.
+    pub(super) host: (PathBuf, String),
     logs: Option<Logs>,
     /// Port-forwards, by node and port name.
     port_forwards: Mutex<BTreeMap<(NodeName, String), PortForward>>,
@@ -58,6 +61,7 @@ impl RunPods {
             addresses,
             records,
             run_dir: PathBuf::new(),
+            host: (PathBuf::new(), String::new()),
             logs: None,
             port_forwards: Mutex::default(),
             stopping: CancellationToken::new(),
@@ -138,6 +142,10 @@ impl RunPods {
         let (client, number) = (self.api.client().clone(), *number.ok_or_else(unknown)?);
         let forward = port_forward::open_dynamic(client, &self.namespace, node, number, pod)?;
         Ok(entry.insert(forward).endpoint())
+    }
+
+    pub(crate) async fn exec_on_host(&self, exec: &Exec, directory: &Path) -> Result<ExecOutput, InfraError> {
+        trialnet_agent::runner::exec_on_host(&self.host.0, &self.host.1, exec, directory).await
     }
 
     pub(crate) fn log(&self, node: &str, container: &str) -> PathBuf {

@@ -164,6 +164,12 @@ pub const CODES: &[(&str, &str, &str)] = &[
     ),
     // Expectations.
     (
+        "expect/command",
+        "the command of a `run` step did not exit as expected",
+        "The finding has the line that states the cause. The output of the command's last execution is in \
+         `logs/step.N.out` in the run directory, where N is the step's number.",
+    ),
+    (
         "expect/not-blocked",
         "the disruption budget did not block an eviction",
         "The step sets `expect_blocked = true`, so the namespace's PodDisruptionBudget must block the eviction to \

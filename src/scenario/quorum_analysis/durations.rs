@@ -61,6 +61,11 @@ fn duration(plan: &Plan, step: &Step) -> (i64, i64) {
         ),
         Action::Membership(membership) => at_most(SHORT_STEP + membership.within),
         Action::Load(load) => load.duration.map_or((0, 0), exactly),
+        Action::Run(run) => match run.window {
+            Window::Now | Window::Never => at_most(run.timeout),
+            Window::Within(limit) => at_most(limit),
+            Window::For(duration) => (millis(duration), millis(duration + run.timeout + SHORT_STEP)),
+        },
         Action::Join { within, .. } => at_most(*within),
         Action::Expect(expect) => match (expect.window, &expect.condition) {
             (Window::Now, _) => at_most(SHORT_STEP),

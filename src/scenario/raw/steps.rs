@@ -3,7 +3,7 @@
 use trialnet_model::Ms;
 use trialnet_model::upgrade::{OnFailure, Strategy};
 
-use super::{At, Config, Expect, Named, Selectors, keywords, tables};
+use super::{At, Config, Expect, Named, Run, Selectors, keywords, tables};
 use crate::fault_type::AnyFault;
 
 tables! {
@@ -15,10 +15,11 @@ tables! {
         name: String,
         /// A condition that must be met before the step starts.
         when: When,
-        /// Continues with the next step even if this one fails. Only for `expect`, `upgrade` and `rollback` steps.
+        /// Continues with the next step even if this one fails. Only for `expect`, `run`, `upgrade` and `rollback`
+        /// steps.
         r#continue: bool,
-        /// Starts the next step without waiting for this one. Only for `load`, `wait`, `restart`, `upgrade` and
-        /// `expect` steps.
+        /// Starts the next step without waiting for this one. Only for `load`, `wait`, `restart`, `upgrade`, `run`
+        /// and `expect` steps.
         background: bool,
         /// Makes the Kubernetes API server unresponsive for this duration, from 2s to 45s. Requires a kind cluster
         /// and an in-cluster observer.
@@ -46,6 +47,8 @@ tables! {
         wait: Ms,
         /// Sends transactions at a fixed rate.
         load: Load,
+        /// Runs a command on the host or inside a node, and checks its exit code.
+        run: Run,
         /// Sends one transaction.
         tx: Tx,
         /// Waits for a background step to finish.

@@ -318,7 +318,7 @@ impl Checker<'_> {
     }
 
     /// Validates an expectation's time window.
-    fn window(&mut self, ctx: &StepContext, keys: &WindowKeys) -> Option<Window> {
+    pub(super) fn window(&mut self, ctx: &StepContext, keys: &WindowKeys) -> Option<Window> {
         let (within, duration, never) = (&keys.within, &keys.r#for, &keys.never);
         if let Some(never) = never
             && !never.value

@@ -19,10 +19,11 @@ pub(super) static ACTIONS: LazyLock<Vec<&str>> = LazyLock::new(|| {
 });
 
 /// Actions that can run in the background, besides faults that end within their step, such as `restart`.
-const BACKGROUND_ACTIONS: [&str; 4] = ["load", "wait", "upgrade", "expect"];
+const BACKGROUND_ACTIONS: [&str; 5] = ["load", "wait", "upgrade", "run", "expect"];
 
 /// The step actions, other than faults, that are allowed on attached pods. Faults are checked separately.
-const ATTACH_ACTIONS: [&str; 8] = [
+const ATTACH_ACTIONS: [&str; 9] = [
+    "run",
     "api_outage",
     "wait",
     "load",
@@ -167,17 +168,17 @@ impl Checker<'_> {
                 "remove `background`; a fault already stays active during later steps, until its `for` expires or it \
                  is healed"
             } else {
-                "remove `background`; it only applies to `load`, `wait`, `restart`, `upgrade` and `expect`"
+                "remove `background`; it only applies to `load`, `wait`, `restart`, `upgrade`, `run` and `expect`"
             };
             let message = format!("`{}` cannot run in the background", ctx.action);
             self.report(code::BACKGROUND, at, message, "not supported for this action", help);
         }
         if let Some(at) = step.r#continue.key_span()
             && ctx.continue_on_failure
-            && !["expect", "upgrade", "rollback"].contains(&ctx.action)
+            && !["expect", "run", "upgrade", "rollback"].contains(&ctx.action)
         {
             let message = format!(
-                "`continue` only applies to `expect`, `upgrade` and `rollback`, not to `{}`",
+                "`continue` only applies to `expect`, `run`, `upgrade` and `rollback`, not to `{}`",
                 ctx.action
             );
             self.report(code::NO_EFFECT, at, message, "no effect", "remove `continue`");
@@ -248,6 +249,7 @@ impl Checker<'_> {
             "wait" => self.wait(ctx, step.wait.as_ref()?),
             "load" => self.load(ctx, step.load.as_ref()?),
             "tx" => self.tx(ctx, step.tx.as_ref()?),
+            "run" => self.run(ctx, step.run.as_ref()?),
             "join" => self.join(step.join.as_ref()?),
             "expect" => self.expect(ctx, step.expect.as_ref()?),
             other => unreachable!("the action `{other}` has no validator"),

@@ -1,0 +1,156 @@
+//! Runs the commands of `run` steps, and provides the template variables of a running network.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::json;
+use tokio::time::{Instant, sleep, timeout_at};
+use trialnet_chain::template::{NetworkVariables, TemplateError, Variables, placeholder_addresses};
+use trialnet_chain::{RPC, chain_id};
+use trialnet_model::command::{Exec, Exit, Place, Run, format_command};
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::record::RpcFailure;
+use trialnet_model::spec::Addresses;
+use trialnet_model::sync::lock;
+use trialnet_model::{Ms, Step, Window};
+
+use super::StepFailure;
+use crate::network::Network;
+use crate::prepare::RenderInputs;
+
+/// The pause between two executions of a command that has `within`, `for` or `never`.
+const REPEAT_INTERVAL: Ms = Ms(500);
+
+impl Network {
+    /// Returns the network's template variables, with the addresses that nodes use, and the output of finished `run`
+    /// steps as `steps`.
+    pub(crate) fn variables(&self) -> Variables {
+        self.variables_at(&self.addresses(), None)
+    }
+
+    /// Returns the variables for these `addresses`, and those of the node with the index `node`, if any.
+    pub(crate) fn variables_at(&self, addresses: &Addresses, node: Option<usize>) -> Variables {
+        let outputs = self.prepared.inputs.as_ref().map(|inputs| &inputs.outputs);
+        let network = NetworkVariables::new(&self.plan, addresses, outputs.unwrap_or(&BTreeMap::new()));
+        let variables = node.map_or_else(|| network.shared.clone(), |node| network.of_node(node));
+        variables.with("steps", &json!(*lock(&self.step_outputs)))
+    }
+
+    /// Returns the addresses at which nodes reach each other. Attached pods have only those that the host reaches.
+    pub(crate) fn addresses(&self) -> Addresses {
+        (self.prepared.inputs.as_ref()).map_or_else(|| self.host_addresses(), RenderInputs::addresses)
+    }
+
+    /// Returns the addresses at which the host reaches the nodes, which may be port-forwards.
+    pub(crate) fn host_addresses(&self) -> Addresses {
+        let reserved = self.prepared.inputs.as_ref().map(RenderInputs::addresses);
+        let mut addresses = reserved.unwrap_or_else(|| placeholder_addresses(&self.plan));
+        for (name, node) in &mut addresses.nodes {
+            node.ports.retain(|port, number| {
+                let address = self.ops.nodes.endpoint(name, port).map(|endpoint| endpoint.address);
+                let found = address.map(|at| (node.ip, node.host, *number) = (at.ip(), at.ip().to_string(), at.port()));
+                found.is_ok()
+            });
+        }
+        addresses
+    }
+
+    /// Runs the command of a `run` step as often as its window requires.
+    pub(super) async fn run_command(self: &Arc<Self>, step: &Step, run: &Run) -> Result<(), StepFailure> {
+        let began = Instant::now();
+        let exec = self.render_command(run).map_err(|error| {
+            StepFailure::infra(InfraCode::Render, format!("`{}` can be rendered", run.command), error)
+        })?;
+        if let Window::Within(within) = run.window {
+            let mut observed = "the command was still running".to_owned();
+            while let Ok(result) = timeout_at(began + within.duration(), self.attempt(step, run, &exec)).await {
+                match result {
+                    Err(failure) if !failure.is_infra() => observed = failure.observed,
+                    result => return result,
+                }
+                if timeout_at(began + within.duration(), sleep(REPEAT_INTERVAL.duration()))
+                    .await
+                    .is_err()
+                {
+                    break;
+                }
+            }
+            return Err(self.blame(run, &exec, observed));
+        }
+        self.attempt(step, run, &exec).await?;
+        while matches!(run.window, Window::For(time) if began.elapsed() < time.duration()) {
+            sleep(REPEAT_INTERVAL.duration()).await;
+            self.attempt(step, run, &exec).await?;
+        }
+        if run.window == Window::Never {
+            let (network, step, run) = (Arc::clone(self), step.clone(), run.clone());
+            self.spawn(async move {
+                loop {
+                    sleep(REPEAT_INTERVAL.duration()).await;
+                    if let Err(failure) = network.attempt(&step, &run, &exec).await {
+                        return network.record_step(step.index, failure.into());
+                    }
+                }
+            });
+        }
+        Ok(())
+    }
+
+    /// Renders a step's command and environment, with the addresses that are reachable from where it runs.
+    fn render_command(&self, run: &Run) -> Result<Exec, TemplateError> {
+        let (addresses, node) = match &run.place {
+            Place::Host { .. } => (self.host_addresses(), None),
+            Place::Node { node, .. } => (self.addresses(), self.plan.node_index(node)),
+        };
+        let mut env = BTreeMap::new();
+        let mut set =
+            |name: &str, value| env.insert(format!("TRIALNET_{}", name.to_uppercase().replace('-', "_")), value);
+        set("chain-id", chain_id(&self.plan));
+        for (name, node) in &addresses.nodes {
+            let Some(port) = node.ports.get(RPC) else { continue };
+            let url = format!("http://{}:{port}", node.host);
+            if *name == run.rpc_node {
+                set(RPC, url.clone());
+            }
+            set(&format!("{RPC}-{name}"), url);
+        }
+        let variables = self.variables_at(&addresses, node);
+        for (name, template) in &run.env {
+            env.insert(name.clone(), variables.render(template)?);
+        }
+        let (args, timeout) = (variables.render_args(&run.command)?, run.timeout);
+        Ok(Exec { args, env, timeout })
+    }
+
+    /// Runs a step's command once, saves its output, and checks its exit code.
+    async fn attempt(&self, step: &Step, run: &Run, exec: &Exec) -> Result<(), StepFailure> {
+        let output = match &run.place {
+            Place::Host { directory } => self.ops.nodes.exec_on_host(exec, directory).await,
+            Place::Node { node, component } => self.ops.nodes.exec(node, component, exec).await,
+        };
+        let not_run = |error: InfraError| StepFailure::infra(error.code(), format!("`{}` runs", run.command), error);
+        let output = output.map_err(not_run)?;
+        let file = (self.ops.nodes.log(&run.rpc_node, "")).with_file_name(format!("step.{}.out", step.index + 1));
+        if let Err(error) = std::fs::write(&file, output.to_log(&exec.args)) {
+            tracing::warn!("cannot write {}: {error}", file.display());
+        }
+        let printed = json!({ "stdout": output.stdout.trim(), "stderr": output.stderr.trim() });
+        lock(&self.step_outputs).extend(step.id.clone().map(|id| (id, printed)));
+        if (output.exit == Exit::Code(run.exit_code.into())) != (run.window == Window::Never) {
+            return Ok(());
+        }
+        let observed = format!("the command {}{}", output.exit.describe(run.timeout), output.explain());
+        Err(self.blame(run, exec, observed))
+    }
+
+    /// Returns the failure of a command. It is trialnet's if the command ran on the host while a port-forward was down.
+    fn blame(&self, run: &Run, exec: &Exec, observed: String) -> StepFailure {
+        let expected = format!("`{}` {}", format_command(&exec.args), run.describe_outcome());
+        let targets = self.targets.iter().filter(|_| matches!(run.place, Place::Host { .. }));
+        let mut failures = targets.filter_map(|target| target.endpoint.port_forward.as_ref()?.last_failure());
+        match failures.find(|(cause, _)| matches!(cause, RpcFailure::PortForward | RpcFailure::Opening)) {
+            Some((_, lost)) => StepFailure::infra(InfraCode::PortForward, expected, format!("{observed}; but {lost}")),
+            None => StepFailure::unmet("expect/command", expected, observed),
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Validates `run` steps, and provides the template variables with which steps are checked.
+
+use serde_json::{Value, json};
+use trialnet_chain::template::{NetworkVariables, PLACEHOLDER, Variables, placeholder_addresses};
+use trialnet_model::codes::scenario as code;
+use trialnet_model::command::{Place, Run};
+use trialnet_model::{Action, Ms, Step};
+
+use super::{Checker, StepContext};
+use crate::diag::did_you_mean;
+use crate::raw::{self, At, Named};
+
+impl Checker<'_> {
+    /// Returns placeholders for the variables that the current step can use, including those of the node with the index
+    /// `node`. `None` if the network is invalid.
+    pub(super) fn step_variables(&self, node: Option<usize>) -> Option<Variables> {
+        let (plan, setup) = (
+            &self.plan,
+            self.chain.filter(|_| self.nodes_known)?.capabilities().setup,
+        );
+        let outputs = setup.map(|setup| setup.placeholder_outputs(plan)).unwrap_or_default();
+        let addresses = placeholder_addresses(plan);
+        let network = NetworkVariables::new(plan, &addresses, &outputs);
+        let is_running = |index| self.unjoined_steps().any(|step: &Step| step.index == index);
+        let finished = (self.ids.iter())
+            .filter(|step| step.action == "run" && step.index < self.current && !is_running(step.index));
+        let steps: Value = finished
+            .map(|step| (&step.id, json!({ "stdout": PLACEHOLDER, "stderr": PLACEHOLDER })))
+            .collect();
+        let variables = node.map_or_else(|| network.shared.clone(), |node| network.of_node(node));
+        Some(variables.with("steps", &steps))
+    }
+
+    pub(super) fn run(&mut self, ctx: &StepContext, run: &At<raw::Run>) -> Option<Action> {
+        let timeout = (run.timeout.as_ref()).map_or(Some(Ms::secs(60)), |timeout| self.check_timeout(timeout));
+        let exit_code = self.number_or(&run.exit_code, "exit_code", 0..=255, 0);
+        let window = self.window(ctx, &run.window);
+        let (node, place) = self.locate_command(run)?;
+        let (variables, command) = (self.step_variables(node)?, run.command.as_ref()?);
+        for (_, template) in run.env.iter().flat_map(|env| &env.value.0) {
+            self.check_template(&template.at, variables.render(template));
+        }
+        if self
+            .check_template(&command.at, variables.render_commands(command))?
+            .iter()
+            .filter(|args| !args.is_empty())
+            .count()
+            != 1
+        {
+            let help =
+                "continue a line with `\\`; for several commands, write [\"sh\", \"-c\", \"…\"] or several steps";
+            return self.reject(
+                code::TEMPLATE,
+                &command.at,
+                "`run` takes exactly one command",
+                "not one command",
+                help,
+            );
+        }
+        let rpc_node = node.or(self.timeline.healthy_nodes().first().copied());
+        Some(Action::Run(Run {
+            command: command.value.clone(),
+            env: Named::to_map(run.env.as_ref()),
+            place,
+            rpc_node: self.plan.network.nodes.get(rpc_node.unwrap_or(0))?.name.clone(),
+            timeout: timeout?,
+            exit_code: exit_code?.try_into().ok()?,
+            window: window?,
+        }))
+    }
+
+    /// Returns where a command runs, and the index of its node unless that is the host.
+    fn locate_command(&mut self, run: &raw::Run) -> Option<(Option<usize>, Place)> {
+        let Some(name) = &run.node else {
+            if let Some(component) = run.component.as_ref().filter(|_| !run.present.has("node")) {
+                let (message, help) = ("`component` requires `node`", "add `node`, or remove `component`");
+                return self.reject(code::NO_EFFECT, &component.key, message, "no effect", help);
+            }
+            let directory = self.directory.clone();
+            return Some((None, Place::Host { directory }));
+        };
+        self.require_supervisor("`run` with `node`", &name.key)?;
+        let index = self.resolve_node(name)?;
+        self.require_started(&[index].into(), &name.at)?;
+        let known = self.chain?.layout(&self.plan.network).components;
+        let known: Vec<String> = known.iter().map(ToString::to_string).collect();
+        if let Some(unknown) = run.component.as_ref().filter(|component| !known.contains(component)) {
+            let message = format!("`{name}` has no component `{unknown}`");
+            let help = did_you_mean(unknown, known.iter().map(String::as_str));
+            return self.reject(code::UNKNOWN_VALUE, &unknown.at, message, "unknown component", help);
+        }
+        let component = run.component.as_deref().or(known.first())?.clone();
+        let node = name.value.clone();
+        Some((Some(index), Place::Node { node, component }))
+    }
+}
