@@ -1,18 +1,18 @@
 //! CometBFT 0.37, 0.38 and 1.0, with the built-in key-value application (kvstore) or an external application that runs
 //! as a second process.
 //!
-//! Trialnet generates all node files. Each node has a fixed list of peers. CometBFT retries a lost peer only every 5 to
-//! 8 seconds, so both nodes of a pair list each other, and a restarted node reconnects at once.
+//! Trialnet generates all node files. By default, each node has a fixed list of peers. CometBFT retries a lost peer
+//! only every 5 to 8 seconds, so both nodes of a pair list each other, and a restarted node reconnects at once.
 //!
-//! All P2P traffic uses the addresses that the backend reserved for the plan's links. The address book and peer
-//! exchange are disabled, and a node never connects to the address that an inbound peer reports, because an inbound
-//! peer does not count as persistent (`p2p/transport.go`, `wrapPeer`).
+//! All P2P traffic uses the addresses that the backend reserved for the plan's links. Peer exchange is off unless
+//! the scenario turns it on.
 //!
 //! When a fault that cut a link is reverted, the link recovers at once if its TCP connection is still open, and
 //! otherwise within about 8 s. CometBFT closes a connection after 105 s without a response (60 s until a ping, 45 s for
 //! the pong). Its reconnect attempts back off exponentially only after about 8 minutes.
 
 pub(crate) mod config;
+mod peers;
 
 use std::collections::BTreeMap;
 
@@ -80,6 +80,9 @@ pub(crate) fn family_of(plan: &Plan, version: &str) -> Family {
     Family::of(version).or_else(reports).unwrap_or(Family::V0_38)
 }
 
+/// The key of `config.toml` that turns peer exchange on or off.
+pub(crate) const PEX: &str = "p2p.pex";
+
 /// The file in which a validator records what it last signed.
 pub(crate) const SIGNING_STATE_FILE: &str = "data/priv_validator_state.json";
 
@@ -100,6 +103,7 @@ static INFO: ChainInfo = ChainInfo {
     files_moved_with_key: Some(&[SIGNING_STATE_FILE]),
     supports_external_app: true,
     can_generate_keys: true,
+    peer_exchange_key: Some(PEX),
     template: Some(include_str!("starter/cometbft.toml")),
     ..ChainInfo::new(
         "cometbft",
@@ -468,9 +472,6 @@ pub(super) fn core_config<'a>(
     given: impl Iterator<Item = (&'a String, &'a Value)>,
 ) -> Result<File, ChainError> {
     let NodeContext { plan, node, .. } = context;
-    let id = |peer: &Node| Key::derive(plan.seed, Purpose::Node, &peer.name).id();
-    let peers = context.peers.iter();
-    let peers = Vec::from_iter(peers.map(|(peer, address)| format!("{}@{address}", id(peer))));
     let many = toml::Value::from(1_000);
     let mut settings: BTreeMap<&str, toml::Value> = BTreeMap::from([
         ("moniker", node.name.as_str().into()),
@@ -478,8 +479,6 @@ pub(super) fn core_config<'a>(
         ("db_backend", "goleveldb".into()),
         ("rpc.laddr", format!("tcp://{}", context.listen_address(RPC)?).into()),
         ("p2p.laddr", format!("tcp://{}", context.listen_address(P2P)?).into()),
-        ("p2p.persistent_peers", peers.join(",").into()),
-        ("p2p.pex", false.into()),
         ("p2p.addr_book_strict", false.into()),
         ("p2p.allow_duplicate_ip", true.into()),
         ("p2p.max_num_inbound_peers", many.clone()),
@@ -494,6 +493,7 @@ pub(super) fn core_config<'a>(
             config::check(Some(family), key, value).map_err(|problem| context.invalid_setting(key, &problem))?;
         settings.insert(key, value);
     }
+    peers::configure(context, &mut settings)?;
     if plan.network.app.is_some() {
         settings.insert("proxy_app", format!("unix://{}", socket(context)?).into());
     }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-pub(crate) const PEERS: &str = "peers are determined by the network's topology";
+pub(crate) const PEERS: &str = "peers are determined by the network's topology, which a group's `peers` changes";
 pub(crate) const FILES: &str = "trialnet writes the node's files";
 pub(crate) const LISTENS: &str = "the node listens on addresses that trialnet allocates";
 pub(crate) const PORT: &str = "the feature needs an extra port, which trialnet does not allocate";

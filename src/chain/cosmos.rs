@@ -73,6 +73,7 @@ static INFO: ChainInfo = ChainInfo {
         "BINARY UPDATED BEFORE TRIGGER",
         "failed to load latest version",
     ],
+    peer_exchange_key: Some(cometbft::PEX),
     halt_key: Some("app.halt-height"),
     signing_state_files: Some(&[cometbft::SIGNING_STATE_FILE]),
     files_moved_with_key: Some(&[cometbft::SIGNING_STATE_FILE]),

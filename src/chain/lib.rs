@@ -170,6 +170,9 @@ pub struct ChainInfo {
     pub can_generate_keys: bool,
     /// Whether nodes accept `misbehave` faults, through [`NodeClient::misbehavior`].
     pub can_misbehave: bool,
+    /// The configuration key that turns peer exchange on or off; `None` if nodes cannot find their peers through seed
+    /// nodes, as [`Network::discovery`] describes.
+    pub peer_exchange_key: Option<&'static str>,
 }
 
 impl ChainInfo {
@@ -194,6 +197,7 @@ impl ChainInfo {
             supports_external_app: false,
             can_generate_keys: false,
             can_misbehave: false,
+            peer_exchange_key: None,
         }
     }
 }

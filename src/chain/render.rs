@@ -43,6 +43,8 @@ pub(crate) struct NodeContext<'a> {
     pub(crate) index: usize,
     pub(crate) node: &'a Node,
     pub(crate) reserved: &'a NodeAddresses,
+    /// The addresses of all nodes and links.
+    pub(crate) addresses: &'a Addresses,
     /// The node's home directory as its process sees it.
     pub(crate) home: String,
     /// The peers to which this node opens connections, each with the address to connect to.
@@ -64,6 +66,7 @@ pub(crate) fn render_nodes(
             index,
             node,
             reserved,
+            addresses,
             home,
             peers,
         })?);

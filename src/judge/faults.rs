@@ -2,6 +2,7 @@
 
 mod excuses;
 pub(crate) mod recovery;
+mod topology;
 pub(crate) mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +31,9 @@ pub(crate) struct FaultTrack {
     pub(crate) repeat_of: Option<String>,
     /// The indices of the target nodes. Empty for a fault on the leader until the leader is known.
     pub(crate) targets: Vec<usize>,
+    /// The other nodes that the fault has disconnected from the quorum, such as a validator whose sentries it kills.
+    /// Like the targets, they may lag, and must catch up after the revert.
+    pub(crate) dependents: BTreeSet<usize>,
     pub(crate) planned: Option<Ms>,
     pub(crate) injected: Option<Ms>,
     pub(crate) verified: Option<Ms>,
@@ -131,6 +135,7 @@ impl FaultTrack {
             step,
             repeat_of: None,
             targets,
+            dependents: BTreeSet::new(),
             planned: None,
             injected: None,
             verified: None,

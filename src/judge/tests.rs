@@ -18,6 +18,7 @@ mod initial_height;
 mod invariants;
 mod logs;
 mod properties;
+mod topology;
 mod upgrades;
 
 use std::collections::BTreeMap;

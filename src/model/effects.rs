@@ -55,16 +55,18 @@ pub fn cut_off_nodes(plan: &Plan, fault: &Fault, powers: &[u64]) -> Option<BTree
     Some((0..powers.len()).filter(|node| !strongest.contains(node)).collect())
 }
 
-/// Returns the sides of a partition, as node indices: the sets that the fault lists if they cover every node exactly
-/// once, and otherwise the groups of nodes that stay connected.
+/// Returns the sides of a partition: the groups of nodes that stay connected, as node indices. They are in the order of
+/// the sets that the fault lists, if those cover every node exactly once.
 fn sides(plan: &Plan, fault: &Fault) -> Vec<Vec<usize>> {
+    let effects = effects_of(plan, fault, &plan.node_indices::<Vec<_>>(fault.targets.nodes()));
+    let mut sides = connected_components(&net_of(plan, plan.network.consensus), &effects);
     if let [Disruption::Link(LinkSet::Between(sets), _)] = &fault.disruptions[..]
         && plan.is_divided_into(sets)
     {
-        return sets.iter().map(|set| plan.node_indices(set)).collect();
+        let name = |side: &[usize]| &plan.network.nodes[side[0]].name;
+        sides.sort_by_key(|side| sets.iter().position(|set| set.contains(name(side))));
     }
-    let effects = effects_of(plan, fault, &plan.node_indices::<Vec<_>>(fault.targets.nodes()));
-    connected_components(&net_of(plan, plan.network.consensus), &effects)
+    sides
 }
 
 /// Returns the plan's network with its genesis powers and every node up.

@@ -25,6 +25,7 @@ pub mod record;
 pub mod sample;
 pub mod spec;
 pub mod sync;
+pub mod topology;
 pub mod traffic;
 pub mod upgrade;
 pub mod verdict;

@@ -43,6 +43,9 @@ pub struct Network {
     /// The names of the ports that peers dial; empty for only `p2p`. Each pair in `links` has one link per port.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peer_ports: Vec<String>,
+    /// The seed nodes, and the links that nodes find through them.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub discovery: crate::topology::Discovery,
     /// The out-of-process application; `None` if it is built into the chain's binary.
     #[serde(default)]
     pub app: Option<App>,

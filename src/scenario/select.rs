@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::effects::{cut_off_nodes, effects_of, net_of};
 use trialnet_model::quorum::{Effect, Pick};
+use trialnet_model::topology::disconnected_nodes;
 use trialnet_model::{Fault, FaultDuration, Ms, Node, NodeName, Role, Targets, quorum};
 
 use super::diag::{Span, did_you_mean, list};
@@ -118,11 +119,20 @@ impl Checker<'_> {
     /// first injection to its last, or zero if it does not repeat.
     pub(super) fn track_fault(&mut self, fault: &Fault, targets: &[NodeName], repeat_span: Ms) {
         let (targets, impact): (Nodes, _) = (self.plan.node_indices(targets), fault.impact());
-        let impaired = match cut_off_nodes(&self.plan, fault, &self.powers) {
+        let mut impaired = match cut_off_nodes(&self.plan, fault, &self.powers) {
             _ if impact.only_degrades() || impact.restarts => Nodes::new(),
             Some(cut_off) => &targets & &cut_off,
             None => targets.clone(),
         };
+        if !impact.restarts {
+            // A node also falls behind if the fault takes away its last route to the quorum.
+            let mut net = net_of(&self.plan, self.plan.network.consensus);
+            net.powers.clone_from(&self.powers);
+            let mut effects = self.quorum_effects();
+            let before = disconnected_nodes(&net, &effects);
+            effects.extend(effects_of(&self.plan, fault, &Vec::from_iter(targets.clone())));
+            impaired.extend(&disconnected_nodes(&net, &effects) - &before);
+        }
         self.timeline.faults.push(TrackedFault {
             fault: fault.clone(),
             targets,

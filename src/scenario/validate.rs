@@ -18,6 +18,7 @@ mod scale;
 mod session;
 mod steps;
 mod template;
+mod topology;
 mod transactions;
 mod upgrade;
 mod vacuous;

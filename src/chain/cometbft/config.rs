@@ -9,6 +9,8 @@ use crate::ConfigProblem;
 use crate::config::ValueKind::{self, AtLeast, Flag, Managed, Matching, OneOf, Text, TextList, True};
 use crate::config::{BLOCK_TIME, FILES, LISTENS, NODE_NAME, PEERS, PORT};
 
+const SEEDS: &str = "a node is a seed node if a group lists it in `seeds`";
+
 const INTEGER: ValueKind = AtLeast(0);
 const DURATION: ValueKind = Matching("a duration such as \"500ms\" or \"3s\"", |text| {
     parse_duration(text).is_some()
@@ -67,7 +69,7 @@ const KEYS: &[(&str, ValueKind, &[Family])] = &[
     ("grpc.privileged.pruning_service.enabled", Flag, &[V1]),
     ("p2p.laddr", Managed(LISTENS), ALL),
     ("p2p.external_address", Managed(LISTENS), ALL),
-    ("p2p.seeds", Managed(PEERS), ALL),
+    ("p2p.seeds", Managed(SEEDS), ALL),
     ("p2p.persistent_peers", Managed(PEERS), ALL),
     ("p2p.addr_book_file", Managed(FILES), ALL),
     ("p2p.addr_book_strict", Managed(PEERS), ALL),
@@ -79,8 +81,8 @@ const KEYS: &[(&str, ValueKind, &[Family])] = &[
     ("p2p.max_packet_msg_payload_size", INTEGER, ALL),
     ("p2p.send_rate", INTEGER, ALL),
     ("p2p.recv_rate", INTEGER, ALL),
-    ("p2p.pex", Managed(PEERS), ALL),
-    ("p2p.seed_mode", Managed(PEERS), ALL),
+    ("p2p.pex", Flag, ALL),
+    ("p2p.seed_mode", Managed(SEEDS), ALL),
     ("p2p.private_peer_ids", Text, ALL),
     ("p2p.allow_duplicate_ip", Managed(PEERS), ALL),
     ("p2p.handshake_timeout", DURATION, ALL),

@@ -167,3 +167,23 @@ fn genesis_keys_go_into_the_genesis() {
     assert_eq!(genesis["app_state"], json!({ "owner": "me" }));
     assert!(!config(&rendered.nodes[0]).contains_key("genesis"));
 }
+
+#[test]
+fn peer_exchange_uses_advertised_addresses_and_seeds_replace_persistent_peers() {
+    let mut plan = plan("cometbft", 2, 1);
+    plan.network.discovery.seeds = [(0, 2)].into();
+    plan.network.discovery.links = [(0, 1), (1, 0)].into();
+    let rendered = Cometbft.render(&plan, &addresses(&plan), &BTreeMap::new()).unwrap();
+    let p2p = |node: usize, key: &str| config(&rendered.nodes[node])["p2p"][key].clone();
+    let entry = |name| format!("{}@127.77.0.1:36656", Key::derive(plan.seed, Purpose::Node, name).id());
+    assert_eq!(
+        [0, 1, 2].map(|node| p2p(node, "pex")),
+        [true, false, true].map(toml::Value::from)
+    );
+    assert_eq!(p2p(0, "seeds"), entry("full-0").into());
+    assert_eq!(p2p(0, "persistent_peers"), "".into());
+    assert_eq!(p2p(1, "external_address"), "127.77.0.1:36656".into());
+    assert_eq!(p2p(2, "seed_mode"), true.into());
+    let both = format!("{},{}", entry("validator-0"), entry("validator-1"));
+    assert_eq!(p2p(2, "persistent_peers"), both.into());
+}

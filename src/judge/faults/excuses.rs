@@ -85,14 +85,17 @@ impl Judge {
     /// starting.
     pub(crate) fn is_lag_excused(&self, i: usize) -> bool {
         let node = &self.nodes[i];
-        let applies = |at: &usize| !self.faults[*at].impact.partitions && self.faults[*at].explains(i, self.now);
+        let applies = |at: &usize| {
+            let tracked = &self.faults[*at];
+            !tracked.impact.partitions && tracked.explains(i, self.now) || tracked.dependents.contains(&i)
+        };
         // A node that is not started or is still catching up belongs to no side.
         let on_quorum_side = self.liveness_view.quorum_side.get(i).copied().unwrap_or(true);
         node.has_infra_error || !on_quorum_side || self.liveness_view.set.iter().any(applies)
     }
 
-    /// Whether an active fault applies to node `i`. A partition applies only to the nodes that it cuts off from the
-    /// quorum.
+    /// Whether an active fault applies to node `i`, or the node has no route to the quorum. A partition applies only to
+    /// the nodes that it cuts off from the quorum.
     pub(crate) fn is_under_fault(&self, i: usize) -> bool {
         self.is_targeted_now(i, |_| true)
     }
@@ -108,7 +111,8 @@ impl Judge {
         let applies = |tracked: &FaultTrack| {
             tracked.is_declared() && tracked.applies_to(i) && !(tracked.impact.partitions && on_quorum_side)
         };
-        self.faults.iter().any(|tracked| counts(tracked) && applies(tracked))
+        let is_cut_off = !on_quorum_side && self.is_disconnected_from_quorum(i);
+        is_cut_off || self.faults.iter().any(|tracked| counts(tracked) && applies(tracked))
     }
 
     /// Whether a verified fault has kept all of the node's processes stopped or paused since `since`.

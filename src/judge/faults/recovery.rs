@@ -41,8 +41,8 @@ impl Judge {
         }
     }
 
-    /// Returns the nodes that must recover from a fault: its targets, or all nodes for a partition. Nodes that another
-    /// fault holds down are excluded.
+    /// Returns the nodes that must recover from a fault: its targets and dependents, or all nodes for a partition.
+    /// Nodes that another fault holds down or disconnects are excluded.
     fn must_recover(&self, at: usize) -> Vec<usize> {
         let tracked = &self.faults[at];
         // A batch still waits for nodes that are only slowed down.
@@ -57,12 +57,18 @@ impl Judge {
             };
             let holds = |tracked: &FaultTrack| tracked.is_declared() && counts(tracked) && tracked.applies_to(*node);
             let by = |(other, tracked): (usize, &FaultTrack)| other != at && holds(tracked);
-            self.faults.iter().enumerate().any(by)
+            // A seed node need not follow the chain, but a fault on it still needs a node whose recovery ends it.
+            let is_disconnected = match tracked.impact.partitions {
+                true => self.is_disconnected_from_quorum(*node),
+                false => self.liveness_view.disconnected.contains(node),
+            };
+            self.faults.iter().enumerate().any(by) || tracked.revert_verified.is_some() && is_disconnected
         };
         if tracked.impact.partitions {
             return self.nodes_where(|i| self.nodes[i].started && !is_held_down(&i));
         }
-        tracked.targets.iter().copied().filter(|i| !is_held_down(i)).collect()
+        let affected = tracked.targets.iter().chain(&tracked.dependents);
+        affected.copied().filter(|i| !is_held_down(i)).collect()
     }
 
     /// Returns the nodes that have not recovered from a fault yet.

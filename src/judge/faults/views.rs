@@ -45,6 +45,8 @@ pub(crate) struct LivenessView {
     pub(crate) live_since: Option<Ms>,
     /// For each node, whether it is in a connected group of nodes that holds a quorum.
     pub(crate) quorum_side: Vec<bool>,
+    /// The nodes that are up, but that the active faults disconnect from the quorum.
+    pub(crate) disconnected: BTreeSet<usize>,
     /// The extra time by which `max_stall` is extended while a fault delays network traffic.
     pub(crate) delay_allowance: Ms,
     /// The largest extension of `max_stall` (`delay_allowance`) since the quorum height last grew.
@@ -108,16 +110,19 @@ impl Judge {
     /// it is then connected to a quorum.
     pub(crate) fn analyze_faults(&self, set: &[usize]) -> (ExpectedLiveness, Vec<bool>) {
         let absent = self.absent();
-        let effects = self.effects(set, &absent);
+        let mut effects = self.effects(set, &absent);
         if effects.is_empty() {
-            return (ExpectedLiveness::MustProgress, vec![true; self.nodes.len()]);
+            let seeds = self.plan.network.discovery.seed_nodes();
+            let follows = (0..self.nodes.len()).map(|i| !seeds.contains(&i));
+            return (ExpectedLiveness::MustProgress, follows.collect());
         }
-        let quorum_side = self.members(&sides(&self.net, &effects), true);
-        let required = match quorum::evaluate(&self.net, &effects).liveness {
-            ExpectedLiveness::MustProgress if self.may_lack_links() => ExpectedLiveness::Undetermined,
-            required => required,
-        };
-        (required, quorum_side)
+        let liveness = |effects: &[Effect]| quorum::evaluate(&self.net, effects).liveness;
+        let mut required = liveness(&effects);
+        effects.push(Effect::Down(self.weakly_connected()));
+        if required == ExpectedLiveness::MustProgress && (self.may_lack_links() || liveness(&effects) != required) {
+            required = ExpectedLiveness::Undetermined;
+        }
+        (required, self.members(&sides(&self.net, &effects), true))
     }
 
     /// Returns one flag per node: whether the node belongs to one of the `sides` whose `has_quorum` equals
@@ -165,6 +170,7 @@ impl Judge {
             self.rebuild_safety_view(certain, &not_started);
         }
         let (required, quorum_side) = self.analyze_faults(&set);
+        let disconnected = self.track_disconnected(&not_started);
         // A block takes three sequential messages, and several rounds if the consensus timeouts are shorter than the
         // link delay.
         let allowance = Ms(self.max_link_delay().0.saturating_mul(10));
@@ -187,6 +193,7 @@ impl Judge {
             absent,
             required: Some(required),
             quorum_side,
+            disconnected,
             delay_allowance: allowance,
             peak_delay_allowance: before.max(allowance),
         };

@@ -120,6 +120,11 @@ codes! {
          own side) or \"with-first\". A partition must cut at least one link. `direction = \"one-way\"` requires \
          exactly two sides and blocks traffic from the first to the second. The two lists of a `cut_link` must not \
          overlap.";
+    TOPOLOGY = "scenario/topology", "the groups' peers do not form one network",
+        "A group with `peers` or `topology` has only the links that it or another group asks for. Every node must be \
+         connected to all others, directly or through other nodes, both at the start and once all nodes have started. \
+         Seed nodes do not count as a connection, and must be full nodes that start with the network. All members of \
+         a Raft cluster must be peers.";
     PICK = "scenario/pick", "a pick is invalid or cannot be satisfied",
         "`pick` is a string: a number such as \"1\", \"half\", \"f\" (the most nodes that can fail without a halt), \
          \"f+1\" (the fewest whose failure halts the chain), \"minority\" (less than half of the voting power), or \

@@ -6,7 +6,7 @@ use trialnet_model::query::BuiltinClient;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::{Keys, Ms, Persistence, Role, Start, SyncMode};
 
-use super::{At, Config, Definitions, Input, Named, Power, Queries, Read, keywords, tables, unknown_value};
+use super::{At, Config, Definitions, Input, Named, Power, Queries, Read, Selectors, keywords, tables, unknown_value};
 use crate::diag::Problem;
 
 tables! {
@@ -119,6 +119,13 @@ tables! {
         start: Start,
         /// How nodes that start late catch up. Default: "blocks".
         sync: SyncMode,
+        /// The peers of each node in the group. A group with `peers` or `topology` has no other links, except to
+        /// groups that list it in their own `peers`. Default: the chain's usual topology among the remaining nodes.
+        peers: Selectors,
+        /// Links the group's nodes to each other in the order of their numbers.
+        topology: Topology,
+        /// The seed nodes through which the group's nodes discover their peers. CometBFT and the Cosmos SDK only.
+        seeds: Selectors,
         /// Resource requests and limits for each of a node's containers.
         resources: Resources,
         /// Label selector for this group's pods; only with `attach`. Set it on all groups or on none.
@@ -153,7 +160,21 @@ tables! {
     }
 }
 
+/// How the nodes of a group are linked to each other.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Topology {
+    Line,
+    Ring,
+}
+
 keywords! {
+    Topology {
+        /// Each node is a peer of the next one.
+        "line" => Self::Line,
+        /// Each node is a peer of the next one, and the last node is a peer of the first.
+        "ring" => Self::Ring,
+    }
+
     ConsensusModel {
         /// The consensus model is unknown, so trialnet does not predict whether faults halt the chain.
         "none" => Self::Unknown,

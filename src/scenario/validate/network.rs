@@ -88,6 +88,9 @@ impl Checker<'_> {
             } else {
                 chain.topology(nodes)
             };
+            if let Some(groups) = &network.groups {
+                self.topology(chain, groups);
+            }
             if let Some(custom) = custom {
                 self.require_connected(&custom.key);
             }

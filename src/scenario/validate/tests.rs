@@ -11,7 +11,7 @@ fn scenario(rest: &str) -> String {
     )
 }
 
-fn load(text: &str) -> Result<Plan, Diagnostics> {
+pub(super) fn load(text: &str) -> Result<Plan, Diagnostics> {
     let options = Options {
         seed: Some(1),
         backend: BackendKind::Local,

@@ -130,7 +130,7 @@ impl Checker<'_> {
             if !self.nodes_known {
                 return None;
             }
-            let free = self.timeline.healthy_nodes();
+            let free = &self.timeline.healthy_nodes() - &self.plan.network.discovery.seed_nodes();
             if free.is_empty() {
                 let message = "no node can receive the transaction: every started node may have an active fault";
                 let help = "list the nodes explicitly, or heal a fault first";
