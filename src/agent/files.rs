@@ -19,11 +19,16 @@ pub fn write<C: AsRef<[u8]>>(
     content: impl FnOnce() -> io::Result<C>,
 ) -> io::Result<()> {
     match policy {
-        WritePolicy::Once if to.try_exists()? => Ok(()),
         WritePolicy::Absent => remove_if_exists(to),
         WritePolicy::Once | WritePolicy::Always => {
-            let content = content()?;
             to.parent().map_or(Ok(()), fs_err::create_dir_all)?;
+            // The containers of a pod may write the same file at once. Some file systems cannot lock a directory.
+            let directory = to.parent().and_then(|parent| std::fs::File::open(parent).ok());
+            let _lock = directory.filter(|directory| directory.lock().is_ok());
+            if policy == WritePolicy::Once && to.try_exists()? {
+                return Ok(());
+            }
+            let content = content()?;
             write_atomically(to, content.as_ref(), if secret { 0o600 } else { 0o644 })
         }
     }

@@ -22,19 +22,24 @@ use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::spec::{Addresses, Component, File, Job, JobOutput, NodeSpec, Program, SOCKETS, WritePolicy};
 use trialnet_model::{App, Keys, Ms, Network, Node, Plan, Role, Version};
 
+use super::definition::{render_component, to_program};
 use super::keys::{Key, Purpose, ed25519};
 use super::membership::kvstore_tx;
 use super::render::{
-    GENESIS_TIME, NodeContext, file, genesis_validators, json_file, last_segment, named_by_version, render_nodes,
-    secret_file, toml_table, user, volume_path,
+    GENESIS_TIME, NodeContext, file, genesis_validators, json_file, named_by_version, render_nodes, secret_file,
+    toml_table, user, volume_path,
 };
 use super::rpc::{CometClient, Connection, NodeClient};
+use super::template::NetworkVariables;
 use super::tx::Kvstore;
 use super::{
     Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, ExternalKeys, HOME,
     MembershipMethod, NodeLayout, P2P, PathError, PowerTransactions, Queries, RPC, Rendered, SetupJobs, ValidatorKey,
     addresses_of, chain_id, comet_ports, genesis, home, resolve_program,
 };
+
+/// The scenario table of the external application, as error messages name it.
+const APP_TABLE: &str = "`[network.app]`";
 
 /// The [`Chain`] implementation that configures and queries CometBFT nodes.
 #[derive(Clone, Copy, Debug)]
@@ -133,7 +138,7 @@ impl Chain for Cometbft {
             Some(_) => NodeLayout {
                 ports: comet_ports(),
                 volumes: vec![HOME.to_owned(), SOCKETS.to_owned()],
-                components: vec![App::COMPONENT, App::CORE],
+                components: vec![App::COMPONENT.to_owned(), App::CORE.to_owned()],
             },
             None => NodeLayout::single(SINGLE_COMPONENT, comet_ports()),
         }
@@ -147,7 +152,10 @@ impl Chain for Cometbft {
 
     fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
         let mut programs = vec![named_by_version(node, program(plan, node)?)];
-        programs.extend((plan.network.app.iter()).map(|app| ("application".to_owned(), app_program(app))));
+        if let Some(app) = &plan.network.app {
+            let executable = app.component().at_version(plan, &node.version).executable;
+            programs.push(("application".to_owned(), to_program(&executable, APP_TABLE.into())));
+        }
         Ok(programs)
     }
 
@@ -371,36 +379,19 @@ pub(super) fn key_files(plan: &Plan, node: &Node) -> Vec<File> {
 /// Builds the spec of the process that runs a node's external ABCI application. The application's socket file is
 /// deleted before each start, because it cannot listen on a file that a killed process left behind.
 fn app_component(context: &NodeContext<'_>, app: &App) -> Result<Component, ChainError> {
-    let socket = socket(context)?;
-    let source = app.binary.as_deref().or(app.image.as_deref());
-    let version = source.map(last_segment).unwrap_or_default().to_owned();
+    let NodeContext { plan, node, .. } = context;
+    let variables = NetworkVariables::new(plan, context.addresses, &BTreeMap::new()).of_node(context.index);
+    let variables = variables.with("socket", &socket(context)?.into());
+    let component = app.component().at_version(plan, &node.version);
+    let rendered = render_component(&component, APP_TABLE.into(), &node.resources, &variables);
     Ok(Component {
-        name: App::COMPONENT.into(),
-        program: app_program(app),
-        version,
-        args: app.args.iter().map(|arg| arg.replace("{socket}", &socket)).collect(),
-        env: app.env.clone(),
-        ports: Vec::new(),
         files: vec![File {
             volume: SOCKETS.into(),
             write: WritePolicy::Absent,
             ..file(SOCKET, "")
         }],
-        user: None,
-        resources: context.node.resources.clone(),
+        ..rendered.map_err(|error| error.of(&node.name))?
     })
-}
-
-fn app_program(app: &App) -> Program {
-    let of_binary = || app.binary.as_deref().map(|path| last_segment(path).to_owned());
-    Program::Chain {
-        binary: app.binary.clone(),
-        image: app.image.clone(),
-        program: app.program.clone().or_else(of_binary).unwrap_or_default(),
-        hint: "set `binary` in `[network.app]` to a name on PATH or to a path".into(),
-        table: "`[network.app]`".into(),
-        unset_env: Vec::new(),
-    }
 }
 
 /// Returns the path of the Unix socket on which CometBFT connects to the external ABCI application.

@@ -6,7 +6,7 @@ pub mod clock;
 pub mod cometbft;
 mod config;
 mod cosmos;
-mod custom;
+pub mod definition;
 pub mod devnode;
 pub mod endpoint;
 pub mod ethereum;
@@ -32,7 +32,6 @@ pub use capabilities::{
     ProposalStatus, SetupJobs, StateSync, Transactions, TrustOptions,
 };
 pub use config::ConfigProblem;
-pub use custom::NAME as CUSTOM;
 use futures::future::BoxFuture;
 pub use keys::{ValidatorKey, validator_key};
 pub use membership::{MembershipMethod, PowerTransactions, ValidatorVotes, power_tx};
@@ -51,6 +50,8 @@ use trialnet_model::spec::{Addresses, JobOutput, NodeSpec, Port, Program};
 use trialnet_model::{Ms, Network, Node, NodeName, Plan, Role, Version};
 pub use tx::{SENDERS, load_tx, tx_bytes};
 
+/// The name under which the [`Registry`] has the chain that renders chain definitions.
+pub const CUSTOM: &str = trialnet_model::definition::Definition::CHAIN;
 /// The name of the node's port that serves RPC requests.
 pub const RPC: &str = "rpc";
 /// The name of the node's port that its peers connect to.
@@ -210,17 +211,17 @@ pub struct NodeLayout {
     /// The names of the node's volumes, such as [`HOME`].
     pub volumes: Vec<String>,
     /// The names of the node's components (processes), in start order.
-    pub components: Vec<&'static str>,
+    pub components: Vec<String>,
 }
 
 impl NodeLayout {
     /// Returns the layout of a node with one component and only the [`HOME`] volume.
     #[must_use]
-    pub fn single(component: &'static str, ports: Vec<Port>) -> Self {
+    pub fn single(component: &str, ports: Vec<Port>) -> Self {
         Self {
             ports,
             volumes: vec![HOME.to_owned()],
-            components: vec![component],
+            components: vec![component.to_owned()],
         }
     }
 }

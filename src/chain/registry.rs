@@ -10,7 +10,7 @@ const BUILTIN: &[&dyn Chain] = &[
     &crate::cometbft::Cometbft,
     &crate::ethereum::Ethereum,
     &crate::cosmos::CosmosSdk,
-    &crate::custom::Custom,
+    &crate::definition::Defined,
 ];
 
 static INSTALLED: OnceLock<Registry> = OnceLock::new();

@@ -40,6 +40,7 @@ impl From<PathError> for ChainError {
 /// One node of a plan, with the addresses that the backend reserved for it.
 pub(crate) struct NodeContext<'a> {
     pub(crate) plan: &'a Plan,
+    pub(crate) addresses: &'a Addresses,
     pub(crate) index: usize,
     pub(crate) node: &'a Node,
     pub(crate) reserved: &'a NodeAddresses,
@@ -63,6 +64,7 @@ pub(crate) fn render_nodes(
         let (home, peers) = (home(node, reserved)?, dialed_peers(plan, addresses, index)?);
         rendered.nodes.push(render(&NodeContext {
             plan,
+            addresses,
             index,
             node,
             reserved,

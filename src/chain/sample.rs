@@ -65,7 +65,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
             chain: chain.to_owned(),
             consensus: definition.info().consensus,
             jails: false,
-            custom: None,
+            definition: None,
             block_time: definition.info().default_block_time,
             initial_height: Some(1),
             persistence: Persistence::Volume,

@@ -50,6 +50,17 @@ pub struct TemplateError {
     pub unknown: Option<(String, Vec<String>)>,
 }
 
+impl TemplateError {
+    /// Converts the error to one that names `subject`, the node or job that was being rendered.
+    #[must_use]
+    pub fn of(&self, subject: &str) -> crate::ChainError {
+        match self.line.as_str() {
+            "" => crate::ChainError::new(subject, self),
+            line => crate::ChainError::new(subject, format!("{self} in `{line}`")),
+        }
+    }
+}
+
 /// The values that a template can use, by name. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Variables(BTreeMap<String, Value>);
@@ -241,7 +252,14 @@ struct Table(BTreeMap<String, Value>);
 impl Object for Table {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
         let name = key.as_str()?;
-        let value = self.0.get(name).cloned();
+        // Before a run, a job's `files` has a placeholder for each pattern or directory among its `outputs`.
+        let may_match = |(pattern, value): &(&String, &Value)| {
+            let literal = pattern.split(['*', '?', '[']).next().unwrap_or_default();
+            let is_inside = literal.len() < pattern.len() || name.as_bytes().get(literal.len()) == Some(&b'/');
+            value.as_str() == Some(PLACEHOLDER) && name.starts_with(literal) && is_inside
+        };
+        let placeholder = || self.0.iter().find(may_match).map(|(_, value)| value);
+        let value = self.0.get(name).or_else(placeholder).cloned();
         match &value {
             Some(value) if value.as_str() == Some(PLACEHOLDER) => READ_PLACEHOLDER.set(true),
             Some(_) => {}

@@ -30,6 +30,7 @@ use trialnet_kubernetes::provider::Flags;
 use trialnet_model::env;
 use trialnet_report::ui::{Color, Ui};
 
+pub(crate) use self::doctor::binaries::list_programs;
 use crate::exit;
 use crate::run::RunOptions;
 
@@ -94,7 +95,7 @@ pub(crate) async fn run(cli: Cli, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
         Command::Heal(args) => Box::pin(session::heal(args, context)).await,
         Command::Down(args) => Box::pin(session::down(args, context)).await,
         Command::Ps(args) => Box::pin(ps::run(args, ui)).await,
-        Command::Schema => reference::schema(ui),
+        Command::Schema(args) => reference::schema(args, ui),
         Command::Explain(args) => reference::explain(args, ui),
         Command::Judge(args) => judge::run(args, ui),
         Command::Report(args) => report::run(args, ui),
@@ -147,8 +148,8 @@ pub(crate) enum Command {
     Down(session::DownArgs),
     /// List active and left-over runs on this host and in the cluster.
     Ps(ps::PsArgs),
-    /// Print the JSON schema of scenario files.
-    Schema,
+    /// Print the JSON schema of scenario files or chain definitions.
+    Schema(reference::SchemaArgs),
     /// Explain an error or finding code; without a code, list all codes.
     Explain(reference::ExplainArgs),
     /// Recompute a run's verdict from its run directory.

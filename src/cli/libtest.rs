@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use libtest_mimic::{Arguments, Failed, Trial};
 use trialnet_agent::binary::find_binary;
 use trialnet_kubernetes::provider::{self, Flags};
+use trialnet_model::spec::Program;
 use trialnet_model::verdict::{Finding, Report, StepEnd, Verdict};
 use trialnet_model::{BackendKind, Kubernetes, Outcome, Plan, env};
 use trialnet_report::describe::prefixed;
@@ -14,6 +15,7 @@ use trialnet_report::summary::summary;
 use trialnet_scenario::LoadedScenario;
 
 use crate::commands::files;
+use crate::commands::list_programs;
 use crate::process;
 use crate::run::{self, RunOptions};
 
@@ -106,15 +108,14 @@ fn has_cluster() -> bool {
 }
 
 /// Returns a binary that the plan uses and that is not installed on this host.
-fn missing_binary(plan: &Plan) -> Option<&String> {
-    let is_used = |name: &String| {
-        let is_initial = plan.network.version == *name || plan.network.nodes.iter().any(|node| node.version == *name);
-        is_initial || plan.upgrades().any(|(_, upgrade)| upgrade.to == *name)
-    };
-    let versions = plan.versions.iter().filter(|(name, _)| is_used(name));
-    let binaries = versions.filter_map(|(_, version)| version.binary.as_ref());
-    let app = plan.network.app.as_ref().and_then(|app| app.binary.as_ref());
-    binaries.chain(app).find(|binary| find_binary(binary).is_none())
+fn missing_binary(plan: &Plan) -> Option<String> {
+    let programs = list_programs(plan)
+        .into_iter()
+        .filter_map(|(_, programs)| programs.ok());
+    programs.flatten().find_map(|(_, program)| match program {
+        Program::Chain { binary, .. } => binary.filter(|binary| find_binary(binary).is_none()),
+        Program::Trialnet | Program::Attached => None,
+    })
 }
 
 /// Runs a scenario and checks the result against its `outcome`.

@@ -48,7 +48,13 @@ impl Logs {
         let (plan, ops, engine) = (&network.plan, &network.ops, &network.engine);
         // Only an upgrade needs the chain's fatal log patterns as evidence.
         let has_upgrade = plan.upgrades().next().is_some();
-        let fatal = network.chain.info().fatal_log_patterns.iter().filter(|_| has_upgrade);
+        let defined = plan
+            .network
+            .definition
+            .iter()
+            .flat_map(|chain| &chain.fatal_log_patterns);
+        let builtin = network.chain.info().fatal_log_patterns.iter().copied();
+        let fatal = builtin.chain(defined.map(String::as_str)).filter(|_| has_upgrade);
         let (mut sources, mut nodes) = (Vec::new(), BTreeSet::new());
         for spec in &network.prepared.rendered.nodes {
             let mut patterns: BTreeSet<&str> = expected_texts(plan, &spec.name).collect();

@@ -97,7 +97,7 @@ fn plan(nodes: usize) -> Plan {
             chain: "devnode".to_owned(),
             consensus: ConsensusModel::Bft,
             jails: false,
-            custom: None,
+            definition: None,
             version: "1".to_owned(),
             block_time: Ms(BLOCK),
             initial_height: Some(1),

@@ -6,7 +6,7 @@
 pub mod codes;
 pub mod command;
 pub mod crash;
-pub mod custom;
+pub mod definition;
 pub mod duration;
 pub mod effects;
 pub mod env;

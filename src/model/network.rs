@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::command::CommandLine;
+use crate::definition::{Component, Definition, Executable};
 use crate::query::{BuiltinClient, Queries};
 use crate::quorum::ConsensusModel;
-use crate::{Attach, Invariant, Ms, Resources, custom};
+use crate::{Attach, Invariant, Ms, Resources};
 
 /// A name such as `validator-0`: the group's name, a dash, the index in the group. Unique in a plan.
 pub type NodeName = String;
@@ -14,7 +16,7 @@ pub type NodeName = String;
 /// The network as the scenario describes it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Network {
-    /// The name of the chain adapter, such as `cometbft` or `custom`.
+    /// The name of the chain adapter, such as `cometbft`, or [`Definition::CHAIN`].
     pub chain: String,
     /// The quorum rule of the chain's consensus protocol.
     #[serde(default)]
@@ -22,9 +24,9 @@ pub struct Network {
     /// Whether the chain jails validators automatically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub jails: bool,
-    /// The definition of a custom chain.
+    /// The definition of a chain that has no adapter of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub custom: Option<custom::Custom>,
+    pub definition: Option<Definition>,
     /// The default version of the nodes; a key of [`Plan::versions`](crate::Plan::versions).
     pub version: String,
     /// The configured block interval.
@@ -78,7 +80,7 @@ impl Network {
     /// Returns how the nodes of a chain definition are queried; `None` for a chain that is written in Rust.
     #[must_use]
     pub fn queries(&self) -> Option<&Queries> {
-        self.custom.as_ref().map(|custom| &custom.queries)
+        self.definition.as_ref().map(|definition| &definition.queries)
     }
 
     /// Returns whether nodes expose this data over RPC.
@@ -115,10 +117,18 @@ impl Network {
         self.peer_ports.iter().map(String::as_str).chain(default).collect()
     }
 
-    /// Returns whether trialnet knows each node's consensus key. It does not for attached pods or custom chains.
+    /// Returns whether trialnet knows each node's consensus key. It does not for attached pods or defined chains.
     #[must_use]
-    pub const fn knows_keys(&self) -> bool {
-        self.attach.is_none() && self.custom.is_none()
+    pub fn knows_keys(&self) -> bool {
+        self.attach.is_none() && self.chain != Definition::CHAIN
+    }
+
+    /// Returns the chain's name for messages and reports.
+    #[must_use]
+    pub fn chain_name(&self) -> &str {
+        self.definition
+            .as_ref()
+            .map_or(&self.chain, |definition| &definition.name)
     }
 }
 
@@ -132,9 +142,9 @@ pub struct App {
     pub image: Option<String>,
     /// The binary's name or path in the image; `None` to use `binary`. The image's entry point is never used.
     pub program: Option<String>,
-    /// The application's arguments; `{socket}` stands for the path of its Unix socket.
-    pub args: Vec<String>,
-    /// The application's environment variables.
+    /// The template of the application's arguments; the variable `socket` is the path of its Unix socket.
+    pub args: CommandLine,
+    /// Templates of the application's environment variables.
     pub env: BTreeMap<String, String>,
 }
 
@@ -143,6 +153,25 @@ impl App {
     pub const COMPONENT: &str = "app";
     /// The name of the consensus component. It exits when it loses its application and never reconnects.
     pub const CORE: &str = "core";
+
+    /// Returns the application as a component. Its version is named after its binary or image.
+    #[must_use]
+    pub fn component(&self) -> Component {
+        let source = self.binary.as_deref().or(self.image.as_deref()).unwrap_or_default();
+        Component {
+            name: Self::COMPONENT.to_owned(),
+            executable: Executable {
+                binary: self.binary.clone(),
+                image: self.image.clone(),
+                program: self.program.clone(),
+                user: None,
+            },
+            version: source.rsplit('/').next().unwrap_or_default().to_owned(),
+            args: self.args.clone(),
+            env: self.env.clone(),
+            ports: BTreeMap::new(),
+        }
+    }
 }
 
 /// The source of the validator keys.
@@ -274,4 +303,20 @@ pub struct Version {
     pub user: Option<u32>,
     /// The version string that nodes of this version report over RPC; `None` if unknown.
     pub reported_version: Option<String>,
+    /// The programs of single components, by component name; see [`Component::at_version`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub components: BTreeMap<String, Executable>,
+}
+
+impl Version {
+    /// Returns the version's own binary and image.
+    #[must_use]
+    pub fn executable(&self) -> Executable {
+        Executable {
+            binary: self.binary.clone(),
+            image: self.image.clone(),
+            program: self.program.clone(),
+            user: self.user,
+        }
+    }
 }

@@ -54,7 +54,7 @@ pub fn plan() -> Plan {
             chain: "devnode".to_owned(),
             consensus: ConsensusModel::Bft,
             jails: false,
-            custom: None,
+            definition: None,
             version: "1".into(),
             block_time: Ms(200),
             initial_height: Some(1),

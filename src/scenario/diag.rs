@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::ops::Range;
+use std::sync::Arc;
 
 use miette::{Diagnostic, GraphicalReportHandler, GraphicalTheme, LabeledSpan, NamedSource, SourceCode};
 
@@ -17,7 +18,14 @@ pub struct Diagnostics {
     problems: Vec<Problem>,
 }
 
-/// One problem in a scenario file.
+/// The name and the text of a file that diagnostics quote.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SourceFile {
+    pub(crate) name: String,
+    pub(crate) text: String,
+}
+
+/// One problem in a scenario file, or in a file that it includes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     /// The stable code, such as `scenario/unknown-key`, which `trialnet explain` describes.
@@ -26,7 +34,7 @@ pub struct Problem {
     pub severity: Severity,
     /// One sentence that says what is wrong.
     pub message: String,
-    /// The byte range of the scenario file that the problem refers to.
+    /// The byte range that the problem refers to, in the file that has the problem.
     pub span: Range<usize>,
     /// The short text shown under the highlighted source range.
     pub label: String,
@@ -34,6 +42,8 @@ pub struct Problem {
     pub help: Option<String>,
     /// Other byte ranges of the file that help explain the problem, each with its label.
     pub related: Vec<(Range<usize>, String)>,
+    /// The included file that has the problem; `None` for the scenario file.
+    pub(crate) file: Option<Arc<SourceFile>>,
 }
 
 /// Whether a [`Problem`] is an error or a warning.
@@ -67,7 +77,14 @@ impl RenderStyle {
 
 impl Diagnostics {
     pub(super) fn new(file: &str, source: &str, mut problems: Vec<Problem>) -> Self {
-        problems.sort_by(|a, b| (a.span.start, a.code, &a.message).cmp(&(b.span.start, b.code, &b.message)));
+        problems.sort_by_key(|problem| {
+            (
+                problem.file.clone(),
+                problem.span.start,
+                problem.code,
+                problem.message.clone(),
+            )
+        });
         problems.dedup();
         Self {
             file: file.to_owned(),
@@ -91,7 +108,15 @@ impl Diagnostics {
     /// Returns the 1-based line and column of a problem. Columns count characters.
     #[must_use]
     pub fn line_column(&self, problem: &Problem) -> (usize, usize) {
-        line_column(&self.source, problem.span.start)
+        line_column(self.file_of(problem).1, problem.span.start)
+    }
+
+    /// Returns the name and the text of the file that has `problem`.
+    fn file_of<'a>(&'a self, problem: &'a Problem) -> (&'a str, &'a str) {
+        match &problem.file {
+            Some(file) => (&file.name, &file.text),
+            None => (&self.file, &self.source),
+        }
     }
 
     /// Renders each problem with its source lines, followed by the summary.
@@ -110,16 +135,16 @@ impl Diagnostics {
             .with_links(false)
             .with_context_lines(1)
             .without_syntax_highlighting();
-        let source = NamedSource::new(&self.file, self.source.clone());
         let mut text = String::new();
         for problem in &self.problems {
             if self.labels_long_line(problem) {
                 text.push_str(&self.render_without_source(problem));
                 continue;
             }
+            let (name, source) = self.file_of(problem);
             let diagnostic = MietteProblem {
                 problem,
-                source: &source,
+                source: &NamedSource::new(name, source.to_owned()),
                 width: style.width,
             };
             handler
@@ -137,13 +162,13 @@ impl Diagnostics {
         const MAX_COLUMN: usize = 10_000;
         let spans = problem.related.iter().map(|(span, _)| span).chain([&problem.span]);
         let mut ends = spans.flat_map(|span| [span.start, span.end]);
-        ends.any(|at| line_column(&self.source, at).1 > MAX_COLUMN)
+        ends.any(|at| line_column(self.file_of(problem).1, at).1 > MAX_COLUMN)
     }
 
     fn render_without_source(&self, problem: &Problem) -> String {
         let (line, column) = self.line_column(problem);
         let help = problem.help.as_ref().map(|help| format!("  help: {help}\n"));
-        let (code, file, message) = (problem.code, &self.file, &problem.message);
+        let (code, file, message) = (problem.code, self.file_of(problem).0, &problem.message);
         format!(
             "{code}\n\n  {file}:{line}:{column}: {message}\n{}\n",
             help.unwrap_or_default()
@@ -190,6 +215,7 @@ impl Problem {
             label: "here".into(),
             help: None,
             related: Vec::new(),
+            file: None,
         }
     }
 

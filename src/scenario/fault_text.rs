@@ -46,7 +46,8 @@ pub fn examples() -> Vec<(String, Vec<Disruption>)> {
         active: Vec::new(),
     };
     let lower = |text: &str| {
-        let mut check = Checker::for_session(text, Vec::new(), &EXAMPLE_OPTIONS, &network);
+        let source = crate::source::Source::new("example", text);
+        let mut check = Checker::for_session(&source, Vec::new(), &EXAMPLE_OPTIONS, &network);
         let root = raw::parse_document(text, &mut check.problems)?;
         let fault = raw::read::<raw::Step>(root, &mut check.problems)?.fault.0?;
         let step = FaultStep {

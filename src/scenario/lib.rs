@@ -15,6 +15,7 @@ mod paths;
 mod random;
 mod raw;
 mod select;
+mod source;
 mod validate;
 
 use std::collections::BTreeSet;
@@ -29,6 +30,7 @@ use trialnet_model::spec::Capabilities;
 use trialnet_model::{BackendKind, Fault, NodeName, Plan, Step};
 
 use crate::raw::OptionalKey as _;
+use crate::source::Source;
 
 /// The seed and the backend with which a scenario is validated.
 #[derive(Clone, Copy)]
@@ -97,7 +99,7 @@ pub fn load_text(name: &str, text: &str, options: &Options<'_>) -> Result<Plan, 
 }
 
 /// Validates the text of a scenario. Returns its single run, or one run per `[matrix]` combination. `name` is the file
-/// name shown in diagnostics.
+/// name shown in diagnostics; if it is the path of a file, included files are found from its directory.
 ///
 /// # Errors
 /// All problems in all runs.
@@ -112,6 +114,18 @@ pub fn load_all_text(name: &str, text: &str, options: &Options<'_>) -> Result<Ve
             .help("create a scenario with `trialnet init FILE`");
         return Err(Diagnostics::new(name, text, vec![empty]));
     }
+    if is_definition(text) {
+        let problem = Problem::new(
+            code::DEFINITION,
+            &(0..0),
+            "this file is a chain definition, not a scenario",
+        )
+        .label("chain definition")
+        .help(format!(
+            "test it with `trialnet chain check {name}`, or name it in a scenario's `network.chain`"
+        ));
+        return Err(Diagnostics::new(name, text, vec![problem]));
+    }
     let cases = raw::cases(root, text, options.seed, &mut problems);
     let run_count = cases.len();
     // 32 bits distinguish runs and are short enough to retype. All runs of a matrix share the seed, so they differ only
@@ -119,9 +133,10 @@ pub fn load_all_text(name: &str, text: &str, options: &Options<'_>) -> Result<Ve
     let random_seed = u64::from(rand::random::<u32>());
     let mut plans = Vec::new();
     let mut merged = Vec::new();
+    let source = Source::new(name, text);
     for case in cases {
         let run = case.suffix.clone();
-        let found = match build_plan(case, text, random_seed, options) {
+        let found = match build_plan(case, &source, random_seed, options) {
             Ok((plan, warnings)) => {
                 plans.push(plan);
                 warnings
@@ -137,7 +152,7 @@ pub fn load_all_text(name: &str, text: &str, options: &Options<'_>) -> Result<Ve
         problems.push(problem);
     }
     let has_errors = problems.iter().any(|problem| problem.severity == Severity::Error);
-    let diagnostics = Diagnostics::new(name, text, problems);
+    let diagnostics = Diagnostics::new(name, text, source.locate(problems));
     if has_errors {
         return Err(diagnostics);
     }
@@ -147,6 +162,13 @@ pub fn load_all_text(name: &str, text: &str, options: &Options<'_>) -> Result<Ve
         warnings: diagnostics.clone(),
     };
     Ok(plans.into_iter().map(run).collect())
+}
+
+/// Returns whether `text` is a chain definition rather than a scenario.
+#[must_use]
+pub fn is_definition(text: &str) -> bool {
+    let root = raw::parse_document(text, &mut Vec::new());
+    root.is_some_and(|root| root.contains_key("components") && !root.contains_key("steps"))
 }
 
 /// Returns the names of a file's runs if it has a readable `[matrix]`. Does no other validation.
@@ -180,7 +202,7 @@ pub fn text_of_run(text: &str, run: &Plan) -> Option<String> {
 /// the options set a seed.
 fn build_plan(
     case: raw::Case<'_>,
-    text: &str,
+    source: &Source,
     random_seed: u64,
     options: &Options<'_>,
 ) -> Result<(Plan, Vec<Problem>), Vec<Problem>> {
@@ -190,7 +212,7 @@ fn build_plan(
         return Err(problems);
     };
     let seed = options.seed.or(raw.seed.value()).unwrap_or(random_seed);
-    let (mut plan, warnings) = validate::validate(&raw, text, problems, options, seed)?;
+    let (mut plan, warnings) = validate::validate(&raw, source, problems, options, seed)?;
     if !suffix.is_empty() {
         plan.scenario = format!("{}-{suffix}", plan.scenario);
     }
@@ -263,21 +285,32 @@ pub fn load_step(
     let Some(step) = root.and_then(|root| raw::read::<raw::Step>(root, &mut problems)) else {
         return Err(Diagnostics::new(name, text, problems));
     };
-    let mut check = validate::Checker::for_session(text, problems, options, context);
+    let source = Source::new(name, text);
+    let mut check = validate::Checker::for_session(&source, problems, options, context);
     match check.session_step(&raw::At::new(&(0..text.len()), step), id) {
         Some(step) if check.problems.is_empty() => Ok(step),
-        _ => Err(Diagnostics::new(name, text, check.problems)),
+        _ => Err(Diagnostics::new(name, text, source.locate(check.problems))),
     }
 }
 
 /// Returns the JSON Schema that editors use to validate scenario files.
 #[must_use]
 pub fn schema() -> serde_json::Value {
+    schema_of::<raw::Scenario>("Trialnet scenario")
+}
+
+/// Returns the JSON Schema that editors use to validate chain definitions.
+#[must_use]
+pub fn definition_schema() -> serde_json::Value {
+    schema_of::<raw::Definition>("Trialnet chain definition")
+}
+
+fn schema_of<T: raw::Read + raw::Table>(title: &str) -> serde_json::Value {
     let mut definitions = raw::Definitions::new();
-    <raw::Scenario as raw::Read>::schema(&mut definitions);
-    let mut schema = definitions.remove("Scenario").unwrap_or_default();
+    T::schema(&mut definitions);
+    let mut schema = definitions.remove(T::NAME).unwrap_or_default();
     schema["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
-    schema["title"] = "Trialnet scenario".into();
+    schema["title"] = title.into();
     schema["$defs"] = definitions.into();
     schema
 }

@@ -39,11 +39,17 @@ pub(super) fn resolve(text: &str, directory: &Path) -> Option<String> {
     Some(resolved)
 }
 
-/// Returns whether the scenario key `key`, such as `network.app.binary`, holds the path of a file on the host.
-fn is_path_key(key: &str) -> bool {
-    match key.split_once('.') {
-        Some(("versions", key)) => key.ends_with(".binary"),
-        Some(("network" | "matrix", key)) => matches!(key, "custom.binary" | "app.binary"),
+/// Returns whether `value` is the path of a file on the host, given its dotted scenario `key`.
+fn is_path(key: &str, value: &str) -> bool {
+    let parts: Vec<&str> = key.split('.').collect();
+    let is_user_data = parts.iter().any(|part| ["env", "config", "set"].contains(part)) && !parts.contains(&"files");
+    match parts[..] {
+        ["network" | "matrix", "chain"] | ["networks", _, "chain"] => raw::Chain::is_path(value),
+        _ if is_user_data => false,
+        // A name without a slash is looked up on PATH.
+        [.., "binary"] => !parts.contains(&"files") && value.contains('/'),
+        [.., "from"] => parts.contains(&"files") || parts.contains(&"genesis"),
+        ["commands", "directory"] | [.., "proto" | "descriptor_set"] => true,
         _ => false,
     }
 }
@@ -57,11 +63,7 @@ fn collect<'a>(key: &str, value: &'a Spanned<DeValue<'_>>, paths: &mut Vec<(Rang
             }
         }
         DeValue::Array(values) => values.iter().for_each(|value| collect(key, value, paths)),
-        DeValue::String(path) if key == "commands.directory" && !path.starts_with('/') => {
-            paths.push((value.span(), path))
-        }
-        // A name without a slash is looked up on PATH.
-        DeValue::String(path) if is_path_key(key) && path.contains('/') && !path.starts_with('/') => {
+        DeValue::String(path) if is_path(key, path) && !path.starts_with('/') => {
             paths.push((value.span(), path));
         }
         _ => {}
@@ -79,9 +81,10 @@ mod tests {
         let text = |base: &str| {
             format!(
                 "[network]\napp = {{ binary = \"{base}bin/app\", program = \"./app\" }} # comment\n\
-                 custom.env.binary = \"./x\"\n[versions.\"1.0\"]\nbinary = \"{base}../old\"\n\
+                 chain.components.a.env.binary = \"./x\"\nchain.files.\"config/a\".from = \"{base}a.j2\"\n\
+                 [versions.\"1.0\"]\nbinary = \"{base}../old\"\n\
                  [versions.b]\nbinary = \"on-path\"\n[versions.c]\nbinary = \"/opt/c\"\n\
-                 [matrix]\n\"custom.binary\" = [\"{base}a/d\", \"{base}b/d\"]\n"
+                 [matrix]\nchain = [\"{base}a.toml\", \"devnode\", \"{base}b/d\"]\n"
             )
         };
         assert_eq!(resolve(&text(""), Path::new("/work")), Some(text("/work/")));

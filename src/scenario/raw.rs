@@ -5,6 +5,7 @@
 //! leaves its field empty and reports a problem, so the rest of the file is still checked. Serde is not used because it
 //! stops at the first error.
 
+mod definition;
 mod expect;
 mod matrix;
 mod network;
@@ -18,6 +19,7 @@ mod value;
 use trialnet_model::verdict::Verdict;
 use trialnet_model::{Invariant, LinkFaults, Ms, ObserveFrom, Provider, PullPolicy};
 
+pub(crate) use self::definition::*;
 pub(crate) use self::expect::*;
 pub(crate) use self::matrix::{Case, Matrix, cases};
 pub(crate) use self::network::*;

@@ -1,8 +1,9 @@
 //! Validates a parsed scenario and builds its plan. Contains every check that involves more than one value.
 
 mod chaos;
-mod custom;
+mod component;
 mod data;
+mod definition;
 mod expect;
 mod fault;
 mod jail;
@@ -44,6 +45,7 @@ use crate::diag::{Problem, Severity, Span, line_column, nearest};
 use crate::quorum_analysis::analyze_plan;
 use crate::raw::{self, At, OptionalKey as _};
 use crate::select::{Nodes, Timeline};
+use crate::source::Source;
 
 /// Validates the parts of a scenario that could be parsed, and returns its plan and warnings.
 ///
@@ -51,7 +53,7 @@ use crate::select::{Nodes, Timeline};
 /// The parse errors in `problems`, followed by the validation errors and warnings.
 pub(super) fn validate(
     raw: &raw::Scenario,
-    source: &str,
+    source: &Source,
     problems: Vec<Problem>,
     options: &Options<'_>,
     seed: u64,
@@ -101,7 +103,7 @@ pub(super) fn validate(
 
 /// The state of validation: the plan built so far, the network's state at the current step, and the problems found.
 pub(super) struct Checker<'a> {
-    source: &'a str,
+    source: &'a Source,
     options: &'a Options<'a>,
     pub(super) problems: Vec<Problem>,
     /// Problems that do not keep the scenario from running.
@@ -179,7 +181,7 @@ impl StepContext {
 }
 
 impl<'a> Checker<'a> {
-    fn new(source: &'a str, problems: Vec<Problem>, options: &'a Options<'a>) -> Self {
+    fn new(source: &'a Source, problems: Vec<Problem>, options: &'a Options<'a>) -> Self {
         let plan = Plan {
             format: FORMAT,
             backend: options.backend,
@@ -335,9 +337,9 @@ impl<'a> Checker<'a> {
         self.reject(code::UNSUPPORTED, at, message, "not supported", *reason)
     }
 
-    /// Returns the text of the scenario file in the byte range `at`.
+    /// Returns the text of the span `at`, which may be in an included file.
     fn text(&self, at: &Span) -> &'a str {
-        self.source.get(at.clone()).unwrap_or_default()
+        self.source.slice(at)
     }
 
     /// Runs `part`, a closure that validates an input of the quorum analysis. If the closure reports an error, the
@@ -386,6 +388,6 @@ impl<'a> Checker<'a> {
     }
 
     fn line(&self, at: &Span) -> usize {
-        line_column(self.source, at.start).0
+        line_column(self.source.text(), at.start).0
     }
 }

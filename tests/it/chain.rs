@@ -217,7 +217,7 @@ fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: 
             chain: chain.to_owned(),
             consensus: definition.info().consensus,
             jails: false,
-            custom: None,
+            definition: None,
             version: version.into(),
             block_time,
             initial_height: Some(1),

@@ -9,13 +9,11 @@ format = 2
 name = "crash"
 
 [network]
-chain = "custom"
 groups.node = { role = "validator" }
 
-[network.custom]
-binary = "sh"
-args = ["{home}/node.sh"]
-rpc = { height = "/status#/height" }
+[network.chain]
+components.node = { binary = "sh", args = "{{ node.home }}/node.sh", ports = { rpc = 8545 } }
+queries = { height = "/status#/height" }
 files."node.sh" = '''
 echo "panic: the genesis is broken"
 i=0

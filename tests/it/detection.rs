@@ -533,7 +533,7 @@ versions."0.38.17".binary = "{}"
 chain = "cometbft"
 version = "0.38.17"
 block_time = "500ms"
-app = {{ binary = "abci-cli-0.38.17", args = ["kvstore", "--address", "unix://{{socket}}"] }}
+app = {{ binary = "abci-cli-0.38.17", args = ["kvstore", "--address", "unix://{{{{ socket }}}}"] }}
 groups.validator = {{ role = "validator", count = 1 }}
 groups.full = {{ role = "full" }}
 [[steps]]

@@ -70,7 +70,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
             chain: "devnode".to_owned(),
             consensus: ConsensusModel::Bft,
             jails: false,
-            custom: None,
+            definition: None,
             version: "0.1.0".to_owned(),
             block_time: Ms(50),
             initial_height: Some(1),

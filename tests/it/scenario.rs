@@ -47,7 +47,8 @@ fn files(dir: &str) -> Vec<PathBuf> {
         for entry in fs::read_dir(&dir).expect("part of the repository") {
             let path = entry.expect("part of the repository").path();
             if path.is_dir() {
-                dirs.push(path);
+                // That directory holds chain definitions.
+                dirs.extend((!path.ends_with("chains")).then_some(path));
             } else if path.extension().is_some_and(|extension| extension == "toml") {
                 found.push(path);
             }
@@ -269,6 +270,27 @@ fn the_checked_in_schema_is_current_and_accepts_valid_files() {
     }
 }
 
+#[test]
+fn the_definition_schema_is_current_and_accepts_the_shipped_definitions() {
+    let schema = trialnet_scenario::definition_schema();
+    let text = format!("{}\n", serde_json::to_string_pretty(&schema).unwrap());
+    let schema_path = root().join("fixtures/definition.schema.json");
+    if trialnet_model::env::bless() {
+        fs::write(&schema_path, &text).unwrap();
+    }
+    assert!(
+        fs::read_to_string(&schema_path).unwrap_or_default() == text,
+        "the schema has changed: regenerate it with TRIALNET_BLESS=1 cargo test"
+    );
+    let validator = jsonschema::validator_for(&schema).unwrap();
+    for path in files("scenarios/chains") {
+        let text = fs::read_to_string(&path).unwrap();
+        assert!(text.lines().count() < 120, "{} is too long", path.display());
+        let value: serde_json::Value = toml::from_str(&text).unwrap();
+        assert!(validator.is_valid(&value), "{}", path.display());
+    }
+}
+
 /// Returns the plan of each run of a matrix scenario.
 fn matrix_plans(text: &str, seed: Option<u64>) -> Vec<Plan> {
     let options = Options {
@@ -426,9 +448,9 @@ fn summary(plan: &Plan) -> String {
     let more = [
         network.app.as_ref().map(|app| format!("{app:?}")),
         network
-            .custom
+            .definition
             .as_ref()
-            .map(|custom| format!("{:?}, {custom:?}", network.consensus)),
+            .map(|definition| format!("{:?}, {definition:?}", network.consensus)),
         (network.keys != Keys::Seed).then(|| format!("keys {:?}", network.keys)),
         network.attach.as_ref().map(|attach| format!("{attach:?}")),
         (plan.kubernetes != Kubernetes::default()).then(|| format!("{:?}", plan.kubernetes)),

@@ -45,10 +45,15 @@ impl<'a> NetworkVariables<'a> {
             from_json(&table)
         });
         let nodes: Vec<Value> = nodes.collect();
+        let delay = plan
+            .network
+            .definition
+            .as_ref()
+            .map_or(0, |chain| chain.genesis_delay.0);
         let mut shared = Variables::default()
             .with("chain_id", &chain_id(plan).into())
             .with("seed", &plan.seed.into())
-            .with("genesis_time", &addresses.time.into())
+            .with("genesis_time", &(addresses.time + delay.div_ceil(1000)).into())
             .with("block_time_ms", &plan.network.block_time.0.into())
             .with("config", &json!(plan.network.config))
             .with("jobs", &jobs_of(""));

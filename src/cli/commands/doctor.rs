@@ -1,6 +1,6 @@
 //! `trialnet doctor`: checks that this host and, for the Kubernetes backend, the cluster meet the requirements for runs.
 
-mod binaries;
+pub(super) mod binaries;
 mod cluster;
 mod host;
 

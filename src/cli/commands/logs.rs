@@ -43,7 +43,7 @@ pub(super) async fn run(args: &LogsArgs, Context { ui, cancel, .. }: Context<'_>
     let sessions = Sessions::list(&args.cluster.flags()).await?;
     let (session, target) = sessions.find_with_value(&args.args)?;
     let (node, components) = select_components(session, target).await?;
-    let print_component = async |component: &&str| {
+    let print_component = async |component: &String| {
         let print = |line: &str| match components.len() {
             1 => ui.out(line),
             _ => ui.out(&format!("{component}: {line}")),
@@ -57,7 +57,7 @@ pub(super) async fn run(args: &LogsArgs, Context { ui, cancel, .. }: Context<'_>
 }
 
 /// Parses `target`, written as `NODE[.COMPONENT]`. Returns the node's name and the components whose logs to print.
-async fn select_components<'a>(session: &Session, target: &'a str) -> Result<(&'a str, Vec<&'a str>), InfraError> {
+async fn select_components<'a>(session: &Session, target: &'a str) -> Result<(&'a str, Vec<String>), InfraError> {
     let not_found = |message, help| InfraError::new(InfraCode::SessionNotFound, message).with_help(help);
     let state = session.load_state().await?;
     let network = &state.plan.network;
@@ -72,8 +72,8 @@ async fn select_components<'a>(session: &Session, target: &'a str) -> Result<(&'
     }
     let all = state.chain().layout(network).components;
     match component {
-        None => Ok((node, all.to_vec())),
-        Some(component) if all.contains(&component) => Ok((node, vec![component])),
+        None => Ok((node, all)),
+        Some(component) if all.iter().any(|known| known == component) => Ok((node, vec![component.to_owned()])),
         Some(component) => {
             let help = format!("the node has the components {}", all.join(", "));
             Err(not_found(format!("unknown component {component} of {node}"), help))

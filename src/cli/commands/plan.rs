@@ -79,7 +79,9 @@ fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
     };
     let chain = format!(
         "{} {}, block time {}",
-        network.chain, network.version, network.block_time
+        network.chain_name(),
+        network.version,
+        network.block_time
     );
     let timeouts = format!(
         "start {}, whole run {}, recovery (settle) {}",
@@ -121,9 +123,13 @@ fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
     if let Some(app) = &network.app {
         let program = app.binary.as_deref().or(app.program.as_deref()).unwrap_or_default();
         let image = prefixed(" from ", app.image.as_ref());
-        rows.push(("app", format!("{program}{image} {}", app.args.join(" "))));
+        rows.push(("app", format!("{program}{image} {}", app.args)));
     }
-    rows.extend(network.custom.as_ref().map(|custom| ("args", custom.args.join(" "))));
+    if let Some(definition) = &network.definition {
+        let components = definition.components.iter();
+        rows.extend(components.map(|component| ("component", format!("{}: {}", component.name, component.args))));
+        rows.push(("jobs", definition.jobs.iter().map(|job| &job.name).join(", ")));
+    }
     if network.keys == Keys::InPlace {
         rows.push(("keys", "each node generates its own key".to_owned()));
     }

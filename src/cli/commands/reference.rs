@@ -43,9 +43,21 @@ pub(crate) struct CompletionsArgs {
     shell: clap_complete::Shell,
 }
 
-/// Prints the JSON schema of scenario files.
-pub(super) fn schema(ui: &Ui) -> Result {
-    super::print_json(ui, &trialnet_scenario::schema());
+#[derive(Clone, Debug, Args)]
+pub(crate) struct SchemaArgs {
+    /// Print the schema of chain definitions.
+    #[arg(long)]
+    definition: bool,
+}
+
+/// Prints the JSON schema of scenario files or chain definitions.
+pub(super) fn schema(args: &SchemaArgs, ui: &Ui) -> Result {
+    let schema = if args.definition {
+        trialnet_scenario::definition_schema()
+    } else {
+        trialnet_scenario::schema()
+    };
+    super::print_json(ui, &schema);
     Ok(exit::PASSED)
 }
 

@@ -102,7 +102,7 @@ impl RouteCheck {
                     ))
                 }
                 // The built-in adapters turn discovery off, and do not let a scenario turn it on.
-                Ok(None) if self.plan.network.custom.is_none() => return Ok(()),
+                Ok(None) if self.plan.network.definition.is_none() => return Ok(()),
                 Ok(None) => {
                     return Err(ProbeFailure::inconclusive(
                         "cannot tell whether the nodes use the link proxies: that needs Linux with socket diagnostics",

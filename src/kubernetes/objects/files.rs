@@ -35,7 +35,20 @@ impl MountedFiles {
         options: &Options,
     ) -> Result<Self, InfraError> {
         let mut mounted = Self::default();
+        // The files of earlier components, each with the user that writes it.
+        let mut earlier: Vec<(Option<u32>, SpecFile)> = Vec::new();
         for (index, component) in spec.components.iter().enumerate() {
+            // Containers start concurrently, so each also writes the home files that it would find on the local backend.
+            let shared = earlier
+                .iter()
+                .filter(|(user, file)| !file.secret || *user == component.user);
+            let mut files: Vec<SpecFile> = shared.map(|(_, file)| file.clone()).collect();
+            let own = mounted.add_files(spec, component)?;
+            let in_home = own
+                .iter()
+                .filter(|file| file.to.starts_with(pod::volume_path(trialnet_chain::HOME)));
+            earlier.extend(in_home.map(|file| (component.user, file.clone())));
+            files.extend(own);
             let (table, unset_env) = component.program.launch_settings();
             let supervised = Spec {
                 protocol: trialnet_agent::wire::VERSION,
@@ -51,7 +64,7 @@ impl MountedFiles {
                 table: table.to_owned(),
                 home: home(spec),
                 volumes: spec.volumes.iter().map(|volume| pod::volume_path(volume)).collect(),
-                files: mounted.add_files(spec, component)?,
+                files,
                 links: outbound_links(spec, index, addresses, links)?,
                 control: control_port(index),
                 token_digest: options.token_digest.clone(),

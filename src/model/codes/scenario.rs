@@ -243,27 +243,24 @@ codes! {
         "Quantities use Kubernetes notation (\"50m\" of CPU, \"128Mi\" of memory). A request must not exceed its \
          limit. Names must be valid Kubernetes names: lower-case letters, digits and dashes.";
     APP = "scenario/app", "the application definition is invalid",
-        "`[network.app]` needs a `binary`, or an `image` and the `program` in it. One of its `args` must contain \
-         `{socket}`, which expands to the path of its Unix socket. The application replaces CometBFT's built-in one; \
+        "`[network.app]` needs a `binary`, or an `image` and the `program` in it. Its `args` must contain \
+         `{{ socket }}`, which is the path of its Unix socket. The application replaces CometBFT's built-in one; \
          the devnode does not support external applications.";
-    CUSTOM = "scenario/custom", "a custom chain definition is incomplete or invalid",
-        "With `chain = \"custom\"`, `[network.custom]` defines what to run (`binary`, or `image` with `program`) and \
-         how to query the nodes: either `dialect = \"ethereum\"` or \"cometbft\", or an `rpc` table with one query per \
-         value, such as `height = \"/status#/height\"` (an HTTP path) or \"getinfo#/blocks\" (a JSON-RPC method). The \
-         part after `#` is a JSON pointer to the value. Values without a query are not checked, and the report notes \
-         this. `args`, `env` and `files` support these placeholders: `{ip}` and port names such as `{rpc}` (the node's \
-         listen address); `{home}` (its home directory); `{name}`, `{index}`, `{version}`; `{peers}` (the peers that \
-         it dials, each formatted by the `peer` template); `{peer}` (one argument per peer); `{nodekey}` (its \
-         secp256k1 private key, whose public key is `{enode}` in `peer`); `{chain_id}`, `{seed}`, `{block_time_s}`, \
-         `{block_time_ms}`; and each key of `[network.config]`, which a group or an `upgrade` can override. Nodes are \
-         peered if a port named `p2p` exists. `consensus` selects the consensus model; without it, there is no quorum \
-         analysis and only `expect` steps determine the result. A chain with reorgs needs `consensus = \
-         \"longest-chain\"` and a `depth`.";
     QUERY = "scenario/query", "a query or a request to a node is invalid",
         "A request has one of three keys: `request` (an HTTP path such as \"/status\", or a JSON-RPC method), `grpc` \
          (\"package.Service/Method\") or `command`. A JSON pointer, in `pointer` or after a `#`, selects a value from \
          the response: `height = \"/status#/result/height\"`. A chain definition needs a `client` or a `height` query. \
          The page \"Queries\" of the book describes all keys.";
+    DEFINITION = "scenario/definition", "a chain definition is incomplete or invalid",
+        "A chain definition says what to run (`[components.NAME]` with `binary`, or `image` and `program`), how to \
+         prepare the nodes (`files` and `[[jobs]]`), and how to query them (`client` or `[queries]`). One component \
+         must have a port named `rpc`. `trialnet init --chain custom` writes an example, and `trialnet chain check \
+         FILE` tests a definition. To convert `[network.custom]`: rename it to `[network.chain]`; move `binary`, \
+         `image`, `program`, `args`, `env` and `ports` to `components.node`; rename `dialect` to `client` and `rpc` to \
+         `queries`; move `handshake` into the `p2p` port; declare the keys of `config` in the definition; and replace \
+         the placeholders with templates: `{ip}` with `{{ node.ip }}`, `{rpc}` with `{{ node.ports.rpc }}`, `{home}` \
+         with `{{ node.home }}`, a key of `config` with `{{ config.KEY }}`, and `{peer}` with \
+         `{% for peer in peers %} {{ peer.dial.p2p }}{% endfor %}`.";
     TEMPLATE = "scenario/template", "a template is invalid or uses an unknown name",
         "Templates use the syntax of MiniJinja (Jinja2): `{{ node.home }}` inserts a value, and \
          `{% for peer in peers %}…{% endfor %}` repeats text. An unknown name is always an error; the message lists \

@@ -134,12 +134,13 @@ fn is_whole_node(check: &mut Checker<'_>, name: &At<String>) -> Option<bool> {
         return Some(false);
     }
     let known = check.chain?.layout(&check.plan.network).components;
-    if known.contains(&name.as_str()) {
+    if known.contains(&name.value) {
         return Some(known.len() == 1);
     }
     let message = format!("the nodes have no component `{name}`");
     let label = "unknown component";
-    check.reject(code::KILL, &name.at, message, label, did_you_mean(name, known))
+    let help = did_you_mean(name, known.iter().map(String::as_str));
+    check.reject(code::KILL, &name.at, message, label, help)
 }
 
 /// Validates a deletion's grace period: whole seconds, at least one.

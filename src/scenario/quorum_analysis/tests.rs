@@ -39,7 +39,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
             chain: "devnode".to_owned(),
             consensus: ConsensusModel::Bft,
             jails: false,
-            custom: None,
+            definition: None,
             version: "1".into(),
             block_time: Ms(500),
             initial_height: Some(1),

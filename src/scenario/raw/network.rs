@@ -1,18 +1,16 @@
 //! The keys of `[network]` and `[versions]`.
 
-use serde_json::{Value, json};
-use trialnet_chain::Registry;
-use trialnet_model::query::BuiltinClient;
+use trialnet_model::command::CommandLine;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::{Keys, Ms, Persistence, Role, Start, SyncMode};
 
-use super::{At, Config, Definitions, Input, Named, Power, Queries, Read, Selectors, keywords, tables, unknown_value};
-use crate::diag::Problem;
+use super::{Chain, Config, Executable, Named, Power, Selectors, keywords, tables};
 
 tables! {
     /// The initial network.
     Network "`network`" {
-        /// The blockchain software that the nodes run, such as "cometbft".
+        /// The blockchain software that the nodes run: a built-in chain such as "cometbft", the path of a chain
+        /// definition, or a table with the keys of a definition.
         chain: Chain = required,
         /// Groups of identical nodes, by group name. The nodes of a group `NAME` are called `NAME-0`, `NAME-1`, and so
         /// on.
@@ -32,46 +30,6 @@ tables! {
         keys: Keys,
         /// Uses existing pods as the nodes instead of creating them. Kubernetes only.
         attach: Attach,
-        /// How to run and query the nodes of `chain = "custom"`.
-        custom: Custom,
-    }
-
-    /// A custom chain: the binary to run and how to query its nodes. `args`, `env` and `files` can use placeholders:
-    /// `{ip}` and `{rpc}` for the listen address, `{home}` for the node's home directory, `{peers}` for the peers to
-    /// dial. `trialnet explain scenario/custom` lists them all.
-    Custom "`custom`" {
-        /// Name of a binary on PATH, or a path to one. Omit it if `version` names an entry of `versions`.
-        binary: String,
-        /// Container image, for backends that run containers. Requires `program`.
-        image: String,
-        /// Name or path of the binary inside the image.
-        program: String,
-        /// Command-line arguments. An argument that contains `{peer}` is repeated for each peer.
-        args: Vec<At<String>>,
-        /// Environment variables.
-        env: Named<String>,
-        /// File contents by path, relative to the node's home directory. Written at every start.
-        files: Named<String>,
-        /// Listening ports by name. Default: { rpc = 8545 }. Peers dial the `p2p` port; without it, the nodes are
-        /// not connected to each other.
-        ports: Named<u64>,
-        /// Template for each entry of `{peers}`, using `{address}` (or `{ip}` and `{port}`), `{name}`, `{index}` and
-        /// `{enode}`. Default: "{address}".
-        peer: String,
-        /// Separator between the peers in `{peers}`. Default: ",".
-        separator: String,
-        /// Bytes that make a node answer on its `p2p` port, as text or as hex with a `0x` prefix. Trialnet sends them
-        /// when it probes a link to verify a fault. Omit this key if the node sends data first on a new connection.
-        handshake: String,
-        /// A built-in client, which provides the data that has no query.
-        client: BuiltinClient,
-        /// The queries with which trialnet reads a node.
-        queries: Queries,
-        /// Consensus model for quorum analysis. Default: "none", which does not predict whether the chain makes
-        /// progress.
-        consensus: ConsensusModel,
-        /// Number of confirmations after which a block counts as final. Only with `consensus = "longest-chain"`.
-        depth: u64,
     }
 
     /// An application that runs next to each node as the component `app`, connected over a Unix socket.
@@ -82,10 +40,10 @@ tables! {
         image: String,
         /// Name or path of the binary inside the image.
         program: String,
-        /// Command-line arguments. `{socket}` expands to the path of the Unix socket that the application must
-        /// listen on.
-        args: Vec<At<String>>,
-        /// Environment variables.
+        /// Template of the arguments. `{{ socket }}` is the path of the Unix socket that the application must listen
+        /// on.
+        args: CommandLine,
+        /// Templates of environment variables.
         env: Named<String>,
     }
 
@@ -157,6 +115,9 @@ tables! {
         user: u64,
         /// The version string that nodes of this version report over RPC.
         reported_version: String,
+        /// The binary or image of single components, by component name. The other components run the program of the
+        /// network's version.
+        components: Named<Executable>,
     }
 }
 
@@ -226,29 +187,5 @@ keywords! {
         /// The chain's binary generates each node's keys once, on that node's own storage. The keys survive every
         /// `kill` fault and are never copied elsewhere.
         "in-place" => Self::InPlace,
-    }
-}
-
-/// The adapter of the chain that a scenario's `chain` key names.
-pub(crate) type Chain = &'static dyn trialnet_chain::Chain;
-
-impl Read for Chain {
-    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
-        let name = String::read(from, out)?;
-        let registry = Registry::current();
-        let chain = registry.get(&name);
-        if chain.is_none() {
-            let known: Vec<_> = registry.chains().map(|chain| chain.info().name).collect();
-            out.push(unknown_value(from, &name, &known, &["cita-cloud"]));
-        }
-        chain
-    }
-
-    fn schema(_: &mut Definitions) -> Value {
-        let mut choices: Vec<_> = (Registry::current().chains())
-            .map(|chain| json!({ "const": chain.info().name, "description": chain.info().description }))
-            .collect();
-        choices.push(json!({ "type": "string", "description": "A chain that your test binary registers." }));
-        json!({ "anyOf": choices })
     }
 }

@@ -18,7 +18,7 @@ pub(super) const DEFAULT_POWER: u64 = 10;
 
 impl Checker<'_> {
     /// Selects the chain and applies its defaults.
-    fn set_chain(&mut self, chain: &'static dyn trialnet_chain::Chain) {
+    pub(super) fn set_chain(&mut self, chain: &'static dyn trialnet_chain::Chain) {
         self.chain = Some(chain);
         chain.info().name.clone_into(&mut self.plan.network.chain);
         self.plan.network.consensus = chain.info().consensus;
@@ -28,11 +28,9 @@ impl Checker<'_> {
     }
 
     pub(super) fn network(&mut self, network: &At<raw::Network>, versions: Option<&At<Named<raw::Version>>>) {
-        let (attach, custom, config) = (&network.attach, &network.custom, network.config.as_ref());
+        let (attach, config) = (&network.attach, network.config.as_ref());
         self.plan.network.attach = attach.as_ref().and_then(|attach| self.attach(attach));
-        if let Some(chain) = &network.chain {
-            self.set_chain(chain.value);
-        }
+        let definition = network.chain.as_ref().and_then(|chain| self.select_chain(chain));
         if let Some(time) = self.duration_in_range(network.block_time.as_ref(), Ms(50), Ms::secs(60)) {
             self.plan.network.block_time = time;
         }
@@ -40,9 +38,6 @@ impl Checker<'_> {
         self.plan.network.persistence = network.persistence.value().unwrap_or_default();
         if let Some(versions) = versions {
             self.declare_versions(versions);
-        }
-        if let Some(chain) = &network.chain {
-            self.custom(chain, custom.as_ref(), network.version.as_ref());
         }
         match &network.version {
             Some(version) => {
@@ -52,15 +47,14 @@ impl Checker<'_> {
             None => self.default_version(),
         }
         let version = self.plan.network.version.clone();
-        self.plan.network.config = self.check_config(config, &version);
+        self.require_config_defaults(config);
+        let settings = self.check_config(config, &version);
+        self.plan.network.config.extend(settings);
         let created = self.chain.filter(|_| attach.is_none());
         self.plan.network.initial_height =
             created.and_then(|chain| chain.configuration().initial_height(&self.plan.network));
         self.configs.extend(config.map(|config| (None, config.clone())));
         self.check_combined_config(config, &[[].into()]);
-        if let Some(custom) = custom {
-            self.check_placeholders(custom, config);
-        }
         self.plan.network.app = network.app.as_ref().and_then(|app| self.app(app));
         if let Some(key_source) = &network.keys {
             self.key_source(key_source);
@@ -78,7 +72,7 @@ impl Checker<'_> {
             && self.nodes_known
         {
             let nodes = &self.plan.network.nodes;
-            let unconnected = (self.plan.network.custom.as_ref()).is_some_and(|custom| !custom.has_p2p());
+            let unconnected = definition.is_some() && self.plan.network.peer_ports.is_empty();
             self.plan.network.links = if self.plan.network.attach.is_some() {
                 // The topology of attached pods is unknown, so assume a full mesh.
                 let all = 0..nodes.len();
@@ -91,9 +85,7 @@ impl Checker<'_> {
             if let Some(groups) = &network.groups {
                 self.topology(chain, groups);
             }
-            if let Some(custom) = custom {
-                self.require_connected(&custom.key);
-            }
+            self.check_templates(network, definition.as_deref(), versions);
         }
         self.reset_node_state();
     }
@@ -133,7 +125,6 @@ impl Checker<'_> {
         }
         let help = "remove `app`; attached pods already run their application";
         self.forbid_attached(&app.key, "trialnet cannot add an application to attached pods", help)?;
-        let args = raw::values(args.as_ref());
         let blank = [binary, image, program]
             .into_iter()
             .flatten()
@@ -165,10 +156,10 @@ impl Checker<'_> {
                 "`image` requires `program`",
                 "add `program = \"…\"` with the binary's name or path in the image; trialnet starts it directly",
             )
-        } else if !args.iter().any(|arg| arg.contains("{socket}")) {
+        } else if !args.as_ref().is_some_and(|args| mentions_socket(self.text(&args.at))) {
             (
                 "the application's `args` do not include its socket path",
-                "write `{socket}` in one of `args`, for example `args = [\"--address\", \"unix://{socket}\"]`",
+                "write `{{ socket }}` in `args`, for example `args = \"--address unix://{{ socket }}\"`",
             )
         } else {
             let from_image = image.is_some() && self.options.backend == BackendKind::Kubernetes;
@@ -176,7 +167,7 @@ impl Checker<'_> {
                 binary: binary.value().filter(|_| !from_image),
                 image: image.value(),
                 program: program.value(),
-                args,
+                args: args.value().unwrap_or_default(),
                 env: Named::to_map(app.env.as_ref()),
             });
         };
@@ -362,4 +353,9 @@ impl Checker<'_> {
                     starts later";
         self.report(code::POWER, at, message, "out of range", help);
     }
+}
+
+/// Returns whether a template has an expression that uses the variable `socket`.
+fn mentions_socket(template: &str) -> bool {
+    template.split("{{").skip(1).any(|rest| rest.contains("socket"))
 }

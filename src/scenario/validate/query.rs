@@ -301,7 +301,7 @@ impl Checker<'_> {
     /// Returns the encoded descriptor set of the `proto` or `descriptor_set` file.
     fn read_descriptors(&mut self, keys: &TransportKeys) -> Option<Vec<u8>> {
         let file = keys.proto.as_ref().or(keys.descriptor_set.as_ref())?;
-        let path = Path::new(&file.value);
+        let path = &std::path::absolute(self.resolve_path(file)).unwrap_or_default();
         let read = match (&keys.proto, &keys.descriptor_set) {
             (Some(_), Some(_)) => Err("`proto` cannot be combined with `descriptor_set`".to_owned()),
             (Some(_), None) => compile_proto(path).map_err(|error| format!("cannot compile {file}: {error:?}")),

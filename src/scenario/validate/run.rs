@@ -83,7 +83,6 @@ impl Checker<'_> {
         let index = self.resolve_node(name)?;
         self.require_started(&[index].into(), &name.at)?;
         let known = self.chain?.layout(&self.plan.network).components;
-        let known: Vec<String> = known.iter().map(ToString::to_string).collect();
         if let Some(unknown) = run.component.as_ref().filter(|component| !known.contains(component)) {
             let message = format!("`{name}` has no component `{unknown}`");
             let help = did_you_mean(unknown, known.iter().map(String::as_str));

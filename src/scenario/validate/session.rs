@@ -12,7 +12,7 @@ use crate::{ActiveFaultRef, NetworkContext, Options, raw};
 impl<'a> Checker<'a> {
     /// Returns a [`Checker`] that validates a step against the running network `given` instead of a scenario file.
     pub(crate) fn for_session(
-        source: &'a str,
+        source: &'a crate::source::Source,
         problems: Vec<Problem>,
         options: &'a Options<'a>,
         given: &NetworkContext<'_>,

@@ -59,7 +59,8 @@ impl Checker<'_> {
             self.halt_and_failure_policy(ctx, stops, upgrade.on_failure.as_ref(), &upgraded)?;
         let names = self.names(&upgraded);
         for node in upgraded {
-            self.node_versions[node].clone_from(&to.value);
+            let from = std::mem::replace(&mut self.node_versions[node], to.value.clone());
+            self.check_kept_components(&from, &to);
         }
         let batches = batches(&ctx.id, strategy, &names, size?);
         let upgrade = Upgrade {

@@ -40,7 +40,10 @@ impl Checker<'_> {
             // file's image takes precedence over any binary, and the file's binary over the chain's default image.
             let images = self.options.backend == BackendKind::Kubernetes;
             let user = self.number_in_range(&version.user, "user", 1, 2_147_483_647);
+            let components = version.components.iter().flat_map(|components| &components.value.0);
+            let components = components.map(|(name, keys)| (name.value.clone(), self.executable(keys)));
             let version = Version {
+                components: components.collect(),
                 binary: text("binary", binary, known.binary).filter(|_| !(images && image.is_some())),
                 image: text("image", image, known.image).filter(|_| !images || image.is_some() || binary.is_none()),
                 program: text("program", program, known.program),
@@ -74,7 +77,7 @@ impl Checker<'_> {
                     near.unwrap_or_default(),
                     list(&known, 24)
                 );
-                let message = format!("unknown {} version \"{name}\"", chain.info().name);
+                let message = format!("unknown {} version \"{name}\"", self.plan.network.chain_name());
                 self.report(code::UNKNOWN_VERSION, &name.at, message, "unknown version", help);
                 return;
             };

@@ -54,15 +54,23 @@ fn the_cli_reference_is_current() {
 
 #[test]
 fn the_scenario_reference_is_current() {
-    let schema = trialnet_scenario::schema();
-    let mut body = "\n`trialnet schema` prints the same information as a JSON schema for editors.\n".to_owned();
+    let body = describe_schema(&trialnet_scenario::schema(), "trialnet schema");
+    assert_current("scenario.md", "Scenario keys", &body);
+}
 
-    write_table(&mut body, "Top level", &schema);
+#[test]
+fn the_definition_reference_is_current() {
+    let body = describe_schema(&trialnet_scenario::definition_schema(), "trialnet schema --definition");
+    assert_current("definition.md", "Chain definition keys", &body);
+}
 
+fn describe_schema(schema: &Value, command: &str) -> String {
+    let mut body = format!("\n`{command}` prints the same information as a JSON schema for editors.\n");
+    write_table(&mut body, "Top level", schema);
     for (name, table) in schema["$defs"].as_object().unwrap() {
         write_table(&mut body, name, table);
     }
-    assert_current("scenario.md", "Scenario keys", &body);
+    body
 }
 
 fn write_table(body: &mut String, name: &str, table: &Value) {

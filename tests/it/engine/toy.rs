@@ -32,7 +32,7 @@ impl Chain for Toy {
         NodeLayout {
             ports: vec![Port::new("p2p", 7001), Port::new(RPC, 7002)],
             volumes: vec!["box".to_owned()],
-            components: vec!["toy"],
+            components: vec!["toy".to_owned()],
         }
     }
 

@@ -236,7 +236,7 @@ async fn an_oom_killed_container_fails_fast() {
     let api = cluster().await;
     require_binary("cometbft-0.38.17");
     // This application buffers an endless line until it runs out of memory.
-    let app = "app = { binary = \"tail\", args = [\"/dev/zero\", \"unix://{socket}\"] }\n[network.groups";
+    let app = "app = { binary = \"tail\", args = [\"/dev/zero\", \"unix://{{ socket }}\"] }\n[network.groups";
     let resources = "count = 2\nresources = { memory = \"64Mi\", memory_limit = \"64Mi\" }";
     let scenario = scenario_with_version("binary = \"cometbft-0.38.17\"", "").replace("count = 2", resources);
     let scenario = scenario.replace("[network.groups", app);

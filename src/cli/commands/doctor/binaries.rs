@@ -2,6 +2,7 @@
 
 use itertools::Itertools;
 use trialnet_agent::binary::find_binary;
+use trialnet_chain::ChainError;
 use trialnet_kubernetes::image::{Platform, is_foreign};
 use trialnet_model::spec::Program;
 use trialnet_model::{BackendKind, Node, Plan, Provider};
@@ -39,29 +40,38 @@ pub(super) fn check_known_binaries() -> impl Iterator<Item = Check> {
     })
 }
 
+/// The programs of a node, each with a display name.
+type Programs = Result<Vec<(String, Program)>, ChainError>;
+
+/// Returns the version and the programs of each node of a plan, and of each upgrade. Empty for attached pods.
+pub(crate) fn list_programs(plan: &Plan) -> Vec<(String, Programs)> {
+    let upgraded = plan.upgrades().filter_map(|(_, upgrade)| {
+        Some(Node {
+            version: upgrade.to.clone(),
+            ..plan.network.nodes.first()?.clone()
+        })
+    });
+    let chain = trialnet_chain::chain_by_name(&plan.network.chain);
+    let nodes = plan.network.nodes.iter().cloned().chain(upgraded);
+    let nodes = nodes.filter(|_| plan.network.attach.is_none());
+    nodes
+        .map(|node| (node.version.clone(), chain.programs(plan, &node)))
+        .collect()
+}
+
 /// Returns one check per binary that the plans run, at the start or after an upgrade. `runs_host_binaries` is `false`
 /// for a cluster into which trialnet cannot load a binary from this host.
 pub(super) fn check_plans(plans: &[Plan], runs_host_binaries: bool) -> impl Iterator<Item = Check> {
     let mut checks = Vec::new();
-    for plan in plans.iter().filter(|plan| plan.network.attach.is_none()) {
-        let upgraded = plan.upgrades().filter_map(|(_, upgrade)| {
-            Some(Node {
-                version: upgrade.to.clone(),
-                ..plan.network.nodes.first()?.clone()
-            })
-        });
-        for node in plan.network.nodes.iter().cloned().chain(upgraded) {
-            match trialnet_chain::chain_by_name(&plan.network.chain).programs(plan, &node) {
+    for plan in plans {
+        for (version, programs) in list_programs(plan) {
+            match programs {
                 Ok(programs) => checks.extend(
                     programs
                         .iter()
                         .filter_map(|(name, program)| check_program(name, program, plan.backend, runs_host_binaries)),
                 ),
-                Err(error) => checks.push(Check::fail(
-                    &format!("version {}", node.version),
-                    "no binary",
-                    error.reason,
-                )),
+                Err(error) => checks.push(Check::fail(&format!("version {version}"), "no binary", error.reason)),
             }
         }
     }

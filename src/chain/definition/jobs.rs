@@ -1,0 +1,186 @@
+//! The setup jobs of a chain definition, and the files that they pass to later jobs and to the nodes.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use trialnet_model::definition::{self, Definition};
+use trialnet_model::spec::{Addresses, File, Job, JobOutput, Program, WritePolicy};
+use trialnet_model::{Node, Plan};
+
+use super::{Defined, definition_of, render_env, render_files, resolve_component, to_program};
+use crate::render::{file, secret_file};
+use crate::template::{NetworkVariables, PLACEHOLDER, TemplateError, Variables};
+use crate::{ChainError, HOME, SetupJobs};
+
+type Outputs = BTreeMap<String, JobOutput>;
+/// File contents by relative path.
+type Contents = BTreeMap<String, Vec<u8>>;
+
+impl SetupJobs for Defined {
+    fn next_jobs(&self, plan: &Plan, addresses: &Addresses, outputs: &Outputs) -> Result<Vec<Job>, ChainError> {
+        let definition = definition_of(plan)?;
+        let described = NetworkVariables::new(plan, addresses, outputs);
+        let is_pending = |job: &&definition::Job| instances(plan, job).any(|(name, _)| !outputs.contains_key(&name));
+        let build = |job: &definition::Job| -> Result<Vec<Job>, ChainError> {
+            let built = instances(plan, job).map(|instance| build_job(plan, job, instance, &described, outputs));
+            built.collect()
+        };
+        if let Some(job) = definition.jobs.iter().find(is_pending) {
+            return build(job);
+        }
+        // A node never overwrites a file with an input, because it may hold state. A last job without commands
+        // therefore replaces the files that earlier jobs left at the same paths.
+        let Some(last) = definition.jobs.iter().rfind(|job| job.per_node) else {
+            return Ok(Vec::new());
+        };
+        let mut jobs = build(&definition::Job {
+            name: "copy_inputs".to_owned(),
+            per_node: true,
+            inputs: definition.inputs.clone(),
+            timeout: last.timeout,
+            ..definition::Job::default()
+        })?;
+        let is_genesis = |file: &File| definition.genesis.as_deref().map(Path::new) == Some(file.path.as_path());
+        jobs.retain(|job| !job.files.iter().all(is_genesis));
+        Ok(jobs)
+    }
+
+    fn placeholder_outputs(&self, plan: &Plan) -> Outputs {
+        let jobs = plan.network.definition.iter().flat_map(|definition| &definition.jobs);
+        jobs.flat_map(|job| placeholder_outputs(plan, job)).collect()
+    }
+}
+
+/// Returns the name of each run of a job, with the index of its node.
+fn instances(plan: &Plan, job: &definition::Job) -> impl Iterator<Item = (String, Option<usize>)> {
+    let nodes = plan.network.nodes.iter().enumerate().filter(|_| job.per_node);
+    let per_node = nodes.map(|(index, node)| (format!("{}/{}", job.name, node.name), Some(index)));
+    per_node.chain((!job.per_node).then(|| (job.name.clone(), None)))
+}
+
+/// Returns stand-ins for the outputs of a job, with one file for each of its patterns.
+#[must_use]
+pub fn placeholder_outputs(plan: &Plan, job: &definition::Job) -> BTreeMap<String, JobOutput> {
+    let files = job.outputs.iter().map(|pattern| (pattern.clone(), PLACEHOLDER.into()));
+    let output = JobOutput {
+        stdout: PLACEHOLDER.into(),
+        stderr: PLACEHOLDER.into(),
+        files: files.collect(),
+    };
+    instances(plan, job).map(|(name, _)| (name, output.clone())).collect()
+}
+
+/// Returns the template variables of a job that runs for the node with this index, or once for the network.
+#[must_use]
+pub fn job_variables(network: &NetworkVariables<'_>, node: Option<usize>) -> Variables {
+    node.map_or_else(|| network.shared.clone(), |index| network.of_node(index))
+}
+
+/// Returns the program that runs a job at the version of `node`, and its user ID.
+pub(super) fn resolve_program(
+    plan: &Plan,
+    definition: &Definition,
+    job: &definition::Job,
+    node: &Node,
+) -> (Program, Option<u32>) {
+    let (executable, table) = match definition.components.get(job.component) {
+        Some(component) if !job.executable.is_set() => {
+            let (component, table) = resolve_component(plan, node, component);
+            (job.executable.clone().or(&component.executable), table)
+        }
+        _ => (job.executable.clone(), format!("the job `{}`", job.name)),
+    };
+    (to_program(&executable, table), executable.user)
+}
+
+fn build_job(
+    plan: &Plan,
+    job: &definition::Job,
+    (name, index): (String, Option<usize>),
+    network: &NetworkVariables<'_>,
+    outputs: &Outputs,
+) -> Result<Job, ChainError> {
+    let (nodes, subject) = (&plan.network.nodes, format!("job {name}"));
+    // A job for the whole network runs at the network's version, if a node has that.
+    let typical = nodes.iter().position(|node| node.version == plan.network.version);
+    let node = &nodes[index.or(typical).unwrap_or(0)];
+    let (program, user) = resolve_program(plan, definition_of(plan)?, job, node);
+    let variables = job_variables(network, index);
+    let failed = |error: TemplateError| error.of(&subject);
+    let mut inputs = collect_inputs(&job.inputs, &variables, outputs, &subject)?;
+    inputs.retain(|path, _| !job.files.contains_key(path));
+    let mut files = render_files(&job.files, &variables).map_err(failed)?;
+    files.extend(inputs.into_iter().map(|(path, content)| secret_file(&path, content)));
+    let mut commands = variables.render_commands(&job.run).map_err(failed)?;
+    commands.retain(|command| !command.is_empty());
+    Ok(Job {
+        name,
+        program,
+        commands,
+        files,
+        outputs: job.outputs.clone(),
+        env: render_env(&job.env, &variables).map_err(failed)?,
+        user,
+        timeout: job.timeout,
+        node: index.map(|_| node.name.clone()),
+        volumes: Vec::from_iter(index.map(|_| HOME.to_owned())),
+    })
+}
+
+/// Returns the files that `inputs` select. A job that ran for each node contributes the files of all nodes.
+fn collect_inputs(
+    inputs: &[String],
+    variables: &Variables,
+    outputs: &Outputs,
+    subject: &str,
+) -> Result<Contents, ChainError> {
+    let mut contents = Contents::new();
+    for template in inputs {
+        let input = variables.render(template).map_err(|error| error.of(subject))?;
+        let (job, directory) = input.split_once('/').unwrap_or((input.as_str(), ""));
+        let runs = outputs.iter().filter(|(name, _)| name.split('/').next() == Some(job));
+        let mut selected = Contents::new();
+        for (path, content) in runs.clone().flat_map(|(_, output)| &output.files) {
+            let inside = Path::new(path).strip_prefix(directory).ok().and_then(Path::to_str);
+            let Some(path) = inside.filter(|path| !path.is_empty()) else {
+                continue;
+            };
+            if (selected.insert(path.to_owned(), content.clone())).is_some_and(|other| other != *content) {
+                let reason = format!("the nodes' runs of job `{job}` output different files named {path}");
+                return Err(ChainError::new(subject, reason));
+            }
+        }
+        let has_run = runs.clone().any(|(_, output)| output.stdout != PLACEHOLDER.as_bytes());
+        if selected.is_empty() && has_run {
+            let paths = runs.flat_map(|(_, output)| output.files.keys().map(String::as_str));
+            let paths = Vec::from_iter(paths.take(10)).join(", ");
+            let reason = format!("the input \"{input}\" has no files; job `{job}` has output [{paths}]");
+            return Err(ChainError::new(subject, reason));
+        }
+        contents.extend(selected);
+    }
+    Ok(contents)
+}
+
+/// Returns the files that a node gets from jobs: the outputs of its own jobs, and the definition's `inputs`. They are
+/// written only if they are missing, as after a wipe, except for the genesis.
+pub(super) fn node_files(
+    definition: &Definition,
+    node: &Node,
+    variables: &Variables,
+    outputs: &Outputs,
+) -> Result<Vec<File>, ChainError> {
+    let own = (definition.jobs.iter()).filter_map(|job| outputs.get(&format!("{}/{}", job.name, node.name)));
+    let mut contents: Contents = own.flat_map(|output| output.files.clone()).collect();
+    contents.extend(collect_inputs(&definition.inputs, variables, outputs, &node.name)?);
+    let to_file = |(path, content): (String, Vec<u8>)| {
+        if definition.genesis.as_ref() == Some(&path) {
+            return file(&path, content);
+        }
+        File {
+            write: WritePolicy::Once,
+            ..secret_file(&path, content)
+        }
+    };
+    Ok(contents.into_iter().map(to_file).collect())
+}

@@ -1,0 +1,231 @@
+//! Chain definitions: how to set up, start and query the nodes of a chain that has no adapter in Rust.
+//!
+//! Strings described as templates are rendered with the variables that `docs/templates.md` lists.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::command::CommandLine;
+use crate::query::Queries;
+use crate::{Ms, Plan};
+
+/// A validated chain definition, with the contents of the files that it refers to.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Definition {
+    /// The chain's name, for reports.
+    pub name: String,
+    /// The processes of each node, in start order. One of them has the port `rpc`.
+    pub components: Vec<Component>,
+    /// The setup jobs, in the order in which they run.
+    pub jobs: Vec<Job>,
+    /// Templates for the jobs whose output files are copied into each node's home: `JOB` or `JOB/DIRECTORY`.
+    pub inputs: Vec<String>,
+    /// Templates of the files that are written into a node's home at each start, by relative path.
+    pub files: BTreeMap<String, String>,
+    /// The path of the genesis file, relative to a node's home.
+    pub genesis: Option<String>,
+    /// The time from the start of the setup to the template variable `genesis_time`.
+    pub genesis_delay: Ms,
+    /// The substrings that mark a fatal error in a node's log.
+    pub fatal_log_patterns: Vec<String>,
+    /// How trialnet reads the nodes.
+    pub queries: Queries,
+}
+
+impl Definition {
+    /// The value of [`Network::chain`](crate::Network::chain) if a definition describes the chain.
+    pub const CHAIN: &str = "custom";
+
+    /// Returns the name of the version that nodes run by default: that of the component with the port `rpc`.
+    #[must_use]
+    pub fn version(&self) -> &str {
+        let main = (self.components.iter()).find(|component| component.ports.contains_key("rpc"));
+        main.map_or("", |component| &component.version)
+    }
+
+    /// Returns the ports of all components, each with its name.
+    pub fn ports(&self) -> impl Iterator<Item = (&String, &Port)> {
+        self.components.iter().flat_map(|component| &component.ports)
+    }
+}
+
+/// A binary on the host, a program in a container image, or both.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Executable {
+    /// A name on PATH, or a path; see [`Version::binary`](crate::Version::binary).
+    pub binary: Option<String>,
+    /// The container image; see [`Version::image`](crate::Version::image).
+    pub image: Option<String>,
+    /// The binary's name or path in `image`; `None` for the file name of `binary`.
+    pub program: Option<String>,
+    /// The user ID that runs the program in a pod; `None` for 1000.
+    pub user: Option<u32>,
+}
+
+impl Executable {
+    /// Returns whether a binary or an image is set.
+    #[must_use]
+    pub const fn is_set(&self) -> bool {
+        self.binary.is_some() || self.image.is_some()
+    }
+
+    /// Fills in the missing settings from `defaults`. `binary` and `image` are taken only together, because an
+    /// inherited one would run another version on one of the backends.
+    #[must_use]
+    pub fn or(self, defaults: &Self) -> Self {
+        let source = if self.is_set() { &self } else { defaults };
+        // Commands keep calling the program by its original name.
+        let file_name = || Some(defaults.binary.as_deref()?.rsplit('/').next()?.to_owned());
+        Self {
+            binary: source.binary.clone(),
+            image: source.image.clone(),
+            program: self.program.or_else(|| defaults.program.clone()).or_else(file_name),
+            user: self.user.or(defaults.user),
+        }
+    }
+}
+
+/// One process of a node, with its own log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Component {
+    /// The component's name, unique in the node.
+    pub name: String,
+    /// The program to run, unless a version of the scenario replaces it.
+    pub executable: Executable,
+    /// The name of the version that `executable` has.
+    pub version: String,
+    /// The template of the program's arguments.
+    pub args: CommandLine,
+    /// Templates of the environment variables, by name.
+    pub env: BTreeMap<String, String>,
+    /// The ports that the process listens on, by a name that is unique in the node.
+    pub ports: BTreeMap<String, Port>,
+}
+
+impl Component {
+    /// Returns this component with the program that it runs on a node that has `version`. The program comes from that
+    /// version, or else from the network's version, or else from the component itself.
+    #[must_use]
+    pub fn at_version(&self, plan: &Plan, version: &str) -> Self {
+        let definition = plan.network.definition.as_ref();
+        let is_only = definition.is_some_and(|definition| definition.components.len() == 1);
+        let is_default = definition.is_some_and(|definition| definition.version() == version);
+        let inherited = (!is_default).then_some(plan.network.version.as_str());
+        let mut component = self.clone();
+        for name in inherited.into_iter().chain([version]) {
+            let replacement = plan.versions.get(name).and_then(|version| {
+                let own = version.components.get(&self.name).cloned();
+                own.or_else(|| is_only.then(|| version.executable()))
+            });
+            if let Some(replacement) = replacement {
+                component.executable = replacement.or(&component.executable);
+                name.clone_into(&mut component.version);
+            }
+        }
+        component
+    }
+}
+
+/// A TCP port of a component.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Port {
+    /// The default number; the backend may assign another.
+    pub number: u16,
+    /// Whether peers dial this port, so that link faults apply to it.
+    pub peer: bool,
+    /// The data that a link probe sends to get a response; `None` if the node sends data first.
+    pub handshake: Option<Handshake>,
+}
+
+/// The data that makes a node respond on a peer port.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Handshake {
+    /// The first message of Ethereum's RLPx protocol, for the node's `keys.secp256k1`.
+    Rlpx,
+    /// The same bytes for every node.
+    Bytes(Vec<u8>),
+}
+
+/// Commands that run to completion before the nodes start.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Job {
+    /// The job's name, unique in the definition.
+    pub name: String,
+    /// Whether the job runs in the home of each node, or once in an empty directory.
+    pub per_node: bool,
+    /// The template of the commands, one per line.
+    pub run: CommandLine,
+    /// The index of the component whose program runs the job, unless `executable` is set.
+    pub component: usize,
+    /// The job's own program.
+    pub executable: Executable,
+    /// Templates of the environment variables, by name.
+    pub env: BTreeMap<String, String>,
+    /// Templates of the files that are written before the commands run, by relative path.
+    pub files: BTreeMap<String, String>,
+    /// The earlier jobs whose output files are copied in first; see [`Definition::inputs`].
+    pub inputs: Vec<String>,
+    /// Glob patterns for the files that the job passes on.
+    pub outputs: Vec<String>,
+    /// How long the commands may run in total.
+    pub timeout: Ms,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Version;
+
+    fn binary(name: &str) -> Executable {
+        Executable {
+            binary: Some(name.into()),
+            ..Executable::default()
+        }
+    }
+
+    #[test]
+    fn a_version_replaces_only_the_components_that_it_names() {
+        let component = |name: &str, port: &str| Component {
+            name: name.into(),
+            executable: binary(name),
+            version: "0".into(),
+            ports: [(port.into(), Port::default())].into(),
+            ..Component::default()
+        };
+        let components = vec![component("el", "engine"), component("cl", "rpc")];
+        let mut plan = Plan::default();
+        plan.network.version = "1".into();
+        plan.network.definition = Some(Definition {
+            components: components.clone(),
+            ..Definition::default()
+        });
+        for (version, name) in [("1", "el"), ("2", "cl")] {
+            let entry = Version {
+                components: [(name.into(), binary(&format!("{name}-{version}")))].into(),
+                ..Version::default()
+            };
+            plan.versions.insert(version.into(), entry);
+        }
+        let binaries = |version| -> Vec<String> {
+            let resolved = components.iter().map(|component| component.at_version(&plan, version));
+            resolved.filter_map(|component| component.executable.binary).collect()
+        };
+        assert_eq!(binaries("0"), ["el", "cl"]);
+        assert_eq!(binaries("1"), ["el-1", "cl"]);
+        assert_eq!(binaries("2"), ["el-1", "cl-2"]);
+    }
+
+    #[test]
+    fn a_binary_does_not_inherit_an_image() {
+        let defaults = Executable {
+            image: Some("chain:1".into()),
+            user: Some(7),
+            ..binary("old")
+        };
+        let merged = binary("new").or(&defaults);
+        assert_eq!((merged.image, merged.user), (None, Some(7)));
+    }
+}

@@ -1,0 +1,234 @@
+//! The keys of a chain definition, and `network.chain`, which names or contains one.
+
+use std::rc::Rc;
+
+use serde_json::{Value, json};
+use toml::de::DeValue;
+use trialnet_chain::Registry;
+use trialnet_model::Ms;
+use trialnet_model::codes::scenario as code;
+use trialnet_model::command::CommandLine;
+use trialnet_model::query::BuiltinClient;
+use trialnet_model::quorum::ConsensusModel;
+
+use super::{At, Config, Definitions, Input, Named, Queries, Read, keywords, tables, unknown_value};
+use crate::diag::Problem;
+
+tables! {
+    /// A chain definition: how to set up, start and query the nodes of a chain.
+    Definition "the chain definition" {
+        /// Version of the file format. Must be 2. Required in a file, and optional in a scenario's inline table.
+        format: u64,
+        /// Name of the chain in reports: up to 40 lower-case letters, digits and dashes.
+        name: String,
+        /// One-sentence description of the chain.
+        description: String,
+        /// The processes of each node by name, in start order. One of them must have a port named `rpc`.
+        components: Named<Component> = required,
+        /// Setup jobs, which run in order before the nodes start.
+        jobs: Vec<At<Job>>,
+        /// Jobs whose `outputs` are copied into each node's home: "JOB", or "JOB/DIRECTORY" for the contents of one
+        /// directory. Templates.
+        inputs: Vec<At<String>>,
+        /// Templates of files by their path in the node's home. Written at every start.
+        files: Named<FileContent>,
+        /// Path of the genesis file in the node's home. A scenario's `genesis` applies to this file.
+        genesis: String,
+        /// Time from the start of the setup to the template variable `genesis_time`. Default: "0s".
+        genesis_delay: Ms,
+        /// Defaults of the template variables `config.*`, which scenarios, groups and upgrades may override.
+        config: Config,
+        /// Default of the scenario's `block_time`. Default: "1s".
+        block_time: Ms,
+        /// Consensus model for quorum analysis. Default: "none", which does not predict whether the chain makes
+        /// progress.
+        consensus: ConsensusModel,
+        /// Number of confirmations after which a block counts as final. Only with `consensus = "longest-chain"`.
+        depth: u64,
+        /// Texts that mark a fatal error in a node's log. An upgrade fails if a node logs one.
+        fatal_log_patterns: Vec<At<String>>,
+        /// A built-in client, which provides the data that has no query.
+        client: BuiltinClient,
+        /// The queries with which trialnet reads a node.
+        queries: Queries,
+    }
+
+    /// A binary on the host, a program in a container image, or both.
+    Executable "a component's version" {
+        /// Name of a binary on PATH, or a path to one. Backends that run containers build an image from it unless
+        /// `image` is set.
+        binary: String,
+        /// Container image, for backends that run containers. Requires `program`.
+        image: String,
+        /// Name or path of the binary inside the image. The image's entry point is not used.
+        program: String,
+        /// Numeric ID of the user that runs the binary in the container. Default: 1000.
+        user: u64,
+    }
+
+    /// One process of a node, with its own log. On Kubernetes it is a container of the node's pod.
+    Component "a component" {
+        /// Name of the version that `binary` or `image` has. Default: the file name of the binary.
+        version: String,
+        /// Template of the arguments: one string that is split like a shell's input, or a list.
+        args: CommandLine,
+        /// Templates of environment variables.
+        env: Named<String>,
+        /// The TCP ports that the process listens on, by name. The backend may assign other numbers, so pass
+        /// `{{ node.ports.NAME }}` to the program.
+        ports: Named<Port>,
+        ..executable: Executable,
+    }
+
+    /// A port with its settings.
+    PortTable "a port" {
+        /// Default number of the port.
+        number: u64 = required,
+        /// Whether peers dial this port, so that link faults apply to it. Default: true only for the name `p2p`.
+        peer: bool,
+        /// Data that makes a node respond on this peer port: text, hex after `0x`, or "rlpx" for Ethereum's protocol.
+        /// Trialnet sends it to verify a link fault. Omit it if the node sends data first on a new connection.
+        handshake: String,
+    }
+
+    /// Commands that run to completion before the nodes start. Later templates can use their output.
+    Job "a job" {
+        /// Name of the job: up to 20 lower-case letters, digits and dashes.
+        name: String = required,
+        /// How often and where the job runs.
+        per: JobScope = required,
+        /// Template of the commands, one per line. The first word is the program. No shell is involved.
+        run: CommandLine = required,
+        /// The component whose binary or image runs the job, unless the job sets its own. Default: the first.
+        component: String,
+        /// Templates of environment variables.
+        env: Named<String>,
+        /// Templates of files by their path in the job's directory. Written before the commands run.
+        files: Named<FileContent>,
+        /// Earlier jobs whose `outputs` are copied into the job's directory: "JOB" or "JOB/DIRECTORY". Templates.
+        inputs: Vec<At<String>>,
+        /// Glob patterns for the files that the job passes on, relative to its directory.
+        outputs: Vec<At<String>>,
+        /// Time limit for all commands together. Default: "2m".
+        timeout: Ms,
+        ..executable: Executable,
+    }
+
+    /// A template in a file of its own.
+    FileReference "a file" {
+        /// Path of the template, relative to the file that has this key.
+        from: String = required,
+    }
+}
+
+/// The value of a job's `per`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum JobScope {
+    Node,
+    Network,
+}
+
+keywords! {
+    JobScope {
+        /// The job runs for each node, in the node's home.
+        "node" => Self::Node,
+        /// The job runs once, in an empty directory.
+        "network" => Self::Network,
+    }
+}
+
+/// A port: a number, or a table with settings.
+pub(crate) struct Port(pub(crate) PortTable);
+
+impl Read for Port {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        if let DeValue::Table(_) = from.value {
+            return PortTable::read(from, out).map(Self);
+        }
+        Some(Self(PortTable {
+            number: Some(from.read(out)?),
+            ..PortTable::default()
+        }))
+    }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "anyOf": [u64::schema(definitions), PortTable::schema(definitions)] })
+    }
+}
+
+/// The template of a file: its text, or the path in `{ from = "PATH" }`.
+pub(crate) enum FileContent {
+    Text(String),
+    From(At<String>),
+}
+
+impl Read for FileContent {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        match from.value {
+            DeValue::Table(_) => FileReference::read(from, out)?.from.map(Self::From),
+            _ => String::read(from, out).map(Self::Text),
+        }
+    }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "anyOf": [String::schema(definitions), FileReference::schema(definitions)] })
+    }
+}
+
+/// The value of a scenario's `chain` key.
+pub(crate) enum Chain {
+    /// A built-in chain, or one that a test binary registers.
+    Adapter(&'static dyn trialnet_chain::Chain),
+    /// The path of a definition.
+    File(String),
+    Inline(Rc<Definition>),
+}
+
+impl Chain {
+    /// Returns whether a value of `chain` is a path rather than a name.
+    pub(crate) fn is_path(text: &str) -> bool {
+        text.contains(['/', '.'])
+    }
+
+    fn adapters() -> impl Iterator<Item = &'static dyn trialnet_chain::Chain> {
+        (Registry::current().chains()).filter(|chain| chain.info().name != trialnet_chain::CUSTOM)
+    }
+}
+
+impl Read for Chain {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        if let DeValue::Table(_) = from.value {
+            return Definition::read(from, out).map(|definition| Self::Inline(Rc::new(definition)));
+        }
+        let name = String::read(from, out)?;
+        if let Some(chain) = Self::adapters().find(|chain| chain.info().name == name) {
+            return Some(Self::Adapter(chain));
+        }
+        if Self::is_path(&name) {
+            return Some(Self::File(name));
+        }
+        out.push(if name == trialnet_chain::CUSTOM {
+            let message = "`chain = \"custom\"` was replaced by chain definitions";
+            let help = "remove this key, rename `[network.custom]` to `[network.chain]`, and move `binary`, `args`, \
+                        `env` and `ports` to `[network.chain.components.node]`; `trialnet explain scenario/definition` \
+                        lists the other changes";
+            let problem = Problem::new(code::DEFINITION, &from.at, message);
+            problem.label("no longer supported").help(help)
+        } else {
+            let mut known: Vec<_> = Self::adapters().map(|chain| chain.info().name).collect();
+            known.push("the path of a definition such as ./mychain.toml");
+            unknown_value(from, &name, &known, &["cita-cloud"])
+        });
+        None
+    }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        let mut choices: Vec<_> = Self::adapters()
+            .map(|chain| json!({ "const": chain.info().name, "description": chain.info().description }))
+            .collect();
+        let other = "The path of a chain definition, or a chain that your test binary registers.";
+        choices.push(json!({ "type": "string", "description": other }));
+        choices.push(Definition::schema(definitions));
+        json!({ "anyOf": choices })
+    }
+}

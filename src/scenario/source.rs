@@ -1,0 +1,89 @@
+//! The files that make up a scenario: its own, and those that it includes, such as a chain definition.
+//!
+//! The files share one range of byte offsets, as if they were concatenated, so a span also identifies its file.
+
+use std::cell::OnceCell;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::diag::{Problem, SourceFile, Span};
+
+/// A file, followed by the files that were included after it.
+pub(crate) struct Source {
+    file: Arc<SourceFile>,
+    /// The offset of the file's first byte.
+    pub(crate) start: usize,
+    /// A linked list can grow while its texts are borrowed.
+    next: OnceCell<Box<Source>>,
+}
+
+impl Source {
+    /// Creates the source of a scenario. If `name` is the path of a file, relative paths resolve from its directory.
+    pub(crate) fn new(name: &str, text: &str) -> Self {
+        let (name, text) = (name.to_owned(), text.to_owned());
+        Self {
+            file: Arc::new(SourceFile { name, text }),
+            start: 0,
+            next: OnceCell::new(),
+        }
+    }
+
+    pub(crate) fn text(&self) -> &str {
+        &self.file.text
+    }
+
+    fn files(&self) -> impl Iterator<Item = &Self> {
+        std::iter::successors(Some(self), |source| source.next.get().map(|next| &**next))
+    }
+
+    /// Returns the file that contains the span `at`.
+    pub(crate) fn file_at(&self, at: &Span) -> &Self {
+        let before = self.files().take_while(|source| source.start <= at.start);
+        before.last().unwrap_or(self)
+    }
+
+    /// Returns the text of the span `at`.
+    pub(crate) fn slice(&self, at: &Span) -> &str {
+        let source = self.file_at(at);
+        let range = at.start - source.start..at.end.saturating_sub(source.start);
+        source.text().get(range).unwrap_or_default()
+    }
+
+    /// Resolves `path`, which is written at the span `at`, from the directory of the file that contains that span.
+    pub(crate) fn resolve(&self, path: &str, at: &Span) -> PathBuf {
+        let file = Path::new(&self.file_at(at).file.name);
+        // A pipe has no directory of its own.
+        let directory = file.parent().filter(|_| file.is_file()).unwrap_or(Path::new(""));
+        directory.join(path).components().collect()
+    }
+
+    /// Reads a file and appends it, unless it is already included.
+    pub(crate) fn include(&self, path: &Path) -> io::Result<&Self> {
+        let name = path.display().to_string();
+        if let Some(known) = self.files().find(|source| source.file.name == name) {
+            return Ok(known);
+        }
+        let last = self.files().last().unwrap_or(self);
+        let included = Self {
+            // The gap leaves room for an empty span at the end of the previous file.
+            start: last.start + last.text().len() + 1,
+            ..Self::new(&name, &crate::read_source(path)?)
+        };
+        Ok(last.next.get_or_init(|| Box::new(included)))
+    }
+
+    /// Makes the spans of `problems` relative to their files, and attaches each included file to its problems.
+    pub(crate) fn locate(&self, mut problems: Vec<Problem>) -> Vec<Problem> {
+        for problem in &mut problems {
+            let source = self.file_at(&problem.span);
+            (problem.related).retain(|(span, _)| self.file_at(span).start == source.start);
+            let related = problem.related.iter_mut().map(|(span, _)| span);
+            for span in related.chain([&mut problem.span]) {
+                *span = span.start - source.start..span.end - source.start;
+            }
+            problem.file = (source.start > 0).then(|| Arc::clone(&source.file));
+        }
+        problems
+    }
+}

@@ -1,0 +1,180 @@
+//! Validates the parts that describe a process: its executable, ports, and the templates of its files and environment.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use trialnet_chain::P2P;
+use trialnet_chain::template::Variables;
+use trialnet_model::codes::scenario as code;
+use trialnet_model::definition::{Component, Executable, Handshake, Port};
+use trialnet_model::{BackendKind, Corrupt};
+
+use super::Checker;
+use crate::diag::Span;
+use crate::raw::{self, At, FileContent, Named, OptionalKey as _};
+use crate::source::Source;
+
+impl<'a> Checker<'a> {
+    /// Resolves a path from the directory of the file that contains it, which may be a chain definition.
+    pub(crate) fn resolve_path(&self, path: &At<String>) -> PathBuf {
+        self.source.resolve(path, &path.at)
+    }
+
+    /// Reads a text file, so that diagnostics can point into it.
+    pub(crate) fn include(&mut self, path: &At<String>) -> Option<&'a Source> {
+        let (source, resolved) = (self.source, self.resolve_path(path));
+        source.include(&resolved).map_or_else(
+            |error| {
+                let message = format!("cannot read {}: {error}", resolved.display());
+                let help = "a relative path starts at the directory of the file that contains it";
+                self.reject(code::UNREADABLE, &path.at, message, "unreadable", help)
+            },
+            Some,
+        )
+    }
+
+    /// Returns the template of a file, with its span in the file that holds the text.
+    fn file_template(&mut self, content: &At<FileContent>) -> Option<At<String>> {
+        match &content.value {
+            FileContent::Text(text) => Some(content.with(text.clone())),
+            FileContent::From(path) => {
+                let file = self.include(path)?;
+                let span = file.start..file.start + file.text().len();
+                Some(At::new(&span, file.text().to_owned()))
+            }
+        }
+    }
+
+    /// Validates the paths of a `files` table, and returns the templates by path. See [`Self::check_files`].
+    pub(crate) fn file_templates(&mut self, files: Option<&At<Named<FileContent>>>) -> BTreeMap<String, String> {
+        let mut templates = BTreeMap::new();
+        for (path, content) in files.into_iter().flat_map(|files| &files.value.0) {
+            self.check_home_path(path);
+            templates.extend(self.file_template(content).map(|text| (path.value.clone(), text.value)));
+        }
+        templates
+    }
+
+    /// Reports a path that leads out of the home directory.
+    pub(crate) fn check_home_path(&mut self, path: &At<String>) {
+        if !Corrupt::is_path(path) {
+            let message = format!("\"{path}\" is not a path inside the home directory");
+            let help = "use a relative path, for example \"config/genesis.json\"";
+            self.report(code::DEFINITION, &path.at, message, "invalid path", help);
+        }
+    }
+
+    /// Reports the templates of a `files` table that cannot be rendered with `variables`.
+    pub(crate) fn check_files(&mut self, files: Option<&At<Named<FileContent>>>, variables: &Variables) {
+        for (_, content) in files.into_iter().flat_map(|files| &files.value.0) {
+            if let Some(template) = self.file_template(content) {
+                self.check_template(&template.at, variables.render(&template));
+            }
+        }
+    }
+
+    /// Reports the templates of an `env` table that cannot be rendered with `variables`.
+    pub(crate) fn check_env(&mut self, env: Option<&At<Named<String>>>, variables: &Variables) {
+        for (_, template) in env.into_iter().flat_map(|env| &env.value.0) {
+            self.check_template(&template.at, variables.render(template));
+        }
+    }
+
+    /// Reports the templates of a component that cannot be rendered with `variables`.
+    pub(crate) fn check_component(&mut self, component: &raw::Component, variables: &Variables) {
+        if let Some(args) = &component.args {
+            self.check_template(&args.at, variables.render_args(args));
+        }
+        self.check_env(component.env.as_ref(), variables);
+    }
+
+    /// Validates a component, except for its templates. It may lack a program; see [`Self::require_executable`].
+    pub(crate) fn component(&mut self, name: &At<String>, component: &raw::Component) -> Component {
+        self.check_name("component name", name, 20);
+        let keys = &component.executable;
+        let source = keys.binary.value().or(keys.image.value());
+        let file_name = source.and_then(|source| source.rsplit('/').next().map(str::to_owned));
+        let ports = component.ports.iter().flat_map(|ports| &ports.value.0);
+        let ports = ports.map(|(name, port)| (name.value.clone(), self.port(name, &port.value.0)));
+        Component {
+            ports: ports.collect(),
+            name: name.value.clone(),
+            executable: self.executable(keys),
+            version: (component.version.value().or(file_name)).unwrap_or_else(|| "default".to_owned()),
+            args: component.args.value().unwrap_or_default(),
+            env: Named::to_map(component.env.as_ref()),
+        }
+    }
+
+    /// Validates `binary`, `image`, `program` and `user`. On Kubernetes, an image takes precedence over a binary.
+    pub(crate) fn executable(&mut self, keys: &raw::Executable) -> Executable {
+        for text in [&keys.binary, &keys.image, &keys.program].into_iter().flatten() {
+            if text.trim().is_empty() {
+                let (message, help) = ("this value must not be empty", "set a value, or remove the key");
+                self.report(code::OUT_OF_RANGE, &text.at, message, "empty", help);
+            }
+        }
+        let uses_image = keys.image.is_some() && self.options.backend == BackendKind::Kubernetes;
+        let binary = keys.binary.as_ref().filter(|_| !uses_image).map(|binary| {
+            // A name without a slash is looked up on PATH.
+            let path = binary.contains('/').then(|| self.resolve_path(binary));
+            let path = path.and_then(|path| std::path::absolute(path).ok());
+            path.map_or_else(|| binary.value.clone(), |path| path.display().to_string())
+        });
+        let user = self.number_in_range(&keys.user, "user", 1, 2_147_483_647);
+        Executable {
+            binary,
+            image: keys.image.value(),
+            program: keys.program.value(),
+            user: user.and_then(|user| u32::try_from(user).ok()),
+        }
+    }
+
+    /// Reports an executable that the backend cannot run. `subject` names its owner, such as ``component `node` ``.
+    pub(crate) fn require_executable(&mut self, executable: &Executable, subject: &str, at: &Span) {
+        let (message, help) = match (&executable.binary, &executable.image, &executable.program) {
+            (None, Some(_), _) if self.options.backend == BackendKind::Local => (
+                format!("{subject} has only an image, which the local backend cannot run"),
+                "add `binary = \"…\"` with a name on PATH or a path",
+            ),
+            (None, Some(_), None) => (
+                format!("the `image` of {subject} requires `program`"),
+                "add `program = \"…\"` with the binary's name or path in the image; trialnet starts it directly",
+            ),
+            (None, None, _) => (
+                format!("{subject} has no binary or image"),
+                "add `binary = \"…\"` with a name on PATH or a path",
+            ),
+            _ => return,
+        };
+        self.report(code::DEFINITION, at, message, "nothing to run", help);
+    }
+
+    fn port(&mut self, name: &At<String>, port: &raw::PortTable) -> Port {
+        // Kubernetes limits port names to 15 characters.
+        self.check_name("port name", name, 15);
+        let number = self.number_in_range(&port.number, name, 1, 65_535);
+        let peer = port.peer.value().unwrap_or(name.value == P2P);
+        let handshake = port.handshake.as_ref().and_then(|text| {
+            if !peer {
+                let (message, help) = ("`handshake` only applies to a peer port", "add `peer = true`");
+                return self.reject(code::DEFINITION, &text.key, message, "no effect", help);
+            }
+            match text.strip_prefix("0x").map(hex::decode) {
+                None if text.value == "rlpx" => Some(Handshake::Rlpx),
+                None => Some(Handshake::Bytes(text.as_bytes().to_vec())),
+                Some(Ok(bytes)) => Some(Handshake::Bytes(bytes)),
+                Some(Err(error)) => {
+                    let message = format!("invalid hex string \"{text}\": {error}");
+                    let help = "write `0x` followed by two hex digits per byte, or plain text without the prefix";
+                    self.reject(code::DEFINITION, &text.at, message, "invalid hex data", help)
+                }
+            }
+        });
+        Port {
+            number: number.and_then(|number| u16::try_from(number).ok()).unwrap_or_default(),
+            peer,
+            handshake,
+        }
+    }
+}

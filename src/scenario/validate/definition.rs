@@ -1,0 +1,432 @@
+//! Validates a chain definition, and the parts of a scenario that depend on it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use toml::de::DeValue;
+use trialnet_chain::definition::{job_variables, placeholder_outputs};
+use trialnet_chain::template::{NetworkVariables, Variables, placeholder_addresses};
+use trialnet_chain::{CUSTOM, RPC, chain_by_name};
+use trialnet_model::codes::scenario as code;
+use trialnet_model::definition::{Component, Definition, Job};
+use trialnet_model::query::BuiltinClient;
+use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::spec::JobOutput;
+use trialnet_model::{App, FORMAT, Ms, Plan, RpcData};
+
+use super::{Checker, RequestScope};
+use crate::diag::{Span, did_you_mean};
+use crate::raw::{self, At, Config, Named, OptionalKey as _, Read as _};
+
+impl Checker<'_> {
+    /// Selects the scenario's chain. If a definition describes it, adds the definition to the plan and returns its
+    /// keys, for [`Self::check_templates`].
+    pub(super) fn select_chain(&mut self, chain: &At<raw::Chain>) -> Option<Rc<raw::Definition>> {
+        let keys = match &chain.value {
+            raw::Chain::Adapter(adapter) => {
+                self.set_chain(*adapter);
+                return None;
+            }
+            raw::Chain::File(path) => Rc::new(self.read_definition(&chain.with(path.clone()))?),
+            raw::Chain::Inline(keys) => Rc::clone(keys),
+        };
+        if let Some(format) = keys.format.as_ref().filter(|format| format.value != u64::from(FORMAT)) {
+            self.report_other_format(format);
+            return None;
+        }
+        let components = self.components(keys.components.as_ref()?);
+        self.set_chain(chain_by_name(CUSTOM));
+        let definition = self.definition(&keys, components);
+        definition.version().clone_into(&mut self.plan.network.version);
+        self.plan.versions.entry(definition.version().to_owned()).or_default();
+        let peer_ports = definition.ports().filter(|(_, port)| port.peer);
+        self.plan.network.peer_ports = peer_ports.map(|(name, _)| name.clone()).collect();
+        self.plan.network.definition = Some(definition);
+        Some(keys)
+    }
+
+    fn read_definition(&mut self, path: &At<String>) -> Option<raw::Definition> {
+        let file = self.include(path)?;
+        // The padding makes the parser's spans point into this file.
+        let text = " ".repeat(file.start) + file.text();
+        let root = raw::Input {
+            name: "chain",
+            key: file.start..file.start,
+            at: file.start..file.start,
+            value: &DeValue::Table(raw::parse_document(&text, &mut self.problems)?),
+        };
+        let before = self.problems.len();
+        let keys = raw::Definition::read(&root, &mut self.problems)?;
+        (self.parse_errors).extend(self.problems[before..].iter().map(|problem| problem.span.start));
+        if !keys.present.has("format") {
+            let (message, help) = ("missing key `format` in the chain definition", "add `format = 2`");
+            self.report(code::MISSING_KEY, &root.at, message, "`format` is missing", help);
+        }
+        Some(keys)
+    }
+
+    fn definition(&mut self, keys: &raw::Definition, components: Vec<Component>) -> Definition {
+        if let Some(name) = &keys.name {
+            self.check_name("chain name", name, 40);
+        }
+        if let Some(genesis) = &keys.genesis {
+            self.check_home_path(genesis);
+        }
+        if let Some(time) = self.duration_in_range(&keys.block_time, Ms(50), Ms::secs(60)) {
+            self.plan.network.block_time = time;
+        }
+        self.plan.network.consensus = self.consensus_model(keys.consensus.as_ref(), keys.depth.as_ref());
+        self.plan.network.config = self.check_config(keys.config.as_ref(), "");
+        let mut jobs = Vec::new();
+        for job in keys.jobs.iter().flat_map(|jobs| &jobs.value) {
+            let job = self.job(job, &components, &jobs);
+            jobs.push(job);
+        }
+        let delay = self.duration_in_range(&keys.genesis_delay, Ms(0), Ms::secs(3600));
+        Definition {
+            name: keys.name.value().unwrap_or_else(|| CUSTOM.to_owned()),
+            components,
+            jobs,
+            inputs: raw::values(keys.inputs.as_ref()),
+            files: self.file_templates(keys.files.as_ref()),
+            genesis: keys.genesis.value(),
+            genesis_delay: delay.unwrap_or_default(),
+            // Replaced when the nodes are known. If that fails, this client avoids follow-on errors about missing queries.
+            queries: BuiltinClient::Cometbft.into(),
+            fatal_log_patterns: raw::values(keys.fatal_log_patterns.as_ref()),
+        }
+    }
+
+    fn components(&mut self, tables: &At<Named<raw::Component>>) -> Vec<Component> {
+        let (mut names, mut numbers) = (BTreeSet::new(), BTreeSet::new());
+        let ports = tables.0.iter().filter_map(|(_, component)| component.ports.as_ref());
+        for (name, port) in ports.flat_map(|ports| &ports.value.0) {
+            let number = port.value.0.number.value();
+            if !names.insert(name.as_str()) || number.is_some_and(|number| !numbers.insert(number)) {
+                let message = format!("another port has the same name or number as `{name}`");
+                let help = "the components of a node share an IP address; choose another name or number";
+                self.report(code::DEFINITION, &name.at, message, "duplicate port", help);
+            }
+        }
+        let has_invalid_ports = (tables.0.iter()).any(|(_, table)| table.present.has("ports") && table.ports.is_none());
+        if !names.contains(RPC) && !has_invalid_ports {
+            let help = "add the port at which trialnet queries the node, for example `ports = { rpc = 8545 }`";
+            let message = "no component has a port named `rpc`";
+            self.report(code::DEFINITION, &tables.key, message, "missing port", help);
+        }
+        let components = tables.0.iter().map(|(name, table)| self.component(name, table));
+        components.collect()
+    }
+
+    /// Returns the consensus model that the `consensus` and `depth` keys describe.
+    fn consensus_model(&mut self, consensus: Option<&At<ConsensusModel>>, depth: Option<&At<u64>>) -> ConsensusModel {
+        let mut model = consensus.map_or(ConsensusModel::Unknown, |consensus| consensus.value);
+        if let (ConsensusModel::LongestChain { depth: confirmations }, Some(consensus)) = (&mut model, consensus) {
+            *confirmations = self.number_in_range(depth, "depth", 1, 10_000).unwrap_or(1);
+            if depth.is_none() {
+                let message =
+                    "`consensus = \"longest-chain\"` requires `depth`, the number of confirmations for finality";
+                let help = "add `depth = 6`";
+                self.report(code::DEFINITION, &consensus.at, message, "missing `depth`", help);
+            }
+        } else if let Some(depth) = depth {
+            let message = "`depth` only applies to `consensus = \"longest-chain\"`";
+            let help = "remove `depth`, or use `consensus = \"longest-chain\"`";
+            self.report(code::DEFINITION, &depth.key, message, "no effect", help);
+        }
+        model
+    }
+
+    /// Validates a job, except for its templates.
+    fn job(&mut self, job: &At<raw::Job>, components: &[Component], earlier: &[Job]) -> Job {
+        if let Some(name) = &job.name
+            && self.check_name("job name", name, 20)
+            && earlier.iter().any(|other| other.name == name.value)
+        {
+            let message = format!("another job is named `{name}`");
+            self.report(code::BAD_NAME, &name.at, message, "duplicate", "choose another name");
+        }
+        let executable = self.executable(&job.executable);
+        if executable.is_set() && self.plan.network.attach.is_none() {
+            self.require_executable(&executable, "this job", &job.key);
+        }
+        let component = job.component.as_ref().and_then(|name| {
+            if executable.is_set() {
+                let message = "`component` cannot be combined with `binary` or `image`";
+                return self.reject(code::DEFINITION, &name.key, message, "no effect", "remove one of them");
+            }
+            self.find_component(name, components.iter().map(|component| component.name.as_str()))
+        });
+        for pattern in job.outputs.iter().flat_map(|outputs| &outputs.value) {
+            self.check_home_path(pattern);
+        }
+        let timeout = self.duration_in_range(&job.timeout, Ms::secs(1), Ms::secs(3600));
+        Job {
+            name: job.name.value().unwrap_or_default(),
+            per_node: job.per.value() != Some(raw::JobScope::Network),
+            run: job.run.value().unwrap_or_default(),
+            component: component.unwrap_or(0),
+            executable,
+            env: Named::to_map(job.env.as_ref()),
+            files: self.file_templates(job.files.as_ref()),
+            inputs: raw::values(job.inputs.as_ref()),
+            outputs: raw::values(job.outputs.as_ref()),
+            timeout: timeout.unwrap_or(Ms::secs(120)),
+        }
+    }
+
+    /// Returns the position of `name` among the `known` component names, or reports it.
+    fn find_component<'k>(&mut self, name: &At<String>, known: impl Iterator<Item = &'k str> + Clone) -> Option<usize> {
+        known.clone().position(|known| known == name.value).or_else(|| {
+            let (message, help) = (format!("unknown component `{name}`"), did_you_mean(name, known));
+            self.reject(code::DEFINITION, &name.at, message, "unknown component", help)
+        })
+    }
+
+    /// Reports the keys of a scenario's `config` table for which the definition has no default.
+    pub(super) fn require_config_defaults(&mut self, config: Option<&At<Config>>) {
+        for (key, _) in config.into_iter().flat_map(|config| &config.value.0) {
+            let network = &self.plan.network;
+            if network.definition.is_some() && !network.config.contains_key(&key.value) {
+                let message = format!("the chain definition's `config` has no key `{key}`");
+                let help = did_you_mean(key, network.config.keys().map(String::as_str));
+                self.report(code::CONFIG, &key.at, message, "unknown key", help);
+            }
+        }
+    }
+
+    /// Validates the parts of the chain that need the nodes and links: the templates of a definition or an external
+    /// application, and the programs of single components.
+    pub(super) fn check_templates(
+        &mut self,
+        network: &raw::Network,
+        definition: Option<&raw::Definition>,
+        versions: Option<&At<Named<raw::Version>>>,
+    ) {
+        let Some(chain) = self.chain.filter(|_| !self.plan.network.nodes.is_empty()) else {
+            return;
+        };
+        if let (Some(definition), Some(chain)) = (definition, &network.chain) {
+            self.check_definition(definition, &chain.key);
+        }
+        if let Some(app) = network.app.as_ref().filter(|_| self.plan.network.app.is_some()) {
+            let addresses = placeholder_addresses(&self.plan);
+            let variables = NetworkVariables::new(&self.plan, &addresses, &BTreeMap::new()).of_node(0);
+            let variables = variables.with("socket", &"app.sock".into());
+            if let Some(args) = &app.args {
+                self.check_template(&args.at, variables.render_args(args));
+            }
+            self.check_env(app.env.as_ref(), &variables);
+        }
+        // A built-in chain takes its own binary from a version's `binary`.
+        let mut known = chain.layout(&self.plan.network).components;
+        known.retain(|name| definition.is_some() || name == App::COMPONENT);
+        for (name, version) in versions.into_iter().flat_map(|versions| &versions.value.0) {
+            self.check_version_components(name, version, &known);
+        }
+    }
+
+    /// Checks that a version replaces only `known` components, and that each of them can run at that version.
+    fn check_version_components(&mut self, name: &At<String>, version: &raw::Version, known: &[String]) {
+        for (component, _) in version.components.iter().flat_map(|tables| &tables.value.0) {
+            self.find_component(component, known.iter().map(String::as_str));
+        }
+        let network = &self.plan.network;
+        let defined = network
+            .definition
+            .iter()
+            .flat_map(|definition| definition.components.clone());
+        let components: Vec<Component> = defined.chain(network.app.iter().map(App::component)).collect();
+        let short_form = version.present.among(&["binary", "image", "program", "user"]);
+        if let Some((key, at)) = short_form.first()
+            && network.definition.is_some()
+            && (known.len() > 1 || version.components.is_some())
+        {
+            let message = format!("`{key}` does not say which component it applies to");
+            let help = format!(
+                "move it to `[versions.\"{name}\".components.NAME]` (known: {})",
+                known.join(", ")
+            );
+            self.report(code::DEFINITION, at, message, "ambiguous", help);
+        }
+        for component in components {
+            let resolved = component.at_version(&self.plan, name);
+            if resolved.executable != component.executable && self.plan.network.attach.is_none() {
+                let subject = format!("component `{}` at version \"{name}\"", component.name);
+                self.require_executable(&resolved.executable, &subject, &name.at);
+            }
+        }
+    }
+
+    /// Rejects an upgrade from the version `from` to `to` that would undo an earlier upgrade of another component.
+    pub(super) fn check_kept_components(&mut self, from: &str, to: &At<String>) {
+        let network = &self.plan.network;
+        let is_initial = |version: &str| {
+            version == network.version || (network.definition.as_ref()).is_some_and(|chain| chain.version() == version)
+        };
+        let (Some(old), Some(new)) = (self.plan.versions.get(from), self.plan.versions.get(&to.value)) else {
+            return;
+        };
+        let dropped = old.components.keys().find(|name| !new.components.contains_key(*name));
+        let is_single = (network.definition.as_ref()).is_some_and(|chain| chain.components.len() == 1);
+        if let Some(name) = dropped.filter(|_| !is_initial(from) && !is_initial(to) && !is_single) {
+            let message = format!("this upgrade would return `{name}` from version \"{from}\" to its initial program");
+            let help = format!("add `[versions.\"{to}\".components.{name}]` with the program that it should run");
+            self.report(code::UPGRADE, &to.at, message, "does not name this component", help);
+        }
+    }
+
+    /// Checks that the definition can start the scenario's nodes, and renders its templates with placeholders.
+    fn check_definition(&mut self, keys: &raw::Definition, at: &Span) {
+        let plan = self.plan.clone();
+        let (network, addresses) = (&plan.network, placeholder_addresses(&plan));
+        let Some(definition) = &network.definition else { return };
+        let outputs = match network.attach {
+            Some(_) => BTreeMap::new(),
+            None => self.check_setup(keys, &plan, definition, at),
+        };
+        let variables = NetworkVariables::new(&plan, &addresses, &outputs).of_node(0);
+        let layout = chain_by_name(CUSTOM).layout(network);
+        let scope = RequestScope::new(&variables, &layout);
+        let queries = self.queries(keys.client.as_ref(), keys.queries.as_ref(), at, scope);
+        if let (Some(queries), Some(definition)) = (queries, &mut self.plan.network.definition) {
+            definition.queries = queries;
+        }
+    }
+
+    /// Checks the jobs, components and files of a definition. Returns placeholders for the outputs of its jobs.
+    fn check_setup(
+        &mut self,
+        keys: &raw::Definition,
+        plan: &Plan,
+        definition: &Definition,
+        at: &Span,
+    ) -> BTreeMap<String, JobOutput> {
+        self.check_peer_ports(at);
+        let (network, jobs) = (&plan.network, keys.jobs.iter().flat_map(|jobs| &jobs.value));
+        let components = || keys.components.iter().flat_map(|components| &components.value.0);
+        // The nodes of a group differ only in their values.
+        let mut nodes: Vec<usize> = (0..network.nodes.len()).collect();
+        nodes.dedup_by_key(|index| network.nodes[*index].group.clone());
+        let (addresses, mut outputs) = (placeholder_addresses(plan), BTreeMap::new());
+        for (index, (table, job)) in jobs.zip(&definition.jobs).enumerate() {
+            if job.per_node && network.persistence.is_lost(true) {
+                let message = "a job with `per = \"node\"` requires `persistence = \"volume\"`";
+                let (label, help) = ("its files would be lost", "remove `persistence` from the scenario");
+                self.report(
+                    code::DEFINITION,
+                    table.per.key_span().unwrap_or(at),
+                    message,
+                    label,
+                    help,
+                );
+            }
+            let described = NetworkVariables::new(plan, &addresses, &outputs);
+            for node in &nodes {
+                let variables = job_variables(&described, job.per_node.then_some(*node));
+                if let Some(run) = &table.run {
+                    self.check_template(&run.at, variables.render_commands(run));
+                }
+                self.check_env(table.env.as_ref(), &variables);
+                self.check_files(table.files.as_ref(), &variables);
+                self.check_inputs(table.inputs.as_ref(), &definition.jobs[..index], &variables);
+            }
+            outputs.extend(placeholder_outputs(plan, job));
+        }
+        let described = NetworkVariables::new(plan, &addresses, &outputs);
+        for node in nodes {
+            let variables = described.of_node(node);
+            for ((name, table), component) in components().zip(&definition.components) {
+                let executable = component.at_version(plan, &network.nodes[node].version).executable;
+                self.require_executable(&executable, &format!("component `{name}`"), &name.at);
+                self.check_component(table, &variables);
+            }
+            self.check_files(keys.files.as_ref(), &variables);
+            self.check_inputs(keys.inputs.as_ref(), &definition.jobs, &variables);
+        }
+        outputs
+    }
+
+    /// Checks that each of `inputs` names one of the `earlier` jobs that has outputs.
+    fn check_inputs(&mut self, inputs: Option<&At<Vec<At<String>>>>, earlier: &[Job], variables: &Variables) {
+        let known = earlier.iter().filter(|job| !job.outputs.is_empty());
+        let known: Vec<&str> = known.map(|job| job.name.as_str()).collect();
+        for input in inputs.into_iter().flat_map(|inputs| &inputs.value) {
+            let rendered = self.check_template(&input.at, variables.render(input));
+            let name = rendered.as_deref().and_then(|text| text.split('/').next());
+            if let Some(name) = name.filter(|name| !known.contains(name)) {
+                let message = format!("`{name}` is not an earlier job with `outputs`");
+                let help = did_you_mean(name, known.iter().copied());
+                self.report(code::DEFINITION, &input.at, message, "unknown job", help);
+            }
+        }
+    }
+
+    /// Reports validators that need a quorum but have no port through which they could connect.
+    fn check_peer_ports(&mut self, at: &Span) {
+        let network = &self.plan.network;
+        let voting = network.nodes.iter().filter(|node| node.power > 0).count();
+        let needs_quorum = !matches!(
+            network.consensus,
+            ConsensusModel::Unknown | ConsensusModel::LongestChain { .. }
+        );
+        if needs_quorum && voting > 1 && network.peer_ports.is_empty() {
+            let message = format!("{voting} validators cannot form a quorum, because the chain has no peer port");
+            let help = "add a port named `p2p` to a component and pass `peer.dial.p2p` of each of `peers` to the \
+                        node, or remove `consensus`";
+            self.report(code::DEFINITION, at, message, "nodes have no peers", help);
+        }
+    }
+
+    /// Rejects the expectation or upgrade at the span `at` if the nodes cannot report the data `what` over RPC.
+    pub(super) fn require_query(&mut self, what: RpcData, at: &Span) -> Option<()> {
+        if self.plan.network.exposes(what) {
+            return Some(());
+        }
+        let (message, help) = match what {
+            RpcData::Peers => (
+                "no RPC query is defined for the nodes' peers",
+                "add `peers` to `[queries]`",
+            ),
+            RpcData::Version => (
+                "no RPC query is defined for the nodes' version",
+                "add `version` to `[queries]`",
+            ),
+            RpcData::Blocks | RpcData::Parents | RpcData::States => {
+                ("no RPC query is defined for blocks", "add `block` to `[queries]`")
+            }
+            RpcData::Validators => ("these nodes do not report the validator set", "remove this expectation"),
+        };
+        self.reject(code::UNSUPPORTED, at, message, "not available over RPC", help)
+    }
+
+    /// Rejects the key at `at` if trialnet cannot build transactions for the scenario's chain.
+    pub(super) fn require_transactions(&mut self, at: &Span) -> Option<()> {
+        let message = if self
+            .plan
+            .network
+            .queries()
+            .is_some_and(|queries| !queries.can_send_tx())
+        {
+            "the chain definition has no `send_tx` query"
+        } else if self
+            .chain
+            .is_some_and(|chain| chain.capabilities().transactions.is_none())
+        {
+            "trialnet cannot build transactions for this chain"
+        } else {
+            return Some(());
+        };
+        let help = "remove this key, or send transactions with an external tool during the run";
+        self.reject_on_chain(at, message, help)
+    }
+
+    /// Reports a problem and returns `None` on a defined chain, where the nodes' consensus keys are unknown.
+    pub(crate) fn require_known_keys(&mut self, at: &Span) -> Option<()> {
+        if self.plan.network.definition.is_none() {
+            return Some(());
+        }
+        let message = "a chain definition does not say which node has which consensus key";
+        self.reject_on_chain(at, message, "list the nodes, or pick a number of them")
+    }
+}
