@@ -19,12 +19,13 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use trialnet_model::membership::PowerChange;
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::spec::{Addresses, Component, File, Job, JobOutput, NodeSpec, Program, SOCKETS, WritePolicy};
+use trialnet_model::spec::{Addresses, Component, File, Job, JobOutput, NodeSpec, Port, Program, SOCKETS, WritePolicy};
 use trialnet_model::{App, Keys, Ms, Network, Node, Plan, Role, Version};
 
 use super::definition::{render_component, to_program};
 use super::keys::{Key, Purpose, ed25519};
 use super::membership::kvstore_tx;
+use super::prometheus::METRICS;
 use super::render::{
     GENESIS_TIME, NodeContext, file, genesis_validators, json_file, named_by_version, render_nodes, secret_file,
     toml_table, user, volume_path,
@@ -35,7 +36,7 @@ use super::tx::Kvstore;
 use super::{
     Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, ExternalKeys, HOME,
     MembershipMethod, NodeLayout, P2P, PathError, PowerTransactions, Queries, RPC, Rendered, SetupJobs, ValidatorKey,
-    addresses_of, chain_id, comet_ports, genesis, home, resolve_program,
+    addresses_of, chain_id, genesis, home, resolve_program,
 };
 
 /// The scenario table of the external application, as error messages name it.
@@ -87,6 +88,17 @@ pub(crate) fn family_of(plan: &Plan, version: &str) -> Family {
 
 /// The key of `config.toml` that turns peer exchange on or off.
 pub(crate) const PEX: &str = "p2p.pex";
+/// The configuration key that turns on the Prometheus endpoint.
+pub(crate) const METRICS_KEY: &str = "instrumentation.prometheus";
+
+/// Returns a node's ports, including that of the metrics if the network or any node sets [`METRICS_KEY`].
+pub(crate) fn ports(network: &Network) -> Vec<Port> {
+    let mut configs = network.nodes.iter().map(|node| &node.config).chain([&network.config]);
+    let metrics = configs.any(|config| config.contains_key(METRICS_KEY));
+    let mut ports = super::comet_ports();
+    ports.extend(metrics.then(|| Port::new(METRICS, 26660)));
+    ports
+}
 
 /// The file in which a validator records what it last signed.
 pub(crate) const SIGNING_STATE_FILE: &str = "data/priv_validator_state.json";
@@ -104,6 +116,7 @@ static INFO: ChainInfo = ChainInfo {
         "wrong Block.Header",
         "failed to create node",
     ],
+    metrics_key: Some(METRICS_KEY),
     signing_state_files: Some(&[SIGNING_STATE_FILE]),
     files_moved_with_key: Some(&[SIGNING_STATE_FILE]),
     supports_external_app: true,
@@ -136,11 +149,11 @@ impl Chain for Cometbft {
     fn layout(&self, network: &Network) -> NodeLayout {
         match network.app {
             Some(_) => NodeLayout {
-                ports: comet_ports(),
+                ports: ports(network),
                 volumes: vec![HOME.to_owned(), SOCKETS.to_owned()],
                 components: vec![App::COMPONENT.to_owned(), App::CORE.to_owned()],
             },
-            None => NodeLayout::single(SINGLE_COMPONENT, comet_ports()),
+            None => NodeLayout::single(SINGLE_COMPONENT, ports(network)),
         }
     }
 
@@ -479,6 +492,9 @@ pub(super) fn core_config<'a>(
         ("consensus.peer_gossip_sleep_duration", "20ms".into()),
     ]);
     settings.extend(consensus_timeouts(&plan.network).map(|(key, ms)| (key, toml::Value::from(format!("{ms}ms")))));
+    if let Ok(address) = context.listen_address(METRICS) {
+        settings.insert("instrumentation.prometheus_listen_addr", address.to_string().into());
+    }
     for (key, value) in given {
         let value =
             config::check(Some(family), key, value).map_err(|problem| context.invalid_setting(key, &problem))?;

@@ -38,7 +38,7 @@ use super::tx::{sender, senders};
 use super::{
     BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Jailing,
     MembershipMethod, NodeLayout, PowerTransactions, Queries, Rendered, RpcFuture, SENDERS, SetupJobs, Transactions,
-    TrustOptions, ValidatorKey, chain_id, comet_ports, resolve_program,
+    TrustOptions, ValidatorKey, chain_id, resolve_program,
 };
 
 /// The [`Chain`] implementation that configures and queries Cosmos SDK nodes.
@@ -75,6 +75,7 @@ static INFO: ChainInfo = ChainInfo {
     ],
     peer_exchange_key: Some(cometbft::PEX),
     halt_key: Some("app.halt-height"),
+    metrics_key: Some(cometbft::METRICS_KEY),
     signing_state_files: Some(&[cometbft::SIGNING_STATE_FILE]),
     files_moved_with_key: Some(&[cometbft::SIGNING_STATE_FILE]),
     template: Some(include_str!("starter/cosmos-sdk.toml")),
@@ -101,8 +102,8 @@ impl Chain for CosmosSdk {
         })
     }
 
-    fn layout(&self, _network: &Network) -> NodeLayout {
-        NodeLayout::single(COMPONENT, comet_ports())
+    fn layout(&self, network: &Network) -> NodeLayout {
+        NodeLayout::single(COMPONENT, cometbft::ports(network))
     }
 
     fn default_invariants(&self, network: &Network) -> (Ms, u64) {

@@ -15,6 +15,7 @@ mod keys;
 pub mod membership;
 pub mod observe;
 mod path;
+pub mod prometheus;
 mod registry;
 mod render;
 pub mod rpc;
@@ -159,6 +160,9 @@ pub struct ChainInfo {
     pub fatal_log_patterns: &'static [&'static str],
     /// The configuration key that sets a block height at which a node exits with code 0; `None` if the chain has none.
     pub halt_key: Option<&'static str>,
+    /// The boolean configuration key that makes a node serve Prometheus metrics on the port
+    /// [`METRICS`](prometheus::METRICS). Validation sets it if a scenario names a metric.
+    pub metrics_key: Option<&'static str>,
     /// The files, relative to the node's home, that record what a validator has signed. `None` if the chain has no
     /// separate files for this, so a validator that is restored from older data may double-sign.
     pub signing_state_files: Option<&'static [&'static str]>,
@@ -193,6 +197,7 @@ impl ChainInfo {
             template: None,
             fatal_log_patterns: &[],
             halt_key: None,
+            metrics_key: None,
             signing_state_files: None,
             files_moved_with_key: None,
             supports_external_app: false,

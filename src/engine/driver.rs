@@ -178,6 +178,7 @@ impl RunDriver {
         }
 
         engine.record(Record::Phase(Phase::Running));
+        network.start_scraping();
         let _manual_heals =
             AbortOnDropHandle::new(tokio::spawn(Arc::clone(&network).serve_heal_requests(heal_requests)));
         // An early end of the steps also ends the chaos schedule and the load; otherwise all run to completion.

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use trialnet_chain::clock::Clock;
 use trialnet_chain::observe::logs::{Gaps, Reader, Source};
 use trialnet_model::record::Record;
-use trialnet_model::{Action, Condition, Expect, Ms, NodeName, Plan, Window, exhaustion};
+use trialnet_model::{Action, Condition, Expect, LogPattern, Ms, NodeName, Plan, Window, exhaustion};
 
 use crate::backend::NodeOps;
 use crate::dispatcher::EngineHandle;
@@ -30,14 +30,14 @@ pub(super) struct Logs {
     expected: bool,
 }
 
-/// Returns the strings that the plan's `expect.log` steps search for in a node's log.
-fn expected_texts<'a>(plan: &'a Plan, node: &'a NodeName) -> impl Iterator<Item = &'a str> {
+/// Returns the patterns that the plan's `expect.log` steps search for in a node's log.
+fn expected_patterns<'a>(plan: &'a Plan, node: &'a NodeName) -> impl Iterator<Item = &'a LogPattern> {
     plan.steps.iter().filter_map(move |step| match &step.action {
         Action::Expect(Expect {
-            condition: Condition::Log { contains },
+            condition: Condition::Log(pattern),
             nodes,
             ..
-        }) if nodes.as_ref().is_none_or(|nodes| nodes.contains(node)) => Some(contains.as_str()),
+        }) if nodes.as_ref().is_none_or(|nodes| nodes.contains(node)) => Some(pattern),
         _ => None,
     })
 }
@@ -57,20 +57,24 @@ impl Logs {
         let fatal = builtin.chain(defined.map(String::as_str)).filter(|_| has_upgrade);
         let (mut sources, mut nodes) = (Vec::new(), BTreeSet::new());
         for spec in &network.prepared.rendered.nodes {
-            let mut patterns: BTreeSet<&str> = expected_texts(plan, &spec.name).collect();
-            patterns.extend(fatal.clone());
+            let mut patterns: BTreeSet<LogPattern> = expected_patterns(plan, &spec.name).cloned().collect();
+            patterns.extend(fatal.clone().map(|text| LogPattern::Contains((*text).into())));
             if !patterns.is_empty() {
                 nodes.insert(spec.name.clone());
             }
-            patterns.extend(exhaustion::ERRORS.iter().map(|(text, _)| *text));
+            patterns.extend(
+                exhaustion::ERRORS
+                    .iter()
+                    .map(|(text, _)| LogPattern::Contains((*text).into())),
+            );
             sources.extend(spec.components.iter().map(|component| Source {
                 node: spec.name.clone(),
                 component: component.name.clone(),
                 path: ops.nodes.log(&spec.name, &component.name),
-                patterns: patterns.iter().map(|text| (*text).to_owned()).collect(),
+                patterns: patterns.iter().cloned().collect(),
             }));
         }
-        let expected = nodes.iter().any(|node| expected_texts(plan, node).next().is_some());
+        let expected = nodes.iter().any(|node| expected_patterns(plan, node).next().is_some());
         if expected {
             engine.record(Record::LogsFollowed);
         }
@@ -86,7 +90,7 @@ impl Logs {
     /// If `expect` is an `expect.log` with `within`, waits for its deadline and then searches all remaining log lines.
     /// Never resolves, because the judge decides when the step ends.
     pub(super) async fn read_at_deadline(&self, step: usize, expect: &Expect) -> Infallible {
-        if let (Condition::Log { .. }, Window::Within(within)) = (&expect.condition, expect.window) {
+        if let (Condition::Log(_), Window::Within(within)) = (&expect.condition, expect.window) {
             tokio::time::sleep(within.duration()).await;
             self.read_to_end(Some(step), READ_TIMEOUT).await;
         }

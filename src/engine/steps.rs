@@ -7,6 +7,7 @@ mod leader;
 mod load;
 pub(crate) mod manual_heal;
 mod membership;
+mod readings;
 mod repeat;
 mod run;
 mod snapshots;
@@ -176,6 +177,9 @@ impl Network {
         self.record_step(step.index, StepState::Began);
         let mut passed = true;
         if let Action::Expect(expect) = &step.action {
+            if let Err(failure) = self.start_polling(step.index, expect) {
+                return self.fail_step(step, failure);
+            }
             passed = Box::pin(self.expect(step.index, expect)).await;
         } else if let Err(failure) = Box::pin(self.act(step)).await {
             if let Action::Tx(tx) = &step.action

@@ -1,12 +1,14 @@
 //! Evaluates `expect` steps: decides whether a condition holds in its time window.
 //!
 //! `conditions` checks and describes a condition at one moment, `metrics` defines the conditions that compare a value
-//! of each node, and `halts` evaluates `halt` and `recovery`, whose windows depend on a fault.
+//! of each node, and `halts` evaluates `halt` and `recovery`, whose windows depend on a fault. `readings` evaluates
+//! `metric` and `rpc`, whose evidence is the step's own polls.
 
 pub(crate) mod conditions;
 pub(crate) mod fault_scope;
 mod halts;
 pub(crate) mod metrics;
+pub(crate) mod readings;
 
 use std::sync::Arc;
 
@@ -46,6 +48,7 @@ impl Judge {
         match (&expect.condition, expect.window) {
             (Condition::Halt { of }, _) => self.evaluate_halt(step, expect, of, began),
             (Condition::Recovery { of }, _) => self.evaluate_recovery(step, expect, of, began),
+            (Condition::Value(_, test), _) => self.evaluate_readings(step, expect, began, test.same),
             (_, Window::Now) => self.evaluate_now(step, expect, began),
             (_, Window::Within(within)) => self.evaluate_within(step, expect, began, within, moment),
             (_, Window::For(time)) => self.evaluate_for(step, expect, began, time),
@@ -156,7 +159,7 @@ impl Judge {
         let named = matches!(expect.scope(), ExpectScope::Nodes(_));
         let needs_rpc = match Comparison::of(&expect.condition) {
             Some(comparison) => comparison.metric.needs_rpc(),
-            None => !matches!(expect.condition, Condition::Log { .. } | Condition::Tx { .. }),
+            None => !matches!(expect.condition, Condition::Log(_) | Condition::Tx { .. }),
         };
         let gap = |i: &&usize| {
             let node = &self.nodes[**i];
@@ -178,7 +181,7 @@ impl Judge {
     /// Marks the expectation as failed on `node`, or on the whole network if `node` is `None`. `when` is the time
     /// window as text for the finding, such as "for 2s".
     fn mark_failed(&mut self, step: usize, expect: &Expect, node: Option<usize>, when: &str) {
-        let (code, condition) = define(&expect.condition);
+        let (code, condition) = define(self.steps[step].condition.as_ref().unwrap_or(&expect.condition));
         let height = node.map_or(Some(self.heights.quorum), |i| self.nodes[i].height());
         let observed = self.describe(expect, step);
         let draft = DraftFinding::new(code, self.began(step), format!("{condition} {when}"), &observed);
@@ -262,6 +265,7 @@ impl Judge {
             match self.log_status(&expect, None, &self.checked_nodes(&expect)) {
                 LogStatus::Incomplete(reason) => self.mark_unobserved(step, &expect, &reason),
                 LogStatus::Pending => self.mark_unobserved(step, &expect, "the logs were not read to their end"),
+                _ if matches!(expect.condition, Condition::Value(..)) => self.decide_by_coverage(step, &expect),
                 LogStatus::Complete if self.has_sample_since(self.began(step)) => self.mark_met(step, &expect),
                 LogStatus::Complete => self.mark_unobserved(step, &expect, "no node responded during the step"),
             }

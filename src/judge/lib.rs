@@ -278,6 +278,9 @@ impl Judge {
             Record::LogsRead { step, gaps } => {
                 drop(self.logs.reads.get_or_insert_default().insert(*step, gaps.clone()))
             }
+            Record::Condition { step, condition } if *step < self.steps.len() => {
+                self.steps[*step].condition = Some(condition.clone());
+            }
             Record::Tx { id, event } => self.on_tx(id, event),
             Record::Load { id, .. } | Record::Followed { id } | Record::Committed { id, .. } => {
                 self.on_load(id, record)
@@ -314,6 +317,7 @@ impl Judge {
                 pattern, line, written, ..
             } => self.on_log_line(i, pattern, line, written.unwrap_or(self.now)),
             Record::Node { event, .. } => self.on_node_event(i, event),
+            Record::Reading { step, reading, .. } => _ = self.on_reading(*step, i, reading),
             Record::Balances {
                 step, height, result, ..
             } => {
@@ -439,6 +443,7 @@ fn observed_node(record: &Record) -> Option<&str> {
         | Record::Validators { node, .. }
         | Record::Log { node, .. }
         | Record::Node { node, .. }
+        | Record::Reading { node, .. }
         | Record::Balances { node, .. } => Some(node),
         _ => None,
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::crash::TAIL_LABEL;
-use trialnet_model::{Condition, Expect, Ms, NodeName};
+use trialnet_model::{Condition, Expect, LogPattern, Ms, NodeName};
 
 use crate::Judge;
 use crate::findings::DraftFinding;
@@ -42,27 +42,27 @@ impl Judge {
     pub(crate) fn on_log_line(&mut self, i: usize, pattern: &str, line: &str, at: Ms) {
         let mut expectations = (0..self.steps.len()).filter_map(|step| self.expectation(step));
         let is_expected =
-            expectations.any(|expect| matches!(&expect.condition, Condition::Log { contains } if contains == pattern));
+            expectations.any(|expect| matches!(&expect.condition, Condition::Log(own) if own.to_string() == pattern));
         if !is_expected && self.logs.fatal_lines.len() < MAX_FATAL_LINES {
             self.logs.fatal_lines.push((at, i, line.to_owned()));
         }
         self.logs.matches.insert((pattern.to_owned(), i), (at, line.to_owned()));
     }
 
-    /// Returns the last log line of node `i` with the text `contains`, unless the line is too old to count for `step`.
-    pub(crate) fn log_line(&self, contains: &str, step: usize, i: usize) -> Option<&str> {
-        let (at, line) = self.logs.matches.get(&(contains.to_owned(), i))?;
+    /// Returns the last log line of node `i` that matches `pattern`, unless the line is too old to count for `step`.
+    pub(crate) fn log_line(&self, pattern: &LogPattern, step: usize, i: usize) -> Option<&str> {
+        let (at, line) = self.logs.matches.get(&(pattern.to_string(), i))?;
         (*at >= self.steps[step].logs_since).then_some(line)
     }
 
-    pub(crate) fn describe_log(&self, contains: &str, step: usize, nodes: &[usize]) -> String {
+    pub(crate) fn describe_log(&self, pattern: &LogPattern, step: usize, nodes: &[usize]) -> String {
         let describe = |i: &usize| {
-            let line = self.log_line(contains, step, *i)?;
+            let line = self.log_line(pattern, step, *i)?;
             Some(format!("{}: {line}", self.nodes[*i].name))
         };
         let found: Vec<String> = nodes.iter().filter_map(describe).take(3).collect();
         if found.is_empty() {
-            return format!("no line with \"{contains}\"");
+            return format!("no line with \"{pattern}\"");
         }
         found.join("; ")
     }
@@ -92,7 +92,7 @@ impl Judge {
     /// Returns whether the logs of `nodes` were searched completely. `step` is `None` for the search at the end of the
     /// run.
     pub(crate) fn log_status(&self, expect: &Expect, step: Option<usize>, nodes: &[usize]) -> LogStatus {
-        let (Condition::Log { .. }, Some(reads)) = (&expect.condition, &self.logs.reads) else {
+        let (Condition::Log(_), Some(reads)) = (&expect.condition, &self.logs.reads) else {
             return LogStatus::Complete;
         };
         let Some(gaps) = reads.get(&step) else {

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use trialnet_model::record::{BalancesResult, StepState};
-use trialnet_model::{Action, Expect, Ms, Step, Window};
+use trialnet_model::{Action, Condition, Expect, Ms, Step, Window};
 
 use crate::Judge;
 use crate::expect::fault_scope::FaultScope;
+use crate::expect::readings::Readings;
 use crate::findings::DraftFinding;
 use crate::load::LoadTrack;
 
@@ -43,6 +44,9 @@ pub(crate) struct StepTrack {
     /// not an `expect`, or the start of the run for a `never` expectation.
     pub(crate) logs_since: Ms,
     pub(crate) load: LoadTrack,
+    /// For an `expect.metric` or `expect.rpc` step: the readings by node index, and the condition after rendering.
+    pub(crate) readings: BTreeMap<usize, Readings>,
+    pub(crate) condition: Option<Condition>,
     /// For an `expect.balances` step, by node index: the height that was read, and the sum of balances and total
     /// supply.
     pub(crate) balances: BTreeMap<usize, (u64, BalancesResult)>,

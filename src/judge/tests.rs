@@ -18,6 +18,7 @@ mod initial_height;
 mod invariants;
 mod logs;
 mod properties;
+mod readings;
 mod topology;
 mod upgrades;
 

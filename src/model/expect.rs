@@ -1,9 +1,11 @@
 //! What the judge checks: expectations and invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::reading::{Predicate, ValueSource};
 use crate::{Ms, NodeName};
 
 /// The content of an `expect` step: a condition that must hold on some nodes within a time window.
@@ -64,6 +66,17 @@ pub struct Bounds {
     pub at_most: Option<u64>,
 }
 
+impl fmt::Display for Bounds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.at_least, self.at_most) {
+            (Some(least), Some(most)) if least == most => write!(f, "exactly {least}"),
+            (Some(least), Some(most)) => write!(f, "{least} to {most}"),
+            (least, None) => write!(f, "at least {}", least.unwrap_or(0)),
+            (None, Some(most)) => write!(f, "at most {most}"),
+        }
+    }
+}
+
 /// The condition of an expectation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -103,10 +116,9 @@ pub enum Condition {
         powers: BTreeMap<NodeName, u64>,
     },
     /// A line that appears in a node's log.
-    Log {
-        /// Text that the line contains.
-        contains: String,
-    },
+    Log(LogPattern),
+    /// A metric, or a part of a response, that the engine polls on each node.
+    Value(ValueSource, Box<Predicate>),
     /// Restarts of the node's process that no step caused.
     Restarts(Bounds),
     /// The transaction of a `tx` step is committed, once, and on every node.
@@ -117,6 +129,26 @@ pub enum Condition {
     /// The sum of all account balances equals the chain's total supply, and every node reports the same sum for the
     /// same block.
     Balances,
+}
+
+/// What an `expect.log` searches for in each line.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LogPattern {
+    /// Text that the line contains.
+    Contains(String),
+    /// A regular expression that matches a part of the line.
+    Matches(String),
+}
+
+/// Formats the pattern as [`Record::Log`](crate::record::Record::Log) names it: the text, or `/EXPRESSION/`.
+impl fmt::Display for LogPattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Contains(text) => f.write_str(text),
+            Self::Matches(expression) => write!(f, "/{expression}/"),
+        }
+    }
 }
 
 /// The settings of the invariants, which are checked throughout the run.

@@ -20,6 +20,7 @@ pub mod misbehave;
 pub mod process;
 pub mod query;
 pub mod quorum;
+pub mod reading;
 pub mod record;
 #[cfg(any(test, feature = "test-support"))]
 pub mod sample;

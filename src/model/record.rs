@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::error::InfraError;
+use crate::reading::Reading;
 use crate::verdict::{Finding, Report};
 use crate::{BackendKind, Ms, NodeName};
 
@@ -256,6 +257,29 @@ pub enum Record {
         /// The node's response.
         result: BalancesResult,
     },
+    /// The condition of an `expect.metric` or `expect.rpc` step, with its predicate rendered. Precedes the readings.
+    Condition {
+        /// The step's index in the plan.
+        step: usize,
+        /// The condition that replaces the one in the plan.
+        condition: crate::Condition,
+    },
+    /// The result of polling a node for an `expect.metric` or `expect.rpc` step.
+    Reading {
+        /// The step's index in the plan.
+        step: usize,
+        /// The node that was polled.
+        node: NodeName,
+        /// The value, or why there is none.
+        reading: Reading,
+    },
+    /// A periodic scrape of a node's metrics. The HTML report plots it, and the judge ignores it.
+    Metrics {
+        /// The node that was scraped.
+        node: NodeName,
+        /// The value of each of [`crate::Plan::metrics`]; `None` if it is missing or not finite.
+        values: Vec<Option<f64>>,
+    },
     /// A summary of a `load` step, once a second and at its end.
     Load {
         /// The ID of the `load` step.
@@ -321,6 +345,9 @@ impl Record {
             | Self::Proposal { .. }
             | Self::Tx { .. }
             | Self::Balances { .. }
+            | Self::Condition { .. }
+            | Self::Reading { .. }
+            | Self::Metrics { .. }
             | Self::Load { .. }
             | Self::Followed { .. }
             | Self::Committed { .. }

@@ -9,8 +9,8 @@ use trialnet_model::membership::ChangeMethod;
 use trialnet_model::upgrade::{KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
 use trialnet_model::verdict::{StepEnd, StepReport};
 use trialnet_model::{
-    Action, Bounds, Call, Condition, Expect, Fault, FaultDuration, LinkSet, NodeName, OnRestart, Snapshot,
-    StartCondition, Step, Targets, TxBody, Window,
+    Action, Call, Condition, Expect, Fault, FaultDuration, LinkSet, NodeName, OnRestart, Snapshot, StartCondition,
+    Step, Targets, TxBody, Window,
 };
 
 /// Approximate maximum width of a node list, in characters.
@@ -384,12 +384,12 @@ fn describe_sides(sides: &[Vec<NodeName>]) -> String {
 
 fn describe_expectation(expect: &Expect) -> String {
     let subject = match &expect.condition {
-        Condition::Height(bounds) => format!("height {}", describe_bounds(*bounds)),
+        Condition::Height(bounds) => format!("height {bounds}"),
         Condition::Progress { blocks } => format!("progress of {}", count(blocks, "block")),
         Condition::Halt { of } => format!("halt caused by {of}"),
         Condition::Recovery { of } => format!("recovery from {of}"),
-        Condition::Lag(bounds) => format!("lag {}", describe_bounds(*bounds)),
-        Condition::Peers(bounds) => format!("peers {}", describe_bounds(*bounds)),
+        Condition::Lag(bounds) => format!("lag {bounds}"),
+        Condition::Peers(bounds) => format!("peers {bounds}"),
         Condition::Version { is } => format!("version {is}"),
         Condition::Validators { count: number, powers } => {
             let number = number.map(|number| format!("{number} in total"));
@@ -397,8 +397,9 @@ fn describe_expectation(expect: &Expect) -> String {
             let parts = number.into_iter().chain(powers).join(", ");
             format!("validators {}", ellipsize(&parts, NAMES_WIDTH))
         }
-        Condition::Log { contains } => format!("log line with `{}`", ellipsize(contains, 40)),
-        Condition::Restarts(bounds) => format!("restarts {}", describe_bounds(*bounds)),
+        Condition::Log(pattern) => format!("log line with `{}`", ellipsize(&pattern.to_string(), 40)),
+        Condition::Value(source, predicate) => format!("{source} {}", ellipsize(&predicate.to_string(), 60)),
+        Condition::Restarts(bounds) => format!("restarts {bounds}"),
         Condition::Tx { of } => format!("transaction {of} committed on every node"),
         Condition::Balances => "consistent balances on every node".to_owned(),
     };
@@ -408,16 +409,6 @@ fn describe_expectation(expect: &Expect) -> String {
         Window::Within(limit) => format!("expect {subject}{nodes} within {limit}"),
         Window::For(duration) => format!("expect {subject}{nodes} for {duration}"),
         Window::Never => format!("expect never {subject}{nodes}"),
-    }
-}
-
-fn describe_bounds(Bounds { at_least, at_most }: Bounds) -> String {
-    match (at_least, at_most) {
-        (Some(low), Some(high)) if low == high => format!("exactly {low}"),
-        (Some(low), Some(high)) => format!("from {low} to {high}"),
-        (Some(low), None) => format!("at least {low}"),
-        (None, Some(high)) => format!("at most {high}"),
-        (None, None) => "any".to_owned(),
     }
 }
 

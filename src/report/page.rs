@@ -6,6 +6,7 @@
 //! shared axis, and each is several times larger than the script.
 
 pub(super) mod collector;
+mod metrics;
 mod series;
 mod track;
 

@@ -12,6 +12,7 @@ mod membership;
 mod move_key;
 mod network;
 mod query;
+mod readings;
 mod references;
 mod repeat;
 mod run;
@@ -89,6 +90,7 @@ pub(super) fn validate(
         let load = raw.load.as_ref().map(|load| (load, check.steady_load(load)));
         if let Some(steps) = &raw.steps {
             check.steps(steps);
+            check.reserve_metrics_for_upgrades();
             if let Some((at, Some(load))) = load {
                 check.add_steady_load(at, load);
             }

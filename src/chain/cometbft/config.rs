@@ -159,8 +159,8 @@ const KEYS: &[(&str, ValueKind, &[Family])] = &[
     ),
     ("tx_index.indexer", OneOf(&["kv", "null"]), ALL),
     ("tx_index.psql-conn", Text, ALL),
-    ("instrumentation.prometheus", Managed(PORT), ALL),
-    ("instrumentation.prometheus_listen_addr", Managed(PORT), ALL),
+    (super::METRICS_KEY, Flag, ALL),
+    ("instrumentation.prometheus_listen_addr", Managed(LISTENS), ALL),
     ("instrumentation.max_open_connections", INTEGER, ALL),
     ("instrumentation.namespace", Text, ALL),
 ];

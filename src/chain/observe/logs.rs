@@ -12,10 +12,12 @@ use std::time::Duration;
 
 use memchr::memmem::Finder;
 use memchr::{memchr, memrchr};
+use regex::bytes::Regex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
+use trialnet_model::reading::compile_regex;
 use trialnet_model::record::Record;
-use trialnet_model::{Ms, NodeName};
+use trialnet_model::{LogPattern, Ms, NodeName};
 
 use crate::clock::Clock;
 
@@ -45,8 +47,8 @@ pub struct Source {
     pub component: String,
     /// The path of the log file, which need not exist yet.
     pub path: PathBuf,
-    /// The texts to search for.
-    pub patterns: Vec<String>,
+    /// The texts and regular expressions to search for.
+    pub patterns: Vec<LogPattern>,
 }
 
 /// For each node whose log could not be read completely, the reason.
@@ -153,8 +155,9 @@ async fn search_samples(
 #[derive(Default)]
 struct Tail {
     source: Source,
-    /// A substring searcher for each pattern of `source`.
-    finders: Vec<Finder<'static>>,
+    /// The searchers for the texts and for the expressions among the patterns, each with its name in records.
+    finders: Vec<(String, Finder<'static>)>,
+    regexes: Vec<(String, Regex)>,
     offset: u64,
     /// The file's unfinished last line. Only the end of a very long line is kept.
     partial: Vec<u8>,
@@ -171,19 +174,21 @@ struct Tail {
 /// The matching lines that one log file gained between two samples of its length.
 struct Matches {
     at: Ms,
-    /// The number of matches of each pattern, in the order of [`Source::patterns`].
+    /// The number of matches of each pattern, in the order of `finders` and then of `regexes`.
     counts: Vec<usize>,
     records: Vec<Record>,
 }
 
 impl Tail {
     fn new(source: Source) -> Self {
-        let finder = |pattern: &String| Finder::new(pattern).into_owned();
-        Self {
-            finders: source.patterns.iter().map(finder).collect(),
-            source,
-            ..Self::default()
+        let mut tail = Self::default();
+        for (name, pattern) in source.patterns.iter().map(|pattern| (pattern.to_string(), pattern)) {
+            match pattern {
+                LogPattern::Contains(text) => tail.finders.push((name, Finder::new(text).into_owned())),
+                LogPattern::Matches(text) => tail.regexes.extend(compile_regex(text).map(|regex| (name, regex))),
+            }
         }
+        Self { source, ..tail }
     }
 
     /// Returns whether the file has been searched completely, given its current `length`.
@@ -202,7 +207,7 @@ impl Tail {
     fn advance(&mut self, length: io::Result<u64>, at: Ms, flush: bool, cancel: &CancellationToken) -> Vec<Record> {
         let mut matches = Matches {
             at,
-            counts: vec![0; self.finders.len()],
+            counts: vec![0; self.finders.len() + self.regexes.len()],
             records: Vec::new(),
         };
         let before = self.offset;
@@ -249,7 +254,7 @@ impl Tail {
         }
         self.partial.extend_from_slice(rest);
         self.unsearched = !self.partial.is_empty();
-        let overlap = OVERLAP + self.source.patterns.iter().map(String::len).max().unwrap_or(0);
+        let overlap = OVERLAP + self.finders.iter().map(|(text, _)| text.len()).max().unwrap_or(0);
         if self.partial.len() > 4 * overlap {
             self.search_partial(matches);
             self.partial.drain(..self.partial.len() - overlap);
@@ -261,8 +266,15 @@ impl Tail {
     /// search already found it.
     fn search_partial(&mut self, matches: &mut Matches) {
         let text = strip_escapes(&self.partial);
-        let patterns = self.source.patterns.iter().zip(&self.finders);
-        for ((pattern, finder), count) in patterns.zip(&mut matches.counts) {
+        let written = Some(matches.at);
+        let record = |pattern: &String, line: &[u8], end: usize| Record::Log {
+            node: self.source.node.clone(),
+            component: self.source.component.clone(),
+            pattern: pattern.clone(),
+            line: excerpt(line, end),
+            written,
+        };
+        for ((pattern, finder), count) in self.finders.iter().zip(&mut matches.counts) {
             let mut from = (self.searched + 1).saturating_sub(pattern.len());
             while *count < MAX_MATCHES
                 && let Some(found) = text.get(from..).and_then(|rest| finder.find(rest))
@@ -271,14 +283,20 @@ impl Tail {
                 let line_start = memrchr(b'\n', &text[..start]).map_or(0, |newline| newline + 1);
                 let line_end = memchr(b'\n', &text[end..]).map_or(text.len(), |newline| end + newline);
                 *count += 1;
-                matches.records.push(Record::Log {
-                    node: self.source.node.clone(),
-                    component: self.source.component.clone(),
-                    pattern: pattern.clone(),
-                    line: excerpt(&text[line_start..line_end], end - line_start),
-                    written: Some(matches.at),
-                });
+                (matches.records).push(record(pattern, &text[line_start..line_end], end - line_start));
                 from = line_end + 1;
+            }
+        }
+        for ((name, regex), count) in self.regexes.iter().zip(&mut matches.counts[self.finders.len()..]) {
+            for (index, line) in text.split_inclusive(|byte| *byte == b'\n').enumerate() {
+                let line = line.strip_suffix(b"\n").unwrap_or(line);
+                let line = line.strip_suffix(b"\r").unwrap_or(line);
+                // Only the first line can have been searched before.
+                let is_new = |end: &usize| *count < MAX_MATCHES && (index > 0 || *end > self.searched);
+                if let Some(end) = regex.find(line).map(|found| found.end()).filter(is_new) {
+                    *count += 1;
+                    matches.records.push(record(name, line, end));
+                }
             }
         }
         self.searched = text.len();
@@ -330,7 +348,11 @@ mod tests {
             node: "a".to_owned(),
             component: "node".to_owned(),
             path: path.to_owned(),
-            patterns: vec!["needle".to_owned(), "pin".to_owned()],
+            patterns: vec![
+                LogPattern::Contains("needle".to_owned()),
+                LogPattern::Contains("pin".to_owned()),
+                LogPattern::Matches(r"^height=\d+\s*$".to_owned()),
+            ],
         }
     }
 
@@ -374,6 +396,16 @@ mod tests {
         assert_eq!(log.append("\x1b]unterminated\n\x1b[36mnee\x1b[0mdle\n"), ["needle"]);
         assert_eq!(log.append("pin\n".repeat(50)).len(), MAX_MATCHES);
         assert_eq!(log.tail.gap(), None);
+    }
+
+    #[test]
+    fn an_expression_matches_within_one_line() {
+        let mut log = Log::new();
+        let found = log.append("height=\n1\nat height=2\n\x1b[36mheight=\x1b[0m3\r\n\nheight=4");
+        assert_eq!(found, ["height=3"]);
+        assert_eq!(log.append(""), ["height=4"]);
+        assert_eq!(log.append("\nheight=5\n"), ["height=5"]);
+        assert_eq!(log.append("height=6\n".repeat(50)).len(), MAX_MATCHES);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Checks and describes the condition of an expectation at one moment.
 
+use trialnet_model::reading::ValueSource;
 use trialnet_model::record::BalancesResult;
 use trialnet_model::{Condition, Expect, ExpectScope, SyncMode, Window};
 
@@ -34,7 +35,9 @@ pub(crate) fn define(condition: &Condition) -> (&'static str, String) {
         Condition::Progress { blocks } => ("expect/progress", format!("{blocks} more blocks")),
         Condition::Halt { of } => ("expect/halt", format!("no new blocks during \"{of}\"")),
         Condition::Recovery { of } => ("expect/recovery", format!("recovery from \"{of}\"")),
-        Condition::Log { contains } => ("expect/log", format!("a log line with \"{contains}\"")),
+        Condition::Log(pattern) => ("expect/log", format!("a log line with \"{pattern}\"")),
+        Condition::Value(source @ ValueSource::Response(_), test) => ("expect/rpc", format!("{source} {test}")),
+        Condition::Value(source, test) => ("expect/metric", format!("{source} {test}")),
         Condition::Tx { of } => ("expect/tx", format!("transaction \"{of}\" committed on every node")),
         Condition::Balances => (
             "expect/balances",
@@ -68,7 +71,7 @@ impl Judge {
                 };
                 let started = || (0..self.nodes.len()).filter(|i| self.nodes[*i].started).filter(knows);
                 // A forbidden line may be read only after its node has been stopped permanently.
-                if matches!(expect.condition, Condition::Log { .. }) && expect.window == Window::Never {
+                if matches!(expect.condition, Condition::Log(_)) && expect.window == Window::Never {
                     return started().collect();
                 }
                 let free: Vec<usize> = started().filter(|i| !self.is_under_fault(*i)).collect();
@@ -88,7 +91,7 @@ impl Judge {
         let mut checks = nodes.iter().map(|i| self.check_node(expect, step, *i));
         match (&expect.condition, &expect.nodes) {
             // Without `nodes`, a log line on one node is enough.
-            (Condition::Log { .. }, None) => Some(checks.any(|check| check == Check::Holds)).into(),
+            (Condition::Log(_), None) => Some(checks.any(|check| check == Check::Holds)).into(),
             _ => checks.max().unwrap_or(Check::Unobserved),
         }
     }
@@ -132,8 +135,9 @@ impl Judge {
     pub(crate) fn check_node(&self, expect: &Expect, step: usize, i: usize) -> Check {
         let began = self.began(step);
         match &expect.condition {
-            Condition::Log { contains } => {
-                let found = self.log_line(contains, step, i).is_some();
+            Condition::Value(_, predicate) => self.check_reading(expect, step, i, predicate.same).into(),
+            Condition::Log(pattern) => {
+                let found = self.log_line(pattern, step, i).is_some();
                 (found || self.now >= began + SLOW_READ).then_some(found).into()
             }
             Condition::Tx { of } => self.check_tx(of, i),
@@ -188,7 +192,9 @@ impl Judge {
             }
             Condition::Halt { of } => self.describe_halt(of),
             Condition::Recovery { of } => self.describe_recovery(of),
-            Condition::Log { contains } => self.describe_log(contains, step, &nodes),
+            Condition::Log(pattern) => self.describe_log(pattern, step, &nodes),
+            Condition::Value(..) if nodes.is_empty() => each(&|node, _| node.describe()),
+            Condition::Value(..) => self.describe_readings(step, &nodes),
             Condition::Tx { of } => self.describe_tx(of, &nodes),
             Condition::Balances => each(&|node, i| {
                 let balance = match self.steps[step].balances.get(&i) {

@@ -73,7 +73,10 @@ impl Judge {
         // The other conditions do not become true merely because a fault ends.
         let restored_by_revert = match Comparison::of(&expect.condition) {
             Some(comparison) => comparison.metric.restored_by_revert,
-            None => matches!(expect.condition, Condition::Progress { .. } | Condition::Tx { .. }),
+            None => matches!(
+                expect.condition,
+                Condition::Progress { .. } | Condition::Tx { .. } | Condition::Value(..)
+            ),
         };
         if !restored_by_revert || !matches!(expect.window, Window::Within(_)) {
             return None;

@@ -128,7 +128,8 @@ impl<'a> Comparison<'a> {
             Condition::Progress { .. }
             | Condition::Halt { .. }
             | Condition::Recovery { .. }
-            | Condition::Log { .. }
+            | Condition::Log(_)
+            | Condition::Value(..)
             | Condition::Tx { .. }
             | Condition::Balances => return None,
         };
@@ -166,13 +167,7 @@ impl<'a> Comparison<'a> {
     /// Describes the expected value, for example `at least 3 peers`.
     pub(crate) fn describe(&self) -> String {
         let value = match self.predicate {
-            Predicate::InRange(bounds) => match (bounds.at_least, bounds.at_most) {
-                (Some(least), Some(most)) if least == most => format!("exactly {least}"),
-                (Some(least), Some(most)) => format!("{least} to {most}"),
-                (Some(least), None) => format!("at least {least}"),
-                (None, Some(most)) => format!("at most {most}"),
-                (None, None) => "any".to_owned(),
-            },
+            Predicate::InRange(bounds) => bounds.to_string(),
             Predicate::IsVersion(name) => name.to_owned(),
             Predicate::HasValidators(count, powers) => {
                 let count = count.map(|count| format!("{count} validators"));

@@ -167,9 +167,7 @@ fn an_expectation_waits_for_missing_observations() {
         count: Some(count),
         powers: BTreeMap::new(),
     };
-    let log = Condition::Log {
-        contains: "upgrade".to_owned(),
-    };
+    let log = Condition::Log(LogPattern::Contains("upgrade".to_owned()));
     let unseen = |sim: &mut Sim, i: usize| {
         sim.mode[i] = Mode::Unpolled;
         sim.run(3400);
@@ -248,7 +246,11 @@ fn a_log_line_counts_across_an_earlier_expectation() {
     let wait = plan.step(None, Action::Wait(Ms(200)));
     let height = plan.with_expect(Condition::Height(at_least(1)), None, Window::Now);
     let contains = "upgrade".to_owned();
-    let log = plan.with_expect(Condition::Log { contains }, None, Window::Within(Ms(1000)));
+    let log = plan.with_expect(
+        Condition::Log(LogPattern::Contains(contains)),
+        None,
+        Window::Within(Ms(1000)),
+    );
     let mut sim = Sim::up(&plan);
     sim.began(wait);
     log_line(&mut sim, 1, "upgrade", "an upgrade is needed");
@@ -548,7 +550,11 @@ fn no_deadline_is_pending_during_the_teardown() {
 #[test]
 fn a_finding_quotes_the_fatal_log_line() {
     let contains = "upgrade".to_owned();
-    let mut sim = Sim::up(&plan_expecting(Condition::Log { contains }, None, Window::Never));
+    let mut sim = Sim::up(&plan_expecting(
+        Condition::Log(LogPattern::Contains(contains)),
+        None,
+        Window::Never,
+    ));
     log_line(&mut sim, 1, "panic", "it is broken");
     log_line(&mut sim, 1, "upgrade", "an upgrade is needed");
     sim.exited(1, false);

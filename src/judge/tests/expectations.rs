@@ -304,9 +304,7 @@ fn validators_as_the_nodes_report_them() {
 #[test]
 fn a_log_line_counts_from_the_last_action_step() {
     let line = |sim: &mut Sim| log_line(sim, 1, "upgrade", "an upgrade is needed");
-    let condition = || Condition::Log {
-        contains: "upgrade".to_owned(),
-    };
+    let condition = || Condition::Log(LogPattern::Contains("upgrade".to_owned()));
     let mut plan = plan(4);
     let wait = plan.step(None, Action::Wait(Ms(200)));
     let log = plan.with_expect(condition(), None, Window::Within(Ms(2000)));

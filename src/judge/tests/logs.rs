@@ -5,7 +5,7 @@ use super::*;
 fn started(window: Window) -> Sim {
     let mut plan = plan(4);
     let contains = "broken".to_owned();
-    plan.with_expect(Condition::Log { contains }, None, window);
+    plan.with_expect(Condition::Log(LogPattern::Contains(contains)), None, window);
     let mut sim = Sim::up(&plan);
     sim.push(Record::LogsFollowed);
     sim.began(0);
@@ -59,7 +59,11 @@ fn a_line_that_is_read_late_is_dated_by_when_it_was_written() {
     let mut plan = plan(4);
     let wait = plan.step(None, Action::Wait(Ms(200)));
     let contains = "ready".to_owned();
-    let log = plan.with_expect(Condition::Log { contains }, None, Window::Within(Ms(1000)));
+    let log = plan.with_expect(
+        Condition::Log(LogPattern::Contains(contains)),
+        None,
+        Window::Within(Ms(1000)),
+    );
     let mut sim = Sim::up(&plan);
     let written = Some(Ms(sim.at));
     sim.run(200);

@@ -232,6 +232,18 @@ pub const CODES: &[(&str, &str, &str)] = &[
          expectation. With `never = true`, it searches all lines of the run.",
     ),
     (
+        "expect/metric",
+        "a Prometheus metric is missing or does not have the expected value",
+        "The value is the sum of the series that have the name and the labels. A missing series is not zero and meets \
+         no condition; many programs export a series only after its first event. The HTML report plots the metric.",
+    ),
+    (
+        "expect/rpc",
+        "a value in a node's response is missing or not as expected",
+        "The message shows each node's last value, or quotes its response if that has nothing at `pointer`. With \
+         `same`, request a fixed height, because nodes commit a block at slightly different times.",
+    ),
+    (
         "expect/restarts",
         "the number of exits and restarts is not as expected",
         "Only exits and restarts that no step caused are counted, over the whole run.",

@@ -127,6 +127,10 @@ function inspect(time, dragStart) {
   const lines = [h("b", {}, formatTime(time, (view.to - view.from) / 40)), unobservedMs(time, time + 1) ? "quorum: not observed" : `quorum at ${valueAt(data.quorum, time) ?? "–"}`];
   if (observed.length <= MAX_TOOLTIP_NODES) lines.push(...observed.map(([name, height]) => `${name}: ${height ?? "not observed"}`));
   else lines.push(`${heights.length} of ${observed.length} nodes: ${heights[0] ?? "–"} to ${heights[heights.length - 1] ?? "–"}`);
+  for (const [name, nodes] of data.metrics) {
+    const values = Object.values(nodes).map((points) => points.findLast(([at]) => at <= time)?.[1] ?? null).filter((value) => value !== null);
+    if (values.length) lines.push(`${name}: ${[...new Set([Math.min(...values), Math.max(...values)])].map(formatMetric).join(" to ")}`);
+  }
   for (const fault of faults) if (time >= fault.planned_ms && time <= (fault.revert_verified_ms ?? faultEnd(fault))) lines.push(`${fault.id}: ${describeFault(fault)}`);
   tip.replaceChildren(...lines.map((line) => h("div", {}, line)));
   tip.style.display = "block";
@@ -288,6 +292,19 @@ function draw() {
     y = first + (Math.max(...rows) + 1) * pitch + 6;
   }
 
+  // The metrics that the scenario names, each with its own scale.
+  for (const [name, nodes] of data.metrics) {
+    const at = y + 18, height = 64;
+    y = at + height + 10;
+    parts.push(s("text", { class: "name", x: left, y: at - 5 }, truncate(name, right - left), title(name)));
+    for (const fault of faults) {
+      if (!inside(onset(fault), faultEnd(fault))) continue;
+      const [a, b] = clip(onset(fault), faultEnd(fault));
+      parts.push(s("rect", { class: "shade", x: a, width: Math.max(1, b - a), y: at, height }));
+    }
+    parts.push(metricCurves(name, nodes, { left, right, top: at, height }));
+  }
+
   // Distribution of versions and of voting power over time.
   for (const [name, changes] of [["versions", versions()], ["validators", data.validators.map(([time, set]) => [time, Object.entries(set)])]]) {
     if (changes.length < 2) continue;
@@ -344,6 +361,30 @@ function draw() {
   drawing.setAttribute("height", y);
   preserveView(drawing, () => drawing.replaceChildren(...parts, ...lanes));
   bands();
+}
+
+const formatMetric = (value) => Math.abs(value) >= 1e15 || !Number.isInteger(value) ? String(Number(value.toPrecision(4))) : String(value);
+// Draws a metric's curve for each node. A failed scrape or a missing metric is a gap, never zero.
+function metricCurves(name, nodes, { left, right, top, height }) {
+  const group = s("g", { role: "img", "aria-label": `metric ${name}`, "data-metric": name });
+  const curves = Object.entries(nodes).map(([node, points]) => [node, points.filter(([time]) => time >= view.from && time <= view.to)]);
+  let low = Infinity, high = -Infinity;
+  for (const [, points] of curves) for (const [, value] of points) if (value !== null) { low = Math.min(low, value); high = Math.max(high, value); }
+  if (low === Infinity) return populate(group, {}, [s("text", { x: (left + right) / 2, y: top + height / 2, "text-anchor": "middle" }, "no values")]);
+  const up = (value) => round(top + height - 4 - (high > low ? (value - low) / (high - low) : 0.5) * (height - 8), 1);
+  for (const value of new Set([low, high])) {
+    group.append(s("line", { class: "axis", x1: left, x2: right, y1: up(value), y2: up(value), opacity: 0.5 }), s("text", { x: left - 5, y: up(value) + 4, "text-anchor": "end" }, formatMetric(value)));
+  }
+  for (const [node, points] of curves) {
+    const at = data.nodes.findIndex((one) => one.name === node);
+    const state = view.chosen.size ? (view.chosen.has(at) ? "chosen" : "dim") : "";
+    const path = points.map(([time, value], i) => {
+      const x = round(scale(time), 1);
+      return value === null ? "" : (points[i - 1]?.[1] ?? null) === null ? `M${x} ${up(value)}h1` : `H${x}V${up(value)}`;
+    }).join("");
+    if (path) group.append(s("path", { class: `curve ${state}`, d: path, stroke: color(at < 0 ? data.nodes.length : at) }, title(node)));
+  }
+  return group;
 }
 
 function focusFinding(index) {

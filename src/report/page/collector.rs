@@ -10,6 +10,7 @@ use trialnet_model::record::{Phase, Record, TimedRecord, UpgradeState};
 use trialnet_model::verdict::{Report, Verdict};
 use trialnet_model::{BackendKind, Ms, Node, NodeName, Plan, Role, Targets, codes};
 
+use super::metrics::{NodeCurves, add_scrape, name_curves};
 use super::series::{GAP, MAX_TIME, flatten_curve, ms, push_change, safe_integer, shifted};
 use super::track::{NodeData, Track};
 use crate::describe;
@@ -92,6 +93,8 @@ pub(crate) struct PageData {
     load: Vec<LoadPoint>,
     /// How far behind schedule trialnet's polls of the nodes were, as `[time, delay in milliseconds, time, …]`.
     poll_delays: Vec<i64>,
+    /// The metrics that the scenario names, each with a curve per node.
+    metrics: Vec<(String, NodeCurves)>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -133,6 +136,7 @@ pub(crate) struct Timeline {
     validators_height: Option<u64>,
     load: Vec<LoadPoint>,
     poll_delays: Vec<(i64, i64)>,
+    metrics: Vec<NodeCurves>,
 }
 
 /// One observed increase of the height that a quorum of validators has reached. It can span several blocks.
@@ -227,6 +231,7 @@ impl Collector {
                 refused: *refused,
             }),
             Record::PollDelay { by, .. } => timeline.poll_delays.push((at, ms(*by))),
+            Record::Metrics { node, values } => add_scrape(&mut timeline.metrics, node, at, values, max_len),
             Record::Sample(sample) => self.update(&sample.node, |track| track.add_sample(sample, width, max_len)),
             Record::RpcFailure { node, sent, cause, .. } => {
                 self.update(node, |track| track.add_failure(ms(*sent), *cause, max_len));
@@ -407,6 +412,7 @@ impl Collector {
             block_stride,
             validators: shifted(&timeline.validators, zero),
             load,
+            metrics: name_curves(&timeline.metrics, plan, zero),
             poll_delays: (timeline.poll_delays.iter())
                 .flat_map(|(at, by)| [at - zero, *by])
                 .collect(),

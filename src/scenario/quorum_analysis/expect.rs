@@ -79,7 +79,8 @@ impl Analyzer<'_> {
             | Condition::Peers(_)
             | Condition::Version { .. }
             | Condition::Validators { .. }
-            | Condition::Log { .. }
+            | Condition::Log(_)
+            | Condition::Value(..)
             | Condition::Restarts(_)
             | Condition::Balances => {}
         }

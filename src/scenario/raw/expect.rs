@@ -1,8 +1,9 @@
 //! The keys of `expect`.
 
+use serde_json::Value;
 use trialnet_model::Ms;
 
-use super::{Named, Selectors, tables};
+use super::{Named, QueryKeys, Selectors, tables};
 
 tables! {
     /// An expectation: exactly one condition that the network must meet.
@@ -25,6 +26,10 @@ tables! {
         validators: Validators,
         /// Checks for a line in the nodes' logs.
         log: Log,
+        /// Checks a Prometheus metric of each node, or its increase.
+        metric: ExpectMetric,
+        /// Checks a value in each node's response to a request.
+        rpc: ExpectRpc,
         /// Checks the number of process restarts that no step caused.
         restarts: ExpectNumber,
         /// Expects a transaction to be committed at the same height on every node.
@@ -110,16 +115,57 @@ tables! {
         ..window: WindowKeys,
     }
 
-    /// Checks whether a line with the given text appears in the nodes' logs.
+    /// Checks whether a line appears in the nodes' logs. Requires one of `contains` and `matches`.
     Log "`log`" {
         /// Text that the line must contain.
-        contains: String = required,
+        contains: String,
+        /// Regular expression that must match a part of the line.
+        matches: String,
         /// Nodes to check. Default: all started nodes without an active fault.
         nodes: Selectors,
         /// The line must appear within this time.
         within: Ms,
         /// If true, the line must not appear from this step to the end of the run.
         never: bool,
+    }
+
+    /// Checks a Prometheus metric of each node. The value is the sum of the series that have the name and the labels. A
+    /// missing metric meets no condition.
+    ExpectMetric "`metric`" {
+        /// Name of the metric, including a suffix such as `_count`.
+        name: String = required,
+        /// Labels that a series must have, for example { step = "Commit" }.
+        labels: Named<String>,
+        /// Name of the port that serves the metrics. Default: "metrics".
+        port: String,
+        /// HTTP path of the metrics. Default: "/metrics".
+        path: String,
+        /// If true, the bounds apply to the increase since the step began. Requires `within`, `for` or `never`.
+        increase: bool,
+        ..test: TestKeys,
+    }
+
+    /// Sends a request to each node, and checks a value in its response.
+    ExpectRpc "`rpc`" {
+        ..query: QueryKeys,
+        ..test: TestKeys,
+    }
+
+    /// The tests of a value that is read from each node. All given tests must hold.
+    TestKeys "this expectation" {
+        /// Expected value, of any type. A number also equals a string that contains it. Strings are templates.
+        equals: Value,
+        /// Minimum value (inclusive): a number, or a template that gives one.
+        at_least: Value,
+        /// Maximum value (inclusive): a number, or a template that gives one.
+        at_most: Value,
+        /// Regular expression that must match a part of the value. It is a template.
+        matches: String,
+        /// If true, the value must be equal on all checked nodes.
+        same: bool,
+        /// Nodes to check. Default: all started nodes without an active fault.
+        nodes: Selectors,
+        ..window: WindowKeys,
     }
 
     /// Expects a transaction to be committed at the same height on every node.

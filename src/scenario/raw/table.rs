@@ -105,20 +105,20 @@ pub(crate) fn define_table<T: Table>(fields: &[Field], definitions: &mut Definit
 }
 
 /// Defines scenario tables, each as `Name "title in diagnostics" { key: Type, … }`. `key: Type = required` makes a key
-/// mandatory, and a final `..field: Group` includes the keys of a [`Fields`] type. The doc comments become the schema
+/// mandatory, and each final `..field: Group` includes the keys of a [`Fields`] type. The doc comments become the schema
 /// and the reference.
 macro_rules! tables {
     (@required) => { false };
     (@required required) => { true };
     ($($(#[doc = $doc:literal])* $name:ident $title:literal {
         $($(#[doc = $field_doc:literal])* $field:ident: $type:ty $(= $required:ident)?,)*
-        $(..$group:ident: $group_type:ty,)?
+        $(..$group:ident: $group_type:ty,)*
     })*) => {$(
         $(#[doc = $doc])*
         #[derive(Default)]
         pub(crate) struct $name {
             $(pub(crate) $field: Option<$crate::raw::At<$type>>,)*
-            $(pub(crate) $group: $group_type,)?
+            $(pub(crate) $group: $group_type,)*
             #[allow(dead_code, reason = "only some validators need it")]
             pub(crate) present: $crate::raw::PresentKeys,
         }
@@ -135,13 +135,13 @@ macro_rules! tables {
 
             impl Fields for $name {
                 fn fields() -> Vec<Field> {
-                    let own = [$(Field {
+                    let own: Vec<Field> = vec![$(Field {
                         key: stringify!($field).trim_start_matches("r#"),
                         doc: concat!($($field_doc),*),
                         required: tables!(@required $($required)?),
                         schema: <$type as Read>::schema,
                     }),*];
-                    own.into_iter()$(.chain(<$group_type as Fields>::fields()))?.collect()
+                    own.into_iter()$(.chain(<$group_type as Fields>::fields()))*.collect()
                 }
 
                 #[allow(unused_variables, reason = "a table may have no keys of its own")]
@@ -150,7 +150,7 @@ macro_rules! tables {
                         self.$field = entry.read(out);
                         return true;
                     })*
-                    false $(|| self.$group.read_field(entry, out))?
+                    false $(|| self.$group.read_field(entry, out))*
                 }
             }
 

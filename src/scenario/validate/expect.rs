@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Bounds, Condition, Expect, Ms, NodeName, RpcData, Window};
+use trialnet_model::{Action, Bounds, Condition, Expect, LogPattern, Ms, NodeName, RpcData, Window};
 
 use super::{Checker, RefKind, StepContext};
 use crate::diag::{Problem, Span};
@@ -78,6 +78,8 @@ impl Checker<'_> {
             "recovery" => self.recovery(ctx, expect.recovery.as_ref()?),
             "validators" => self.validators(ctx, expect.validators.as_ref()?),
             "log" => self.log(ctx, expect.log.as_ref()?),
+            "metric" => self.expect_metric(ctx, expect.metric.as_ref()?),
+            "rpc" => self.expect_rpc(ctx, expect.rpc.as_ref()?),
             other => unreachable!("the condition `{other}` has no validator"),
         }
     }
@@ -106,7 +108,7 @@ impl Checker<'_> {
 
     /// Builds an expectation on the selected `nodes`. Validates `nodes` and `window` even if `condition` is invalid
     /// (`None`).
-    fn on_nodes(
+    pub(super) fn on_nodes(
         &mut self,
         ctx: &StepContext,
         condition: Option<Condition>,
@@ -114,7 +116,7 @@ impl Checker<'_> {
         window: &WindowKeys,
     ) -> Option<Expect> {
         let window = self.window(ctx, window);
-        let queries_nodes = !matches!(condition, None | Some(Condition::Log { .. } | Condition::Restarts(_)));
+        let queries_nodes = !matches!(condition, None | Some(Condition::Log(_) | Condition::Restarts(_)));
         // A later step may bring a node back while this expectation is pending.
         let is_pending = ctx.background || window == Some(Window::Never);
         let nodes = match nodes {
@@ -239,13 +241,18 @@ impl Checker<'_> {
             never: log.never.clone(),
             ..WindowKeys::default()
         };
-        let contains = log.contains.as_ref().and_then(|text| self.non_empty_text(text));
-        self.on_nodes(
-            ctx,
-            contains.map(|contains| Condition::Log { contains }),
-            &log.nodes,
-            &window,
-        )
+        let pattern = match (&log.contains, &log.matches) {
+            _ if log.present.among(&["contains", "matches"]).len() != 1 => {
+                let message = "`log` requires exactly one of `contains` and `matches`";
+                let help = "use `contains` for plain text, or `matches` for a regular expression";
+                self.reject(code::BOUNDS, &log.key, message, "needs one pattern", help)
+            }
+            (Some(text), _) => self.non_empty_text(text).map(LogPattern::Contains),
+            (None, pattern) => {
+                (pattern.as_ref()).and_then(|pattern| self.check_regex(pattern).map(LogPattern::Matches))
+            }
+        };
+        self.on_nodes(ctx, pattern.map(Condition::Log), &log.nodes, &window)
     }
 
     /// Checks that every node can report account balances.

@@ -286,7 +286,12 @@ impl Checker<'_> {
     }
 
     /// Returns `name` if it is one of `known`, and otherwise reports an unknown `what`.
-    fn known_name<'n>(&mut self, what: &str, name: At<String>, known: impl Iterator<Item = &'n str>) -> Option<String> {
+    pub(super) fn known_name<'n>(
+        &mut self,
+        what: &str,
+        name: At<String>,
+        known: impl Iterator<Item = &'n str>,
+    ) -> Option<String> {
         let known: Vec<&str> = known.collect();
         if known.contains(&name.as_str()) {
             return Some(name.value);

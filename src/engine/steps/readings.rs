@@ -1,0 +1,159 @@
+//! Polls the values that `expect.metric` and `expect.rpc` test, and scrapes the metrics that the report plots.
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep_until};
+use trialnet_chain::prometheus::read_metric;
+use trialnet_chain::rpc::{Connection, RpcError};
+use trialnet_chain::template::Variables;
+use trialnet_model::error::{BoxError, InfraCode};
+use trialnet_model::query::Request;
+use trialnet_model::reading::{MetricSelector, Predicate, Reading, ValueSource, compile_regex, parse_number};
+use trialnet_model::record::{Record, RpcFailure};
+use trialnet_model::{Condition, Expect, Ms};
+
+use super::StepFailure;
+use crate::network::Network;
+
+/// The interval at which a step polls each node. The metrics for the report are scraped half as often.
+const POLL_INTERVAL: Ms = Ms(500);
+/// The maximum size of a recorded value, in bytes of JSON.
+const MAX_VALUE: usize = 64 * 1024;
+
+impl Network {
+    /// For an `expect.metric` or `expect.rpc` step, polls the nodes in the background until the judge has decided it.
+    pub(super) fn start_polling(self: &Arc<Self>, step: usize, expect: &Expect) -> Result<(), StepFailure> {
+        let Condition::Value(source, planned) = expect.condition.clone() else {
+            return Ok(());
+        };
+        let (network, variables, named) = (Arc::clone(self), self.variables(), expect.nodes.clone());
+        let failed = |error| StepFailure::infra(InfraCode::Render, format!("a valid test for `{planned}`"), error);
+        let condition = Condition::Value(source.clone(), render_predicate(&planned, &variables).map_err(failed)?);
+        self.engine.record(Record::Condition { step, condition });
+        self.spawn(async move {
+            let nodes = (network.rpc.keys()).filter(|node| named.as_ref().is_none_or(|named| named.contains(*node)));
+            let polls = join_all(nodes.map(|node| network.poll_node(step, node, &source, &variables)));
+            tokio::select! { _ = network.wait_for_judgment(step) => {}, _ = polls => {} }
+        });
+        Ok(())
+    }
+
+    async fn poll_node(&self, step: usize, node: &str, source: &ValueSource, variables: &Variables) {
+        let connection = self.rpc[node].connection();
+        loop {
+            let (node, next) = (node.to_owned(), Instant::now() + POLL_INTERVAL.duration());
+            let reading = Box::pin(read(&connection, source, variables)).await;
+            self.engine.record(Record::Reading { step, node, reading });
+            sleep_until(next).await;
+        }
+    }
+
+    /// Scrapes the plan's metrics from every node until the network is removed.
+    pub(crate) fn start_scraping(self: &Arc<Self>) {
+        for (node, rpc) in self.rpc.iter().filter(|_| !self.plan.metrics().is_empty()) {
+            let (network, node, connection) = (Arc::clone(self), node.clone(), rpc.connection());
+            self.spawn(async move {
+                loop {
+                    let (node, next) = (node.clone(), Instant::now() + 2 * POLL_INTERVAL.duration());
+                    let values = scrape_all(&connection, network.plan.metrics()).await;
+                    network.engine.record(Record::Metrics { node, values });
+                    sleep_until(next).await;
+                }
+            });
+        }
+    }
+}
+
+async fn read(connection: &Connection, source: &ValueSource, variables: &Variables) -> Reading {
+    let reading = match source {
+        ValueSource::Metric(metric) | ValueSource::Increase(metric) => {
+            scrape(connection, metric).await.map(|page| read_metric(&page, metric))
+        }
+        ValueSource::Response(query) => {
+            let response = connection.send(&query.request, variables).await;
+            response.map(|response| select_value(&response, &query.pointer))
+        }
+    };
+    reading.unwrap_or_else(|error| match error.to_failure() {
+        (RpcFailure::InvalidResponse, detail) => Reading::Missing(detail),
+        (cause, detail) => Reading::Failed(cause, detail),
+    })
+}
+
+/// Returns the page of metrics in which a selector's series are expected.
+async fn scrape(connection: &Connection, metric: &MetricSelector) -> Result<String, RpcError> {
+    let request = Request::get(&metric.endpoint.0, &metric.endpoint.1);
+    Box::pin(connection.send_text(&request, &Variables::default())).await
+}
+
+/// Returns the finite value of each metric, if it has one. Consecutive metrics of one endpoint share a request.
+async fn scrape_all(connection: &Connection, metrics: Vec<&MetricSelector>) -> Vec<Option<f64>> {
+    let mut values = Vec::new();
+    for group in Vec::from_iter(metrics.chunk_by(|one, next| one.endpoint == next.endpoint)) {
+        let page = scrape(connection, group[0]).await.unwrap_or_default();
+        let numbers = (group.iter()).map(|metric| Some(parse_number(read_metric(&page, metric).value()?)?.0));
+        values.extend(numbers.map(|number| number.filter(|number| number.is_finite())));
+    }
+    values
+}
+
+/// Returns the value at a JSON pointer. If there is none, the reading quotes the deepest value on the way to it.
+fn select_value(response: &Value, pointer: &str) -> Reading {
+    let mut parents = pointer.rmatch_indices('/').map(|(end, _)| &pointer[..end]);
+    let Some(value) = response.pointer(pointer) else {
+        let parent = parents.find_map(|parent| response.pointer(parent)).unwrap_or(response);
+        return Reading::Missing(format!("nothing at {pointer} (found {:.300})", parent.to_string()));
+    };
+    if value.to_string().len() > MAX_VALUE {
+        let detail = format!("the value has more than {MAX_VALUE} bytes; select a part of it with `pointer`");
+        return Reading::Failed(RpcFailure::InvalidResponse, detail);
+    }
+    Reading::Value(value.clone())
+}
+
+/// Renders the templates of a predicate, and checks the results.
+fn render_predicate(planned: &Predicate, variables: &Variables) -> Result<Box<Predicate>, BoxError> {
+    let predicate: Box<Predicate> = serde_json::from_value(variables.render_json(&json!(planned))?)?;
+    for bound in predicate.at_least.iter().chain(&predicate.at_most) {
+        parse_number(bound).ok_or_else(|| format!("the bound {bound} is not a number"))?;
+    }
+    predicate.matches.as_deref().map(compile_regex).transpose()?;
+    Ok(predicate)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_missing_value_names_what_the_response_has_instead() {
+        let response = json!({ "result": { "height": null, "time": 1 } });
+        assert_eq!(select_value(&response, "/result/height"), Reading::Value(Value::Null));
+        for (pointer, expected) in [
+            ("/result/hash/0", r#"found {"height":null,"time":1}"#),
+            ("/result/time/0", "found 1"),
+            ("/error", r#"found {"result":{"height":null,"time":1}}"#),
+        ] {
+            let expected = Reading::Missing(format!("nothing at {pointer} ({expected})"));
+            assert_eq!(select_value(&response, pointer), expected);
+        }
+    }
+
+    #[test]
+    fn a_rendered_bound_must_be_a_number() {
+        let planned = Predicate {
+            at_least: Some("{{ stdout }}".into()),
+            ..Predicate::default()
+        };
+        let render = |stdout: &str| render_predicate(&planned, &Variables::default().with("stdout", &stdout.into()));
+        assert_eq!(render("7").unwrap().test(&json!(7)), Some(true));
+        assert_eq!(
+            render("oops").unwrap_err().to_string(),
+            "the bound \"oops\" is not a number"
+        );
+    }
+}

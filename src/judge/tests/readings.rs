@@ -1,0 +1,176 @@
+//! `expect.metric` and `expect.rpc`, in each time window and with missing evidence.
+
+use serde_json::json;
+use trialnet_model::reading::{MetricSelector, Predicate, Reading, ValueSource};
+
+use super::*;
+
+const WITHIN: Window = Window::Within(Ms(2000));
+const FOR: Window = Window::For(Ms(6000));
+
+fn selector() -> MetricSelector {
+    MetricSelector {
+        name: "peers".to_owned(),
+        labels: BTreeMap::new(),
+        endpoint: ("metrics".to_owned(), "/metrics".to_owned()),
+    }
+}
+
+fn reaches(least: u64) -> Box<Predicate> {
+    Box::new(Predicate {
+        at_least: Some(least.into()),
+        ..Predicate::default()
+    })
+}
+
+fn value(number: u64) -> Reading {
+    Reading::Value(number.into())
+}
+
+fn failed(cause: RpcFailure) -> Reading {
+    Reading::Failed(cause, "words".to_owned())
+}
+
+fn missing() -> Reading {
+    Reading::Missing("no such metric".to_owned())
+}
+
+fn start(condition: Condition, window: Window) -> Sim {
+    let mut plan = plan(4);
+    plan.with_expect(condition.clone(), None, window);
+    let mut sim = Sim::up(&plan);
+    sim.began(0);
+    sim.push(Record::Condition { step: 0, condition });
+    sim
+}
+
+/// Polls each node 25 times in ten seconds. `read` maps the number of the poll and the node to a reading.
+fn poll(sim: &mut Sim, read: impl Fn(u64, usize) -> Reading) {
+    for round in 0..25 {
+        sim.run(400);
+        for i in 0..4 {
+            sim.push(Record::Reading {
+                step: 0,
+                node: format!("validator-{i}"),
+                reading: read(round, i),
+            });
+        }
+    }
+}
+
+/// Returns the code and the node of the run's first finding, or `passed`.
+fn conclude(mut sim: Sim) -> String {
+    sim.ended(0);
+    match sim.finish().findings.first() {
+        Some(Finding { code, node, .. }) => Vec::from_iter(node.iter().cloned().chain([code.clone()])).join(" "),
+        None => "passed".to_owned(),
+    }
+}
+
+fn outcome(condition: Condition, window: Window, read: impl Fn(u64, usize) -> Reading) -> String {
+    let mut sim = start(condition, window);
+    poll(&mut sim, read);
+    conclude(sim)
+}
+
+fn three_peers() -> Condition {
+    Condition::Value(ValueSource::Metric(selector()), reaches(3))
+}
+
+#[test]
+fn one_node_decides_each_window() {
+    const FAILED: &str = "validator-2 expect/metric";
+    const UNOBSERVED: &str = "evidence/not-evaluated";
+    const LOST: &str = "validator-2 infra/port-forward";
+    for (reading, expected, expected_never) in [
+        (value(3), "passed", FAILED),
+        (value(2), FAILED, "passed"),
+        (missing(), FAILED, UNOBSERVED),
+        (Reading::Value("NaN".into()), FAILED, UNOBSERVED),
+        (failed(RpcFailure::Timeout), UNOBSERVED, UNOBSERVED),
+        (failed(RpcFailure::PortForward), LOST, LOST),
+    ] {
+        let run = |window, others| {
+            let read = |_, i| if i == 2 { reading.clone() } else { value(others) };
+            outcome(three_peers(), window, read)
+        };
+        for window in [Window::Now, WITHIN, FOR] {
+            assert_eq!(run(window, 3), expected, "{reading:?} {window:?}");
+        }
+        assert_eq!(run(Window::Never, 0), expected_never, "{reading:?}");
+    }
+}
+
+#[test]
+fn a_step_without_readings_is_inconclusive() {
+    for window in [Window::Now, WITHIN, FOR, Window::Never] {
+        let mut sim = start(three_peers(), window);
+        sim.run(10_000);
+        assert_eq!(conclude(sim), "evidence/not-evaluated", "{window:?}");
+    }
+}
+
+#[test]
+fn a_value_must_arrive_before_the_deadline() {
+    assert_eq!(outcome(three_peers(), WITHIN, |round, _| value(round)), "passed");
+    let late = outcome(three_peers(), WITHIN, |round, _| value(round / 2));
+    assert_eq!(late, "validator-0 expect/metric");
+}
+
+#[test]
+fn for_and_never_tolerate_only_short_gaps() {
+    for (window, level) in [(FOR, 3), (Window::Never, 0)] {
+        for (gap, expected) in [(2..4, "passed"), (2..12, "evidence/not-evaluated")] {
+            let read = |round: u64, _| match gap.contains(&round) {
+                true => failed(RpcFailure::Refused),
+                false => value(level),
+            };
+            assert_eq!(outcome(three_peers(), window, read), expected, "{window:?} {gap:?}");
+        }
+    }
+}
+
+#[test]
+fn a_decrease_is_a_reset_only_for_a_counter() {
+    let run = |kind: fn(serde_json::Value) -> Reading, least| {
+        let level = |round| match round {
+            0 => 100,
+            1 => 104,
+            _ => 6,
+        };
+        let increase = Condition::Value(ValueSource::Increase(selector()), reaches(least));
+        outcome(increase, WITHIN, |round: u64, _| kind(json!(level(round))))
+    };
+    assert_eq!(run(Reading::Counter, 10), "passed");
+    assert_eq!(run(Reading::Counter, 11), "validator-0 expect/metric");
+    assert_eq!(run(Reading::Value, 4), "passed");
+    assert_eq!(run(Reading::Value, 5), "validator-0 expect/metric");
+}
+
+#[test]
+fn same_blames_the_minority_and_needs_a_value_from_every_node() {
+    let run = |readings: [Reading; 4]| {
+        let predicate = Predicate {
+            same: true,
+            ..Predicate::default()
+        };
+        let same = Condition::Value(ValueSource::Metric(selector()), predicate.into());
+        outcome(same, WITHIN, |_, i| readings[i].clone())
+    };
+    assert_eq!(run([1, 1, 1, 1].map(value)), "passed");
+    assert_eq!(run([2, 1, 1, 1].map(value)), "validator-0 expect/metric");
+    assert_eq!(run([2, 2, 1, 1].map(value)), "expect/metric");
+    assert_eq!(run(std::array::from_fn(|_| missing())), "expect/metric");
+    let silent = failed(RpcFailure::Timeout);
+    assert_eq!(run([value(1), value(1), value(1), silent]), "evidence/not-evaluated");
+}
+
+#[test]
+fn a_rendered_predicate_replaces_the_planned_one() {
+    let mut sim = start(three_peers(), WITHIN);
+    let condition = Condition::Value(ValueSource::Metric(selector()), reaches(7));
+    sim.push(Record::Condition { step: 0, condition });
+    poll(&mut sim, |_, _| value(3));
+    assert_eq!(sim.findings[0].expected, "metric peers at least 7 within 2s");
+    assert!(sim.findings[0].observed.ends_with("validator-3: 3"));
+}

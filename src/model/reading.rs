@@ -1,0 +1,226 @@
+//! The values that `expect.metric` and `expect.rpc` read from the nodes, and the tests that the judge applies to them.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use itertools::Itertools as _;
+use regex::bytes::{Regex, RegexBuilder};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::query::Query;
+use crate::record::RpcFailure;
+use crate::{Action, Condition, Plan};
+
+/// Where an expectation reads a node's value.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ValueSource {
+    /// The current value of a Prometheus metric.
+    Metric(MetricSelector),
+    /// The increase of a Prometheus metric since its first reading in the step.
+    Increase(MetricSelector),
+    /// A part of the response to a request.
+    Response(Box<Query>),
+}
+
+/// The Prometheus series that have a name and some labels. The value of a selector is the sum of its series.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct MetricSelector {
+    /// The name of the metric, including a suffix such as `_count`.
+    pub name: String,
+    /// The labels that a series must have. It may have others too.
+    pub labels: BTreeMap<String, String>,
+    /// The name of the port that serves the metrics, and their HTTP path.
+    pub endpoint: (String, String),
+}
+
+/// The test of a value. Every part that is set must hold. In a plan, the strings are templates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predicate {
+    /// The expected value. A number or a boolean also equals a string that contains it, such as `"0x10"` for 16.
+    pub equals: Option<Value>,
+    /// The inclusive lower bound, in a form that [`parse_number`] accepts.
+    pub at_least: Option<Value>,
+    /// The inclusive upper bound, in the same form.
+    pub at_most: Option<Value>,
+    /// A regular expression that must match a part of a string, or of the JSON text of any other value.
+    pub matches: Option<String>,
+    /// Whether the value must be equal on all checked nodes. [`Self::test`] ignores this part.
+    pub same: bool,
+}
+
+/// The result of polling a node for the value of an expectation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Reading {
+    /// The value. That of a metric is a number in a string, because JSON has no infinity.
+    Value(Value),
+    /// The value of a Prometheus counter, which decreases only if it was reset.
+    Counter(Value),
+    /// The node responded without the value. Describes what it sent instead.
+    Missing(String),
+    /// The node did not respond. Holds the kind of failure and the error message.
+    Failed(RpcFailure, String),
+}
+
+/// Parses a JSON number, or a string with a decimal or `0x` number other than NaN. Returns the nearest floating-point
+/// number and its rounding error, so that comparing the pairs is exact for integers of up to 127 bits.
+#[must_use]
+#[expect(clippy::cast_possible_truncation, reason = "the number is an integer")]
+pub fn parse_number(value: &Value) -> Option<(f64, i128)> {
+    let mut text = text_of(value);
+    if let Some(digits) = text.strip_prefix("0x").filter(|digits| !digits.is_empty()) {
+        let append = |sum: f64, digit: char| Some(sum.mul_add(16.0, digit.to_digit(16)?.into()));
+        let rounded = digits.chars().try_fold(0.0, append)?;
+        text = i128::from_str_radix(digits, 16).map_or(rounded.to_string(), |exact| exact.to_string());
+    }
+    let float = text.parse().ok().filter(|float: &f64| !float.is_nan())?;
+    Some((float, text.parse().map_or(0, |exact: i128| exact - float as i128)))
+}
+
+/// Returns the content of a string, or the JSON text of any other value.
+#[must_use]
+pub fn text_of(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+/// Compiles a regular expression of a scenario. Its classes, such as `\w`, cover only ASCII.
+///
+/// # Errors
+/// The mistake in the expression, in one line.
+pub fn compile_regex(pattern: &str) -> Result<Regex, String> {
+    RegexBuilder::new(pattern).unicode(false).build().map_err(|error| {
+        let message = error.to_string();
+        let cause = message.rsplit("error: ").next().unwrap_or_default();
+        format!("invalid regular expression `{pattern}`: {cause}")
+    })
+}
+
+impl Predicate {
+    /// Tests a value. Returns `None` if there is a bound and the value is not a number.
+    #[must_use]
+    pub fn test(&self, value: &Value) -> Option<bool> {
+        let (number, mut holds) = (parse_number(value), true);
+        if let Some(expected) = &self.equals {
+            // Two strings may be hashes or addresses, which must not be rounded.
+            let is_numeric = number.is_some() && (expected.is_number() || value.is_number());
+            holds &= text_of(expected) == text_of(value) || is_numeric && parse_number(expected) == number;
+        }
+        if let Some(least) = &self.at_least {
+            holds &= number? >= parse_number(least)?;
+        }
+        if let Some(most) = &self.at_most {
+            holds &= number? <= parse_number(most)?;
+        }
+        if let Some(pattern) = &self.matches {
+            holds &= compile_regex(pattern).ok()?.is_match(text_of(value).as_bytes());
+        }
+        Some(holds)
+    }
+}
+
+impl fmt::Display for Predicate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let parts = [
+            self.equals.as_ref().map(|value| format!("equal to {value}")),
+            self.at_least.as_ref().map(|min| format!("at least {}", text_of(min))),
+            self.at_most.as_ref().map(|max| format!("at most {}", text_of(max))),
+            self.matches.as_ref().map(|pattern| format!("matching /{pattern}/")),
+            self.same.then(|| "equal on all nodes".to_owned()),
+        ];
+        f.write_str(&parts.into_iter().flatten().join(" and "))
+    }
+}
+
+impl fmt::Display for MetricSelector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut labels = self.labels.iter().map(|(name, value)| format!("{name}={value:?}"));
+        f.write_str(format!("{}{{{}}}", self.name, labels.join(",")).trim_end_matches("{}"))
+    }
+}
+
+impl fmt::Display for ValueSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Metric(selector) => write!(f, "metric {selector}"),
+            Self::Increase(selector) => write!(f, "increase of {selector}"),
+            Self::Response(query) => f.write_str(format!("{}#{}", query.request, query.pointer).trim_end_matches('#')),
+        }
+    }
+}
+
+impl Reading {
+    /// Returns the value, if the node reported one.
+    #[must_use]
+    pub const fn value(&self) -> Option<&Value> {
+        match self {
+            Self::Value(value) | Self::Counter(value) => Some(value),
+            Self::Missing(_) | Self::Failed(..) => None,
+        }
+    }
+}
+
+impl Plan {
+    /// Returns the distinct metrics that the plan's expectations read, in the order of their steps.
+    #[must_use]
+    pub fn metrics(&self) -> Vec<&MetricSelector> {
+        let metrics = self.steps.iter().filter_map(|step| match &step.action {
+            Action::Expect(expect) => match &expect.condition {
+                Condition::Value(ValueSource::Metric(metric) | ValueSource::Increase(metric), _) => Some(metric),
+                _ => None,
+            },
+            _ => None,
+        });
+        metrics.unique().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn test(predicate: Value, value: &Value) -> Option<bool> {
+        let mut fields = predicate;
+        fields["same"] = false.into();
+        serde_json::from_value::<Predicate>(fields).unwrap().test(value)
+    }
+
+    #[test]
+    fn a_number_equals_its_text_but_two_strings_are_compared_as_text() {
+        for (expected, value, equal) in [
+            (json!(16), json!("0x10"), true),
+            (json!(16), json!(16.0), true),
+            (json!("16"), json!(16), true),
+            (json!(false), json!("false"), true),
+            (json!({ "a": [1] }), json!({ "a": [1] }), true),
+            (json!("0x010"), json!("0x10"), false),
+            (json!(0), json!(null), false),
+            (json!(0), json!(""), false),
+        ] {
+            assert_eq!(test(json!({ "equals": expected }), &value), Some(equal), "{value}");
+        }
+    }
+
+    #[test]
+    fn bounds_are_exact_for_large_integers_and_apply_only_to_numbers() {
+        let least = || json!({ "at_least": "1000000000000000000000001" });
+        assert_eq!(test(least(), &json!("1000000000000000000000000")), Some(false));
+        assert_eq!(test(least(), &json!(format!("0x{}", "f".repeat(64)))), Some(true));
+        assert_eq!(test(json!({ "at_least": 0.5, "at_most": 1 }), &json!("1")), Some(true));
+        assert_eq!(test(json!({ "at_most": 1 }), &json!("inf")), Some(false));
+        for value in [json!("NaN"), json!("0x"), json!(null), json!([1])] {
+            assert_eq!(test(json!({ "at_most": 1 }), &value), None, "{value}");
+        }
+    }
+
+    #[test]
+    fn a_regular_expression_matches_the_text_of_any_value() {
+        assert_eq!(test(json!({ "matches": r"(?i)^V\d" }), &json!("v1.2")), Some(true));
+        assert_eq!(test(json!({ "matches": r"^\[\]$" }), &json!([1])), Some(false));
+        let error = compile_regex("a(").unwrap_err();
+        assert_eq!(error, "invalid regular expression `a(`: unclosed group");
+    }
+}
