@@ -87,3 +87,64 @@ impl Source {
         problems
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use trialnet_model::BackendKind;
+    use trialnet_model::spec::Capabilities;
+
+    use crate::{Diagnostics, LoadedScenario, Options};
+
+    const SCENARIO: &str = "format = 2\nname = \"x\"\n[network]\nchain = \"chains/mine.toml\"\n\
+                            groups.node = { role = \"validator\" }\n[[steps]]\nwait = \"1s\"\n";
+    const DEFINITION: &str = "format = 2\nclient = \"ethereum\"\nfiles.app = { from = \"app.j2\" }\n\
+                              [components.node]\nbinary = \"./noded\"\nports = { rpc = 8545 }\n";
+
+    /// Writes a definition and its template, and loads `scenario` from their parent directory.
+    fn load(root: &tempfile::TempDir, [scenario, definition, app]: [&str; 3]) -> Result<LoadedScenario, Diagnostics> {
+        std::fs::create_dir_all(root.path().join("chains")).unwrap();
+        for (path, text) in [
+            ("x.toml", scenario),
+            ("chains/mine.toml", definition),
+            ("chains/app.j2", app),
+        ] {
+            std::fs::write(root.path().join(path), text).unwrap();
+        }
+        let options = Options {
+            seed: Some(1),
+            backend: BackendKind::Local,
+            capabilities: &Capabilities {
+                backend: "local",
+                unsupported: [].into(),
+            },
+        };
+        crate::load(&root.path().join("x.toml"), &options)
+    }
+
+    #[test]
+    fn paths_are_relative_to_their_file_and_survive_a_copy_of_the_scenario() {
+        let (root, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let loaded = load(&root, [SCENARIO, DEFINITION, "{{ node.name }}"]).unwrap();
+        let definition = loaded.plan.network.definition.as_ref().unwrap();
+        let binary = definition.components[0].executable.binary.as_deref();
+        assert_eq!(binary, root.path().join("chains/noded").to_str());
+        assert_eq!(definition.files["app"], "{{ node.name }}");
+        let copy = load(&other, [&loaded.text, "", ""]).unwrap();
+        assert_eq!(copy.plan.network, loaded.plan.network);
+    }
+
+    #[test]
+    fn a_problem_names_the_file_and_line_that_has_it() {
+        let root = tempfile::tempdir().unwrap();
+        let definition = format!("{DEFINITION}args = \"{{{{ node.hom }}}}\"\nprots = 1\n");
+        let failed = load(&root, [SCENARIO, &definition, "name\n{{ nod }}\n"]);
+        let text = failed.unwrap_err().to_string();
+        for part in ["mine.toml:7:9", "did you mean `home`?", "mine.toml:8:1", "app.j2:2:1"] {
+            assert!(text.contains(part), "no {part} in\n{text}");
+        }
+        let text = load(&root, [SCENARIO, "format = 2\nname =\n", ""])
+            .unwrap_err()
+            .to_string();
+        assert!(text.contains("mine.toml:2:"), "{text}");
+    }
+}

@@ -188,8 +188,13 @@ fn the_schema_is_printed_and_every_shipped_scenario_refers_to_it() {
             .strip_prefix("#:schema ")
             .unwrap_or_default();
         let schema_path = root().join(&file).parent().unwrap().join(named);
+        let kind = if trialnet_scenario::is_definition(&text) {
+            "definition"
+        } else {
+            "scenario"
+        };
         assert!(
-            schema_path.ends_with("fixtures/scenario.schema.json") && schema_path.is_file(),
+            schema_path.ends_with(format!("fixtures/{kind}.schema.json")) && schema_path.is_file(),
             "{file:?}: {named}"
         );
     }

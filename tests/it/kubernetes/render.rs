@@ -49,7 +49,7 @@ fn scenarios() -> Vec<(PathBuf, Vec<String>)> {
         for entry in std::fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             match path.extension() {
-                None if path.is_dir() => dirs.push(path),
+                None if path.is_dir() && !path.ends_with("chains") => dirs.push(path),
                 Some(extension) if extension == "toml" => files.push(path),
                 _ => {}
             }
@@ -263,8 +263,10 @@ fn check_policy(render: fn(&Path, &[&str]) -> String, file: &Path, arguments: &[
         object["kind"] == "StatefulSet" && object["metadata"]["labels"]["trialnet.dev/node"].is_string()
     };
     let nodes = objects.iter().filter(node).count();
-    // The key format of a custom chain is unknown.
-    let known = !std::fs::read_to_string(file).unwrap().contains("chain = \"custom\"");
+    // The key format of a defined chain is unknown.
+    let scenario: toml::Value = toml::from_str(&std::fs::read_to_string(file).unwrap()).unwrap();
+    let chain = scenario.get("network").and_then(|network| network["chain"].as_str());
+    let known = chain.is_some_and(|chain| !chain.contains('/'));
     assert!(
         !known || keys.len() >= nodes,
         "each node must have a key in a Secret: {keys:?}"
