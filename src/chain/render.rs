@@ -41,7 +41,6 @@ impl From<PathError> for ChainError {
 /// One node of a plan, with the addresses that the backend reserved for it.
 pub(crate) struct NodeContext<'a> {
     pub(crate) plan: &'a Plan,
-    pub(crate) addresses: &'a Addresses,
     pub(crate) index: usize,
     pub(crate) node: &'a Node,
     pub(crate) reserved: &'a NodeAddresses,
@@ -69,7 +68,6 @@ pub(crate) fn render_nodes(
             index,
             node,
             reserved,
-            addresses,
             home,
             peers,
         })?);
