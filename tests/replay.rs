@@ -35,7 +35,11 @@ fn trials() -> Result<Vec<Trial>, Failed> {
     let mut trials = Vec::new();
     for file in trialnet_cli::commands::files::expand(&[SCENARIOS.into()])? {
         let scenario: toml::Value = toml::from_str(&fs::read_to_string(&file)?)?;
-        if scenario["network"]["chain"].as_str() != Some("devnode") {
+        // A recording holds the records of a single network.
+        let Some(network) = scenario.get("network") else {
+            continue;
+        };
+        if network["chain"].as_str() != Some("devnode") {
             let name = file.with_extension("").display().to_string();
             trials.push(Trial::test(name, move || replay(&file)));
         }

@@ -149,8 +149,7 @@ pub(crate) fn last_segment(path: &str) -> &str {
 /// either reject each other as peers. It has at most 50 characters, which is CometBFT's limit.
 #[must_use]
 pub fn chain_id(plan: &Plan) -> String {
-    let name: String = plan
-        .scenario
+    let name: String = (plan.network_name().unwrap_or(&plan.scenario))
         .chars()
         .map(|char| if char.is_ascii_alphanumeric() { char } else { '-' })
         .take(33)

@@ -94,6 +94,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
         repeats: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
+        networks: Vec::new(),
         chaos: None,
     }
 }

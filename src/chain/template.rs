@@ -73,6 +73,18 @@ impl Variables {
         self
     }
 
+    /// Returns these variables with the table `networks`, which holds the variables of each network by name. Adds
+    /// nothing if there are no networks.
+    #[must_use]
+    pub fn with_networks(mut self, networks: impl IntoIterator<Item = (String, Self)>) -> Self {
+        let entries = networks.into_iter().map(|(name, network)| (name, network.context()));
+        let table = Table(entries.collect());
+        if !table.0.is_empty() {
+            self.0.insert("networks".to_owned(), Value::from_object(table));
+        }
+        self
+    }
+
     /// Renders a template as text.
     ///
     /// # Errors

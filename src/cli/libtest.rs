@@ -87,7 +87,7 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
 /// Returns whether to mark a scenario's test as ignored, and a label for what this host lacks, such as
 /// `needs a cluster`. The label is empty if nothing is missing.
 fn prerequisite(plan: &Plan, backend: BackendKind) -> (bool, String) {
-    if let Some(binary) = missing_binary(plan) {
+    if let Some(binary) = plan.each_network().iter().find_map(missing_binary) {
         return (!env::requires("chains"), format!("needs {binary}"));
     }
     if backend == BackendKind::Kubernetes && !has_cluster() {
@@ -165,6 +165,14 @@ pub fn check_outcome(plan: &Plan, report: &Report) -> Result<(), OutcomeMismatch
     if report.verdict != expected {
         return Err(OutcomeMismatch::Verdict(report.verdict, expected));
     }
+    for network in &plan.networks {
+        // A network without an `outcome` may have been stopped by the expected failure of another one.
+        let own = network.network_name().and_then(|name| report.networks.get(name));
+        if let Some(own) = own.filter(|own| network.outcome.is_some() || !own.findings.is_empty()) {
+            check_outcome(network, own)?;
+        }
+    }
+    let outcome = outcome.filter(|_| plan.networks.is_empty());
     outcome
         .and_then(|outcome| find_mismatch(outcome, report))
         .map_or(Ok(()), Err)

@@ -1,7 +1,7 @@
 //! Runs a scenario from file to verdict. The entry point for `trialnet run`, the test runner and library users.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use tokio::sync::mpsc;
@@ -12,10 +12,11 @@ use trialnet_model::error::{InfraCode, InfraError, with_causes};
 use trialnet_model::exhaustion::is_exhaustion;
 use trialnet_model::record::{Event, Record};
 use trialnet_model::spec::Capabilities;
+use trialnet_model::sync::lock;
 use trialnet_model::verdict::{Class, Finding, Report};
 use trialnet_model::{BackendKind, Ms, Plan, env};
 use trialnet_report::heal_socket;
-use trialnet_report::run_dir::{RunDir, RunDirError, default_path};
+use trialnet_report::run_dir::{RunDir, RunDirError, default_path, network_path};
 use trialnet_scenario::{Diagnostics, LoadedScenario};
 
 use crate::backend::Backend;
@@ -108,7 +109,8 @@ pub(crate) fn capabilities(backend: BackendKind) -> &'static Capabilities {
 }
 
 /// Runs a scenario on the backend for which it was loaded. Each event is first stored in the run directory, and then
-/// passed to `watch` together with that directory's path.
+/// passed to `watch` together with that directory's path. In a scenario with `[networks]`, each network's events come
+/// with the path of its own directory, and the last event holds the report of the whole scenario.
 ///
 /// # Errors
 /// If the run directory cannot be created. All other failures, including later write errors, are in the report.
@@ -117,13 +119,12 @@ pub async fn run(
     options: RunOptions,
     mut watch: impl FnMut(&Path, &Event) + Send,
 ) -> Result<RunOutcome, RunDirError> {
+    if !loaded.plan.networks.is_empty() {
+        return Box::pin(run_networks(loaded, options, watch)).await;
+    }
     let (launch, mut store) = Launch::prepare(loaded, options, lease())?;
     let run_dir = launch.run_dir.clone();
-    let (healer, heal_requests) = trialnet_engine::heal_channel();
-    let _listener = heal_socket::listen(&launch.run_id, move |fault| {
-        let healer = healer.clone();
-        async move { healer.heal(&fault).await }
-    });
+    let (_listener, heal_requests) = listen_for_heals(&launch.run_id);
     let mut sink = |event| watch(&run_dir, &store.store(event));
     let finished = Box::pin(trialnet_engine::run(launch.into_setup(heal_requests, &mut sink))).await;
     Ok(RunOutcome {
@@ -131,6 +132,68 @@ pub async fn run(
         leftovers: finished.leftovers,
         run_dir,
     })
+}
+
+/// Runs a scenario with `[networks]`. Each network has its own run ID, backend and run directory.
+async fn run_networks(
+    loaded: LoadedScenario,
+    options: RunOptions,
+    watch: impl FnMut(&Path, &Event) + Send,
+) -> Result<RunOutcome, RunDirError> {
+    let (plan, watch) = (&loaded.plan, &Mutex::new(watch));
+    let path = choose_run_dir(&options, plan, &run_id())?;
+    let mut store = EventStore::new(RunDir::create(&path, plan, &loaded.text)?, mpsc::unbounded_channel().0);
+    let run_dir = std::path::absolute(&path).unwrap_or(path);
+    let (mut launches, mut stores) = (Vec::new(), Vec::new());
+    for network in &plan.networks {
+        let (mut loaded, mut options) = (loaded.clone(), options.clone());
+        (loaded.plan, options.run_dir) = (network.clone(), Some(network_path(&run_dir, network)));
+        let (launch, store) = Launch::prepare(loaded, options, lease())?;
+        stores.push((launch.run_dir.clone(), store));
+        launches.push(launch);
+    }
+    let sinks = stores.iter_mut().map(|(run_dir, store)| {
+        move |event: Event| {
+            let event = store.store(event);
+            (*lock(watch))(run_dir, &event);
+        }
+    });
+    let (mut sinks, mut setups, mut listeners) = (sinks.collect::<Vec<_>>(), Vec::new(), Vec::new());
+    for (launch, sink) in launches.into_iter().zip(&mut sinks) {
+        let (listener, heal_requests) = listen_for_heals(&launch.run_id);
+        listeners.push(listener);
+        setups.push(launch.into_setup(heal_requests, sink));
+    }
+    let results = trialnet_engine::run_networks(setups).await;
+    drop((sinks, listeners));
+    let (mut reports, mut leftovers) = (Vec::new(), Vec::new());
+    for (finished, (_, store)) in results.into_iter().zip(&stores) {
+        reports.push(store.with_write_error(finished.report));
+        leftovers.extend(finished.leftovers);
+    }
+    let report = Report::combine(plan, reports);
+    (*lock(watch))(&run_dir, &store.store(Event::Done(report.clone())));
+    Ok(RunOutcome {
+        report: store.with_write_error(report),
+        leftovers,
+        run_dir,
+    })
+}
+
+/// Accepts requests from other processes to heal faults of a run, until the first returned value is dropped.
+fn listen_for_heals(run_id: &str) -> (impl Send + use<>, HealRequests) {
+    let (healer, heal_requests) = trialnet_engine::heal_channel();
+    let listener = heal_socket::listen(run_id, move |fault| {
+        let healer = healer.clone();
+        async move { healer.heal(&fault).await }
+    });
+    (listener, heal_requests)
+}
+
+/// Returns the run directory that `options` name, or else a new one in the default location.
+fn choose_run_dir(options: &RunOptions, plan: &Plan, run_id: &str) -> Result<PathBuf, RunDirError> {
+    let default = || default_path(Path::new("."), &plan.scenario, SystemTime::now(), run_id);
+    options.run_dir.clone().map_or_else(default, Ok)
 }
 
 /// A run or session that is ready to start: its run directory and backend exist, but no node runs yet.
@@ -154,10 +217,7 @@ impl Launch {
         lease: Ms,
     ) -> Result<(Self, EventStore), RunDirError> {
         let run_id = run_id();
-        let path = match options.run_dir.clone() {
-            Some(path) => path,
-            None => default_path(Path::new("."), &plan.scenario, SystemTime::now(), &run_id)?,
-        };
+        let path = choose_run_dir(&options, &plan, &run_id)?;
         let records = mpsc::unbounded_channel();
         let store = EventStore::new(RunDir::create(&path, &plan, &text)?, records.0.clone());
         let run_dir = std::path::absolute(&path).unwrap_or(path);
@@ -249,6 +309,7 @@ impl EventStore {
         let finding = Finding {
             code: code.to_string(),
             class: Class::Infrastructure,
+            network: None,
             node: None,
             height: None,
             expected: String::new(),

@@ -68,7 +68,11 @@ pub(crate) struct ShrinkResult {
 impl Failure {
     /// Reads the failure from a run directory. `code` selects one of several findings; the default is the most severe.
     pub(crate) fn read(path: &Path, code: Option<&str>) -> Result<Self> {
-        let mut run = StoredRun::open(path)?;
+        let run = StoredRun::open(path)?;
+        if !run.plan.networks.is_empty() || run.plan.network_name().is_some() {
+            let error = CommandError::usage("a run with several networks cannot be shrunk");
+            return Err(error.with_help("reproduce the failure in a scenario with a single [network]"));
+        }
         let (report, text, plan) = (run.judge()?, run.scenario_text()?, run.plan);
         let chaos = plan.chaos.as_ref().ok_or_else(|| {
             CommandError::usage("the scenario of this run has no [chaos] table")

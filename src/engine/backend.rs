@@ -163,6 +163,11 @@ pub trait Nodes: Send + Sync {
     /// Returns a TCP address on the host that reaches a port of a node, through a port-forward if the node is remote.
     fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError>;
 
+    /// Returns the DNS domain with which the nodes' host names resolve in other networks; `None` if they need none.
+    fn domain(&self) -> Option<String> {
+        None
+    }
+
     /// Returns the path of a component's log file in the run directory. It covers all restarts of the component.
     fn log(&self, node: &str, component: &str) -> PathBuf;
 

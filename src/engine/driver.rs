@@ -19,6 +19,7 @@ use trialnet_model::verdict::Verdict;
 use trialnet_model::{Ms, Plan};
 
 use crate::backend::{Deployer, NodeOps, Nodes, Teardown};
+use crate::coordinator::{Coordinator, Stage};
 use crate::dispatcher::{EngineHandle, bug};
 use crate::faults::{FaultSet, RELEASE_TIMEOUT};
 use crate::logs::{Logs, READ_TIMEOUT};
@@ -61,6 +62,7 @@ pub(crate) struct RunDriver {
     pub(crate) keep: Keep,
     /// Whether to leave the network running once it is ready.
     pub(crate) detach: bool,
+    pub(crate) coordinator: Coordinator,
     /// The running network; set once the nodes have been started.
     pub(crate) network: OnceLock<Arc<Network>>,
 }
@@ -73,6 +75,8 @@ impl RunDriver {
         let remains = match result {
             Ok(remains) => remains,
             Err(panic) => {
+                self.coordinator.fail();
+                self.coordinator.enter(Stage::Closed);
                 self.engine
                     .record(bug(format!("cannot tear the network down: {panic}")));
                 // The teardown itself may be what panicked.
@@ -101,13 +105,18 @@ impl RunDriver {
             () = self.cancel.stop.cancelled() => None,
             () = self.abort.cancelled() => Some(Ok(Err(Abort::Recorded))),
             ended = &mut phases => Some(ended),
+            network = self.coordinator.wait_for_failure() => Some(Ok(Err(Abort::Stopped(network)))),
         };
         phases.abort();
+        if !matches!(ended, Some(Ok(Ok(()) | Err(Abort::Stopped(_))))) {
+            self.coordinator.fail();
+        }
         match ended {
             None => self.engine.record(Record::Interrupted {
                 signal: self.cancel.reason(),
             }),
             Some(Ok(Err(Abort::InfraError(error)))) => self.engine.record(error),
+            Some(Ok(Err(Abort::Stopped(network)))) => self.engine.record(Record::Stopped { network }),
             Some(Err(panic)) => self.engine.record(bug(format!("cannot run the steps: {panic}"))),
             Some(Ok(Ok(()))) if self.detach => {
                 return (
@@ -177,6 +186,7 @@ impl RunDriver {
             return if has_findings { Err(Abort::Recorded) } else { Ok(()) };
         }
 
+        self.coordinator.synchronize(Stage::Running).await;
         engine.record(Record::Phase(Phase::Running));
         network.start_scraping();
         let _manual_heals =
@@ -194,6 +204,12 @@ impl RunDriver {
             Box::pin(network.run_step(step)).await
         };
         let Ok(ended) = timeout(timeouts.run.duration(), try_join(steps, load)).await else {
+            // The network that runs the current step reports the timeout.
+            if let Some(Stage::Step(step)) = self.coordinator.stage()
+                && let Some(remote) = self.plan.steps[step].remote()
+            {
+                return Err(Abort::Stopped(remote.network.clone()));
+            }
             let expected = format!("the last step ends within timeouts.run = {}", timeouts.run);
             let failure = StepFailure::unmet(
                 "run/timeout",
@@ -204,6 +220,7 @@ impl RunDriver {
             return Err(Abort::Recorded);
         };
         ended?;
+        self.coordinator.synchronize(Stage::Finished).await;
 
         engine.record(Record::Phase(Phase::Settling));
         if let Err(error) = network.faults.heal_all().await {
@@ -242,6 +259,7 @@ impl RunDriver {
             reason => late(&format!("not every process could be started: {reason}")),
         })??;
         let network = self.connect(ops, prepared, dialer)?;
+        self.coordinator.publish(&network);
         if !engine
             .wait_until(limit.since(self.clock.now().since(begun)), Judge::is_ready)
             .await
@@ -250,6 +268,7 @@ impl RunDriver {
         }
         // Allow the same time as for a node that a step starts. The judge reports nodes that still lag.
         engine.wait_until(self.plan.timeouts.settle, Judge::is_caught_up).await;
+        self.coordinator.synchronize(Stage::Ready).await;
         engine.record(Record::Ready);
         Ok(network)
     }
@@ -268,6 +287,7 @@ impl RunDriver {
             faults,
             over.clone(),
         )?;
+        network.coordinator = self.coordinator.clone();
         network.logs = Some(Logs::start(&network, self.clock));
         if let Some(dialer) = dialer {
             stream::follow(dialer, self.clock, engine.observer_events.clone(), over.clone());
@@ -293,6 +313,9 @@ impl RunDriver {
             () = self.engine.call(|_| ()) => {}
             () = cancelled => self.engine.release_observer(),
         }
+        // The services of another network may use this one for as long as that network is judged.
+        kill.run_until_cancelled(self.coordinator.synchronize(Stage::Closed))
+            .await;
         let keep_homes = match self.keep {
             Keep::Never => false,
             Keep::Always => true,

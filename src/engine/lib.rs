@@ -6,6 +6,7 @@
 
 mod access;
 pub mod backend;
+mod coordinator;
 mod dispatcher;
 mod driver;
 mod faults;
@@ -27,6 +28,7 @@ use trialnet_model::verdict::Report;
 use trialnet_model::{FORMAT, Ms, Plan};
 
 use crate::backend::Deployer;
+use crate::coordinator::Coordinator;
 use crate::dispatcher::Dispatcher;
 use crate::driver::RunDriver;
 pub use crate::faults::{FaultSet, StoredFault, all_links};
@@ -113,16 +115,28 @@ pub struct Finished {
 
 /// Runs a plan from deployment to teardown.
 pub async fn run(setup: Setup<'_>) -> Finished {
-    execute(setup, false).await.0
+    execute(setup, false, Coordinator::default()).await.0
+}
+
+/// Runs the networks of one scenario together, given one setup for each of [`Plan::each_network`]. Returns their
+/// results in the same order.
+pub async fn run_networks(setups: Vec<Setup<'_>>) -> Vec<Finished> {
+    let (all, mut runs) = (Coordinator::default(), Vec::new());
+    for setup in setups {
+        let coordinator = all.add(&setup.plan);
+        runs.push(Box::pin(execute(setup, false, coordinator)));
+    }
+    let results = futures::future::join_all(runs).await;
+    results.into_iter().map(|(finished, _)| finished).collect()
 }
 
 /// Starts a plan's network and leaves it running, without executing the steps. A network that does not become ready is
 /// torn down, and the [`RenderInputs`] are `None`.
 pub async fn up(setup: Setup<'_>) -> (Finished, Option<RenderInputs>) {
-    execute(setup, true).await
+    execute(setup, true, Coordinator::default()).await
 }
 
-async fn execute(setup: Setup<'_>, detach: bool) -> (Finished, Option<RenderInputs>) {
+async fn execute(setup: Setup<'_>, detach: bool, coordinator: Coordinator) -> (Finished, Option<RenderInputs>) {
     let (plan, clock, abort) = (setup.plan, Clock::start(), CancellationToken::new());
     let (engine, inbox) = dispatcher::channel(setup.records, setup.events);
     let mut dispatcher = Dispatcher::new(&plan, clock, setup.sink, abort.clone());
@@ -146,6 +160,7 @@ async fn execute(setup: Setup<'_>, detach: bool) -> (Finished, Option<RenderInpu
         over: CancellationToken::new(),
         keep: setup.keep,
         detach,
+        coordinator,
         network: std::sync::OnceLock::new(),
     };
     let driver = tokio::spawn(Arc::new(driver).run(setup.heal_requests));

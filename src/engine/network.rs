@@ -14,6 +14,7 @@ use trialnet_model::{Ms, NodeName, Plan};
 
 use crate::access;
 use crate::backend::NodeOps;
+use crate::coordinator::Coordinator;
 use crate::dispatcher::EngineHandle;
 use crate::faults::{FaultController, FaultSet};
 use crate::logs::Logs;
@@ -28,6 +29,8 @@ pub(crate) struct Network {
     pub(crate) plan: Arc<Plan>,
     pub(crate) chain: &'static dyn Chain,
     pub(crate) engine: EngineHandle,
+    /// The connection to the other networks of the scenario.
+    pub(crate) coordinator: Coordinator,
     pub(crate) ops: NodeOps,
     pub(crate) prepared: Prepared,
     /// The RPC endpoint of each node, for the observer to poll.
@@ -94,6 +97,7 @@ impl Network {
             targets,
             rpc,
             logs: None,
+            coordinator: Coordinator::default(),
             over,
             steps_done: CancellationToken::new(),
             current_step: AtomicUsize::new(0),

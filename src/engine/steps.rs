@@ -7,6 +7,7 @@ mod leader;
 mod load;
 pub(crate) mod manual_heal;
 mod membership;
+mod networks;
 mod readings;
 mod repeat;
 mod run;
@@ -33,6 +34,7 @@ pub(crate) use self::load::LoadTracker;
 pub(crate) use self::repeat::Series;
 pub(crate) use self::upgrade::Revisions;
 use crate::backend::KubeNodeDisruption;
+use crate::coordinator::Stage;
 use crate::dispatcher::bug;
 use crate::faults::FaultError;
 use crate::network::Network;
@@ -41,11 +43,13 @@ use crate::network::Network;
 /// unreachable. The judge tolerates three seconds without a response, and each failed request takes two.
 const REACHABILITY_TIMEOUT: Ms = Ms::secs(10);
 
-/// The reason why a run ends early: a failure that is already recorded, or an error that the driver must record.
+/// The reason why a run ends early. The driver must record any reason other than `Recorded`.
 #[derive(Debug)]
 pub(crate) enum Abort {
     Recorded,
     InfraError(InfraError),
+    /// The other network with this name has failed.
+    Stopped(String),
 }
 
 /// The failure of a step's action or of its `when` condition.
@@ -130,6 +134,7 @@ impl Network {
         let whole_run_load = self.plan.whole_run_load().map(|step| step.index);
         for step in self.plan.steps.iter().filter(|step| Some(step.index) != whole_run_load) {
             self.current_step.store(step.index, Ordering::Relaxed);
+            self.coordinator.enter(Stage::Step(step.index));
             if let Action::Join { id, within } = &step.action {
                 self.join(step, id, *within, background.remove(id)).await?;
             } else if step.background {
@@ -142,6 +147,7 @@ impl Network {
                 self.repeat(step, &mut series).await;
             }
         }
+        self.coordinator.enter(Stage::Finishing);
         for (id, task) in background {
             join_background(&id, task).await?;
         }
@@ -268,6 +274,7 @@ impl Network {
                 let failed = |error| StepFailure::infra(InfraCode::RevertFailed, expected, error);
                 self.heal(faults).await.map_err(failed)?;
             }
+            Action::Remote(remote) => self.coordinator.wait_for_step(&remote.network, step.index).await,
             Action::Wait(duration) => tokio::time::sleep(duration.duration()).await,
             Action::Load(load) => self.load(load).await,
             Action::Run(run) => Box::pin(self.run_command(step, run)).await?,

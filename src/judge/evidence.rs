@@ -52,11 +52,19 @@ impl Judge {
         }
     }
 
-    /// Returns the most severe class among the findings so far, or `Passed` if there are none.
+    /// Returns the most severe class among the findings so far, or the best possible verdict if there are none.
     fn worst_class(&self) -> Class {
         let entries = self.findings.entries.iter().map(|entry| self.to_finding(entry).class);
         let conflicts = self.conflict_findings().into_iter().map(|entry| entry.draft.class);
-        entries.chain(conflicts).min().unwrap_or(Class::Passed)
+        entries.chain(conflicts).fold(self.best_verdict(), Class::min)
+    }
+
+    /// Returns the verdict of a run without findings. A network that did not run all of its steps cannot pass.
+    pub(crate) const fn best_verdict(&self) -> Class {
+        match self.run.stopped_by {
+            Some(_) => Class::Interrupted,
+            None => Class::Passed,
+        }
     }
 
     /// Reports missing evidence at the end of observation, unless the run has already failed for a known reason.
@@ -148,6 +156,7 @@ impl Judge {
         for (step, track) in self.plan.steps.iter().zip(&self.steps) {
             let done = match step.action {
                 Action::Expect(_) => track.decided.is_some(),
+                Action::Remote(_) => true,
                 _ => track.ended.is_some(),
             };
             if !done {

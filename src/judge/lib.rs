@@ -115,6 +115,8 @@ struct RunTrack {
     closed: Option<Ms>,
     ended: Option<Ms>,
     interrupted: bool,
+    /// The other network of the scenario whose failure ended this network's run early, if any.
+    stopped_by: Option<String>,
     /// The first chain ID that any node reported. All other nodes must report the same one.
     chain_id: Option<String>,
     /// Whether the infrastructure that ran the nodes is gone, so that liveness is no longer judged.
@@ -368,6 +370,9 @@ impl Judge {
                 let expected = "the run completes";
                 let observed = format!("interrupted by {signal}");
                 self.add_finding(DraftFinding::new("run/interrupted", self.now, expected, observed));
+            }
+            Record::Stopped { network } if self.run.closed.is_none() => {
+                (self.run.interrupted, self.run.stopped_by) = (true, Some(network.clone()));
             }
             Record::End if self.run.ended.is_none() => {
                 self.run.ended = Some(self.now);

@@ -41,15 +41,16 @@ impl Judge {
             (finding.class, !cause, cause && finding.node.is_some(), reclassified)
         });
         let verdict = findings.first().map_or(Verdict::Passed, |worst| worst.class);
+        let steps = self.plan.steps.iter().filter(|step| step.remote().is_none());
         Report {
             format: FORMAT,
-            verdict,
+            verdict: verdict.min(self.best_verdict()),
             scenario: self.plan.scenario.clone(),
             seed: self.plan.seed,
             backend: self.plan.backend,
             coverage: self.coverage(),
             findings,
-            steps: self.plan.steps.iter().map(|step| self.step_report(step)).collect(),
+            steps: steps.map(|step| self.step_report(step)).collect(),
             faults: (self.faults.iter())
                 .filter(|tracked| tracked.planned.is_some() || !tracked.impact.upgrades)
                 .map(|tracked| self.fault_report(tracked))
@@ -59,6 +60,7 @@ impl Judge {
             versions: self.current_versions(),
             timings: self.timings(),
             disabled_invariants: self.plan.invariants.disabled.iter().copied().collect(),
+            networks: BTreeMap::new(),
         }
     }
 
@@ -103,6 +105,7 @@ impl Judge {
         Finding {
             code: draft.code.clone().into_owned(),
             class,
+            network: None,
             node: draft.node.map(|i| self.nodes[i].name.clone()),
             height: draft.height,
             expected: draft.expected.clone(),
@@ -157,6 +160,7 @@ impl Judge {
             Action::Fault(fault) => fault.keyword().to_owned(),
             Action::Start { nodes } => format!("start {}", list(nodes)),
             Action::Heal { faults } => format!("heal {}", list(faults)),
+            Action::Remote(remote) => format!("{} in {}", remote.keyword, remote.network),
             Action::Wait(time) => format!("wait {time}"),
             Action::Load(load) => format!("load of {} tx/s", load.rate),
             Action::Run(run) => format!("run {}", run.command),

@@ -128,7 +128,14 @@ impl Judge {
     fn on_step_started(&mut self, step: usize) {
         let expect = self.expectation(step);
         let is_never = expect.is_some_and(|expect| expect.window == Window::Never);
-        let mut actions = (0..step).rev().filter(|at| !is_never && !self.is_expect(*at));
+        let is_remote_expect = |at: usize| {
+            self.plan.steps[at]
+                .remote()
+                .is_some_and(|step| step.keyword == "expect")
+        };
+        let mut actions = (0..step)
+            .rev()
+            .filter(|at| !is_never && !self.is_expect(*at) && !is_remote_expect(*at));
         let logs_since = actions.find_map(|at| self.steps[at].began);
         let scope = expect.and_then(|expect| self.fault_scope(expect));
         let track = &mut self.steps[step];

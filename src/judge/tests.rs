@@ -127,6 +127,7 @@ fn plan(nodes: usize) -> Plan {
         repeats: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
+        networks: Vec::new(),
         chaos: None,
     }
 }

@@ -17,6 +17,7 @@ pub mod labels;
 pub mod link;
 pub mod membership;
 pub mod misbehave;
+pub mod networks;
 pub mod process;
 pub mod query;
 pub mod quorum;

@@ -57,6 +57,10 @@ pub struct Plan {
     /// The values that the scenario's `[matrix]` gives this run, by key, such as `groups.validator.count`.
     #[serde(default, skip_serializing_if = "IndexMap::is_empty")]
     pub matrix: IndexMap<String, serde_json::Value>,
+    /// The plan of each network of a scenario with `[networks]`, whose `scenario` is `SCENARIO/NETWORK`. This plan then
+    /// has no nodes and no steps of its own.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub networks: Vec<Self>,
 }
 
 /// The backend that runs the network.

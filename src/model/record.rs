@@ -314,6 +314,11 @@ pub enum Record {
         /// The signal or other reason that stopped the run, for example `SIGINT`.
         signal: String,
     },
+    /// The network did not run its remaining steps, because another network of the scenario failed.
+    Stopped {
+        /// The name of the network that failed.
+        network: String,
+    },
     /// The last record. A file without it belongs to an incomplete run.
     End,
 }
@@ -354,6 +359,7 @@ impl Record {
             | Self::Tick
             | Self::InfraError(_)
             | Self::Interrupted { .. }
+            | Self::Stopped { .. }
             | Self::End => {}
         }
     }

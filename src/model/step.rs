@@ -76,6 +76,8 @@ pub enum Action {
     Upgrade(upgrade::Upgrade),
     /// Changes the validator set or voting powers.
     Membership(membership::Membership),
+    /// Waits until another network of the scenario has run this step.
+    Remote(crate::networks::RemoteStep),
     /// Waits for a duration.
     Wait(Ms),
     /// Sends transactions at a rate.

@@ -37,6 +37,9 @@ pub struct Finding {
     pub code: String,
     /// The verdict that this finding alone would give.
     pub class: Class,
+    /// The name of the affected network; set only in the report of a whole scenario with several networks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<String>,
     /// The affected node; `None` for the whole network.
     pub node: Option<NodeName>,
     /// The block height that the finding is about, if any.
@@ -89,6 +92,10 @@ pub struct Report {
     /// Invariants that were not judged: see [`super::Invariants::disabled`].
     #[serde(default)]
     pub disabled_invariants: Vec<super::Invariant>,
+    /// The report of each network of a scenario with `[networks]`, by name. The steps, faults, upgrades and timings are
+    /// then only in these reports.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub networks: BTreeMap<String, Self>,
 }
 
 /// How many heights the judge could check for forks, because at least two nodes reported them.

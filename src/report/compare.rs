@@ -32,12 +32,17 @@ pub struct RunMetrics {
 }
 
 impl RunMetrics {
-    /// Reads the metrics from a run directory.
+    /// Reads the metrics of each network from a run directory.
     ///
     /// # Errors
     /// If the run directory cannot be read.
-    pub fn read(run_dir: &Path) -> Result<Self, RunDirError> {
-        let collector = Collector::read(&mut StoredRun::open(run_dir)?)?;
+    pub fn read(run_dir: &Path) -> Result<Vec<Self>, RunDirError> {
+        let networks = StoredRun::open(run_dir)?.open_networks()?;
+        networks.into_iter().map(Self::read_network).collect()
+    }
+
+    fn read_network(mut run: StoredRun) -> Result<Self, RunDirError> {
+        let collector = Collector::read(&mut run)?;
         let timeline = &collector.timeline;
         let judged = timeline.ready.unwrap_or(i64::MAX)..timeline.teardown.unwrap_or(i64::MAX);
         let increases = timeline
@@ -46,7 +51,7 @@ impl RunMetrics {
         let intervals = increases.map(|increase| (increase.interval.max(0).unsigned_abs(), increase.blocks));
         let nodes = &collector.plan.network.nodes;
         Ok(Self {
-            run_dir: run_dir.to_owned(),
+            run_dir: run.path,
             versions: nodes.iter().map(|node| node.version.clone()).collect(),
             report: collector.judge.report(),
             upgrade_faults: collector.plan.upgrade_faults().map(|fault| fault.id.clone()).collect(),

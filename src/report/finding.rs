@@ -32,7 +32,12 @@ pub(crate) fn colored_headline(verdict: Verdict) -> String {
 /// Formats a finding's label, which is its code and location: `safety/fork on validator-2 at height 13`.
 pub(crate) fn label(finding: &Finding) -> String {
     let node = prefixed(" on ", finding.node.as_ref());
-    format!("{}{node}{}", finding.code, prefixed(" at height ", finding.height))
+    let network = prefixed(" in ", finding.network.as_ref());
+    format!(
+        "{}{network}{node}{}",
+        finding.code,
+        prefixed(" at height ", finding.height)
+    )
 }
 
 /// Formats the label of a report's most severe finding for a table cell; empty if it has none.

@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::page::collector::Collector;
-use super::page::html;
+use super::page::{Document, html};
 use crate::heal_socket::{self, NotHealed};
 use crate::run_dir::RunDirError;
 use crate::stored_run::{RunProgress, StoredRun};
@@ -76,8 +76,7 @@ pub struct LiveServer {
 /// If the run directory cannot be read, or the port is in use.
 pub async fn serve(run_dir: &Path, port: u16) -> Result<LiveServer, LiveError> {
     let run = StoredRun::open(run_dir)?;
-    let collector = Collector::new(run.plan.clone());
-    let mut follower = Follower { run, collector };
+    let mut follower = Follower::new(run)?;
     let (sender, snapshot) = watch::channel(Arc::new(follower.poll()?));
     let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
     let bound = bound.and_then(|listener| Ok((listener.local_addr()?, listener)));
@@ -123,18 +122,28 @@ struct Snapshot {
 /// Reads the records of a run as they are written, and collects the report data from them.
 struct Follower {
     run: StoredRun,
-    collector: Collector,
+    networks: Vec<(Collector, StoredRun)>,
 }
 
 impl Follower {
+    fn new(run: StoredRun) -> Result<Self, RunDirError> {
+        let with_collector = |network: StoredRun| (Collector::new(network.plan.clone()), network);
+        let networks = run.open_networks()?.into_iter().map(with_collector).collect();
+        Ok(Self { run, networks })
+    }
+
     /// Reads the records written since the last call, and returns the updated report data.
     fn poll(&mut self) -> Result<Snapshot, RunDirError> {
         // Check the progress first, so that the final snapshot has all records.
         let progress = self.run.progress();
-        while let Some(record) = self.run.read_next()? {
-            self.collector.feed(&record);
+        let mut networks = Vec::new();
+        for (collector, network) in &mut self.networks {
+            while let Some(record) = network.read_next()? {
+                collector.feed(&record);
+            }
+            networks.push(collector.data(&network.path, progress));
         }
-        let data = self.collector.data(&self.run.path, progress);
+        let data = Document::new(&self.run.plan, networks);
         Ok(Snapshot {
             data: serde_json::to_value(&data).map_err(std::io::Error::other)?,
             is_final: progress != RunProgress::Live,
@@ -200,9 +209,14 @@ async fn events(State(mut page): State<Snapshots>) -> Sse<impl Stream<Item = Res
 /// Heals a fault manually, by sending a request to the run's process.
 async fn heal(State(page): State<Snapshots>, UrlPath(fault): UrlPath<String>) -> Json<Result<(), NotHealed>> {
     let snapshot = Arc::clone(&page.borrow());
-    Json(match snapshot.data["run"].as_str() {
+    // With several networks, the fault is written as `POSITION OF THE NETWORK:ID`.
+    let (position, fault) = fault.split_once(':').unwrap_or(("", fault.as_str()));
+    let network = position
+        .parse()
+        .map_or(&snapshot.data, |at: usize| &snapshot.data["networks"][at]);
+    Json(match network["run"].as_str() {
         None | Some("") => Err(NotHealed("the run has not started".to_owned())),
-        Some(run) => heal_socket::heal(run, &fault).await,
+        Some(run) => heal_socket::heal(run, fault).await,
     })
 }
 

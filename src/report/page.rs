@@ -12,8 +12,9 @@ mod track;
 
 use std::path::Path;
 
-use collector::Collector;
+use collector::{Collector, PageData};
 use serde::Serialize;
+use trialnet_model::Plan;
 
 use crate::run_dir::RunDirError;
 use crate::stored_run::{RunProgress, StoredRun};
@@ -36,13 +37,39 @@ const SCRIPT: &str = concat!(
 /// # Errors
 /// If the run directory cannot be read.
 pub fn page(run_dir: &Path) -> Result<String, RunDirError> {
-    let mut run = StoredRun::open(run_dir)?;
-    let collector = Collector::read(&mut run)?;
+    let run = StoredRun::open(run_dir)?;
     let progress = match run.stored_report()? {
         Some(_) => RunProgress::Finished,
         None => RunProgress::Incomplete,
     };
-    Ok(html(&collector.data(run_dir, progress), &run.plan.scenario))
+    let mut networks = Vec::new();
+    for mut network in run.open_networks()? {
+        networks.push(Collector::read(&mut network)?.data(&network.path, progress));
+    }
+    Ok(html(&Document::new(&run.plan, networks), &run.plan.scenario))
+}
+
+/// The data of the whole page.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(super) enum Document {
+    One(Box<PageData>),
+    /// A scenario with `[networks]`. The networks become ready at the same time, so their times are comparable.
+    Several {
+        scenario: String,
+        networks: Vec<PageData>,
+    },
+}
+
+impl Document {
+    /// Combines the data of each of [`Plan::each_network`].
+    pub(super) fn new(plan: &Plan, mut networks: Vec<PageData>) -> Self {
+        if plan.networks.is_empty() {
+            return Self::One(Box::new(networks.remove(0)));
+        }
+        let scenario = plan.scenario.clone();
+        Self::Several { scenario, networks }
+    }
 }
 
 /// Returns the HTML report with `data` embedded as JSON. Escapes `<`, so that node output cannot close the script tag.

@@ -7,6 +7,7 @@
 //! | `records.jsonl` | one record per line, written unbuffered |
 //! | `verdict.json`, `junit.xml`, `report.html` | written atomically at the end |
 //! | `logs/` | node output, as `<node>.<component>.log` |
+//! | `networks/<name>/` | for a scenario with `[networks]`: each network's run directory, with its records and logs |
 
 use std::collections::BTreeSet;
 use std::io::{Error, ErrorKind, Write};
@@ -34,6 +35,9 @@ pub const VERDICT: &str = "verdict.json";
 pub const JUNIT: &str = "junit.xml";
 /// The name of the subdirectory of a run directory that holds the nodes' logs.
 pub const LOGS: &str = "logs";
+
+/// The name of the subdirectory that holds the run directory of each network of a scenario with `[networks]`.
+const NETWORKS: &str = "networks";
 
 /// The default parent of run directories, relative to the current directory.
 pub const HOME: &str = ".trialnet";
@@ -126,7 +130,7 @@ impl RunDir {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(error.into()),
         }
-        fs::create_dir_all(path.join(LOGS))?;
+        fs::create_dir_all(path.join(if plan.networks.is_empty() { LOGS } else { NETWORKS }))?;
         fs::write(path.join(SCENARIO), scenario)?;
         let hash = hex::encode(Sha256::digest(scenario));
         fs::write(path.join(SCENARIO_HASH), format!("{hash}  {SCENARIO}\n"))?;
@@ -164,7 +168,9 @@ impl RunDir {
             Event::Finding(_) => {}
             Event::Done(report) => {
                 write_json(&self.path.join(VERDICT), report)?;
-                let xml = junit::xml(&[report]).map_err(Error::other)?;
+                let networks: Vec<_> = report.networks.values().collect();
+                let suites = if networks.is_empty() { vec![report] } else { networks };
+                let xml = junit::xml(&suites).map_err(Error::other)?;
                 write_atomically(&self.path.join(JUNIT), xml.as_bytes())?;
                 // The HTML report is built from the records and logs, which are complete by now.
                 write_atomically(&self.path.join(page::FILE), page::page(&self.path)?.as_bytes())?;
@@ -172,6 +178,12 @@ impl RunDir {
         }
         Ok(())
     }
+}
+
+/// Returns the run directory of `network`, an element of [`Plan::networks`], given the directory of the whole run.
+#[must_use]
+pub fn network_path(run_dir: &Path, network: &Plan) -> PathBuf {
+    run_dir.join(NETWORKS).join(network.network_name().unwrap_or_default())
 }
 
 /// Returns the default run directory, `.trialnet/runs/<scenario>-<UTC time>-<short id>` under `base`. Creates

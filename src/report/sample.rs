@@ -87,6 +87,7 @@ pub fn plan() -> Plan {
         repeats: Vec::new(),
         quorum: (0..steps.len()).map(sum).collect(),
         matrix: indexmap::IndexMap::new(),
+        networks: Vec::new(),
         chaos: None,
         steps,
         outcome: Some(Outcome {
@@ -334,6 +335,7 @@ pub fn fork() -> Finding {
     Finding {
         code: "safety/fork".into(),
         class: Verdict::SafetyViolated,
+        network: None,
         node: Some("validator-2".into()),
         height: Some(13),
         expected: "one block at height 13: validator-0 first reported 9F2C41D0 (parent 77AA01BC)".into(),
@@ -355,6 +357,7 @@ fn finding(
     Finding {
         code: code.into(),
         class,
+        network: None,
         node: node.map(str::to_owned),
         height: None,
         expected: expected.into(),
@@ -415,6 +418,7 @@ pub fn passed() -> Report {
             .map(|(name, ms)| (name.to_owned(), ms))
             .into(),
         disabled_invariants: Vec::new(),
+        networks: std::collections::BTreeMap::new(),
     }
 }
 

@@ -11,7 +11,7 @@ use trialnet_model::record::{Record, TimedRecord};
 use trialnet_model::verdict::Report;
 use trialnet_model::{FORMAT, Plan};
 
-use crate::run_dir::{PLAN, RECORDS, RunDirError, SCENARIO, VERDICT};
+use crate::run_dir::{PLAN, RECORDS, RunDirError, SCENARIO, VERDICT, network_path};
 
 /// Maximum length of a record, in bytes.
 const MAX_LINE_BYTES: usize = 16 * 1024 * 1024;
@@ -87,14 +87,30 @@ impl StoredRun {
         read_json(&self.path.join(VERDICT))
     }
 
+    /// Opens the run directory of each of [`Plan::each_network`], at its first record.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn open_networks(&self) -> Result<Vec<Self>, RunDirError> {
+        if self.plan.networks.is_empty() {
+            return Ok(vec![Self::open(&self.path)?]);
+        }
+        let open = |network| Self::open(&network_path(&self.path, network));
+        self.plan.networks.iter().map(open).collect()
+    }
+
     /// Recomputes the report from only the plan and the records.
     ///
     /// # Errors
     /// If a record cannot be read.
-    pub fn judge(&mut self) -> Result<Report, RunDirError> {
-        let mut judge = Judge::new(&self.plan);
-        self.read_all(|record| judge.feed(&record))?;
-        Ok(judge.report())
+    pub fn judge(&self) -> Result<Report, RunDirError> {
+        let mut reports = Vec::new();
+        for mut network in self.open_networks()? {
+            let mut judge = Judge::new(&network.plan);
+            network.read_all(|record| judge.feed(&record))?;
+            reports.push(judge.report());
+        }
+        Ok(Report::combine(&self.plan, reports))
     }
 
     /// Returns whether the run is in progress, finished or incomplete. Only a run in progress still writes files.

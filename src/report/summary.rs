@@ -20,7 +20,8 @@ use crate::describe::{
 };
 use crate::finding;
 use crate::logs::{self, Excerpt};
-use crate::run_dir::RECORDS;
+use crate::page;
+use crate::run_dir::{RECORDS, network_path};
 use crate::ui::paint;
 
 /// Maximum line width of the run summary, in columns. Lines with a path or a command may be longer.
@@ -43,9 +44,35 @@ const LOG_FILES: usize = 2;
 /// Renders the summary of a run of the scenario `file` as colored text, without a trailing newline.
 #[must_use]
 pub fn summary(report: &Report, plan: &Plan, file: &Path, run_dir: &Path) -> String {
+    if !plan.networks.is_empty() {
+        return summarize_networks(report, plan, file, run_dir);
+    }
     let node = report.findings.first().and_then(|finding| finding.node.as_deref());
     let logs = node.map(|node| logs::tails(run_dir, node, TAIL_LINES));
     render(report, plan, file, run_dir, &logs.unwrap_or_default())
+}
+
+/// Renders the summary of each network that has findings or passed, followed by the verdicts of all networks.
+fn summarize_networks(report: &Report, plan: &Plan, file: &Path, run_dir: &Path) -> String {
+    let (mut sections, mut rows) = (Vec::new(), Vec::new());
+    for network in &plan.networks {
+        let name = network.network_name().unwrap_or_default();
+        let Some(own) = report.networks.get(name) else { continue };
+        let mut reason = finding::first_label(own);
+        if own.verdict == Verdict::Passed || !own.findings.is_empty() {
+            sections.push(summary(own, network, file, &network_path(run_dir, network)));
+        } else {
+            "no findings; stopped because another network failed".clone_into(&mut reason);
+        }
+        rows.push([name.to_owned(), own.verdict.to_string(), reason]);
+    }
+    let (verdict, scenario) = (finding::colored_headline(report.verdict), paint::bold(&report.scenario));
+    let (networks, page) = (table("  ", &rows), run_dir.join(page::FILE));
+    sections.push(format!(
+        "{verdict}  {scenario}\n{networks}\n  report: {}",
+        page.display()
+    ));
+    sections.join("\n\n")
 }
 
 /// Renders a run's summary. `logs` are excerpts from the logs of the node that the most severe finding names.
@@ -96,7 +123,8 @@ pub fn summarize_runs(runs: &[(PathBuf, Report)]) -> String {
 
 /// Returns the command that reproduces a run: the same seed and, for a `[matrix]`, the same combination.
 fn reproduce_command(file: &Path, report: &Report, plan: &Plan) -> String {
-    let only = prefixed(" --only ", (!plan.matrix.is_empty()).then_some(&report.scenario));
+    let name = report.scenario.split('/').next();
+    let only = prefixed(" --only ", name.filter(|_| !plan.matrix.is_empty()));
     // A matrix seed is part of the run's name.
     let seed = prefixed(" --seed ", (!plan.matrix.contains_key("seed")).then_some(report.seed));
     let in_cluster = report.backend == BackendKind::Kubernetes;

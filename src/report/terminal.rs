@@ -14,7 +14,7 @@ use trialnet_model::{Ms, Plan};
 use crate::describe::{
     count, describe_exit, describe_power, describe_when, ellipsize, format_node_names, format_seconds, prefixed,
 };
-use crate::run_dir::relative_path;
+use crate::run_dir::{network_path, relative_path};
 use crate::ui::{LiveStatus, Ui, paint};
 use crate::view::{View, phase_name};
 use crate::{finding, summary};
@@ -39,6 +39,8 @@ pub struct Terminal {
     live: Option<LiveStatus>,
     /// The time of the next status update: a redraw of the status lines or, as in CI, a line with the nodes' heights.
     next_status: Ms,
+    /// The reporter of each network of a scenario with `[networks]`.
+    networks: Vec<Self>,
 }
 
 impl Terminal {
@@ -47,20 +49,38 @@ impl Terminal {
     #[must_use]
     pub fn new(ui: &Ui, plan: &Plan, file: &Path, prefix_lines: bool) -> Self {
         let prefix = prefix_lines.then(|| paint::dim(&format!("[{}]", plan.scenario)) + " ");
-        let live = ui.live_status();
+        let prefix = prefix.unwrap_or_default();
+        let live = plan.networks.is_empty().then(|| ui.live_status()).flatten();
+        let names = plan.networks.iter().filter_map(Plan::network_name);
+        let width = names.clone().map(str::len).max().unwrap_or_default();
+        let networks = plan.networks.iter().zip(names).map(|(network, name)| Self {
+            prefix: format!("{prefix}{} ", paint::dim(&format!("{name:<width$}"))),
+            ..Self::new(ui, network, file, false)
+        });
         Self {
+            networks: networks.collect(),
             ui: ui.clone(),
             file: file.to_owned(),
-            prefix: prefix.unwrap_or_default(),
+            prefix,
             view: View::new(plan),
             next_status: if live.is_some() { Ms(0) } else { HEARTBEAT_INTERVAL },
             live,
         }
     }
 
-    /// Prints an event of the run and updates the live status. `run_dir` is used for the final summary.
+    /// Prints an event of the run and updates the live status. `run_dir` is the directory that stores the event.
     pub fn event(&mut self, run_dir: &Path, event: &Event) {
+        let is_source = |one: &&mut Self| run_dir.ends_with(network_path(Path::new(""), &one.view.plan));
+        if let Some(network) = self.networks.iter_mut().find(is_source) {
+            match event {
+                // The summary of the whole run includes that of each network.
+                Event::Done(_) => network.live = None,
+                _ => network.event(run_dir, event),
+            }
+            return;
+        }
         match event {
+            Event::Record(timed) if self.view.is_remote_step(&timed.record) => {}
             Event::Record(timed) => {
                 // The text depends on the state before the record.
                 let text = describe_record(&self.view, timed.at, &timed.record);
@@ -168,6 +188,7 @@ fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
             let label = paint::warn("interrupted");
             format!("{label} by {signal}: reverting faults and cleaning up; a second signal kills the nodes")
         }
+        Record::Stopped { network } => format!("{} because the network {network} failed", paint::warn("stopped")),
         Record::Observer { connected, detail } if *connected => format!("observing from inside the cluster; {detail}"),
         Record::Observer { detail, .. } => {
             let (label, detail) = (paint::warn("lost"), ellipsize(detail, DETAIL_WIDTH));

@@ -8,7 +8,7 @@ use trialnet_model::record::{
     FaultState, NodeEvent, Phase, Record, Sample, StepState, TimedRecord, TxEvent, UpgradeState,
 };
 use trialnet_model::verdict::{Class, Finding};
-use trialnet_model::{Ms, Node, NodeName, Plan, Start};
+use trialnet_model::{Ms, Node, NodeName, Plan, Start, Step};
 
 use crate::describe::{count, ellipsize, format_node_names, format_seconds, keyword, title};
 
@@ -95,6 +95,11 @@ impl View {
             let worst = self.failed.entry(step).or_insert(finding.class);
             *worst = finding.class.min(*worst);
         }
+    }
+
+    /// Returns whether `record` is about a step that another network runs, and shows.
+    pub(crate) fn is_remote_step(&self, record: &Record) -> bool {
+        matches!(record, Record::Step { step, .. } if self.plan.steps.get(*step).and_then(Step::remote).is_some())
     }
 
     pub(crate) fn apply(&mut self, TimedRecord { at, record }: &TimedRecord) {

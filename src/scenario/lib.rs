@@ -145,12 +145,7 @@ pub fn load_all_text(name: &str, text: &str, options: &Options<'_>) -> Result<Ve
         };
         merge_problems(&mut merged, &run, found);
     }
-    for (mut problem, runs) in merged {
-        if runs.len() < run_count {
-            problem.message = format!("{} (in {})", problem.message, diag::list(&runs, 3));
-        }
-        problems.push(problem);
-    }
+    problems.extend(label_problems(merged, run_count));
     let has_errors = problems.iter().any(|problem| problem.severity == Severity::Error);
     let diagnostics = Diagnostics::new(name, text, source.locate(problems));
     if has_errors {
@@ -207,14 +202,22 @@ fn build_plan(
     options: &Options<'_>,
 ) -> Result<(Plan, Vec<Problem>), Vec<Problem>> {
     let raw::Case { suffix, values, root } = case;
-    let mut problems = Vec::new();
-    let Some(raw) = raw::read::<raw::Scenario>(root, &mut problems) else {
-        return Err(problems);
+    let (mut plan, warnings) = if root.contains_key("networks") {
+        validate::validate_networks(root, source, options, random_seed)?
+    } else {
+        let mut problems = Vec::new();
+        let Some(raw) = raw::read::<raw::Scenario>(root, &mut problems) else {
+            return Err(problems);
+        };
+        let seed = options.seed.or(raw.seed.value()).unwrap_or(random_seed);
+        validate::validate(&raw, source, problems, options, seed)?
     };
-    let seed = options.seed.or(raw.seed.value()).unwrap_or(random_seed);
-    let (mut plan, warnings) = validate::validate(&raw, source, problems, options, seed)?;
     if !suffix.is_empty() {
         plan.scenario = format!("{}-{suffix}", plan.scenario);
+    }
+    for network in &mut plan.networks {
+        network.scenario = format!("{}/{}", plan.scenario, network.network_name().unwrap_or_default());
+        network.matrix.clone_from(&values);
     }
     plan.matrix = values;
     Ok((plan, warnings))
@@ -232,6 +235,16 @@ fn merge_problems(merged: &mut Vec<(Problem, Vec<String>)>, run: &String, proble
             None => merged.push((problem, vec![run.clone()])),
         }
     }
+}
+
+/// Returns the problems in `merged`. If only some of the `count` runs or networks have a problem, its message names them.
+fn label_problems(merged: Vec<(Problem, Vec<String>)>, count: usize) -> impl Iterator<Item = Problem> {
+    merged.into_iter().map(move |(mut problem, names)| {
+        if names.len() < count {
+            problem.message = format!("{} (in {})", problem.message, diag::list(&names, 3));
+        }
+        problem
+    })
 }
 
 /// Returns the file's single run, or an error if it has several.
@@ -296,7 +309,12 @@ pub fn load_step(
 /// Returns the JSON Schema that editors use to validate scenario files.
 #[must_use]
 pub fn schema() -> serde_json::Value {
-    schema_of::<raw::Scenario>("Trialnet scenario")
+    let mut schema = schema_of::<raw::Scenario>("Trialnet scenario");
+    if let Some(required) = schema["required"].as_array_mut() {
+        required.retain(|key| key != "network");
+    }
+    schema["oneOf"] = serde_json::json!([{ "required": ["network"] }, { "required": ["networks"] }]);
+    schema
 }
 
 /// Returns the JSON Schema that editors use to validate chain definitions.

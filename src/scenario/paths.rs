@@ -44,7 +44,7 @@ fn is_path(key: &str, value: &str) -> bool {
     let parts: Vec<&str> = key.split('.').collect();
     let is_user_data = parts.iter().any(|part| ["env", "config", "set"].contains(part)) && !parts.contains(&"files");
     match parts[..] {
-        ["network" | "matrix", "chain"] | ["networks", _, "chain"] => raw::Chain::is_path(value),
+        ["network" | "matrix", "chain"] | ["networks" | "matrix", _, "chain"] => raw::Chain::is_path(value),
         _ if is_user_data => false,
         // A name without a slash is looked up on PATH.
         [.., "binary"] => !parts.contains(&"files") && value.contains('/'),

@@ -24,7 +24,7 @@ use trialnet_model::quorum::{ConsensusModel, Effect};
 use trialnet_model::upgrade::{Proposal, Upgrade};
 use trialnet_model::{Action, Fault, FaultDuration, Impact, Ms, Plan, Step, StepQuorum, Targets};
 
-pub(super) use self::durations::max_injection_time;
+pub(super) use self::durations::{max_injection_time, step_durations};
 use self::timeline::{Activity, Outlook, Timeline, Viewpoint};
 use crate::Severity;
 
@@ -166,6 +166,7 @@ impl Analyzer<'_> {
             }
             // `corrupt_files` and `snapshot` act on nodes that are down already.
             Action::Wait(_)
+            | Action::Remote(_)
             | Action::Load(_)
             | Action::Run(_)
             | Action::Join { .. }

@@ -9,6 +9,7 @@ mod definition;
 mod expect;
 mod matrix;
 mod network;
+mod networks;
 mod query;
 mod read;
 mod run;
@@ -23,6 +24,7 @@ pub(crate) use self::definition::*;
 pub(crate) use self::expect::*;
 pub(crate) use self::matrix::{Case, Matrix, cases};
 pub(crate) use self::network::*;
+pub(crate) use self::networks::{NamedNetwork, split_networks};
 pub(crate) use self::query::*;
 pub(crate) use self::read::*;
 pub(crate) use self::run::*;
@@ -41,8 +43,10 @@ tables! {
         format: u64 = required,
         /// Name of the scenario: up to 40 lower-case letters, digits and dashes.
         name: String = required,
-        /// The network to start: its chain, nodes and configuration.
+        /// The network to start: its chain, nodes and configuration. A scenario with `networks` does not have it.
         network: Network = required,
+        /// Several networks by name, instead of `network`. Each is judged separately.
+        networks: Named<NamedNetwork>,
         /// The steps, run in order.
         steps: Vec<At<Step>> = required,
         /// One-sentence description of the scenario.

@@ -11,6 +11,7 @@ mod kubernetes;
 mod membership;
 mod move_key;
 mod network;
+mod networks;
 mod query;
 mod readings;
 mod references;
@@ -37,6 +38,8 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::{FORMAT, Ms, Network, Outcome, Plan, Timeouts};
 
 pub(crate) use self::kubernetes::{MEBI, parse_bytes};
+use self::networks::Networks;
+pub(crate) use self::networks::validate_networks;
 pub(crate) use self::query::RequestScope;
 use self::references::NamedStep;
 pub(crate) use self::references::RefKind;
@@ -59,10 +62,23 @@ pub(super) fn validate(
     options: &Options<'_>,
     seed: u64,
 ) -> Result<(Plan, Vec<Problem>), Vec<Problem>> {
+    check(raw, source, problems, options, seed, Networks::default()).finish()
+}
+
+/// Validates one network of a scenario and its steps, except for the quorum analysis.
+fn check<'a>(
+    raw: &raw::Scenario,
+    source: &'a Source,
+    problems: Vec<Problem>,
+    options: &'a Options<'a>,
+    seed: u64,
+    networks: Networks<'a>,
+) -> Checker<'a> {
     let mut check = Checker::new(source, problems, options);
+    check.networks = networks;
     if let Some(format) = raw.format.as_ref().filter(|format| format.value != u64::from(FORMAT)) {
         check.report_other_format(format);
-        return Err(check.problems);
+        return check;
     }
     if let Some(name) = &raw.name {
         check.check_name("scenario name", name, 40);
@@ -100,13 +116,14 @@ pub(super) fn validate(
         }
         check.plan.chaos = raw.chaos.as_ref().and_then(|chaos| check.chaos(chaos, begin));
     });
-    check.finish()
+    check
 }
 
 /// The state of validation: the plan built so far, the network's state at the current step, and the problems found.
 pub(super) struct Checker<'a> {
     source: &'a Source,
     options: &'a Options<'a>,
+    networks: Networks<'a>,
     pub(super) problems: Vec<Problem>,
     /// Problems that do not keep the scenario from running.
     warnings: Vec<Problem>,
@@ -202,6 +219,7 @@ impl<'a> Checker<'a> {
         Self {
             source,
             options,
+            networks: Networks::default(),
             quorum_inputs_valid: problems.is_empty(),
             parse_errors: problems.iter().map(|problem| problem.span.start).collect(),
             step_has_parse_error: false,

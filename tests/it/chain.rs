@@ -246,6 +246,7 @@ fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: 
         repeats: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
+        networks: Vec::new(),
         chaos: None,
     }
 }

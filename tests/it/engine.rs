@@ -7,6 +7,7 @@ mod corrupt;
 mod link_faults;
 mod manual_heal;
 mod membership;
+mod networks;
 mod observer;
 mod on_restart;
 mod pod_faults;
@@ -101,6 +102,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         repeats: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
+        networks: Vec::new(),
         chaos: None,
     }
 }

@@ -245,7 +245,7 @@ fn run_dirs() {
     drop(RunDir::create(dir.path(), &plan, &text).unwrap());
     let read = AssertUnwindSafe(|records: &[u8]| {
         std::fs::write(dir.path().join(run_dir::RECORDS), records).unwrap();
-        let _unreadable = StoredRun::open(dir.path()).and_then(|mut run| run.judge()).is_ok();
+        let _unreadable = StoredRun::open(dir.path()).and_then(|run| run.judge()).is_ok();
         let _unreadable = page::page(dir.path()).is_ok();
     });
     feed_random_bytes(|records| read(records));
@@ -492,7 +492,7 @@ fn mutated_run_directories_never_panic() {
             std::fs::write(path.join(name), text).unwrap();
         }
         assert_handles(&format!("run directory {seed}"), &texts[usize::from(!in_plan)], || {
-            judged += u64::from(StoredRun::open(&path).and_then(|mut run| run.judge()).is_ok());
+            judged += u64::from(StoredRun::open(&path).and_then(|run| run.judge()).is_ok());
             let _unreadable = page::page(&path).is_ok();
         });
         std::fs::remove_dir_all(&path).unwrap();
@@ -514,7 +514,7 @@ fn an_oversized_record_is_rejected() {
     file.set_len(64 << 30).unwrap();
     let started = Instant::now();
     let error = StoredRun::open(&dir.path().join("run"))
-        .and_then(|mut run| run.judge())
+        .and_then(|run| run.judge())
         .unwrap_err();
     assert!(error.to_string().contains("line 1"), "{error}");
     if is_full_suite() {

@@ -26,7 +26,7 @@ pub(crate) struct JudgeArgs {
 /// Judges the records in a run directory, prints the verdict and returns its exit code. Adds a note if the stored
 /// verdict differs or is missing.
 pub(super) fn run(JudgeArgs { run_dir, json }: &JudgeArgs, ui: &Ui) -> Result {
-    let mut run = StoredRun::open(run_dir)?;
+    let run = StoredRun::open(run_dir)?;
     let (report, stored) = (run.judge()?, run.stored_report()?);
     match json {
         true => super::print_json(ui, &report),

@@ -53,10 +53,17 @@ fn describe_file(path: &Path, text: &str) -> Option<String> {
             return is_scenario.then(|| format!("{problem}  {path}"));
         }
     };
-    let network = table.get("network").filter(|_| table.contains_key("format"))?;
+    let networks = match table.get("networks").and_then(toml::Value::as_table) {
+        _ if !table.contains_key("format") => return None,
+        Some(networks) => networks.values().collect(),
+        None => vec![table.get("network")?],
+    };
     let string = |key| table.get(key).and_then(toml::Value::as_str);
     let name = string("name").map_or_else(|| paint::warn("(unnamed)"), paint::bold);
-    let chain = prefixed("  ", network.get("chain").and_then(toml::Value::as_str));
+    let chains = networks
+        .into_iter()
+        .filter_map(|network| network.get("chain")?.as_str());
+    let chain = chains.map(|chain| format!("  {chain}")).join("");
     let description = string("description").map(|text| ellipsize(text, DESCRIPTION_WIDTH));
     Some(format!("{name}{chain}  {path}{}", prefixed("\n    ", description)))
 }

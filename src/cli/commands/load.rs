@@ -66,6 +66,13 @@ impl LoadArgs {
         ui: &Ui,
     ) -> Result<LoadedScenario> {
         let mut runs = self.load(&[file.to_owned()], backend, seed, ui)?;
+        if runs.iter().any(|(_, run)| !run.plan.networks.is_empty()) {
+            let message = format!(
+                "{} has [networks], but this command needs a single [network]",
+                file.display()
+            );
+            return Err(CommandError::usage(message).with_help("use `trialnet run`, or write one file per network"));
+        }
         if runs.len() == 1 {
             return Ok(runs.remove(0).1);
         }

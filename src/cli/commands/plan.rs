@@ -46,7 +46,7 @@ pub(super) fn run(args: &PlanArgs, ui: &Ui) -> Result {
     let plans = runs.iter().map(|(_, run)| &run.plan);
     match args.json {
         true => plans.for_each(|plan| super::print_json(ui, plan)),
-        false => ui.out(&plans.map(render_plan).join("\n\n")),
+        false => ui.out(&plans.flat_map(Plan::each_network).map(render_plan).join("\n\n")),
     }
     Ok(exit::PASSED)
 }

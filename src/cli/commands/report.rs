@@ -30,7 +30,11 @@ pub(super) fn run(ReportArgs { run_dirs, out }: &ReportArgs, ui: &Ui) -> Result 
         let file = out.clone().unwrap_or_else(|| run_dir.join(page::FILE));
         (page::page(run_dir)?, Some(file))
     } else {
-        let runs: Vec<_> = run_dirs.iter().map(|run_dir| RunMetrics::read(run_dir)).try_collect()?;
+        let runs: Vec<_> = run_dirs
+            .iter()
+            .map(|run_dir| RunMetrics::read(run_dir))
+            .flatten_ok()
+            .try_collect()?;
         match out.as_ref().and_then(|file| file.extension()) {
             Some(extension) if extension == "html" => (compare::html(&runs), out.clone()),
             _ => (compare::markdown(&runs), out.clone()),

@@ -99,6 +99,10 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
     let options = run_options(args, context)?;
     // Validate all files first, so that a typo in the last one is reported before the first one runs.
     let runs = args.load.load(&args.files, args.backend.into(), args.seed, ui)?;
+    if args.create && runs.iter().any(|(_, run)| !run.plan.networks.is_empty()) {
+        let error = CommandError::usage("--create does not support a scenario with several networks");
+        return Err(error.with_help("create a cluster with `kind create cluster`, and run without --create"));
+    }
     let default_times = if args.until_fail { usize::MAX } else { 1 };
     let mut times = args.repeat.map_or(default_times, NonZeroUsize::get);
     let is_repeated = times > 1;
@@ -158,7 +162,7 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
         worst = exit::worst([worst, exit::INTERRUPTED]);
     }
     if is_repeated {
-        let metrics: Vec<_> = metrics.into_iter().flatten().collect();
+        let metrics: Vec<_> = metrics.into_iter().flatten().flatten().collect();
         ui.out(&format!("\n{}", repeated::summary(&metrics)));
     } else if reports.len() > 1 {
         ui.out(&format!("\n{}", summarize_runs(&reports)));
@@ -200,8 +204,10 @@ async fn run_one(
     ui: Ui,
 ) -> Result<RunOutcome> {
     let mut server = None;
+    // The events of several networks come with the paths `RUN_DIR/networks/NAME`.
+    let depth = if loaded.plan.networks.is_empty() { 0 } else { 2 };
     let show = |run_dir: &Path, event: &Event| {
-        if let Some(port) = port {
+        if let Some((port, run_dir)) = port.zip(run_dir.ancestors().nth(depth)) {
             server.get_or_insert_with(|| tokio::spawn(watch::serve_live_report(run_dir.to_owned(), port, ui.clone())));
         }
         terminal.event(run_dir, event);

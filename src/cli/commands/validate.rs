@@ -43,7 +43,12 @@ pub(super) fn run(args: &ValidateArgs, ui: &Ui) -> Result {
 /// Formats the size of a scenario, such as `(4 nodes, 5 steps)`. A `[matrix]` gets one line for each of its runs.
 fn format_sizes(runs: &[LoadedScenario]) -> String {
     let size = |run: &LoadedScenario| {
-        let (nodes, steps) = (run.plan.network.nodes.len(), run.plan.steps.len());
+        let plans = run.plan.each_network().iter();
+        let nodes: usize = plans.clone().map(|plan| plan.network.nodes.len()).sum();
+        let steps = plans
+            .flat_map(|plan| &plan.steps)
+            .filter(|step| step.remote().is_none())
+            .count();
         format!("({}, {})", count(nodes, "node"), count(steps, "step"))
     };
     match runs {

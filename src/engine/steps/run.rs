@@ -12,7 +12,7 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::RpcFailure;
 use trialnet_model::spec::Addresses;
 use trialnet_model::sync::lock;
-use trialnet_model::{Ms, Step, Window};
+use trialnet_model::{Ms, Start, Step, Window};
 
 use super::StepFailure;
 use crate::network::Network;
@@ -25,15 +25,15 @@ impl Network {
     /// Returns the network's template variables, with the addresses that nodes use, and the output of finished `run`
     /// steps as `steps`.
     pub(crate) fn variables(&self) -> Variables {
-        self.variables_at(&self.addresses(), None)
+        self.add_networks(self.variables_at(&self.addresses(), None), false)
     }
 
-    /// Returns the variables for these `addresses`, and those of the node with the index `node`, if any.
+    /// Returns the variables for these `addresses`, and those of the node with the index `node`, if any. They lack
+    /// `steps` and `networks`.
     pub(crate) fn variables_at(&self, addresses: &Addresses, node: Option<usize>) -> Variables {
         let outputs = self.prepared.inputs.as_ref().map(|inputs| &inputs.outputs);
         let network = NetworkVariables::new(&self.plan, addresses, outputs.unwrap_or(&BTreeMap::new()));
-        let variables = node.map_or_else(|| network.shared.clone(), |node| network.of_node(node));
-        variables.with("steps", &json!(*lock(&self.step_outputs)))
+        node.map_or_else(|| network.shared.clone(), |node| network.of_node(node))
     }
 
     /// Returns the addresses at which nodes reach each other. Attached pods have only those that the host reaches.
@@ -102,24 +102,38 @@ impl Network {
             Place::Host { .. } => (self.host_addresses(), None),
             Place::Node { node, .. } => (self.addresses(), self.plan.node_index(node)),
         };
-        let mut env = BTreeMap::new();
-        let mut set =
-            |name: &str, value| env.insert(format!("TRIALNET_{}", name.to_uppercase().replace('-', "_")), value);
-        set("chain-id", chain_id(&self.plan));
-        for (name, node) in &addresses.nodes {
-            let Some(port) = node.ports.get(RPC) else { continue };
-            let url = format!("http://{}:{port}", node.host);
-            if *name == run.rpc_node {
-                set(RPC, url.clone());
-            }
-            set(&format!("{RPC}-{name}"), url);
+        let (mut env, on_host) = (BTreeMap::new(), matches!(run.place, Place::Host { .. }));
+        self.export_network(&mut env, "", &addresses, &run.rpc_node);
+        for (name, network, addresses) in self.all_networks(on_host) {
+            let first = network.plan.network.nodes.iter().find(|node| node.start == Start::Auto);
+            let first = first.map_or("", |node| node.name.as_str());
+            network.export_network(&mut env, &format!("{name}-"), &addresses, first);
         }
-        let variables = self.variables_at(&addresses, node);
+        let variables = self.add_networks(self.variables_at(&addresses, node), on_host);
         for (name, template) in &run.env {
             env.insert(name.clone(), variables.render(template)?);
         }
         let (args, timeout) = (variables.render_args(&run.command)?, run.timeout);
         Ok(Exec { args, env, timeout })
+    }
+
+    /// Adds this network's environment variables to `env`, with `prefix` after `TRIALNET_`. `RPC` is that of `rpc_node`.
+    fn export_network(&self, env: &mut BTreeMap<String, String>, prefix: &str, addresses: &Addresses, rpc_node: &str) {
+        let mut set = |name: &str, value| {
+            env.insert(
+                format!("TRIALNET_{prefix}{name}").to_uppercase().replace('-', "_"),
+                value,
+            )
+        };
+        set("chain-id", chain_id(&self.plan));
+        for (name, node) in &addresses.nodes {
+            let Some(port) = node.ports.get(RPC) else { continue };
+            let url = format!("http://{}:{port}", node.host);
+            if name == rpc_node {
+                set(RPC, url.clone());
+            }
+            set(&format!("{RPC}-{name}"), url);
+        }
     }
 
     /// Runs a step's command once, saves its output, and checks its exit code.
@@ -146,7 +160,9 @@ impl Network {
     /// Returns the failure of a command. It is trialnet's if the command ran on the host while a port-forward was down.
     fn blame(&self, run: &Run, exec: &Exec, observed: String) -> StepFailure {
         let expected = format!("`{}` {}", format_command(&exec.args), run.describe_outcome());
-        let targets = self.targets.iter().filter(|_| matches!(run.place, Place::Host { .. }));
+        let networks = self.coordinator.networks();
+        let targets = (self.targets.iter()).chain(networks.iter().flat_map(|(_, network)| &network.targets));
+        let targets = targets.filter(|_| matches!(run.place, Place::Host { .. }));
         let mut failures = targets.filter_map(|target| target.endpoint.port_forward.as_ref()?.last_failure());
         match failures.find(|(cause, _)| matches!(cause, RpcFailure::PortForward | RpcFailure::Opening)) {
             Some((_, lost)) => StepFailure::infra(InfraCode::PortForward, expected, format!("{observed}; but {lost}")),

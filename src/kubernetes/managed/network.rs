@@ -339,6 +339,10 @@ impl Nodes for Network {
         self.pods.endpoint(node, port)
     }
 
+    fn domain(&self) -> Option<String> {
+        Some(format!("{}.svc", self.pods.namespace))
+    }
+
     fn log(&self, node: &str, component: &str) -> PathBuf {
         self.pods.log(node, component)
     }

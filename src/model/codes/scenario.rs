@@ -66,6 +66,10 @@ codes! {
          `\"groups.validator.count\" = [4, 7]`, `seed = [1, 2, 3]`. Valid keys are `seed` and the dotted keys of \
          `[network]`; a matrix value overrides the value in the file. Each run has its own name, which `trialnet list` \
          prints and `--only` accepts. All runs are validated before the first one starts.";
+    NETWORKS = "scenario/networks", "a step or a service does not fit the scenario's networks",
+        "A scenario has either `[network]`, or one `[networks.NAME]` per network. With `[networks]`, each step names \
+         its network: `network = \"hub\"`. Only `wait`, `join` and a `run` on the host need not. A step can refer \
+         only to faults of its own network, and no step may disrupt a cluster node or the API server.";
     NO_STEPS = "scenario/no-steps", "the scenario has no steps",
         "A scenario needs at least one step. The smallest useful one is an expectation: \
          `expect.progress = { blocks = 5, within = \"30s\" }`.";

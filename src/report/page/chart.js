@@ -49,14 +49,15 @@ function figure() {
     if (scale && (to - from) > (view.to - view.from) * 0.015) show(from, to);
   });
   chart.addEventListener("dblclick", reset);
-  const legend = h("div", { class: "legend", role: "group", "aria-label": "Highlight nodes" }, data.nodes.map((node, at) => {
+  const legend = h("div", { class: "legend", role: "group", "aria-label": "Highlight nodes" }, eachNetwork(() => data.nodes.map((node, at) => {
+    const { chosen } = view;
     const button = h("button", { type: "button", "aria-pressed": "false", onclick: () => {
-      if (view.chosen.has(at)) view.chosen.delete(at); else view.chosen.add(at);
-      button.setAttribute("aria-pressed", view.chosen.has(at));
+      if (chosen.has(at)) chosen.delete(at); else chosen.add(at);
+      button.setAttribute("aria-pressed", chosen.has(at));
       draw();
-    } }, h("span", { class: "swatch", style: `background:${color(at)}` }), node.name);
+    } }, h("span", { class: "swatch", style: `background:${color(at)}` }), qualified(node.name));
     return button;
-  }));
+  })));
   new ResizeObserver(() => { const now = chart.clientWidth; if (now && now !== width) { width = now; draw(); } }).observe(chart);
   window.addEventListener("beforeprint", () => { document.querySelectorAll("details").forEach((element) => { element.open = true; }); draw(); });
   matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => draw());
@@ -122,9 +123,18 @@ function inspect(time, dragStart) {
     const [a, b] = [scale(dragStart), x].sort((one, other) => one - other);
     drawing.append(s("rect", { class: "select", x: a, width: b - a, y: plot.top, height: plot.bottom - plot.top }));
   }
+  const lines = [h("b", {}, formatTime(time, (view.to - view.from) / 40)), ...eachNetwork(() => describeMoment(time)).flat()];
+  tip.replaceChildren(...lines.map((line) => h("div", {}, line)));
+  tip.style.display = "block";
+  const right = x > width / 2;
+  tip.style.left = right ? "8px" : "auto";
+  tip.style.right = right ? "auto" : "8px";
+}
+// Returns the tooltip's lines about the selected network.
+function describeMoment(time) {
   const observed = data.nodes.map((node) => [node.name, heightAt(node, time)]);
   const heights = observed.filter(([, height]) => height !== null).map(([, height]) => height).sort((a, b) => a - b);
-  const lines = [h("b", {}, formatTime(time, (view.to - view.from) / 40)), unobservedMs(time, time + 1) ? "quorum: not observed" : `quorum at ${valueAt(data.quorum, time) ?? "–"}`];
+  const lines = [networkName && h("b", {}, networkName), unobservedMs(time, time + 1) ? "quorum: not observed" : `quorum at ${valueAt(data.quorum, time) ?? "–"}`];
   if (observed.length <= MAX_TOOLTIP_NODES) lines.push(...observed.map(([name, height]) => `${name}: ${height ?? "not observed"}`));
   else lines.push(`${heights.length} of ${observed.length} nodes: ${heights[0] ?? "–"} to ${heights[heights.length - 1] ?? "–"}`);
   for (const [name, nodes] of data.metrics) {
@@ -132,11 +142,7 @@ function inspect(time, dragStart) {
     if (values.length) lines.push(`${name}: ${[...new Set([Math.min(...values), Math.max(...values)])].map(formatMetric).join(" to ")}`);
   }
   for (const fault of faults) if (time >= fault.planned_ms && time <= (fault.revert_verified_ms ?? faultEnd(fault))) lines.push(`${fault.id}: ${describeFault(fault)}`);
-  tip.replaceChildren(...lines.map((line) => h("div", {}, line)));
-  tip.style.display = "block";
-  const right = x > width / 2;
-  tip.style.left = right ? "8px" : "auto";
-  tip.style.right = right ? "auto" : "8px";
+  return lines.filter(Boolean);
 }
 
 // Assigns intervals to as few rows as possible. Returns the row of each.
@@ -161,10 +167,37 @@ function draw() {
   const named = width >= 640;
   const left = named ? 132 : 34, right = width - 10;
   scale = (time) => left + (time - view.from) / (view.to - view.from) * (right - left);
+  const parts = [], lanes = [];
+  let y = 8, top;
+  eachNetwork(() => {
+    const drawn = drawNetwork(y, { named, left, right, parts, lanes });
+    y = drawn.bottom;
+    top ??= drawn.top;
+  });
+
+  // Time axis.
+  plot = { left, right, top: 8, bottom: y };
+  const axis = ticks(view.from, view.to, (right - left) / 90, true);
+  for (const time of axis.list) {
+    parts.unshift(s("line", { class: "axis", x1: scale(time), x2: scale(time), y1: top, y2: y, opacity: 0.35 }));
+    parts.push(s("text", { x: Math.min(scale(time), right - 16), y: y + 14, "text-anchor": "middle" }, formatTime(time, axis.step)));
+  }
+  y += 22;
+  drawing.setAttribute("viewBox", `0 0 ${width} ${y}`);
+  drawing.setAttribute("height", y);
+  preserveView(drawing, () => drawing.replaceChildren(...parts, ...lanes));
+  eachNetwork(bands);
+}
+
+// Draws the selected network's part of the timeline below `y`. Returns where its heights begin, and where it ends.
+function drawNetwork(y, { named, left, right, parts, lanes }) {
   const inside = (from, to) => to >= view.from && from <= view.to;
   const clip = (from, to) => [Math.max(scale(from), left), Math.min(scale(to), right)];
-  const parts = [], lanes = [];
-  let y = 8;
+  if (networkName) {
+    if (networkIndex) parts.push(s("line", { class: "stall", x1: 0, x2: width, y1: y, y2: y }));
+    parts.push(s("text", { class: "network-name", x: 8, y: y + 17 }, networkName));
+    y += 26;
+  }
   const label = (text, at) => parts.push(named
     ? s("text", { class: "name", x: left - 8, y: at, "text-anchor": "end" }, text.length > 20 ? `${text.slice(0, 19)}…` : text, title(text))
     : s("text", { class: "name", x: left, y: at - 14 }, text, title(text)));
@@ -176,10 +209,10 @@ function draw() {
     label("findings", at + 10);
     report.findings.forEach((finding, index) => {
       if (!inside(finding.since_ms, finding.since_ms)) return;
-      const x = scale(finding.since_ms);
+      const x = scale(finding.since_ms), id = scopedId(`finding-${index}`);
       const caption = `${finding.code}${finding.node ? ` on ${finding.node}` : ""} at ${formatTime(finding.since_ms)}`;
       lanes.push(s("path", { class: `mark ${severity(finding.class) === "warn" ? "warn" : ""}`, d: `M${x} ${at + 12}l-6 -11h12z`, tabindex: 0, role: "link", "aria-label": caption, style: "cursor:pointer",
-        onclick: () => focusFinding(index), onkeydown: (event) => { if (event.key === "Enter") focusFinding(index); } }, title(caption)));
+        onclick: () => focusFinding(id), onkeydown: (event) => { if (event.key === "Enter") focusFinding(id); } }, title(caption)));
       // There is only space for a label if there is a single finding.
       if (report.findings.length > 1) return;
       const alignEnd = x > (left + right) / 2;
@@ -188,7 +221,7 @@ function draw() {
   }
 
   // Heights.
-  const top = row(0, 0), tall = named ? 260 : 220, bottom = top + tall;
+  const top = row(0, 0), tall = networkName ? 150 : named ? 260 : 220, bottom = top + tall;
   y = bottom + 10;
   const lag = (time, height) => Math.max(0, (valueAt(highest, time) ?? height) - height);
   const curves = data.nodes.map((node) => node.heights.map((piece) => {
@@ -348,19 +381,7 @@ function draw() {
       if (refused) lanes.push(s("rect", { class: "rejected", x: a, width: Math.max(0.5, b - a - 0.5), y: at + 30 - size(accepted) - size(refused), height: size(refused) }, title(caption)));
     }
   }
-
-  // Time axis.
-  plot = { left, right, top: 8, bottom: y };
-  const axis = ticks(view.from, view.to, (right - left) / 90, true);
-  for (const time of axis.list) {
-    parts.unshift(s("line", { class: "axis", x1: scale(time), x2: scale(time), y1: top, y2: y, opacity: 0.35 }));
-    parts.push(s("text", { x: Math.min(scale(time), right - 16), y: y + 14, "text-anchor": "middle" }, formatTime(time, axis.step)));
-  }
-  y += 22;
-  drawing.setAttribute("viewBox", `0 0 ${width} ${y}`);
-  drawing.setAttribute("height", y);
-  preserveView(drawing, () => drawing.replaceChildren(...parts, ...lanes));
-  bands();
+  return { top, bottom: y };
 }
 
 const formatMetric = (value) => Math.abs(value) >= 1e15 || !Number.isInteger(value) ? String(Number(value.toPrecision(4))) : String(value);
@@ -387,8 +408,8 @@ function metricCurves(name, nodes, { left, right, top, height }) {
   return group;
 }
 
-function focusFinding(index) {
-  const card = document.getElementById(`finding-${index}`);
+function focusFinding(id) {
+  const card = document.getElementById(id);
   card?.scrollIntoView({ block: "center" });
   card?.focus({ preventScroll: true });
 }

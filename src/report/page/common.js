@@ -5,7 +5,10 @@ const NS = "http://www.w3.org/2000/svg";
 const HUES = [214, 28, 150, 330, 262, 190, 50, 0, 100, 300];
 const MAX_TOOLTIP_NODES = 12;
 const MAX_HISTOGRAMS = 30;
-let data, report, faults, injectedFaults, highest, runRange;
+// `page` is the data of the whole scenario, and `networks` holds the state of each of its networks.
+let page, networks, runRange;
+// The selected network; see `eachNetwork`. `networkName` is set only while one of several networks is being rendered.
+let data, report, faults, injectedFaults, highest, networkIndex, networkName;
 
 // ---- DOM helpers
 
@@ -21,7 +24,10 @@ function populate(element, attributes, children) {
 const h = (tag, attributes, ...children) => populate(document.createElement(tag), attributes, children);
 const s = (tag, attributes, ...children) => populate(document.createElementNS(NS, tag), attributes, children);
 const title = (text) => s("title", {}, text);
-const section = (id, name, ...rest) => h("section", { id, "aria-label": name }, h("h2", {}, name), rest);
+const scopedId = (id) => networkName ? `${networkName}-${id}` : id;
+const scopedTitle = (text) => networkName ? `${text} of ${networkName}` : text;
+const qualified = (name) => networkName ? `${networkName}/${name}` : name;
+const section = (id, name, ...rest) => h("section", { id: scopedId(id), "aria-label": scopedTitle(name) }, h("h2", {}, scopedTitle(name)), rest);
 
 // ---- formatting
 
@@ -50,7 +56,7 @@ function formatNames(list) {
 }
 const formatUtc = (ms) => new Date(data.wall + ms).toISOString().replace("T", " ").slice(0, 23) + " UTC";
 const severity = (verdict) => verdict === "passed" ? "good" : ["infrastructure", "interrupted", "inconclusive"].includes(verdict) ? "warn" : "bad";
-const findingLocation = (finding) => [finding.node && `on ${finding.node}`, finding.height !== null && `at height ${finding.height}`].filter(Boolean).join(" ");
+const findingLocation = (finding) => [networkName && `in ${networkName}`, finding.node && `on ${finding.node}`, finding.height !== null && `at height ${finding.height}`].filter(Boolean).join(" ");
 const describeFault = (fault) => data.fault_descriptions[fault.id] ?? `${fault.kind} on ${formatNames(fault.targets)}`;
 
 // ---- time series, as flattened (time, value) pairs
@@ -90,14 +96,37 @@ const laneEnd = (fault) => Math.max(faultEnd(fault), fault.revert_verified_ms ??
 
 // The height at which a node without a block is drawn.
 let floor = 0;
+// The highlighted nodes of each network, as sets of indices.
+const chosenNodes = [];
 // Sets the page data, initially and after each update.
 function setData(next) {
+  page = next;
+  networks = (page.networks ?? [page]).map(deriveState);
+  const start = Math.min(...networks.map((one) => one.data.start));
+  runRange = [start, Math.max(start + 1, ...networks.map((one) => one.data.end))];
+  selectNetwork(0, null);
+}
+function selectNetwork(index, name) {
+  ({ data, report, faults, injectedFaults, highest, floor } = networks[index]);
+  [networkIndex, networkName, view.chosen] = [index, name, chosenNodes[index] ??= new Set()];
+}
+// Selects each network in turn, and returns the results of calling `render`.
+function eachNetwork(render) {
+  const results = networks.map((one, index) => {
+    selectNetwork(index, page.networks ? one.data.scenario.split("/").pop() : null);
+    return render();
+  });
+  selectNetwork(0, null);
+  return results;
+}
+// Renders a part of the page once for each network.
+const perNetwork = (render) => page.networks ? h("div", {}, eachNetwork(render)) : render();
+function deriveState(next) {
   data = next;
   report = data.report;
   faults = report.faults.filter((fault) => fault.planned_ms !== null);
   // Upgrade batches have their own table.
   injectedFaults = faults.filter((fault) => !data.upgrade_faults.includes(fault.id));
-  runRange = [data.start, Math.max(data.end, data.start + 1)];
   // The maximum height across all nodes, over time.
   const points = [];
   for (const node of data.nodes) for (const piece of node.heights)
@@ -109,4 +138,5 @@ function setData(next) {
   highest = [];
   let max = -1;
   for (const [time, height] of points) if (height > max) { max = height; highest.push(time, height); }
+  return { data, report, faults, injectedFaults, highest, floor };
 }

@@ -1,12 +1,13 @@
 // ---- node timelines
 
-let nodeChart = null;
+const nodeCharts = [];
 function nodeTimelines() {
-  nodeChart = s("svg", { role: "group", "aria-label": "RPC status and process events of each node" });
-  return h("details", { open: data.nodes.length <= 30, ontoggle: () => bands() }, h("summary", {}, "RPC status and process events"), h("div", { class: "chart" }, nodeChart),
+  const nodeChart = nodeCharts[networkIndex] = s("svg", { role: "group", "aria-label": "RPC status and process events of each node" });
+  return h("details", { open: data.nodes.length <= 30, ontoggle: () => eachNetwork(bands) }, h("summary", {}, scopedTitle("RPC status and process events")), h("div", { class: "chart" }, nodeChart),
     h("p", { class: "keys" }, "Green: responding. Gray: connection refused. Amber: timeout, broken connection or invalid response. Violet: port-forward unavailable. Pale: not observed. Triangle: process started. Cross: process exited. Half height: repeated RPC failures. Text: newly reported version."));
 }
 function bands() {
+  const nodeChart = nodeCharts[networkIndex];
   const wide = nodeChart?.parentElement.clientWidth;
   if (!wide) return;
   const named = wide >= 640;
@@ -49,7 +50,7 @@ function nodeTable() {
     const versions = node.versions.map(([, version]) => version);
     const reached = Math.max(0, ...node.heights.map((piece) => piece[piece.length - 1]));
     return [
-      node.name, `${node.role}`, versions.length ? [...new Set(versions)].join(" → ") : node.version, String(reached || "–"),
+      qualified(node.name), `${node.role}`, versions.length ? [...new Set(versions)].join(" → ") : node.version, String(reached || "–"),
       powered ? node.powers.map(([, power]) => power).join(" → ") || "–" : null,
       node.peers ? `${node.peers[0]} (${node.peers[1]} to ${node.peers[2]})` : "–",
       node.latency ? `${node.latency[0]} / ${node.latency[1]} / ${node.latency[2]}` : "–", String(node.restarts), String(node.responses),
@@ -176,7 +177,7 @@ function foot() {
   const timings = Object.entries(report.timings).map(([name, ms]) => `${name} ${formatDuration(ms)}`).join(" · ");
   const delays = data.poll_delays.length ? `Polling was delayed ${count(data.poll_delays.length / 2, "time")}, by up to ${formatDuration(data.poll_delays.reduce((max, by, at) => at % 2 ? Math.max(max, by) : max, 0))}. ` : "";
   const disabled = report.disabled_invariants.length ? `Not checked: ${report.disabled_invariants.map(spaced).join(", ")}. ` : "";
-  return h("footer", {}, h("p", {}, `${data.backend} · seed ${data.seed} · ${count(data.nodes.length, "node")} · ready ${formatUtc(0)} · run ${data.run} · trialnet ${data.trialnet}`),
+  return h("footer", {}, h("p", {}, networkName && `${networkName}: `, `${data.backend} · seed ${data.seed} · ${count(data.nodes.length, "node")} · ready ${formatUtc(0)} · run ${data.run} · trialnet ${data.trialnet}`),
     h("p", {}, delays, disabled, timings && `Timings: ${timings}. `, `Application states compared at ${count(report.coverage.app_states, "height")}.`));
 }
 
@@ -203,15 +204,15 @@ function updatePart(name, part) {
   preserveView(container, () => container.replaceChildren(...[part].filter(Boolean)));
 }
 function refresh() {
-  updatePart("head", head());
-  updatePart("active-faults", activeFaults());
-  updatePart("findings", findings());
-  updatePart("faults", faultTable());
-  updatePart("upgrades", upgradeTable());
-  updatePart("blocks", blocks());
-  updatePart("steps", stepTable());
-  updatePart("nodes", nodeTable());
-  updatePart("foot", foot());
+  updatePart("head", page.networks ? headOfNetworks() : head());
+  updatePart("active-faults", perNetwork(activeFaults));
+  updatePart("findings", perNetwork(findings));
+  updatePart("faults", perNetwork(faultTable));
+  updatePart("upgrades", perNetwork(upgradeTable));
+  updatePart("blocks", perNetwork(blocks));
+  updatePart("steps", perNetwork(stepTable));
+  updatePart("nodes", perNetwork(nodeTable));
+  updatePart("foot", perNetwork(foot));
   draw();
 }
 
@@ -236,10 +237,10 @@ function follow() {
   };
   // Each connection starts with a full snapshot, so nothing is lost after a reconnect.
   events.addEventListener("snapshot", (event) => { disconnected = false; renew(JSON.parse(event.data)); });
-  events.addEventListener("change", (event) => renew(apply(data, JSON.parse(event.data))));
+  events.addEventListener("change", (event) => renew(apply(page, JSON.parse(event.data))));
   events.addEventListener("error", () => {
     disconnected = true;
-    updatePart("active-faults", activeFaults());
+    updatePart("active-faults", perNetwork(activeFaults));
     // The browser reconnects automatically, unless the response was not an event stream.
     if (events.readyState === EventSource.CLOSED) setTimeout(follow, 3000);
   });
@@ -249,7 +250,7 @@ setData(JSON.parse(document.getElementById("data").textContent));
 const part = (name) => h("div", { id: `part-${name}` });
 document.getElementById("head").append(part("head"), part("active-faults"));
 document.getElementById("main").append(figure(), part("findings"), part("faults"), part("upgrades"), part("blocks"), part("steps"),
-  section("nodes", "Nodes", nodeTimelines(), h("p"), part("nodes")), part("foot"));
+  section("nodes", "Nodes", eachNetwork(nodeTimelines), h("p"), part("nodes")), part("foot"));
 width = chart.clientWidth || width;
 refresh();
 if (data.progress === "live") follow();

@@ -1,5 +1,6 @@
 // ---- header: verdict and summary
 
+const VERDICTS = ["safety-violated", "liveness-failed", "expectation-failed", "infrastructure", "interrupted", "inconclusive", "passed"];
 function verdict() {
   const confirmed = report.findings.filter((finding) => finding.code !== "run/incomplete");
   if (data.progress === "finished") return [spaced(report.verdict), severity(report.verdict)];
@@ -18,9 +19,10 @@ function summary() {
   const first = report.findings[0];
   if (first) {
     const more = report.findings.length - 1;
-    return [h("a", { href: "#finding-0" }, capitalize(data.titles[first.code] ?? first.code)), ` ${findingLocation(first)}, ${formatTime(first.since_ms)} after ready`,
+    return [h("a", { href: `#${scopedId("finding-0")}` }, capitalize(data.titles[first.code] ?? first.code)), ` ${findingLocation(first)}, ${formatTime(first.since_ms)} after ready`,
       first.faults.length ? ` while ${formatNames(first.faults)} ${first.faults.length === 1 ? "was" : "were"} active` : "", more ? `; and ${count(more, "more finding")}.` : "."];
   }
+  if (report.verdict === "interrupted") return "No findings; stopped because another network failed.";
   const done = report.steps.filter((step) => step.state === "ok").length;
   const parts = [`${done} of ${count(report.steps.length, "step")} ${data.progress === "live" ? "done" : "passed"}`];
   if (injectedFaults.length) parts.push(`${count(injectedFaults.length, "fault")}${recoverySummary()}`);
@@ -40,10 +42,23 @@ function head() {
   ];
   const [status, kind] = verdict();
   return h("div", {},
-    h("div", { class: "top" }, h("span", { class: `badge ${kind}`, id: "verdict" }, status), h("h1", {}, data.scenario)),
+    h("div", { class: "top" }, h("span", { class: `badge ${kind}`, id: scopedId("verdict") }, status), networkName ? h("h2", {}, networkName) : h("h1", {}, data.scenario)),
     h("p", { class: "lead" }, summary()),
+    !networkName && data.description && h("p", { class: "soft" }, `Scenario: ${data.description}`),
+    h("div", { class: "cards" }, cards.map(([value, name, id]) => h("div", { class: "card" }, h("b", { id: id && scopedId(id) }, value), h("span", {}, name)))));
+}
+// The header of a scenario with several networks: the most severe verdict, and then each network's own header.
+function headOfNetworks() {
+  const verdicts = eachNetwork(() => {
+    const worst = data.progress === "finished" ? report.verdict : report.findings[0]?.class ?? "passed";
+    // A network that was stopped because another one failed has no findings, and does not decide the verdict.
+    return [VERDICTS.indexOf(worst) + (report.findings.length || worst === "passed" ? 0 : 1.5), verdict()];
+  });
+  const [status, kind] = verdicts.sort(([a], [b]) => a - b)[0][1];
+  return h("div", {},
+    h("div", { class: "top" }, h("span", { class: `badge ${kind}`, id: "verdict" }, status), h("h1", {}, page.scenario)),
     data.description && h("p", { class: "soft" }, `Scenario: ${data.description}`),
-    h("div", { class: "cards" }, cards.map(([value, name, id]) => h("div", { class: "card" }, h("b", { id }, value), h("span", {}, name)))));
+    eachNetwork(() => h("div", { class: "network" }, head())));
 }
 
 // ---- active faults and manual healing
@@ -54,29 +69,30 @@ function activeFaults() {
   const on = injectedFaults.filter((fault) => onset(fault) !== null && !fault.skipped && fault.revert_verified_ms === null && !data.restart_faults.includes(fault.id));
   const rows = on.map((fault) => {
     const ending = fault.reverted_ms !== null || (fault.manual_heal_ms ?? null) !== null;
-    return h("li", {}, h("span", {}, h("b", {}, fault.id), ` ${describeFault(fault)}, since ${formatTime(onset(fault))}`),
-      ending ? h("span", { class: "soft" }, "reverting") : h("button", { type: "button", class: "heal", "data-fault": fault.id, onclick: () => confirmHeal(fault) }, "Heal"));
+    const target = { name: qualified(fault.id), path: networkName ? `${networkIndex}:${fault.id}` : fault.id, description: describeFault(fault) };
+    return h("li", {}, h("span", {}, h("b", {}, target.name), ` ${describeFault(fault)}, since ${formatTime(onset(fault))}`),
+      ending ? h("span", { class: "soft" }, "reverting") : h("button", { type: "button", class: "heal", "data-fault": fault.id, onclick: () => confirmHeal(target) }, "Heal"));
   });
-  return h("section", { id: "active-faults", class: "card", "aria-label": "Active faults" },
-    rows.length ? h("ul", {}, rows) : h("p", { class: "soft" }, "No active faults."), healStatus && h("p", { class: "warn", role: "status" }, healStatus),
-    disconnected && h("p", { class: "warn", role: "status", id: "lost" }, "Connection to trialnet lost. Showing the last received data while reconnecting."));
+  return h("section", { id: scopedId("active-faults"), class: "card active-faults", "aria-label": "Active faults" },
+    rows.length ? h("ul", {}, rows) : h("p", { class: "soft" }, `${scopedTitle("No active faults")}.`), healStatus && h("p", { class: "warn", role: "status" }, healStatus),
+    disconnected && h("p", { class: "warn", role: "status", id: scopedId("lost") }, "Connection to trialnet lost. Showing the last received data while reconnecting."));
 }
-function confirmHeal(fault) {
+function confirmHeal(target) {
   const close = () => dialog.remove();
   const dialog = h("dialog", { "aria-labelledby": "confirm-heal", onclose: close },
-    h("h3", { id: "confirm-heal" }, `Heal ${fault.id} now?`),
-    h("p", {}, `This reverts the fault early: ${describeFault(fault)}. The run continues, and its report records the manual heal. Expectations that need the fault to be active, such as a halt, become inconclusive.`),
+    h("h3", { id: "confirm-heal" }, `Heal ${target.name} now?`),
+    h("p", {}, `This reverts the fault early: ${target.description}. The run continues, and its report records the manual heal. Expectations that need the fault to be active, such as a halt, become inconclusive.`),
     h("div", { class: "tools" },
       h("button", { type: "button", autofocus: true, onclick: close }, "Cancel"),
-      h("button", { type: "button", class: "confirm", onclick: () => { close(); heal(fault.id); } }, "Heal now")));
+      h("button", { type: "button", class: "confirm", onclick: () => { close(); heal(target); } }, "Heal now")));
   document.body.append(dialog);
   dialog.showModal();
 }
-async function heal(id) {
-  const setStatus = (text) => { healStatus = text; updatePart("active-faults", activeFaults()); };
+async function heal({ name: id, path }) {
+  const setStatus = (text) => { healStatus = text; updatePart("active-faults", perNetwork(activeFaults)); };
   setStatus(`Healing ${id}…`);
   try {
-    const response = await fetch(`heal/${encodeURIComponent(id)}`, { method: "POST" });
+    const response = await fetch(`heal/${encodeURIComponent(path)}`, { method: "POST" });
     const reply = await response.json();
     setStatus(reply.Err ? `${id} was not healed: ${reply.Err}.` : `${id} was healed manually.`);
   } catch (error) {
@@ -93,9 +109,9 @@ function findings() {
       finding.expected && ["expected", finding.expected], [finding.expected ? "observed" : "error", finding.observed],
       ["since", `${formatTime(finding.since_ms)} after ready`],
       ["faults", finding.faults.length ? finding.faults.join(", ") : "none"],
-      finding.step !== undefined && finding.step !== null && ["step", `${finding.step + 1}. ${report.steps[finding.step]?.title ?? ""}`],
+      finding.step !== undefined && finding.step !== null && ["step", `${finding.step + 1}. ${report.steps.find((step) => step.index === finding.step)?.title ?? ""}`],
     ].filter(Boolean);
-    return h("div", { class: `card finding ${severity(finding.class) === "warn" ? "warn" : ""}`, id: `finding-${at}`, tabindex: -1 },
+    return h("div", { class: `card finding ${severity(finding.class) === "warn" ? "warn" : ""}`, id: scopedId(`finding-${at}`), tabindex: -1 },
       h("h3", {}, capitalize(data.titles[finding.code] ?? finding.code), " ", h("span", { class: "soft" }, findingLocation(finding))),
       h("p", { class: "soft" }, h("code", {}, finding.code), `, ${spaced(finding.class)}`),
       h("dl", {}, rows.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)])),

@@ -6,8 +6,8 @@ use trialnet_model::{
     StartCondition, Step, Targets, Window,
 };
 
-use super::SHORT_STEP;
 use super::timeline::{FOREVER, millis};
+use super::{SHORT_STEP, ms};
 
 /// Returns the minimum and maximum milliseconds from network readiness to each point of the step sequence. Point 0 is
 /// readiness itself; step `n` starts at point `2n + 1` and ends at point `2n + 2`.
@@ -27,6 +27,13 @@ pub(super) fn points(plan: &Plan) -> Vec<(i64, i64)> {
         }
     }
     points
+}
+
+/// Returns the minimum and maximum time by which each step delays the next one.
+pub(crate) fn step_durations(plan: &Plan) -> Vec<(Ms, Ms)> {
+    let ends: Vec<_> = points(plan).into_iter().step_by(2).collect();
+    let between = |pair: &[(i64, i64)]| (ms(pair[1].0 - pair[0].0), ms(pair[1].1 - pair[0].1));
+    ends.windows(2).map(between).collect()
 }
 
 /// Returns the minimum and maximum time that a step waits for its `when` condition, in milliseconds.
@@ -53,6 +60,7 @@ fn duration(plan: &Plan, step: &Step) -> (i64, i64) {
         Action::Start { .. } | Action::Heal { .. } | Action::Tx(_) | Action::Evict { .. } | Action::CorruptFiles(_) => {
             at_most(SHORT_STEP)
         }
+        Action::Remote(remote) => (millis(remote.duration.0), millis(remote.duration.1)),
         Action::Snapshot(_) => at_most(plan.timeouts.start),
         Action::Wait(duration) | Action::ApiOutage(duration) => exactly(*duration),
         Action::Upgrade(upgrade) => (

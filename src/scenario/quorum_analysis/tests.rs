@@ -68,6 +68,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
         repeats: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
+        networks: Vec::new(),
         chaos: None,
     })
 }

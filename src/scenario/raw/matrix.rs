@@ -97,9 +97,13 @@ impl<'i> Case<'i> {
         let dash = if self.suffix.is_empty() { "" } else { "-" };
         case.suffix = format!("{}{dash}{part}", self.suffix);
         case.values.insert(axis.key.clone(), to_json(value.get_ref()));
+        let table = ["networks", "network"]
+            .into_iter()
+            .find(|key| case.root.contains_key(*key));
         if axis.key == "seed" {
             insert_dotted(&mut case.root, "seed", &axis.at, value);
-        } else if let Some(DeValue::Table(network)) = case.root.get_mut("network").map(Spanned::get_mut) {
+        } else if let Some(DeValue::Table(network)) = table.and_then(|key| case.root.get_mut(key)).map(Spanned::get_mut)
+        {
             insert_dotted(network, &axis.key, &axis.at, value);
         }
         case

@@ -13,6 +13,9 @@ tables! {
         id: String,
         /// Display name of the step in the output and the reports.
         name: String,
+        /// The network that the step acts on, in a scenario with `networks`. Optional for `wait`, `join` and a `run` on
+        /// the host.
+        network: String,
         /// A condition that must be met before the step starts.
         when: When,
         /// Continues with the next step even if this one fails. Only for `expect`, `run`, `upgrade` and `rollback`

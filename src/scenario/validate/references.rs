@@ -129,7 +129,9 @@ impl Checker<'_> {
             problem.add_related(&known.at, "defined here");
             return None;
         }
-        if fits(&known) {
+        let fits = fits(&known);
+        self.require_own_step(id, known.index)?;
+        if fits {
             return Some(known.index);
         }
         let action = &known.action;

@@ -6,7 +6,7 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::command::{Place, Run};
 use trialnet_model::{Action, Ms, Step};
 
-use super::{Checker, StepContext};
+use super::{Checker, NamedStep, StepContext};
 use crate::diag::did_you_mean;
 use crate::raw::{self, At, Named};
 
@@ -14,6 +14,27 @@ impl Checker<'_> {
     /// Returns placeholders for the variables that the current step can use, including those of the node with the index
     /// `node`. `None` if the network is invalid.
     pub(super) fn step_variables(&self, node: Option<usize>) -> Option<Variables> {
+        let variables = self.placeholder_variables(node)?;
+        let is_running = |step: &NamedStep| match self.plan.steps.iter().find(|own| own.index == step.index) {
+            // Only the network that runs a background step knows when it is joined.
+            Some(planned) if planned.remote().is_some() => step.background,
+            _ => self.unjoined_steps().any(|own: &Step| own.index == step.index),
+        };
+        let finished =
+            (self.ids.iter()).filter(|step| step.action == "run" && step.index < self.current && !is_running(step));
+        let steps: Value = finished
+            .map(|step| (&step.id, json!({ "stdout": PLACEHOLDER, "stderr": PLACEHOLDER })))
+            .collect();
+        let networks = self.networks.all.iter();
+        let networks: Option<Vec<_>> = networks
+            .map(|(name, known)| Some((name.clone(), known.clone()?)))
+            .collect();
+        Some(variables.with("steps", &steps).with_networks(networks?))
+    }
+
+    /// Returns placeholders for the variables of the network, and of the node with the index `node`. `None` if the
+    /// network is invalid.
+    pub(super) fn placeholder_variables(&self, node: Option<usize>) -> Option<Variables> {
         let (plan, setup) = (
             &self.plan,
             self.chain.filter(|_| self.nodes_known)?.capabilities().setup,
@@ -21,14 +42,7 @@ impl Checker<'_> {
         let outputs = setup.map(|setup| setup.placeholder_outputs(plan)).unwrap_or_default();
         let addresses = placeholder_addresses(plan);
         let network = NetworkVariables::new(plan, &addresses, &outputs);
-        let is_running = |index| self.unjoined_steps().any(|step: &Step| step.index == index);
-        let finished = (self.ids.iter())
-            .filter(|step| step.action == "run" && step.index < self.current && !is_running(step.index));
-        let steps: Value = finished
-            .map(|step| (&step.id, json!({ "stdout": PLACEHOLDER, "stderr": PLACEHOLDER })))
-            .collect();
-        let variables = node.map_or_else(|| network.shared.clone(), |node| network.of_node(node));
-        Some(variables.with("steps", &steps))
+        Some(node.map_or_else(|| network.shared.clone(), |node| network.of_node(node)))
     }
 
     pub(super) fn run(&mut self, ctx: &StepContext, run: &At<raw::Run>) -> Option<Action> {

@@ -35,7 +35,7 @@ const ATTACH_ACTIONS: [&str; 9] = [
 ];
 
 /// Keys that are valid on every step.
-const COMMON_KEYS: [&str; 5] = ["id", "name", "when", "continue", "background"];
+const COMMON_KEYS: [&str; 6] = ["id", "name", "network", "when", "continue", "background"];
 
 impl Checker<'_> {
     pub(super) fn steps(&mut self, steps: &At<Vec<At<raw::Step>>>) {
@@ -100,6 +100,9 @@ impl Checker<'_> {
             continue_on_failure: step.r#continue.value() == Some(true),
             ..StepContext::new(id, keyword, key)
         };
+        if !self.claim_step(step, &ctx) {
+            return;
+        }
         self.check_modifiers(&ctx, step);
         let elapsed_before = self.timeline.elapsed;
         let when = step.when.as_ref().and_then(|when| self.when(when));

@@ -1,0 +1,143 @@
+//! Keeps the networks of a scenario in step. Each network has its own driver, dispatcher and judge.
+//!
+//! The networks become ready together and run the steps in one order. No network is removed while another is still
+//! judged. If a network fails, every network that has steps left is stopped, because those steps may depend on it.
+
+use std::sync::{Arc, Weak};
+
+use tokio::sync::watch;
+use trialnet_model::Plan;
+
+use crate::network::Network;
+
+/// How far a network has got, in chronological order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stage {
+    Starting,
+    /// The nodes respond and the chain has a block.
+    Ready,
+    /// The first step can begin.
+    Running,
+    /// The network runs the step with this index, or waits for another network to run it.
+    Step(usize),
+    /// The network waits for its background steps and its chaos schedule.
+    Finishing,
+    Finished,
+    /// The judge has stopped evaluating observations.
+    Closed,
+}
+
+/// The state of one network, as the other networks see it.
+#[derive(Debug)]
+struct Member {
+    name: String,
+    stage: Stage,
+    /// The last stage in which the network has work of its own.
+    last_work: Stage,
+    has_failed: bool,
+    /// The network, once its nodes have been started.
+    network: Weak<Network>,
+}
+
+/// One network's handle to the state of all networks. With a single network, no method waits.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Coordinator {
+    /// The position of this handle's network in `members`.
+    index: usize,
+    members: watch::Sender<Vec<Member>>,
+}
+
+impl Coordinator {
+    /// Adds the network of `plan`, and returns its handle.
+    pub(crate) fn add(&self, plan: &Plan) -> Self {
+        let load = plan.whole_run_load().map(|step| step.index);
+        let own = (plan.steps.iter()).filter(|step| step.remote().is_none() && Some(step.index) != load);
+        let stages = own.map(|step| match step.background {
+            true => Stage::Finishing,
+            false => Stage::Step(step.index),
+        });
+        let chaos = plan.chaos.as_ref().map(|_| Stage::Finishing);
+        let member = Member {
+            name: plan.network_name().unwrap_or_default().to_owned(),
+            stage: Stage::Starting,
+            last_work: stages.chain(chaos).max().unwrap_or(Stage::Running),
+            has_failed: false,
+            network: Weak::new(),
+        };
+        let (index, members) = (self.members.borrow().len(), self.members.clone());
+        members.send_modify(|members| members.push(member));
+        Self { index, members }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Member)) {
+        self.members.send_modify(|members| {
+            if let Some(own) = members.get_mut(self.index) {
+                change(own);
+            }
+        });
+    }
+
+    /// Tells the other networks that this one has reached `stage`.
+    pub(crate) fn enter(&self, stage: Stage) {
+        // The aborted task of the steps may still run for a moment after the teardown has begun.
+        self.update(|own| own.stage = own.stage.max(stage));
+    }
+
+    /// Tells the other networks that this one has ended early.
+    pub(crate) fn fail(&self) {
+        self.update(|own| own.has_failed = true);
+    }
+
+    /// Makes the started network available to the others.
+    pub(crate) fn publish(&self, network: &Arc<Network>) {
+        self.update(|own| own.network = Arc::downgrade(network));
+    }
+
+    /// Returns the published networks with their names, including this one. Empty for a scenario with `[network]`.
+    pub(crate) fn networks(&self) -> Vec<(String, Arc<Network>)> {
+        let with_name = |member: &Member| Some((member.name.clone(), member.network.upgrade()?));
+        self.members.borrow().iter().filter_map(with_name).collect()
+    }
+
+    /// Returns how far this network has got.
+    pub(crate) fn stage(&self) -> Option<Stage> {
+        self.members.borrow().get(self.index).map(|own| own.stage)
+    }
+
+    /// Enters `stage`, and waits until all networks have reached it.
+    pub(crate) async fn synchronize(&self, stage: Stage) {
+        self.enter(stage);
+        self.wait_for_all(|member| member.stage >= stage).await;
+    }
+
+    /// Waits until the network named `network` has run the step with this index, or has ended early.
+    pub(crate) async fn wait_for_step(&self, network: &str, step: usize) {
+        let is_past = |member: &Member| member.name != network || member.stage > Stage::Step(step);
+        self.wait_for_all(is_past).await;
+    }
+
+    /// Waits until `holds` is true of every network. Never resolves if this network must stop.
+    async fn wait_for_all(&self, holds: impl Fn(&Member) -> bool) {
+        let is_over = |members: &Vec<Member>| members.iter().all(&holds) && self.find_failure(members).is_none();
+        // The channel cannot close, because this handle holds a sender.
+        drop(self.members.subscribe().wait_for(is_over).await);
+    }
+
+    /// Waits until this network must stop because another one has failed. Returns the name of that network.
+    pub(crate) async fn wait_for_failure(&self) -> String {
+        let mut failed = None;
+        let must_stop = |members: &Vec<Member>| {
+            failed = self.find_failure(members).map(|member| member.name.clone());
+            failed.is_some()
+        };
+        drop(self.members.subscribe().wait_for(must_stop).await);
+        failed.unwrap_or_default()
+    }
+
+    /// Returns a network that has failed, unless this network has finished its own work.
+    fn find_failure<'a>(&self, members: &'a [Member]) -> Option<&'a Member> {
+        let own = members.get(self.index)?;
+        let has_work = own.stage <= own.last_work;
+        members.iter().find(|member| member.has_failed && has_work)
+    }
+}
