@@ -113,7 +113,7 @@ impl Output {
 /// The latest status of a node, passed from the task that polls it to the task that fetches headers and states.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct NodeView {
-    /// The latest reported height.
+    /// The finalized height if the node reports one, and otherwise its latest height.
     height: u64,
     /// The lowest height that the node stores.
     earliest: u64,
@@ -228,6 +228,7 @@ impl Poller {
                 sent,
                 took,
                 height: status.height,
+                finalized: status.finalized,
                 hash: status.hash,
                 catching_up: status.catching_up,
                 version: status.version,
@@ -249,10 +250,11 @@ impl Poller {
             let before = *view;
             match response {
                 Ok(status) => {
-                    if !before.reachable || status.height < before.height {
+                    let height = status.finalized.unwrap_or(status.height);
+                    if !before.reachable || height < before.height {
                         view.epoch = view.epoch.wrapping_add(1);
                     }
-                    view.height = status.height;
+                    view.height = height;
                     view.earliest = status.earliest;
                     view.reachable = true;
                 }

@@ -19,6 +19,7 @@ use trialnet_model::verdict::Verdict;
 use trialnet_model::{Ms, Plan};
 
 use crate::backend::{Deployer, NodeOps, Nodes, Teardown};
+use crate::blocks::no_blocks;
 use crate::coordinator::{Coordinator, Stage};
 use crate::dispatcher::{EngineHandle, bug};
 use crate::faults::{FaultSet, RELEASE_TIMEOUT};
@@ -260,12 +261,19 @@ impl RunDriver {
         })??;
         let network = self.connect(ops, prepared, dialer)?;
         self.coordinator.publish(&network);
+        let mut first_tx = network.start_block_txs();
         if !engine
             .wait_until(limit.since(self.clock.now().since(begun)), Judge::is_ready)
             .await
         {
-            return Err(late(&engine.call(|dispatcher| dispatcher.describe_unready()).await));
+            let error = late(&engine.call(|dispatcher| dispatcher.describe_unready()).await);
+            return Err(match first_tx.borrow().clone() {
+                Ok(()) => error,
+                Err(cause) => error.caused_by(no_blocks(cause)),
+            });
         }
+        drop(timeout(self.plan.timeouts.settle.duration(), first_tx.wait_for(Result::is_ok)).await);
+        first_tx.borrow().clone().map_err(no_blocks)?;
         // Allow the same time as for a node that a step starts. The judge reports nodes that still lag.
         engine.wait_until(self.plan.timeouts.settle, Judge::is_caught_up).await;
         self.coordinator.synchronize(Stage::Ready).await;

@@ -6,6 +6,7 @@
 
 mod access;
 pub mod backend;
+mod blocks;
 mod coordinator;
 mod dispatcher;
 mod driver;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::observe::Target;
 use trialnet_chain::rpc::{Client, ClientFactory, Rpc};
-use trialnet_chain::template::Variables;
+use trialnet_chain::template::NetworkVariables;
 use trialnet_chain::{Chain, ExternalKeys, RPC};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::{Ms, NodeName, Plan};
@@ -18,7 +18,7 @@ use crate::coordinator::Coordinator;
 use crate::dispatcher::EngineHandle;
 use crate::faults::{FaultController, FaultSet};
 use crate::logs::Logs;
-use crate::prepare::Prepared;
+use crate::prepare::{Prepared, RenderInputs};
 use crate::probe::{ActiveRules, Prober};
 use crate::steps::{LoadTracker, Revisions, Series};
 
@@ -72,8 +72,14 @@ impl Network {
         let http = Client::new().context(InfraCode::Rpc, "cannot create an HTTP client")?;
         let factory = ClientFactory::for_chain(chain, plan.network.queries().cloned());
         let (mut rpc, mut targets) = (BTreeMap::new(), Vec::new());
+        let inputs = prepared.inputs.as_ref();
+        let addresses = inputs.map(RenderInputs::addresses).unwrap_or_default();
+        let outputs = inputs.map(|inputs| inputs.outputs.clone()).unwrap_or_default();
+        let variables = (plan.network.queries()).map(|_| NetworkVariables::new(&plan, &addresses, &outputs));
         for node in prepared.rendered.nodes.iter().map(|spec| spec.name.clone()) {
-            let endpoint = access::endpoint(&ops.nodes, &node, RPC, Variables::default())?;
+            let of_node = variables.as_ref().zip(plan.node_index(&node));
+            let of_node = of_node.map(|(variables, index)| variables.of_node(index));
+            let endpoint = access::endpoint(&ops.nodes, &node, RPC, of_node.unwrap_or_default())?;
             let client = factory.clone();
             rpc.insert(node.clone(), http.node(endpoint.clone(), client.clone(), RPC_TIMEOUT));
             targets.push(Target { node, endpoint, client });

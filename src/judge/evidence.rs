@@ -19,11 +19,11 @@ impl Judge {
     /// `None` if there are none. Only heights that two healthy nodes have reached are considered.
     pub(crate) fn uncompared_heights(&self) -> Option<(u64, u64)> {
         let free = |(i, node): (usize, &NodeTrack)| {
-            (node.started && !node.has_infra_error && !self.is_taken_out(i)).then_some(node.max_height)
+            (node.started && !node.has_infra_error && !self.is_taken_out(i)).then(|| self.final_height_of(i))
         };
         let mut best: Vec<u64> = self.nodes.iter().enumerate().filter_map(free).collect();
         best.sort_unstable_by(|a, b| b.cmp(a));
-        let second = self.final_height(best.get(1).copied().unwrap_or(0));
+        let second = best.get(1).copied().unwrap_or(0);
         let uncompared = self.agreement.blocks.uncompared(self.coverage_height()?.min(second));
         uncompared.filter(|_| !self.is_disabled(Invariant::Coverage))
     }
@@ -34,7 +34,7 @@ impl Judge {
         let q = self.settle.coverage_goal.or_else(|| {
             let end = self.run.closed.unwrap_or(self.now);
             self.run.ready?;
-            Some(self.heights.quorum_at(Ms(end.0.saturating_sub(2000))))
+            Some(self.limit_to_finalized(self.heights.quorum_at(Ms(end.0.saturating_sub(2000)))))
         });
         q.map(|q| self.final_height(q))
     }
@@ -110,6 +110,11 @@ impl Judge {
         }
         self.check_load_commits();
         self.check_app_state_evidence(ready);
+        if self.nodes.len() > 1 && self.limit_to_finalized(1) == 0 && !self.is_disabled(Invariant::Coverage) {
+            let expected = "a block that two nodes have finalized, so that its hash can be compared";
+            let observed = "fewer than two nodes reported a finalized block";
+            self.add_finding(DraftFinding::new("evidence/coverage", ready, expected, observed));
+        }
         if let Some((count, first)) = self.uncompared_heights() {
             let expected = "the hash of every height from at least two nodes";
             let observed = format!("{count} heights were reported by fewer than two nodes, starting at {first}");
@@ -122,8 +127,8 @@ impl Judge {
     /// not report the same heights, because some binaries report only their latest state.
     fn check_app_state_evidence(&mut self, ready: Ms) {
         let responded = self.nodes.iter().filter(|node| node.last.is_some()).count();
-        let long =
-            self.blocks_behind(self.heights.quorum, 0) >= APP_STATE_MIN_BLOCKS && self.now.since(ready) >= MAX_GAP;
+        let long = self.blocks_behind(self.limit_to_finalized(self.heights.quorum), 0) >= APP_STATE_MIN_BLOCKS
+            && self.now.since(ready) >= MAX_GAP;
         if self.is_disabled(Invariant::AppState) || responded < 2 || !long || !self.agreement.states.is_empty() {
             return;
         }

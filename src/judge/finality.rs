@@ -1,4 +1,5 @@
-//! Buffers reported blocks until they are deep enough to count as final. Chains with instant finality buffer nothing.
+//! Buffers reported blocks until they are final: deep enough, and not above the finalized height that their node
+//! reports. Chains with instant finality buffer nothing.
 
 use trialnet_model::record::Header;
 
@@ -8,6 +9,19 @@ impl Judge {
     /// Returns the highest final height on a node whose tip is at `height`.
     pub(crate) const fn final_height(&self, height: u64) -> u64 {
         height.saturating_sub(self.finality_depth)
+    }
+
+    /// Returns the highest final height on node `i`.
+    pub(crate) fn final_height_of(&self, i: usize) -> u64 {
+        let node = &self.nodes[i];
+        (self.final_height(node.max_height)).min(node.finalized.unwrap_or(u64::MAX))
+    }
+
+    /// Limits `height` to the highest height that two nodes have finalized, if the nodes report one.
+    pub(crate) fn limit_to_finalized(&self, height: u64) -> u64 {
+        let mut finalized: Vec<u64> = self.nodes.iter().filter_map(|node| node.finalized).collect();
+        finalized.sort_unstable_by(|a, b| b.cmp(a));
+        (finalized.get(1).or(finalized.first())).map_or(height, |finalized| height.min(*finalized))
     }
 
     /// Compares a header from node `i` with the other nodes' headers, or buffers it until its block is final.
@@ -29,12 +43,12 @@ impl Judge {
     }
 
     fn is_final(&self, i: usize, height: u64) -> bool {
-        self.finality_depth == 0 || height <= self.final_height(self.nodes[i].max_height)
+        (self.finality_depth == 0 && self.nodes[i].finalized.is_none()) || height <= self.final_height_of(i)
     }
 
     /// Compares the buffered headers and application states of node `i` that became final when its height grew.
     pub(crate) fn flush_finalized(&mut self, i: usize) {
-        let from = self.final_height(self.nodes[i].max_height).saturating_add(1);
+        let from = self.final_height_of(i).saturating_add(1);
         let pending = self.nodes[i].pending_headers.split_off(&from);
         for header in std::mem::replace(&mut self.nodes[i].pending_headers, pending).into_values() {
             self.compare_hash(i, header.height, &header.hash, Some(&header));

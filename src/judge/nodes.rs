@@ -34,6 +34,8 @@ pub(crate) struct NodeTrack {
     pub(crate) exit_code: Option<i32>,
     /// The highest height that the node ever reported.
     pub(crate) max_height: u64,
+    /// The highest finalized height that the node ever reported; `None` if the chain reports none.
+    pub(crate) finalized: Option<u64>,
     /// The node's response to the most recently sent status poll that succeeded.
     pub(crate) last: Option<Sample>,
     /// The node's highest height since its data was last removed. A lower height is a regression.
@@ -218,7 +220,7 @@ impl Judge {
     pub(crate) fn on_sample(&mut self, i: usize, sample: &Sample) {
         self.record_poll(i, sample.sent);
         // Without instant finality, the tip's hash may still change.
-        if sample.height > 0 && !sample.hash.is_empty() && self.finality_depth == 0 {
+        if sample.height > 0 && !sample.hash.is_empty() && self.finality_depth == 0 && sample.finalized.is_none() {
             self.compare_hash(i, sample.height, &sample.hash, None);
         }
         self.check_chain_id(i, &sample.chain);
@@ -240,6 +242,10 @@ impl Judge {
         node.last = Some(sample.clone());
         if node.corruption == Corruption::Started && sample.height > 0 {
             node.corruption = Corruption::No;
+        }
+        if sample.finalized > node.finalized {
+            node.finalized = sample.finalized;
+            self.flush_finalized(i);
         }
         self.check_regression(i, sample);
         self.update_heights(i, sample.height, sample.sent);
@@ -300,6 +306,7 @@ impl Judge {
         let floor = node.floor;
         node.floor = floor.max(sample.height);
         let least = floor.saturating_sub(self.finality_depth.saturating_sub(1));
+        let least = least.min(node.finalized.unwrap_or(u64::MAX));
         if sample.height < least && !self.is_disabled(Invariant::HeightRegression) {
             let before = if least == floor {
                 "as this node reported before".to_owned()

@@ -39,7 +39,8 @@ impl Judge {
 
     pub(crate) fn begin_settle(&mut self) {
         self.mark_ending(|_| true);
-        self.settle.coverage_goal.get_or_insert(self.heights.quorum);
+        let goal = self.limit_to_finalized(self.heights.quorum);
+        self.settle.coverage_goal.get_or_insert(goal);
         self.settle.mark = Some((self.heights.max, self.now));
         self.restart_settle();
     }

@@ -68,6 +68,8 @@ struct Sim {
     understate_by: Vec<u64>,
     /// Whether the nodes report their application state.
     states: bool,
+    /// The finalized height that every node reports, up to its own height.
+    finalized: Option<u64>,
     records: Vec<TimedRecord>,
     judge: Judge,
     findings: Vec<Finding>,
@@ -252,6 +254,7 @@ impl Sim {
             wrong_hashes: BTreeMap::new(),
             understate_by: vec![0; nodes],
             states: true,
+            finalized: None,
             records: Vec::new(),
             judge: Judge::new(plan),
             findings: Vec::new(),
@@ -371,6 +374,7 @@ impl Sim {
             sent: Ms(sent),
             took: Ms(2),
             height,
+            finalized: self.finalized.map(|finalized| finalized.min(height)),
             hash,
             catching_up: false,
             version: "1".to_owned(),

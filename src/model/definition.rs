@@ -32,6 +32,8 @@ pub struct Definition {
     pub fatal_log_patterns: Vec<String>,
     /// How trialnet reads the nodes.
     pub queries: Queries,
+    /// Whether the chain makes blocks only for transactions, so that trialnet must send one per block time.
+    pub blocks_need_txs: bool,
 }
 
 impl Definition {

@@ -216,6 +216,26 @@ impl Queries {
         provided.or_else(|| self.client.is_none().then_some(false))
     }
 
+    /// Returns whether trialnet can find out that a transaction is committed.
+    #[must_use]
+    pub const fn can_find_tx(&self) -> bool {
+        self.tx.is_some() || self.client.is_some()
+    }
+
+    /// Returns the queries that the observer polls, each with its name.
+    pub fn polled(&self) -> impl Iterator<Item = (&'static str, &Query)> {
+        let all = [
+            ("height", self.height.as_ref()),
+            ("finalized", self.finalized.as_ref()),
+            ("block", self.block.as_ref().map(|block| &block.query)),
+            ("peers", self.peers.as_ref()),
+            ("syncing", self.syncing.as_ref()),
+            ("version", self.version.as_ref()),
+            ("validators", self.validators.as_ref().map(|list| &list.query)),
+        ];
+        all.into_iter().filter_map(|(name, query)| Some((name, query?)))
+    }
+
     /// Returns whether trialnet can submit transactions: with `send_tx`, or as plain text to a CometBFT application.
     #[must_use]
     pub fn can_send_tx(&self) -> bool {

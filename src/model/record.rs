@@ -460,6 +460,9 @@ pub struct Sample {
     pub took: Ms,
     /// The latest height; 0 before the first block.
     pub height: u64,
+    /// The highest finalized height; `None` if the chain does not report one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub finalized: Option<u64>,
     /// The hash of the latest block, in upper-case hex; empty before the first block.
     pub hash: String,
     /// Whether the node reports that it is catching up.

@@ -211,6 +211,7 @@ pub fn status(node: &str, sent: u64, height: u64) -> Record {
         sent: Ms(sent),
         took: Ms(1),
         height,
+        finalized: None,
         hash: format!("{height:064X}"),
         catching_up: false,
         version: "1".into(),

@@ -131,6 +131,8 @@ pub enum NodeDefect {
     Late(u64),
     /// It has lost all transactions.
     LosesTxs,
+    /// The node rejects every transaction.
+    RejectsTxs,
 }
 
 /// How long the simulated kubelet takes to restart a node.
@@ -178,6 +180,12 @@ impl Memory {
     pub fn start_at(&self, height: u64) {
         let mut world = self.lock();
         (world.first, world.height) = (height, height - 1);
+    }
+
+    /// Returns the number of transactions that the nodes have accepted.
+    #[must_use]
+    pub fn count_txs(&self) -> usize {
+        self.lock().txs.len()
     }
 
     /// Makes a node exit with this code.

@@ -208,6 +208,9 @@ impl NodeClient for Rpc {
             self.height().await?;
             let hash = hex::encode_upper(Sha256::digest(bytes));
             let mut world = self.memory.lock();
+            if world.has(self.index, NodeDefect::RejectsTxs) {
+                return Err(refused("insufficient funds"));
+            }
             let next = world.height + 1;
             if world.txs.insert(hash.clone(), next).is_none() {
                 world.change_power(bytes);

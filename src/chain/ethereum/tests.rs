@@ -216,7 +216,7 @@ async fn node_with_balances(holdings: BTreeMap<String, u128>) -> Rpc {
     let address = crate::rpc::serve(handler).await;
     Client::new()
         .unwrap()
-        .node(address, BuiltinClient::Ethereum, trialnet_testutil::HANG_GUARD)
+        .node(address, crate::BuiltinClient::Ethereum, trialnet_testutil::HANG_GUARD)
 }
 
 #[tokio::test]

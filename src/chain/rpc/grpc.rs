@@ -244,3 +244,98 @@ impl Call<'_> {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Bytes;
+    use axum::http::Uri;
+    use prost_reflect::prost_types::field_descriptor_proto::Type;
+    use prost_reflect::prost_types::{
+        DescriptorProto, FieldDescriptorProto, MethodDescriptorProto, ServiceDescriptorProto,
+    };
+    use serde_json::json;
+    use trialnet_testutil::HANG_GUARD;
+
+    use super::*;
+    use crate::rpc::{Client, serve};
+    use crate::template::Variables;
+
+    /// Returns a file that defines `test.Chain/Echo` and imports a file that the server lacks.
+    fn file() -> FileDescriptorProto {
+        let field = FieldDescriptorProto {
+            name: Some("block_height".into()),
+            number: Some(1),
+            r#type: Some(Type::Uint64.into()),
+            ..FieldDescriptorProto::default()
+        };
+        let method = MethodDescriptorProto {
+            name: Some("Echo".into()),
+            input_type: Some(".test.Block".into()),
+            output_type: Some(".test.Block".into()),
+            ..MethodDescriptorProto::default()
+        };
+        FileDescriptorProto {
+            name: Some("test.proto".into()),
+            package: Some("test".into()),
+            syntax: Some("proto3".into()),
+            dependency: vec!["options.proto".into()],
+            message_type: vec![DescriptorProto {
+                name: Some("Block".into()),
+                field: vec![field],
+                ..DescriptorProto::default()
+            }],
+            service: vec![ServiceDescriptorProto {
+                name: Some("Chain".into()),
+                method: vec![method],
+                options: None,
+            }],
+            ..FileDescriptorProto::default()
+        }
+    }
+
+    /// Calls a server that has only v1alpha reflection. It uses HTTP/1, because the test server has no HTTP/2.
+    async fn call(method: &str, body: Value) -> Result<Value, RpcError> {
+        let address = serve(|uri: Uri, body: Bytes| async move {
+            let (status, message) = match uri.path() {
+                "/test.Chain/Echo" => ("0", body[5..].to_vec()),
+                path if path.contains("v1alpha") => {
+                    let symbol = Lookup::decode(&body[5..]).unwrap().symbol;
+                    let files = symbol.map(|_| FileDescriptorSet { file: vec![file()] });
+                    ("0", LookupResult { files }.encode_to_vec())
+                }
+                _ => ("12", Vec::new()),
+            };
+            let length = u32::try_from(message.len()).unwrap().to_be_bytes();
+            ([("grpc-status", status)], [vec![0], length.to_vec(), message].concat())
+        });
+        let connection = Client::new().unwrap().connect(address.await.into(), HANG_GUARD);
+        let operation = Operation::Grpc {
+            method: method.into(),
+            body,
+            descriptors: None,
+        };
+        let request = Request::new("rpc", operation);
+        let channel = Channel {
+            http: connection.http().clone(),
+            types: DescriptorPool::new(),
+        };
+        lock(&connection.channels).insert(request.clone(), channel);
+        connection.send(&request, &Variables::default()).await
+    }
+
+    #[tokio::test]
+    async fn reflection_provides_the_message_types() {
+        for height in [0, 7] {
+            let response = call("test.Chain/Echo", json!({ "block_height": height })).await;
+            assert_eq!(response, Ok(json!({ "block_height": height.to_string() })));
+        }
+    }
+
+    #[tokio::test]
+    async fn errors_list_the_valid_names() {
+        let error = call("test.Chain/Ecco", json!({})).await.unwrap_err().to_string();
+        assert!(error.ends_with("similar methods: test.Chain/Echo"), "{error}");
+        let error = call("test.Chain/Echo", json!({ "height": 1 })).await.unwrap_err();
+        assert!(error.to_string().contains("(fields: block_height)"), "{error}");
+    }
+}

@@ -298,3 +298,6 @@ fn hash(value: &Value) -> Result<String, RpcError> {
     }
     Ok(normalize_hex(digits.to_owned()).unwrap_or(text))
 }
+
+#[cfg(test)]
+mod tests;

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::rpc::{Committed, Rpc, RpcError};
-use trialnet_chain::{Balances, SENDERS, tx_bytes};
+use trialnet_chain::{Balances, Queries, SENDERS, tx_bytes};
 use trialnet_model::error::InfraCode;
 use trialnet_model::record::{BalancesResult, Record, TxEvent};
 use trialnet_model::sync::lock;
@@ -253,6 +253,7 @@ impl Network {
         let Ok(hash) = transactions.send_load(&self.plan, &tracker.load, &rpc, n).await else {
             return false;
         };
+        let tracked = tracked && self.plan.network.queries().is_none_or(Queries::can_find_tx);
         if tracked && let Ok(slot) = Arc::clone(&tracker.slots).try_acquire_owned() {
             let network = Arc::clone(&self);
             self.spawn(async move {

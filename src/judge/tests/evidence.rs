@@ -379,6 +379,7 @@ fn a_node_of_another_chain_is_noticed() {
         sent: Ms(sim.at + 1),
         took: Ms(1),
         height: 6,
+        finalized: None,
         hash: String::new(),
         catching_up: false,
         version: "1".to_owned(),

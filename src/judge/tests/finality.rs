@@ -145,3 +145,43 @@ fn isolated_sealers_may_produce_only_a_few_blocks() {
         Some(0),
     );
 }
+
+/// Returns a running network whose nodes report a finalized height, and its current tip.
+fn finalizing(finalized: u64) -> (Sim, u64) {
+    let mut sim = Sim::begin(&plan(4));
+    sim.finalized = Some(finalized);
+    sim.ready();
+    sim.run(3000);
+    let tip = sim.tip;
+    (sim, tip)
+}
+
+#[test]
+fn blocks_above_the_finalized_height_may_differ_and_be_dropped() {
+    let (mut sim, tip) = finalizing(5);
+    sim.wrong_hashes.insert((2, tip + 1), "OTHER".to_owned());
+    sim.run(2000);
+    sim.at += 1;
+    sim.sample(2, sim.tip - 2);
+    sim.run(2000);
+    let report = sim.finish();
+    assert_passed(&report);
+    assert_eq!(report.coverage.total, 5);
+}
+
+#[test]
+fn a_fork_is_reported_once_it_is_finalized() {
+    let (mut sim, tip) = finalizing(5);
+    sim.wrong_hashes.insert((2, tip + 1), "OTHER".to_owned());
+    sim.run(2000);
+    assert!(sim.findings.is_empty(), "{:?}", sim.findings);
+    sim.finalized = Some(tip + 1);
+    sim.run(2000);
+    assert_finding(&sim.finish(), "safety/fork", Class::SafetyViolated, Some(2));
+}
+
+#[test]
+fn a_run_without_a_finalized_block_is_inconclusive() {
+    let (mut sim, _) = finalizing(0);
+    assert_only_finding(&sim.finish(), "evidence/coverage", Class::Inconclusive, None);
+}

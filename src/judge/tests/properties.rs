@@ -252,6 +252,7 @@ fn extreme_record(kind: usize, node: usize, [one, two, three]: [u64; 3]) -> Reco
             sent,
             took: Ms(three),
             height: two,
+            finalized: None,
             hash: format!("H{}", two % 3),
             catching_up: false,
             version: "1".to_owned(),

@@ -51,6 +51,9 @@ tables! {
         client: BuiltinClient,
         /// The queries with which trialnet reads a node.
         queries: Queries,
+        /// Whether the chain makes blocks without transactions. If false, trialnet sends one transaction per block time
+        /// throughout a run. Default: true.
+        empty_blocks: bool,
     }
 
     /// A binary on the host, a program in a container image, or both.

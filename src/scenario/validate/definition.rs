@@ -11,7 +11,7 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::{Component, Definition, Job};
 use trialnet_model::query::BuiltinClient;
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::spec::JobOutput;
+use trialnet_model::spec::{Addresses, JobOutput};
 use trialnet_model::{App, FORMAT, Ms, Plan, RpcData};
 
 use super::{Checker, RequestScope};
@@ -90,6 +90,7 @@ impl Checker<'_> {
             inputs: raw::values(keys.inputs.as_ref()),
             files: self.file_templates(keys.files.as_ref()),
             genesis: keys.genesis.value(),
+            blocks_need_txs: keys.empty_blocks.value() == Some(false),
             genesis_delay: delay.unwrap_or_default(),
             // Replaced when the nodes are known. If that fails, this client avoids follow-on errors about missing queries.
             queries: BuiltinClient::Cometbft.into(),
@@ -279,17 +280,28 @@ impl Checker<'_> {
     /// Checks that the definition can start the scenario's nodes, and renders its templates with placeholders.
     fn check_definition(&mut self, keys: &raw::Definition, at: &Span) {
         let plan = self.plan.clone();
-        let (network, addresses) = (&plan.network, placeholder_addresses(&plan));
+        let network = &plan.network;
         let Some(definition) = &network.definition else { return };
-        let outputs = match network.attach {
-            Some(_) => BTreeMap::new(),
-            None => self.check_setup(keys, &plan, definition, at),
+        let (addresses, outputs) = match network.attach {
+            Some(_) => (Addresses::default(), BTreeMap::new()),
+            None => (
+                placeholder_addresses(&plan),
+                self.check_setup(keys, &plan, definition, at),
+            ),
         };
         let variables = NetworkVariables::new(&plan, &addresses, &outputs).of_node(0);
         let layout = chain_by_name(CUSTOM).layout(network);
         let scope = RequestScope::new(&variables, &layout);
-        let queries = self.queries(keys.client.as_ref(), keys.queries.as_ref(), at, scope);
-        if let (Some(queries), Some(definition)) = (queries, &mut self.plan.network.definition) {
+        let Some(queries) = self.queries(keys.client.as_ref(), keys.queries.as_ref(), at, scope) else {
+            return;
+        };
+        if let Some(at) =
+            (keys.empty_blocks.key_span()).filter(|_| definition.blocks_need_txs && !queries.can_send_tx())
+        {
+            let message = "`empty_blocks = false` requires a `send_tx` query";
+            self.report(code::QUERY, at, message, "needs transactions", "add it to `[queries]`");
+        }
+        if let Some(definition) = &mut self.plan.network.definition {
             definition.queries = queries;
         }
     }
@@ -395,7 +407,10 @@ impl Checker<'_> {
             RpcData::Blocks | RpcData::Parents | RpcData::States => {
                 ("no RPC query is defined for blocks", "add `block` to `[queries]`")
             }
-            RpcData::Validators => ("these nodes do not report the validator set", "remove this expectation"),
+            RpcData::Validators => (
+                "no RPC query is defined for the validators",
+                "add `validators` to `[queries]`",
+            ),
         };
         self.reject(code::UNSUPPORTED, at, message, "not available over RPC", help)
     }

@@ -66,6 +66,7 @@ impl Checker<'_> {
             }
             "tx" => {
                 let raw = expect.tx.as_ref()?;
+                self.require_tx_query(&raw.key)?;
                 let of = self.reference(&raw.of, RefKind::Tx);
                 self.within(of.map(|of| Condition::Tx { of }), &raw.within)
             }

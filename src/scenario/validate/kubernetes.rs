@@ -80,6 +80,7 @@ impl Checker<'_> {
             let message = "an in-cluster observer would create a pod in a namespace that trialnet does not own";
             let help = "use `from = \"host\"`, which leaves the namespace unchanged";
             self.forbid_attached(&from.at, message, help);
+            self.check_queries_from_cluster(&from.at);
         }
     }
 
@@ -95,6 +96,15 @@ impl Checker<'_> {
             let message =
                 "`api_outage` requires an in-cluster observer: the host reaches the nodes through the API server";
             (message.to_owned(), "add `from = \"cluster\"` under [observe]")
+        } else if self
+            .plan
+            .network
+            .definition
+            .as_ref()
+            .is_some_and(|chain| chain.blocks_need_txs)
+        {
+            let message = "with `empty_blocks = false`, trialnet needs the API server to send transactions";
+            (message.to_owned(), "remove this step")
         } else if let Some(id) = active.map(|tracked| &tracked.fault.id) {
             let message = format!("fault `{id}` may be active, and trialnet needs the API server to keep it injected");
             (message, "heal the fault before this step")

@@ -118,6 +118,42 @@ impl Checker<'_> {
         (self.problems.len() == before).then_some(queries)
     }
 
+    /// Reports the first query that the in-cluster observer, which is selected at the span `at`, cannot send.
+    pub(super) fn check_queries_from_cluster(&mut self, at: &Span) {
+        let variables = Variables::default().with("height", &1.into());
+        let mut polled = self.plan.network.queries().into_iter().flat_map(Queries::polled);
+        let problem = polled.find_map(|(name, Query { request, .. })| {
+            let reason = match RenderedRequest::new(request, &variables) {
+                _ if request.is_command() => "is a command",
+                _ if request.tls => "uses TLS",
+                Err(_) => "uses another template variable than `height`",
+                Ok(_) => return None,
+            };
+            Some(format!(
+                "the in-cluster observer cannot send the `{name}` query, which {reason}"
+            ))
+        });
+        drop(polled);
+        if let Some(message) = problem {
+            self.report(code::QUERY, at, message, "not supported", "use `from = \"host\"`");
+        }
+    }
+
+    /// Rejects the expectation at the span `at` if trialnet cannot look up transactions.
+    pub(super) fn require_tx_query(&mut self, at: &Span) -> Option<()> {
+        if self.plan.network.queries().is_none_or(Queries::can_find_tx) {
+            return Some(());
+        }
+        let message = "the chain definition has no query that looks up a transaction";
+        self.reject(
+            code::UNSUPPORTED,
+            at,
+            message,
+            "not available",
+            "add `tx` to `[queries]`",
+        )
+    }
+
     /// Validates a query that must depend on the template variable `name`, of which `examples` are two values.
     fn lookup(
         &mut self,

@@ -146,7 +146,14 @@ impl Checker<'_> {
             let plain = |text: &str| !text.is_empty() && text.len() <= 1000 && !text.contains(['=', ':', '"', '\\']);
             plain(key) && plain(rest) && key != "val" && value.chars().all(|letter| letter.is_ascii_graphic())
         });
-        if fits {
+        // A `send_tx` query builds the transaction from any text.
+        if fits
+            || self
+                .plan
+                .network
+                .queries()
+                .is_some_and(|queries| queries.send_tx.is_some())
+        {
             return Some(TxBody::Raw(value.value.clone()));
         }
         let message = format!("invalid transaction \"{value}\"");

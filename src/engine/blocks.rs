@@ -1,0 +1,100 @@
+//! Sends one transaction per block time to a chain that makes no empty blocks, so that its progress can be judged.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, timeout};
+use trialnet_chain::load_tx;
+use trialnet_chain::rpc::RpcError;
+use trialnet_model::Ms;
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::record::RpcFailure;
+
+use crate::network::{Network, RPC_TIMEOUT};
+
+/// The result of sending a transaction.
+type Sent = Result<(), RpcError>;
+
+/// How long trialnet may be unable to send to any node before that is an infrastructure error.
+const NOT_SENT_TIMEOUT: Ms = Ms::secs(10);
+
+impl Network {
+    /// Starts sending the transactions, if the chain needs them. The receiver holds `Ok` once a node has accepted one,
+    /// and until then the last error.
+    pub(crate) fn start_block_txs(self: &Arc<Self>) -> watch::Receiver<Sent> {
+        let (first, receiver) = watch::channel(Ok(()));
+        if self
+            .plan
+            .network
+            .definition
+            .as_ref()
+            .is_some_and(|chain| chain.blocks_need_txs)
+        {
+            first.send_modify(|first| *first = Err(no_response()));
+            self.spawn(Arc::clone(self).send_block_txs(first));
+        }
+        receiver
+    }
+
+    async fn send_block_txs(self: Arc<Self>, first: watch::Sender<Sent>) {
+        let mut tick = tokio::time::interval(self.plan.network.block_time.duration());
+        tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let (mut sending, mut reached) = (JoinSet::new(), Instant::now());
+        for number in 0.. {
+            tick.tick().await;
+            // A node without a quorum may not respond, which must not delay the next transaction.
+            sending.spawn(Arc::clone(&self).send_block_tx(number));
+            while let Some(Ok(sent)) = sending.try_join_next() {
+                if first.borrow().is_err() {
+                    first.send_modify(|first| first.clone_from(&sent));
+                }
+                match sent {
+                    Err(error) if first.borrow().is_ok() && error.to_failure().0.is_infrastructure() => {
+                        if reached.elapsed() > NOT_SENT_TIMEOUT.duration() {
+                            return self.engine.record(no_blocks(error));
+                        }
+                    }
+                    _ => reached = Instant::now(),
+                }
+            }
+        }
+    }
+
+    /// Offers a transaction to the nodes in turn until one accepts it. Each transaction starts at the next node.
+    async fn send_block_tx(self: Arc<Self>, number: usize) -> Sent {
+        let bytes = load_tx(self.plan.seed, "blocks", number as u64, 0);
+        let (count, mut errors) = (self.rpc.len(), Vec::new());
+        let offer = async {
+            for rpc in self.rpc.values().cycle().skip(number % count).take(count) {
+                match rpc.send_tx(&bytes).await {
+                    Ok(_) => return true,
+                    Err(error) => errors.push(error),
+                }
+            }
+            false
+        };
+        if timeout(RPC_TIMEOUT.duration(), offer).await == Ok(true) {
+            return Ok(());
+        }
+        // A node's own error is the most informative one.
+        let rank = |error: &RpcError| {
+            (
+                error.to_failure().0.is_infrastructure(),
+                matches!(error, RpcError::Failed { .. }),
+            )
+        };
+        Err(errors.into_iter().min_by_key(rank).unwrap_or_else(no_response))
+    }
+}
+
+fn no_response() -> RpcError {
+    let (cause, detail) = (RpcFailure::Timeout, "no response".to_owned());
+    RpcError::Failed { cause, detail }
+}
+
+/// Returns the error for a chain that makes no blocks because trialnet's transactions do not reach it.
+pub(crate) fn no_blocks(cause: RpcError) -> InfraError {
+    let message = "the chain has `empty_blocks = false`, but no node accepts the transactions of its `send_tx` query";
+    InfraError::new(InfraCode::Rpc, message).caused_by(cause)
+}
