@@ -35,7 +35,6 @@ use trialnet_model::link::{LinkId, LinkShape, STREAM_HEADERS, TYPICAL_MTU, rate_
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName};
 
-pub use self::advertised::AdvertisedDef;
 use super::supervise::protocol::SpecLink;
 
 /// How many bytes a proxy may buffer in each direction of a delayed connection. Allows 40 MB/s at a delay of 100 ms.
@@ -68,6 +67,8 @@ pub struct LinkDef {
     pub listen: SocketAddr,
     /// The listen address of the dialed node.
     pub target: SocketAddr,
+    /// The address that the dialed node advertises, through which the dialing node also reaches this proxy.
+    pub advertised: Option<SocketAddr>,
     /// The source IP from which the proxy connects to the dialed node; `None` lets the OS choose.
     pub source: Option<IpAddr>,
     /// The addresses with which trialnet measures this link's throughput; `None` if the host has no loopback address

@@ -10,7 +10,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use trialnet_agent::proxy::{AdvertisedDef, ThroughputProbe, unknown_link};
+use trialnet_agent::proxy::{ThroughputProbe, unknown_link};
 use trialnet_agent::supervise::local::protocol::LocalRequest;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::link::LinkId;
@@ -30,22 +30,6 @@ const PORT_STEP: u16 = 1000;
 pub(super) fn port_address(addresses: &Addresses, node: &str, port: &str) -> Result<SocketAddr, InfraError> {
     let address = (addresses.nodes.get(node)).and_then(|own| Some(SocketAddr::new(own.ip, *own.ports.get(port)?)));
     address.ok_or_else(|| InfraError::new(InfraCode::Io, format!("{node} has no port named {port}")).on_node(node))
-}
-
-/// Returns the listeners to open at the advertised addresses: one for each port that a link leads to.
-pub(super) fn define_advertised(addresses: &Addresses) -> Vec<AdvertisedDef> {
-    let mut listeners: BTreeMap<SocketAddr, BTreeMap<_, _>> = BTreeMap::new();
-    for (link, proxy) in &addresses.links {
-        if let Some(listen) = addresses
-            .nodes
-            .get(&link.to)
-            .and_then(|to| to.advertised.get(&link.port))
-        {
-            listeners.entry(*listen).or_default().insert(link.from.clone(), *proxy);
-        }
-    }
-    let define = |(listen, proxies)| AdvertisedDef { listen, proxies };
-    listeners.into_iter().map(define).collect()
 }
 
 /// Returns 127.N.`third`.`fourth`, where N is the second octet of `ip`; `None` if N is 0 or `ip` is IPv6.
@@ -142,11 +126,10 @@ fn in_slot(
     }
     let numbers = choose_numbers(&listeners, may_shift)?;
     replace_ports(&mut addresses, |port| Ok(numbers[&port]))?;
-    for (request, octet) in requests.iter().zip(1..=u8::MAX) {
-        addresses.nodes.entry(request.node.clone()).and_modify(|node| {
-            let advertised = |(name, &port): (&String, &u16)| (name.clone(), ([127, slot, octet, octet], port).into());
-            node.advertised = node.ports.iter().map(advertised).collect();
-        });
+    for node in addresses.nodes.values_mut() {
+        let IpAddr::V4(ip) = node.ip else { continue };
+        let ip = [127, slot, ip.octets()[3], ip.octets()[3]];
+        (node.advertised).extend(node.ports.iter().map(|(name, port)| (name.clone(), (ip, *port).into())));
     }
     Ok(addresses)
 }
@@ -279,12 +262,9 @@ mod tests {
         assert_eq!(addresses.nodes["n-1"].volumes["data"], Path::new("/h/n-1/data"));
         assert_eq!(addresses.links[&links[0]].to_string(), "127.126.1.2:21656");
         assert_eq!(addresses.links[&links[1]].to_string(), "127.126.2.1:21656");
-        let advertised = &define_advertised(&addresses)[1];
-        assert_eq!(advertised.listen, addresses.nodes["n-1"].advertised["p2p"]);
-        assert_eq!(advertised.listen.to_string(), "127.126.2.2:21656");
         assert_eq!(
-            advertised.proxies,
-            [("n-0".to_owned(), addresses.links[&links[0]])].into()
+            addresses.nodes["n-1"].advertised["p2p"].to_string(),
+            "127.126.2.2:21656"
         );
         assert_eq!(
             link_source(addresses.nodes["n-0"].ip).unwrap().to_string(),

@@ -91,6 +91,7 @@ impl Deployer for Local {
                 link: link.clone(),
                 listen,
                 target: address::port_address(&addresses, &link.to, &link.port)?,
+                advertised: addresses.nodes[&link.to].advertised.get(&link.port).copied(),
                 source: (addresses.nodes.get(&link.from)).and_then(|from| address::link_source(from.ip)),
                 throughput_probe: address::throughput_probe(listen),
             })
@@ -98,8 +99,6 @@ impl Deployer for Local {
         let defs = links.iter().map(define).collect::<Result<_, InfraError>>()?;
         let baseline = blocking(traffic::Baseline::read).await?;
         self.command(LocalRequest::OpenLinks(defs)).await?;
-        let advertised = address::define_advertised(&addresses);
-        self.command(LocalRequest::OpenAdvertised(advertised)).await?;
         self.shared.network.get_or_init(|| (addresses.clone(), baseline));
         Ok(addresses)
     }

@@ -11,7 +11,7 @@ use crate::quorum::{Effect, ExpectedLiveness, NetworkModel, connected_components
 pub struct Discovery {
     /// The (node, seed node) pairs in which the node asks the seed node for addresses.
     pub seeds: BTreeSet<(usize, usize)>,
-    /// The (dialing, dialed) pairs of the network's links whose nodes are not configured with each other's address.
+    /// The (dialing, dialed) pairs of the default links of those nodes. Only a seed node is configured to dial them.
     pub links: BTreeSet<(usize, usize)>,
 }
 

@@ -6,63 +6,52 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
-use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
-use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_model::NodeName;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 
-use super::{Direction, Links, Route, Shape, listen, proxy_connection, serve};
-use crate::ownership;
+use super::{LinkDef, Links, connect, listen, serve};
+use crate::ownership::find_dialing_node;
 
-/// The address that a node advertises for one of its peer ports, and the links that lead to that port.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AdvertisedDef {
-    /// The advertised address.
-    pub listen: SocketAddr,
-    /// The address of each link's proxy, by dialing node. Connections from any other process are reset.
-    pub proxies: BTreeMap<NodeName, SocketAddr>,
-}
+/// The address of each proxy that leads to one port of a node, by dialing node.
+type Proxies = BTreeMap<NodeName, SocketAddr>;
 
 impl Links {
-    /// Listens at an advertised address for connections from the nodes of the run with the ID `run`.
-    pub(crate) fn open_advertised(&mut self, def: AdvertisedDef, run: &str) -> Result<(), InfraError> {
+    /// Opens the proxies of the links, and listens at their advertised addresses for the nodes of the run `run`.
+    pub(crate) fn open_local(&mut self, defs: Vec<LinkDef>, run: &str) -> Result<(), InfraError> {
+        let mut listeners: BTreeMap<SocketAddr, Proxies> = BTreeMap::new();
+        for def in defs {
+            if let Some(address) = def.advertised {
+                (listeners.entry(address).or_default()).insert(def.link.from.clone(), def.listen);
+            }
+            self.open(def)?;
+        }
         let _entered = self.runtime.enter();
-        let failure = format!("cannot listen on the advertised address {}", def.listen);
-        let listener = listen(def.listen).context(InfraCode::Address, failure)?;
-        let (def, run): (_, Arc<str>) = (Arc::new(def), run.into());
-        let forward = move |client| forward_to_link(client, Arc::clone(&def), Arc::clone(&run));
-        let task = tokio::spawn(serve(listener, forward));
-        self.advertised.push(AbortOnDropHandle::new(task));
+        for (address, proxies) in listeners {
+            let failure = format!("cannot listen on the advertised address {address}");
+            let (listener, run) = (listen(address).context(InfraCode::Address, failure)?, run.to_owned());
+            let forward = move |client| forward_to_link(client, address, proxies.clone(), run.clone());
+            let task = tokio::spawn(serve(listener, forward));
+            self.advertised.push(AbortOnDropHandle::new(task));
+        }
         Ok(())
     }
 }
 
-async fn forward_to_link((client, address): (TcpStream, SocketAddr), def: Arc<AdvertisedDef>, run: Arc<str>) {
-    let server = def.listen;
-    let dialer = tokio::task::spawn_blocking(move || ownership::find_dialing_node(&run, address, server)).await;
-    let Some(proxy) = dialer.ok().flatten().and_then(|node| def.proxies.get(&node)) else {
-        // In a pod, nothing listens at the address of a node that is not a peer.
+/// Forwards a connection to the link's own proxy, so that the link's faults and probes cover it.
+async fn forward_to_link((mut client, from): (TcpStream, SocketAddr), to: SocketAddr, proxies: Proxies, run: String) {
+    let forwarded = async {
+        let dialer = tokio::task::spawn_blocking(move || find_dialing_node(&run, from, to));
+        let mut proxy = connect(*proxies.get(&dialer.await.ok()??)?, None).await.ok()?;
+        client.set_nodelay(true).ok()?;
+        tokio::io::copy_bidirectional(&mut client, &mut proxy).await.ok()
+    };
+    if forwarded.await.is_none() {
+        // Reset the connection: the link's proxy did so too, or the client has no link.
         drop(client.set_zero_linger());
-        return;
-    };
-    let route = Route {
-        target: (proxy.ip().to_string(), proxy.port()),
-        source: None,
-        throughput_probe: None,
-        reached: AtomicBool::new(true),
-    };
-    let directions = [false, true].map(|reverse| Direction {
-        pacer: Arc::default(),
-        reverse,
-    });
-    // The link's own proxy applies the faults, so that the probes of the link cover this connection too.
-    let (_sender, no_faults) = watch::channel(Shape::default());
-    proxy_connection((client, address), Arc::new(route), directions, no_faults).await;
+    }
 }
 
 #[cfg(test)]
@@ -72,6 +61,7 @@ mod tests {
     use tokio::net::TcpListener;
     use tokio::process::Command;
     use tokio::runtime::Handle;
+    use trialnet_model::link::LinkId;
     use trialnet_testutil::reserve_port;
 
     use super::*;
@@ -85,13 +75,22 @@ mod tests {
         for node in ["a", "b"] {
             listeners.insert(node.to_owned(), TcpListener::bind("127.0.0.1:0").await.unwrap());
         }
-        let proxies = (listeners.iter()).map(|(node, listener)| (node.clone(), listener.local_addr().unwrap()));
-        let def = AdvertisedDef {
-            listen,
-            proxies: proxies.collect(),
+        let reserved = [reserve_port(), reserve_port()];
+        let define = |((node, target), (_, proxy)): ((&String, &TcpListener), &(_, SocketAddr))| LinkDef {
+            link: LinkId {
+                from: node.clone(),
+                to: "c".to_owned(),
+                port: "p2p".to_owned(),
+            },
+            listen: *proxy,
+            target: target.local_addr().unwrap(),
+            advertised: Some(listen),
+            source: None,
+            throughput_probe: None,
         };
         let mut links = Links::new(Handle::current());
-        links.open_advertised(def, &run).unwrap();
+        let defs = listeners.iter().zip(&reserved).map(define).collect();
+        links.open_local(defs, &run).unwrap();
 
         let (ip, port) = (listen.ip(), listen.port());
         let script = format!("exec 3<>/dev/tcp/{ip}/{port}; printf ${NODE_VARIABLE} >&3; read <&3");

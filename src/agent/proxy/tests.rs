@@ -29,6 +29,7 @@ fn link_to(target: SocketAddr) -> (Links, SocketAddr) {
             link: id(),
             listen,
             target,
+            advertised: None,
             source: None,
             throughput_probe: None,
         })
@@ -173,6 +174,7 @@ async fn link_pair() -> (Links, [(TcpListener, SocketAddr); 2]) {
             },
             listen: back,
             target: other.local_addr().unwrap(),
+            advertised: None,
             source: None,
             throughput_probe: None,
         })
@@ -278,6 +280,7 @@ async fn throughput_probe_is_routed_back_to_itself() {
             link: id(),
             listen,
             target: target.local_addr().unwrap(),
+            advertised: None,
             source: None,
             throughput_probe: Some(ThroughputProbe { from, to }),
         })

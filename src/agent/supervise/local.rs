@@ -162,10 +162,7 @@ impl LocalSupervisor {
                 return responder.respond(Ok(self.list_processes()));
             }
             LocalRequest::Define(defs) => defs.into_iter().try_for_each(|def| core.define(def)),
-            LocalRequest::OpenLinks(defs) => defs.into_iter().try_for_each(|def| core.links.open(def)),
-            LocalRequest::OpenAdvertised(defs) => {
-                (defs.into_iter()).try_for_each(|def| core.links.open_advertised(def, &self.entry.run))
-            }
+            LocalRequest::OpenLinks(defs) => core.links.open_local(defs, &self.entry.run),
             LocalRequest::SetLinks { shapes, rates } => core.set_links(&shapes, &rates),
             LocalRequest::Renew => {
                 core.renew_lease();

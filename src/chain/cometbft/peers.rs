@@ -4,7 +4,6 @@
 //! therefore advertised addresses, which lead any node to the proxy of its own link, or nowhere if it has no such link.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 
 use toml::Value;
 use trialnet_model::Node;
@@ -17,11 +16,10 @@ use crate::{ChainError, P2P};
 /// Adds the keys about peers to a node's `settings`, which already include the scenario's `p2p.pex`.
 pub(super) fn configure(context: &NodeContext<'_>, settings: &mut BTreeMap<&str, Value>) -> Result<(), ChainError> {
     let NodeContext { plan, index, .. } = *context;
-    let (nodes, discovery) = (&plan.network.nodes, &plan.network.discovery);
+    let discovery = &plan.network.discovery;
     let seed_nodes = discovery.seed_nodes();
-    let own_seeds = discovery.seeds.iter().filter(|(node, _)| *node == index);
-    let own_seeds: Vec<&Node> = own_seeds.map(|(_, seed)| &nodes[*seed]).collect();
-    let needs_pex = seed_nodes.contains(&index) || !own_seeds.is_empty();
+    let is_seed = seed_nodes.contains(&index);
+    let needs_pex = is_seed || discovery.seeds.iter().any(|(node, _)| *node == index);
     let pex = *settings.entry(PEX).or_insert(needs_pex.into()) == Value::Boolean(true);
     if needs_pex && !pex {
         return Err(context.config_error("`seeds` requires peer exchange; remove `\"p2p.pex\" = false`"));
@@ -30,22 +28,20 @@ pub(super) fn configure(context: &NodeContext<'_>, settings: &mut BTreeMap<&str,
     let advertised = |node: &Node| context.addresses.nodes.get(&node.name)?.advertised.get(P2P).copied();
     let (mut persistent, mut seeds) = (Vec::new(), Vec::new());
     for &(peer, link) in &context.peers {
-        let address: Option<SocketAddr> = if pex { advertised(peer) } else { Some(link) };
+        let address = if pex { advertised(peer) } else { Some(link) };
         let address = address.ok_or_else(|| context.config_error("peer exchange requires Linux or Kubernetes"))?;
         let entry = format!("{}@{address}", Key::derive(plan.seed, Purpose::Node, &peer.name).id());
+        let to = plan.node_index(&peer.name).unwrap_or(index);
         // A seed node disconnects the nodes that dial it, so only the seed node keeps their connection open.
-        let is_fixed = |to: usize| !seed_nodes.contains(&to) && !discovery.links.contains(&(index, to));
-        if own_seeds.contains(&peer) {
+        if discovery.seeds.contains(&(index, to)) {
             seeds.push(entry);
-        } else if plan.node_index(&peer.name).is_some_and(is_fixed) {
+        } else if !seed_nodes.contains(&to) && (is_seed || !discovery.links.contains(&(index, to))) {
             persistent.push(entry);
         }
     }
     settings.insert("p2p.persistent_peers", persistent.join(",").into());
-    if needs_pex {
-        settings.insert("p2p.seeds", seeds.join(",").into());
-        settings.insert("p2p.seed_mode", seed_nodes.contains(&index).into());
-    }
+    settings.insert("p2p.seeds", seeds.join(",").into());
+    settings.insert("p2p.seed_mode", is_seed.into());
     if let Some(address) = advertised(context.node) {
         settings.insert("p2p.external_address", address.to_string().into());
     }

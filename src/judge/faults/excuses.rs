@@ -111,7 +111,7 @@ impl Judge {
         let applies = |tracked: &FaultTrack| {
             tracked.is_declared() && tracked.applies_to(i) && !(tracked.impact.partitions && on_quorum_side)
         };
-        let is_cut_off = !on_quorum_side && self.is_disconnected_from_quorum(i);
+        let is_cut_off = !on_quorum_side && self.liveness_view.disconnected.contains(&i);
         is_cut_off || self.faults.iter().any(|tracked| counts(tracked) && applies(tracked))
     }
 

@@ -57,12 +57,10 @@ impl Judge {
             };
             let holds = |tracked: &FaultTrack| tracked.is_declared() && counts(tracked) && tracked.applies_to(*node);
             let by = |(other, tracked): (usize, &FaultTrack)| other != at && holds(tracked);
-            // A seed node need not follow the chain, but a fault on it still needs a node whose recovery ends it.
-            let is_disconnected = match tracked.impact.partitions {
-                true => self.is_disconnected_from_quorum(*node),
-                false => self.liveness_view.disconnected.contains(node),
-            };
-            self.faults.iter().enumerate().any(by) || tracked.revert_verified.is_some() && is_disconnected
+            let is_cut_off = tracked.revert_verified.is_some() && self.liveness_view.disconnected.contains(node);
+            // A fault on a seed node ends only when that node has recovered.
+            let is_awaited = !tracked.impact.partitions && self.plan.network.discovery.seed_nodes().contains(node);
+            is_cut_off && !is_awaited || self.faults.iter().enumerate().any(by)
         };
         if tracked.impact.partitions {
             return self.nodes_where(|i| self.nodes[i].started && !is_held_down(&i));

@@ -7,8 +7,8 @@ use trialnet_model::topology::disconnected_nodes;
 use crate::Judge;
 
 impl Judge {
-    /// Returns the nodes that the active faults disconnect from the quorum, and adds each to the
-    /// [dependents](super::FaultTrack::dependents) of the faults without which it would be connected.
+    /// Returns the seed nodes and the nodes that the active faults disconnect from the quorum. Adds each of the latter
+    /// to the [dependents](super::FaultTrack::dependents) of the faults without which it would be connected.
     pub(super) fn track_disconnected(&mut self, not_started: &[usize]) -> BTreeSet<usize> {
         let is_active = |at: &usize| {
             let tracked = &self.faults[*at];
@@ -22,19 +22,11 @@ impl Judge {
             let tracked = &mut self.faults[at];
             // All nodes must recover from a partition.
             if !tracked.impact.partitions {
-                let caused = disconnected.difference(&anyway);
-                tracked
-                    .dependents
-                    .extend(caused.filter(|i| !tracked.targets.contains(i)));
+                let caused = &(&disconnected - &anyway) - &tracked.targets.iter().copied().collect();
+                tracked.dependents.extend(caused);
             }
         }
-        disconnected
-    }
-
-    /// Whether node `i` cannot be expected to follow the chain now: faults disconnect it, or it is a seed node.
-    pub(super) fn is_disconnected_from_quorum(&self, i: usize) -> bool {
-        let mut seeds = self.plan.network.discovery.seeds.iter();
-        self.liveness_view.disconnected.contains(&i) || seeds.any(|(_, seed)| *seed == i)
+        &disconnected | &self.plan.network.discovery.seed_nodes()
     }
 
     /// Returns the nodes that may have lost their connection to the quorum under any fault: the seed nodes, and the

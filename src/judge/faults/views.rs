@@ -45,7 +45,7 @@ pub(crate) struct LivenessView {
     pub(crate) live_since: Option<Ms>,
     /// For each node, whether it is in a connected group of nodes that holds a quorum.
     pub(crate) quorum_side: Vec<bool>,
-    /// The nodes that are up, but that the active faults disconnect from the quorum.
+    /// The nodes that cannot be expected to follow the chain: the active faults disconnect them, or they are seed nodes.
     pub(crate) disconnected: BTreeSet<usize>,
     /// The extra time by which `max_stall` is extended while a fault delays network traffic.
     pub(crate) delay_allowance: Ms,

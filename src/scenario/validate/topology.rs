@@ -8,7 +8,7 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::effects::net_of;
 use trialnet_model::quorum::{ConsensusModel, Effect};
 use trialnet_model::topology::outlying_nodes;
-use trialnet_model::{Node, Role, Start};
+use trialnet_model::{Network, Node, Role, Start};
 
 use super::Checker;
 use crate::diag::Span;
@@ -18,130 +18,66 @@ use crate::select::Nodes;
 /// Pairs of node indices.
 type Pairs = BTreeSet<(usize, usize)>;
 
-/// The links that the groups ask for.
-#[derive(Default)]
-struct Declared {
-    /// The nodes that are not part of the chain's default topology.
-    explicit: Nodes,
-    /// The pairs of peers, in either order.
-    peers: Pairs,
-    /// The (node, seed node) pairs.
-    seeds: Pairs,
-}
-
 impl Checker<'_> {
     /// Replaces the network's links, which are the chain's default topology, if a group chooses its peers.
     pub(super) fn topology(&mut self, chain: &dyn Chain, groups: &Named<raw::Group>) -> Option<()> {
-        let key = groups.0.iter().find_map(|(_, group)| {
-            let lists = [&group.peers, &group.seeds].into_iter().flatten();
-            (lists.map(|list| &list.key).next()).or(group.topology.as_ref().map(|topology| &topology.key))
-        })?;
-        let help = "remove `peers`, `topology` and `seeds`";
+        let (mut pairs, mut defaults, mut keys, mut valid) = (Pairs::new(), self.all_nodes(), Vec::new(), true);
+        for (name, group) in &groups.0 {
+            let members = self.nodes_where(|node| node.group == name.value);
+            if group.peers.is_some() || group.topology.is_some() {
+                defaults = &defaults - &members;
+            }
+            if let Some(topology) = &group.topology {
+                let closing = members.first().filter(|_| topology.value == Topology::Ring);
+                let successors = members.iter().skip(1).chain(closing);
+                pairs.extend(members.iter().copied().zip(successors.copied()));
+                keys.push(&topology.key);
+            }
+            // With an empty list, only other groups name the group's peers.
+            if let Some(peers) = group.peers.as_ref().filter(|peers| !peers.is_empty()) {
+                let peers = self.select(peers);
+                valid &= peers.is_some();
+                pairs.extend(combine(&members, &peers.unwrap_or_default()));
+            }
+            valid &= (group.seeds.iter()).all(|seeds| self.add_seeds(chain, &members, seeds).is_some());
+            keys.extend(group.peers.iter().chain(&group.seeds).map(|list| &list.key));
+        }
+        let (key, help) = (
+            *keys.first().filter(|_| valid)?,
+            "remove `peers`, `topology` and `seeds`",
+        );
         self.forbid_attached(key, "trialnet cannot choose the peers of attached pods", help)?;
         if self.plan.network.links.is_empty() {
             let message = "the nodes cannot have peers: there is only one, or the chain has no peer port";
             return self.reject(code::TOPOLOGY, key, message, "no effect", help);
         }
-        let mut declared = Declared::default();
-        let mut valid = true;
-        for (name, group) in &groups.0 {
-            let members = self.nodes_where(|node| node.group == name.value);
-            valid &= self.declare_peers(&mut declared, &members, group).is_some();
-            if let Some(seeds) = &group.seeds {
-                valid &= self.declare_seeds(&mut declared, &members, seeds, chain).is_some();
-            }
-        }
-        valid.then_some(())?;
-        self.link_nodes(chain, declared);
-        self.require_one_network(key)?;
-        self.require_raft_mesh(key)
+        link_nodes(&mut self.plan.network, chain, &defaults, pairs);
+        self.require_routes(key)
     }
 
-    fn declare_peers(&mut self, declared: &mut Declared, members: &Nodes, group: &raw::Group) -> Option<()> {
-        if group.peers.is_some() || group.topology.is_some() {
-            declared.explicit.extend(members);
-        }
-        if let Some(topology) = &group.topology {
-            let closing = members.first().filter(|_| topology.value == Topology::Ring);
-            let successors = members.iter().skip(1).chain(closing);
-            declared.peers.extend(members.iter().copied().zip(successors.copied()));
-        }
-        // With an empty list, only other groups name the group's peers.
-        if let Some(peers) = group.peers.as_ref().filter(|peers| !peers.is_empty()) {
-            declared.peers.extend(combine(members, &self.select(peers)?));
-        }
-        Some(())
-    }
-
-    fn declare_seeds(
-        &mut self,
-        declared: &mut Declared,
-        members: &Nodes,
-        selectors: &At<Selectors>,
-        chain: &dyn Chain,
-    ) -> Option<()> {
+    fn add_seeds(&mut self, chain: &dyn Chain, members: &Nodes, selectors: &At<Selectors>) -> Option<()> {
         let Some(exchange) = chain.info().peer_exchange_key else {
             let help = "remove `seeds`; seed nodes are available on CometBFT and Cosmos SDK chains";
             return self.reject_on_chain(&selectors.key, "this chain does not support seed nodes", help);
         };
-        let seeds = self.select(selectors)?;
-        let unfit = &seeds & &self.nodes_where(|node| node.role != Role::Full || node.start != Start::Auto);
-        if !unfit.is_empty() {
-            let message = format!("these nodes cannot be seed nodes: {}", self.list(&unfit));
-            let help = "a seed node must have `role = \"full\"` and start with the network";
-            return self.reject(code::TOPOLOGY, &selectors.at, message, "selected here", help);
-        }
+        let (seeds, off) = (self.select(selectors)?, false.into());
         let shared = self.plan.network.config.get(exchange);
-        let is_off = |node: &Node| {
-            node.config
-                .get(exchange)
-                .or(shared)
-                .is_some_and(|value| *value == false)
+        let no_pex = &(members | &seeds) & &self.nodes_where(|node| node.config.get(exchange).or(shared) == Some(&off));
+        let unfit = &seeds & &self.nodes_where(|node| node.role != Role::Full || node.start != Start::Auto);
+        let (problem, nodes) = if !unfit.is_empty() {
+            ("a seed node must be a full node that starts with the network", unfit)
+        } else if !no_pex.is_empty() {
+            ("`seeds` requires peer exchange, but `config` turns it off", no_pex)
+        } else {
+            self.plan.network.discovery.seeds.extend(combine(members, &seeds));
+            return Some(());
         };
-        let without = &(members | &seeds) & &self.nodes_where(is_off);
-        if !without.is_empty() {
-            let message = format!(
-                "`seeds` requires peer exchange, which is off on {}",
-                self.list(&without)
-            );
-            let help = format!("remove `\"{exchange}\" = false` from their `config`");
-            return self.reject(code::TOPOLOGY, &selectors.key, message, "needs peer exchange", help);
-        }
-        declared.seeds.extend(combine(members, &seeds));
-        Some(())
-    }
-
-    fn link_nodes(&mut self, chain: &dyn Chain, mut declared: Declared) {
-        let others = Vec::from_iter(&self.all_nodes() - &declared.explicit);
-        let network = &mut self.plan.network;
-        let default_links = |among: &[usize]| {
-            let nodes: Vec<Node> = among.iter().map(|node| network.nodes[*node].clone()).collect();
-            let links = chain.topology(&nodes).into_iter();
-            links.map(|(from, to)| (among[from], among[to])).collect::<Pairs>()
-        };
-        let mut links = default_links(&others);
-        network.discovery.seeds.clone_from(&declared.seeds);
-        let seed_nodes = network.discovery.seed_nodes();
-        for &(node, seed) in &declared.seeds {
-            declared.peers.insert((node, seed));
-            let is_discovered = |link: &&(usize, usize)| {
-                (link.0 == node || link.1 == node) && !seed_nodes.contains(&link.0) && !seed_nodes.contains(&link.1)
-            };
-            for &(from, to) in links.iter().filter(is_discovered) {
-                network.discovery.links.insert((from, to));
-                // A seed node hands out the addresses of its own peers.
-                declared.peers.extend([(from, seed), (to, seed)]);
-            }
-        }
-        for (one, other) in declared.peers.into_iter().filter(|(one, other)| one != other) {
-            // The chain decides which of two peers dials the other.
-            links.extend(default_links(&[one.min(other), one.max(other)]));
-        }
-        network.links = links.into_iter().collect();
+        let help = format!("change these nodes, or remove `seeds`: {}", self.list(&nodes));
+        self.reject(code::TOPOLOGY, &selectors.at, problem, "these seed nodes", help)
     }
 
     /// Checks that every node can get blocks from the validators: at the start, and once all nodes have started.
-    fn require_one_network(&mut self, at: &Span) -> Option<()> {
+    fn require_routes(&mut self, at: &Span) -> Option<()> {
         let net = net_of(&self.plan, self.plan.network.consensus);
         let seeds = self.plan.network.discovery.seed_nodes();
         let late = &self.nodes_where(|node| node.start == Start::Manual) | &seeds;
@@ -154,22 +90,34 @@ impl Checker<'_> {
                 return self.reject(code::TOPOLOGY, at, message, "the network is split", help);
             }
         }
+        let members = self.nodes_where(|node| node.power > 0 && net.consensus == ConsensusModel::Raft);
+        let is_missing = |pair: &(usize, usize)| pair.0 < pair.1 && !net.links.contains(pair);
+        if let Some(pair) = combine(&members, &members).into_iter().find(is_missing) {
+            let message = format!("Raft members are not peers: {}", self.list(&[pair.0, pair.1].into()));
+            let help = "Raft members do not relay messages, so each must be a peer of all others";
+            return self.reject(code::TOPOLOGY, at, message, "not a full mesh", help);
+        }
         Some(())
     }
+}
 
-    /// Checks that all members of a Raft cluster are peers. The quorum analysis assumes that nodes relay messages.
-    fn require_raft_mesh(&mut self, at: &Span) -> Option<()> {
-        let net = net_of(&self.plan, self.plan.network.consensus);
-        let members = self.nodes_where(|node| node.power > 0);
-        let is_missing = |pair: &(usize, usize)| pair.0 < pair.1 && !net.links.contains(pair);
-        let missing = combine(&members, &members).into_iter().find(is_missing);
-        let Some((one, other)) = missing.filter(|_| net.consensus == ConsensusModel::Raft) else {
-            return Some(());
-        };
-        let message = format!("these Raft members are not peers: {}", self.list(&[one, other].into()));
-        let help = "Raft members do not relay messages, so each must be a peer of all others";
-        self.reject(code::TOPOLOGY, at, message, "not a full mesh", help)
+/// Sets the network's links: the chain's default topology among `defaults`, and links for the `pairs` and seed nodes.
+fn link_nodes(network: &mut Network, chain: &dyn Chain, defaults: &Nodes, mut pairs: Pairs) {
+    let default_links = |among: &Nodes| {
+        let (indices, nodes): (Vec<usize>, Vec<Node>) = among.iter().map(|i| (*i, network.nodes[*i].clone())).unzip();
+        let links = chain.topology(&nodes).into_iter();
+        links.map(|(from, to)| (indices[from], indices[to])).collect::<Pairs>()
+    };
+    let mut links = default_links(defaults);
+    for &(node, seed) in &network.discovery.seeds {
+        let own = links.iter().filter(|(from, to)| *from == node || *to == node);
+        network.discovery.links.extend(own.clone());
+        // A seed node hands out the addresses of its own peers.
+        pairs.extend(own.map(|(from, _)| (*from, seed)).chain([(node, seed)]));
     }
+    // The chain decides which of two peers dials the other.
+    links.extend(pairs.iter().flat_map(|(a, b)| default_links(&[*a, *b].into())));
+    network.links = links.into_iter().collect();
 }
 
 /// Pairs each of `nodes` with each of `others` except itself.
@@ -224,7 +172,10 @@ mod tests {
         let network = plan("cometbft", groups).network;
         assert_eq!(network.links.len(), 12);
         assert_eq!(network.discovery.seeds, [(3, 0)].into());
-        assert_eq!(network.discovery.links, [(1, 3), (2, 3), (3, 1), (3, 2)].into());
+        assert_eq!(
+            network.discovery.links,
+            [(0, 3), (1, 3), (2, 3), (3, 0), (3, 1), (3, 2)].into()
+        );
     }
 
     #[test]

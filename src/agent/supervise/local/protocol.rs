@@ -7,7 +7,7 @@ use trialnet_model::link::LinkShape;
 use trialnet_model::{Ms, NodeName};
 
 use crate::process_table::ProcessId;
-use crate::proxy::{AdvertisedDef, LinkDef, LinkRateLimit};
+use crate::proxy::{LinkDef, LinkRateLimit};
 use crate::supervise::protocol::{NodeDef, SupervisorRequest};
 
 /// The subcommand that starts the local supervisor.
@@ -32,8 +32,6 @@ pub enum LocalRequest {
     },
     /// Opens the proxies of these links.
     OpenLinks(Vec<LinkDef>),
-    /// Opens the listeners at the addresses that nodes advertise.
-    OpenAdvertised(Vec<AdvertisedDef>),
     /// Registers nodes and their command lines, without starting them. A node that is down can be redefined.
     Define(Vec<NodeDef>),
     /// Acts on the processes or files of a node.
