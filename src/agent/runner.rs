@@ -14,11 +14,12 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
 use tokio::time::Instant;
 use trialnet_model::Ms;
-use trialnet_model::command::{Exec, ExecOutput, Exit};
+use trialnet_model::command::{Exec, ExecOutput, Exit, format_command};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 
 use crate::process_group::{self, Signals};
@@ -71,8 +72,12 @@ pub struct Task {
 /// The result of a [`Task`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TaskOutput {
-    /// The result of each command that ran.
-    commands: Vec<ExecOutput>,
+    /// The result of the last command that ran.
+    pub last: ExecOutput,
+    /// The last command that ran, formatted for a message.
+    command: String,
+    /// All commands that ran, each followed by its output.
+    log: String,
     /// The files that match [`Task::outputs`].
     #[serde(with = "trialnet_model::spec::base64_files")]
     files: BTreeMap<String, Vec<u8>>,
@@ -93,58 +98,31 @@ impl Task {
 }
 
 /// A runner that is a child of this process. Dropping it kills the commands that it runs.
-#[derive(Debug)]
-pub struct Runner(Helper<Task>);
+pub type Runner = Helper<Task>;
 
 impl Runner {
     /// Starts a runner. `agent_command` is the command line that runs trialnet's binary.
-    ///
-    /// # Errors
-    /// If the process cannot be started.
-    pub fn spawn(agent_command: &[impl AsRef<OsStr>]) -> Result<Self, InfraError> {
+    pub(crate) fn start(agent_command: &[impl AsRef<OsStr>]) -> Result<Self, InfraError> {
         let mut words = agent_command.iter().map(AsRef::as_ref);
         let mut command = Command::new(words.next().unwrap_or_default());
         crate::remove_markers(command.args(words).arg(SUBCOMMAND).as_std_mut());
-        let helper = Helper::spawn::<()>("command runner", &mut command, drop, drop);
-        helper
-            .map(Self)
-            .context(InfraCode::Command, "cannot start the command runner")
+        let runner = Self::spawn::<()>("command runner", &mut command, drop, drop);
+        runner.context(InfraCode::Command, "cannot start the command runner")
     }
 
-    /// Returns the runner's PID.
-    #[must_use]
-    pub const fn pid(&self) -> u32 {
-        self.0.pid()
-    }
-
-    /// Runs a task.
-    ///
-    /// # Errors
-    /// If a command cannot be started, or a file cannot be written or read. A command that fails is not an error.
-    pub async fn run(self, task: Task) -> Result<TaskOutput, InfraError> {
+    pub(crate) async fn run(self, task: Task) -> Result<TaskOutput, InfraError> {
         let timeout = task.timeout.duration() + SLACK;
-        self.0.request(task, timeout).await
-    }
-
-    /// Runs a task of one command.
-    ///
-    /// # Errors
-    /// As [`Self::run`].
-    pub async fn exec(self, task: Task) -> Result<ExecOutput, InfraError> {
-        let output = self.run(task).await?.commands.pop();
-        output.ok_or_else(|| InfraError::new(InfraCode::Command, "there is no command to run"))
+        self.request(task, timeout).await
     }
 }
 
-/// Runs a command of the run with the ID `run` on this host, in `directory` and with trialnet's environment. `exe` is
-/// trialnet's executable.
+/// Runs a task on this host, for the run with the ID `run`. `exe` is trialnet's executable.
 ///
 /// # Errors
-/// If the command cannot be started.
-pub async fn exec_on_host(exe: &Path, run: &str, exec: &Exec, directory: &Path) -> Result<ExecOutput, InfraError> {
-    let mut task = Task::from_exec(exec, directory);
+/// If a command cannot be started, or a file cannot be written or read. A command that fails is not an error.
+pub async fn run_on_host(exe: &Path, run: &str, mut task: Task) -> Result<TaskOutput, InfraError> {
     task.env.insert(RUN_VARIABLE.to_owned(), run.to_owned());
-    Runner::spawn(&[exe])?.exec(task).await
+    Runner::start(&[exe])?.run(task).await
 }
 
 /// Runs the runner until its task ends.
@@ -158,18 +136,14 @@ pub fn run(args: &RunnerArgs) -> ExitCode {
         return process_group::run(serve());
     };
     let read = fs_err::read(path).and_then(|json| Ok(serde_json::from_slice::<Task>(&json)?));
-    let mut task = match read {
-        Ok(task) => task,
-        Err(error) => {
-            drop(writeln!(io::stderr(), "error: cannot read the task: {error}"));
-            return ExitCode::FAILURE;
-        }
-    };
-    task.binary = match launch::find_binary(&task.binary, &task.env, &task.table) {
-        Ok(binary) => binary,
-        Err(reason) => return launch::report_not_found(reason).into(),
-    };
-    process_group::run(async { writeln!(io::stdout(), "{}", serde_json::to_string(&run_task(&task).await)?) })
+    let located = read.map_err(|error| error.to_string()).and_then(|task| {
+        let binary = launch::find_binary(&task.binary, &task.env, &task.table)?;
+        Ok(Task { binary, ..task })
+    });
+    match located {
+        Ok(task) => process_group::run(async { writeln!(io::stdout(), "{}", json!(run_task(&task).await)) }),
+        Err(reason) => launch::report_not_found(reason).into(),
+    }
 }
 
 /// Answers one request on standard input.
@@ -179,10 +153,10 @@ async fn serve() -> io::Result<()> {
         tokio::select! {
             result = run_task(&task) => responder.respond(result),
             _ = parent.next_request::<Task>() => {}
-            () = signals.terminated() => return kill_descendants().await,
+            () = signals.terminated() => {}
         }
     }
-    kill_descendants().await?;
+    drop(tokio::time::timeout(KILL_TIMEOUT, kill_descendants()).await);
     // The parent closes the connection when it has read the response.
     drop(tokio::time::timeout(SLACK, parent.next_request::<Task>()).await);
     Ok(())
@@ -192,11 +166,10 @@ async fn run_task(task: &Task) -> Result<TaskOutput, InfraError> {
     job::write_files(task).context(InfraCode::Home, "cannot write the input files")?;
     let deadline = Instant::now() + task.timeout.duration();
     let mut output = TaskOutput::default();
-    for command in &task.commands {
-        let result = run_command(task, command, deadline).await?;
-        let has_failed = result.exit != Exit::Code(0);
-        output.commands.push(result);
-        if has_failed {
+    for args in &task.commands {
+        (output.last, output.command) = (run_command(task, args, deadline).await?, format_command(args));
+        output.log += &output.last.to_log(args);
+        if output.last.exit != Exit::Code(0) {
             return Ok(output);
         }
     }
@@ -221,15 +194,14 @@ async fn run_command(task: &Task, words: &[String], deadline: Instant) -> Result
         _ => name.into(),
     });
     launch::unset_inherited(command.as_std_mut(), &task.unset_env);
-    command.args(words.iter().skip(1)).envs(&task.env);
-    command.current_dir(&task.directory).process_group(0);
-    command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
-    let mut child = command
-        .spawn()
-        .map_err(|error| explain_start_failure(task, name, error))?;
+    command.args(words.iter().skip(1)).envs(&task.env).process_group(0);
+    command.current_dir(&task.directory).stdin(Stdio::null());
+    let spawned = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+    let failure = match task.aliases.first() {
+        Some(alias) if alias != name => format!("cannot start `{name}` (the chain's binary is `{alias}`)"),
+        _ => format!("cannot start `{name}` in {}", task.directory.display()),
+    };
+    let mut child = spawned.context(InfraCode::Command, failure)?;
     let group = Group(child.id().unwrap_or_default());
     let stdout = tokio::spawn(read_end(child.stdout.take()));
     let stderr = tokio::spawn(read_end(child.stderr.take()));
@@ -238,32 +210,19 @@ async fn run_command(task: &Task, words: &[String], deadline: Instant) -> Result
         Err(_) => Exit::TimedOut,
     };
     drop(group);
-    let read = async {
-        kill_descendants().await?;
-        let (stdout, stderr) = tokio::time::timeout(KILL_TIMEOUT, futures::future::try_join(stdout, stderr)).await??;
-        io::Result::Ok(ExecOutput { exit, stdout, stderr })
+    let ended = futures::future::join3(kill_descendants(), stdout, stderr);
+    let Ok(((), Ok(stdout), Ok(stderr))) = tokio::time::timeout(KILL_TIMEOUT, ended).await else {
+        let message = format!("a process that `{name}` started still exists after SIGKILL");
+        return Err(InfraError::new(InfraCode::Command, message));
     };
-    (read.await).context(InfraCode::Command, format!("cannot stop the processes of `{name}`"))
-}
-
-fn explain_start_failure(task: &Task, name: &str, error: io::Error) -> InfraError {
-    let help = match (error.kind(), task.aliases.first()) {
-        (io::ErrorKind::NotFound, Some(alias)) => format!("the chain's binary is called `{alias}` in commands"),
-        (io::ErrorKind::NotFound, None) if !name.contains('/') => {
-            format!("for a file that is not on PATH, write `./{name}`")
-        }
-        _ => "the program must be an executable binary, or a script whose `#!` interpreter exists".to_owned(),
-    };
-    let message = format!("cannot start `{name}` in {}", task.directory.display());
-    (InfraError::new(InfraCode::Command, message).caused_by(error)).with_help(help)
+    Ok(ExecOutput { exit, stdout, stderr })
 }
 
 /// Reads a pipe until it closes, and returns the last [`MAX_OUTPUT`] bytes.
 async fn read_end(pipe: Option<impl AsyncRead + Unpin>) -> String {
     let Some(mut pipe) = pipe else { return String::new() };
     let (mut kept, mut omitted) = (Vec::new(), 0);
-    let limit = MAX_OUTPUT as u64;
-    while let Ok(1..) = (&mut pipe).take(limit).read_to_end(&mut kept).await {
+    while let Ok(1..) = (&mut pipe).take(MAX_OUTPUT as u64).read_to_end(&mut kept).await {
         omitted += kept.drain(..kept.len().saturating_sub(MAX_OUTPUT)).len();
     }
     match (omitted, String::from_utf8_lossy(&kept)) {
@@ -273,18 +232,10 @@ async fn read_end(pipe: Option<impl AsyncRead + Unpin>) -> String {
 }
 
 /// Kills all processes that the commands have started, including those that have left their process group.
-async fn kill_descendants() -> io::Result<()> {
-    let deadline = Instant::now() + KILL_TIMEOUT;
-    loop {
-        let left = process_table::descendants(std::process::id());
-        match (left.is_empty(), Instant::now() < deadline) {
-            (true, _) => return Ok(()),
-            (false, true) => left.iter().for_each(|&pid| process_table::signal(pid, Signal::SIGKILL)),
-            (false, false) => {
-                return Err(io::Error::other(format!(
-                    "processes {left:?} still exist after SIGKILL"
-                )));
-            }
+async fn kill_descendants() {
+    while let left @ [_, ..] = &process_table::descendants(std::process::id())[..] {
+        for &pid in left {
+            process_table::signal(pid, Signal::SIGKILL);
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

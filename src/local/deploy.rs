@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use trialnet_agent::host;
 use trialnet_agent::proxy::LinkDef;
-use trialnet_agent::runner::{Runner, Task, TaskOutput};
+use trialnet_agent::runner::{self, Task, TaskOutput};
 use trialnet_agent::supervise::local::protocol::LocalRequest;
 use trialnet_agent::supervise::protocol::{ComponentDef, NodeDef, SupervisorRequest};
 use trialnet_agent::wire::Helper;
@@ -117,7 +117,7 @@ impl Deployer for Local {
             unset_env: vec![String::new()],
             ..Task::from_job(job, &binary, &home::working_directory(&home, &job.volumes))
         };
-        let result = Runner::spawn(&[&options.exe])?.run(task).await;
+        let result = runner::run_on_host(&options.exe, &options.run_id, task).await;
         TaskOutput::finish_job(result, job, &options.logs())
     }
 

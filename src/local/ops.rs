@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use trialnet_agent::proxy::LinkRateLimit;
-use trialnet_agent::runner::{self, Runner, Task};
+use trialnet_agent::runner::{self, Task};
 use trialnet_agent::supervise::local::protocol::{LocalRequest, log_path};
 use trialnet_agent::supervise::protocol::SupervisorRequest;
 use trialnet_agent::{corrupt, snapshots};
@@ -129,13 +129,13 @@ impl Nodes for Local {
             unset_env: vec![String::new()],
             ..Task::from_exec(exec, &home::working_directory(&home, &spec.volumes))
         };
-        let output = Runner::spawn(&[&options.exe])?.exec(task).await;
-        output.map_err(|error| error.on_node(node))
+        let output = runner::run_on_host(&options.exe, &options.run_id, task).await;
+        Ok(output.map_err(|error| error.on_node(node))?.last)
     }
 
     async fn exec_on_host(&self, exec: &Exec, directory: &Path) -> Result<ExecOutput, InfraError> {
-        let options = &self.shared.options;
-        runner::exec_on_host(&options.exe, &options.run_id, exec, directory).await
+        let (options, task) = (&self.shared.options, Task::from_exec(exec, directory));
+        Ok(runner::run_on_host(&options.exe, &options.run_id, task).await?.last)
     }
 
     async fn renew_leases(&self) -> Result<(), InfraError> {

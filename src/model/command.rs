@@ -112,6 +112,12 @@ pub enum Exit {
     TimedOut,
 }
 
+impl Default for Exit {
+    fn default() -> Self {
+        Self::Code(0)
+    }
+}
+
 impl Exit {
     /// Describes how a command with this `timeout` ended, such as "exited with code 1".
     #[must_use]
@@ -125,7 +131,7 @@ impl Exit {
 }
 
 /// The result of an [`Exec`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecOutput {
     /// How the command ended.
     pub exit: Exit,

@@ -4,6 +4,7 @@
 //! Every test runs in tokio's virtual time (`start_paused`), so its result does not depend on the load of the host.
 
 mod blocks;
+mod commands;
 mod corrupt;
 mod link_faults;
 mod manual_heal;

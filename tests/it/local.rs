@@ -6,6 +6,7 @@
     reason = "tests may panic and print measurements"
 )]
 
+mod commands;
 mod deploy;
 
 mod processes;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::sync::watch;
@@ -12,6 +12,7 @@ use trialnet_engine::backend::{
     ClusterFaults, Deployer, KubeNodeDisruption, LinkState, Links, Mounts, NodeOps, Nodes, Pods, ProcessOp, Stressors,
     Teardown, Volumes, async_trait, unsupported,
 };
+use trialnet_model::command::{Exec, ExecOutput, Exit};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{
     DATAGRAM_HEADERS, LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst, rate_burst,
@@ -276,6 +277,22 @@ impl Nodes for Memory {
 
     fn log(&self, node: &str, component: &str) -> PathBuf {
         PathBuf::from(format!("/nonexistent/{node}.{component}.log"))
+    }
+
+    /// Knows `echo TEXT`, and `above HEIGHT` and `below HEIGHT`, which succeed depending on the chain's height.
+    async fn exec_on_host(&self, exec: &Exec, _directory: &Path) -> Result<ExecOutput, InfraError> {
+        let (height, argument) = (self.lock().height, exec.args[1..].join(" "));
+        let succeeds = match (exec.args[0].as_str(), argument.parse::<u64>()) {
+            ("echo", _) => true,
+            ("above", Ok(limit)) => height > limit,
+            ("below", Ok(limit)) => height < limit,
+            _ => return Err(InfraError::new(InfraCode::Command, "no such program")),
+        };
+        Ok(ExecOutput {
+            exit: Exit::Code(i32::from(!succeeds)),
+            stdout: argument + "\n",
+            stderr: if succeeds { "" } else { "Error: wrong height\n" }.to_owned(),
+        })
     }
 
     async fn renew_leases(&self) -> Result<(), InfraError> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Component, Path};
 
-use trialnet_model::command::{ExecOutput, Exit, format_command};
+use trialnet_model::command::Exit;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::spec::{File, Job, JobOutput, WritePolicy};
 
@@ -43,32 +43,20 @@ impl TaskOutput {
     pub fn finish_job(result: Result<Self, InfraError>, job: &Job, logs: &Path) -> Result<JobOutput, InfraError> {
         let name = &job.name;
         let output = result.map_err(|error| InfraError::new(error.code(), format!("job {name} failed: {error}")))?;
-        let ran: Vec<_> = job.commands.iter().zip(&output.commands).collect();
-        let log: String = ran.iter().map(|(args, result)| result.to_log(args)).collect();
-        let file = name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', ".");
-        let saved = fs_err::write(logs.join(format!("job.{file}.out")), log);
-        saved.context(InfraCode::RunDirectory, format!("cannot save the output of job {name}"))?;
-        let Some((args, last)) = ran.last() else {
-            let files = output.files;
-            return Ok(JobOutput {
-                files,
-                ..JobOutput::default()
-            });
-        };
-        let ExecOutput { exit, stdout, stderr } = last;
-        let code = match exit {
+        let file = logs.join(format!("job.{}.out", name.replace('/', ".")));
+        fs_err::write(file, &output.log).context(InfraCode::RunDirectory, "cannot save the output of a job")?;
+        let Self { last, command, .. } = output;
+        let code = match last.exit {
             Exit::Code(0) => {
-                let (stdout, stderr, files) = (stdout.clone().into(), stderr.clone().into(), output.files);
+                let (stdout, stderr, files) = (last.stdout.into(), last.stderr.into(), output.files);
                 return Ok(JobOutput { stdout, stderr, files });
             }
             Exit::TimedOut => InfraCode::JobTimeout,
             Exit::Code(_) | Exit::Signal => InfraCode::JobFailed,
         };
-        let (command, exit, cause) = (format_command(args), exit.describe(job.timeout), last.explain());
-        Err(InfraError::new(
-            code,
-            format!("job {name} failed: `{command}` {exit}{cause}"),
-        ))
+        let (exit, cause) = (last.exit.describe(job.timeout), last.explain());
+        let message = format!("job {name} failed: `{command}` {exit}{cause}");
+        Err(InfraError::new(code, message))
     }
 }
 

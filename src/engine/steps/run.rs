@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::json;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 use trialnet_chain::template::{NetworkVariables, TemplateError, Variables, placeholder_addresses};
 use trialnet_chain::{RPC, chain_id};
 use trialnet_model::command::{Exec, Exit, Place, Run, format_command};
@@ -63,19 +63,17 @@ impl Network {
         })?;
         if let Window::Within(within) = run.window {
             let mut observed = "the command was still running".to_owned();
-            while let Ok(result) = timeout_at(began + within.duration(), self.attempt(step, run, &exec)).await {
-                match result {
-                    Err(failure) if !failure.is_infra() => observed = failure.observed,
-                    result => return result,
+            let retry = async {
+                loop {
+                    match self.attempt(step, run, &exec).await {
+                        Err(failure) if !failure.is_infra() => observed = failure.observed,
+                        result => return result,
+                    }
+                    sleep(REPEAT_INTERVAL.duration()).await;
                 }
-                if timeout_at(began + within.duration(), sleep(REPEAT_INTERVAL.duration()))
-                    .await
-                    .is_err()
-                {
-                    break;
-                }
-            }
-            return Err(self.blame(run, &exec, observed));
+            };
+            let result = timeout(within.duration(), retry).await;
+            return result.unwrap_or_else(|_| Err(self.blame(run, &exec, observed)));
         }
         self.attempt(step, run, &exec).await?;
         while matches!(run.window, Window::For(time) if began.elapsed() < time.duration()) {

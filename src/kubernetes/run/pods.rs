@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use trialnet_agent::runner::{Task, run_on_host};
 use trialnet_chain::endpoint::Endpoint;
 use trialnet_model::command::{Exec, ExecOutput};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
@@ -145,7 +146,8 @@ impl RunPods {
     }
 
     pub(crate) async fn exec_on_host(&self, exec: &Exec, directory: &Path) -> Result<ExecOutput, InfraError> {
-        trialnet_agent::runner::exec_on_host(&self.host.0, &self.host.1, exec, directory).await
+        let (exe, run) = &self.host;
+        Ok(run_on_host(exe, run, Task::from_exec(exec, directory)).await?.last)
     }
 
     pub(crate) fn log(&self, node: &str, container: &str) -> PathBuf {

@@ -35,10 +35,8 @@ impl Checker<'_> {
     /// Returns placeholders for the variables of the network, and of the node with the index `node`. `None` if the
     /// network is invalid.
     pub(super) fn placeholder_variables(&self, node: Option<usize>) -> Option<Variables> {
-        let (plan, setup) = (
-            &self.plan,
-            self.chain.filter(|_| self.nodes_known)?.capabilities().setup,
-        );
+        let (plan, chain) = (&self.plan, self.chain.filter(|_| self.nodes_known)?);
+        let setup = chain.capabilities().setup;
         let outputs = setup.map(|setup| setup.placeholder_outputs(plan)).unwrap_or_default();
         let addresses = placeholder_addresses(plan);
         let network = NetworkVariables::new(plan, &addresses, &outputs);
@@ -54,22 +52,11 @@ impl Checker<'_> {
         for (_, template) in run.env.iter().flat_map(|env| &env.value.0) {
             self.check_template(&template.at, variables.render(template));
         }
-        if self
-            .check_template(&command.at, variables.render_commands(command))?
-            .iter()
-            .filter(|args| !args.is_empty())
-            .count()
-            != 1
-        {
-            let help =
-                "continue a line with `\\`; for several commands, write [\"sh\", \"-c\", \"…\"] or several steps";
-            return self.reject(
-                code::TEMPLATE,
-                &command.at,
-                "`run` takes exactly one command",
-                "not one command",
-                help,
-            );
+        let commands = self.check_template(&command.at, variables.render_commands(command))?;
+        if !matches!(&commands[..], [args] if !args.is_empty()) {
+            let message = "`run` takes exactly one command";
+            let help = "end a line with `\\` to continue it; for several commands, use several steps or a script";
+            return self.reject(code::TEMPLATE, &command.at, message, "not one command", help);
         }
         let rpc_node = node.or(self.timeline.healthy_nodes().first().copied());
         Some(Action::Run(Run {

@@ -110,11 +110,11 @@ impl Container {
             unset_env: spec.unset_env.clone(),
             ..Task::from_exec(exec, &spec.home)
         };
-        let runner = Runner::spawn(&spec.agent_command);
+        let runner = Runner::start(&spec.agent_command);
         self.runners.retain(|runner| runner.is_alive());
         self.runners
             .extend(runner.iter().map(Runner::pid).map(ProcessId::of_child));
-        tokio::spawn(async move { responder.respond(async { runner?.exec(task).await }.await) });
+        tokio::spawn(async move { responder.respond(async { Ok(runner?.run(task).await?.last) }.await) });
     }
 
     /// Marks an error as received by a client, so that it is not sent again on new connections.
