@@ -49,9 +49,7 @@ impl Checker<'_> {
         let window = self.window(ctx, &run.window);
         let (node, place) = self.locate_command(run)?;
         let (variables, command) = (self.step_variables(node)?, run.command.as_ref()?);
-        for (_, template) in run.env.iter().flat_map(|env| &env.value.0) {
-            self.check_template(&template.at, variables.render(template));
-        }
+        self.check_env(run.env.as_ref(), &variables);
         let commands = self.check_template(&command.at, variables.render_commands(command))?;
         if !matches!(&commands[..], [args] if !args.is_empty()) {
             let message = "`run` takes exactly one command";
