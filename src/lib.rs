@@ -133,11 +133,11 @@ pub mod chain {
         Rpc, RpcError, Status, Validator, ValidatorSet,
     };
     pub use trialnet_chain::{
-        BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration,
-        Contracts, GenesisReports, Governance, HOME, Jailing, MembershipMethod, NodeLayout, P2P, PathError,
-        PowerTransactions, ProposalStatus, Queries, RPC, Registry, Rendered, RpcFuture, SetupJobs, StateSync,
-        Transactions, TrustOptions, ValidatorKey, ValidatorVotes, addresses_of, chain_id, dialed_peers, home,
-        listen_address, resolve_program, single_component_spec,
+        Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem,
+        Configuration, Contracts, GenesisReports, Governance, HOME, Jailing, MembershipMethod, NodeLayout, P2P,
+        PathError, PowerTransactions, ProposalStatus, Queries, RPC, Registry, Rendered, RpcFuture, SetupJobs,
+        StateSync, Transactions, TrustOptions, ValidatorKey, ValidatorVotes, addresses_of, chain_id, dialed_peers,
+        home, listen_address, resolve_program, single_component_spec,
     };
     pub use trialnet_model::membership::PowerChange;
     pub use trialnet_model::quorum::ConsensusModel;

@@ -28,6 +28,8 @@ pub struct ChainCapabilities {
     pub governance: Option<&'static dyn Governance>,
     /// Configures a node to start from a state snapshot instead of fetching every block.
     pub state_sync: Option<StateSync>,
+    /// Funds the scenario's `accounts` in the genesis.
+    pub accounts: Option<&'static dyn Accounts>,
     /// Queries the token balances and supply for `expect.balances`.
     pub balances: Option<&'static dyn BalanceQueries>,
     /// Reads a node's configured and active genesis settings, so that trialnet can check that an upgrade applied them.
@@ -72,6 +74,43 @@ pub trait Configuration: Send + Sync {
     fn is_shared(&self, _key: &str) -> bool {
         false
     }
+
+    /// Checks a scenario's `chain_id`.
+    ///
+    /// # Errors
+    /// A description of the valid IDs, if `id` is not one.
+    fn check_chain_id(&self, id: &str) -> Result<(), &'static str> {
+        let is_valid = (1..=50).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic());
+        is_valid
+            .then_some(())
+            .ok_or("use 1 to 50 ASCII characters without spaces")
+    }
+
+    /// Returns the configuration key that sets the genesis field at the dotted `path`, for a scenario's `genesis.set`.
+    fn genesis_key(&self, path: &str) -> String {
+        format!("{}{path}", crate::genesis::PREFIX)
+    }
+
+    /// Checks a scenario's genesis `file`, and copies its settings that validation needs, such as the chain ID, to
+    /// `network`. Settings that `network` already has take precedence.
+    ///
+    /// # Errors
+    /// The reason why the chain cannot start from this file.
+    fn import_genesis(&self, _file: &serde_json::Value, _network: &mut Network) -> Result<(), String> {
+        Err("this chain generates its whole genesis".into())
+    }
+}
+
+/// The accounts that a scenario declares. A chain with this capability funds them in its genesis.
+pub trait Accounts: Send + Sync {
+    /// Checks the initial balance of an account.
+    ///
+    /// # Errors
+    /// A description of the valid amounts, if `amount` is not one.
+    fn check_balance(&self, amount: &str) -> Result<(), &'static str>;
+
+    /// Returns the address of the account `name`.
+    fn address(&self, plan: &Plan, name: &str) -> String;
 }
 
 /// The validation rules of a chain without settings: every key is rejected.
@@ -128,6 +167,11 @@ pub trait Jailing: Send + Sync {
 pub trait BalanceQueries: Send + Sync {
     /// Returns whether the sum of all balances can be queried from a node whose reported version is `version`.
     fn reports_balances(&self, version: &str) -> bool;
+
+    /// Returns whether the sum includes accounts that trialnet does not know, such as a command's recipients.
+    fn sums_unknown_accounts(&self) -> bool {
+        true
+    }
 
     /// Queries a node for the sum of all balances and the supply after the block at `height`.
     fn balances<'a>(&'a self, plan: &'a Plan, rpc: &'a Rpc, height: u64) -> RpcFuture<'a, Balances>;

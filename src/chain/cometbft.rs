@@ -229,6 +229,11 @@ impl Configuration for Cometbft {
     fn is_shared(&self, key: &str) -> bool {
         key.starts_with(genesis::PREFIX)
     }
+
+    fn import_genesis(&self, file: &Value, network: &mut Network) -> Result<(), String> {
+        genesis::import(file, network);
+        Ok(())
+    }
 }
 
 impl SetupJobs for Cometbft {
@@ -464,6 +469,7 @@ fn genesis_document(plan: &Plan, keys: &ExternalKeys) -> (Value, Vec<PathError>)
         "validators": validators,
         "app_hash": "",
     });
+    genesis::merge_file(&mut document, genesis::scenario_file(&plan.network));
     let errors = genesis::apply(&mut document, &Value::Null, &plan.network.config);
     (document, errors)
 }

@@ -10,6 +10,7 @@
 mod bank;
 mod genesis;
 mod governance;
+mod import;
 mod proto;
 mod tx;
 
@@ -22,8 +23,10 @@ use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::spec::{Addresses, Job, JobOutput, NodeSpec, Program};
 use trialnet_model::upgrade::KeyMove;
 use trialnet_model::{Action, Load, Ms, Network, Node, Plan, Step, SyncMode, Version};
+pub(crate) use tx::bech32_address;
 use tx::{Account, Candidate, STAKE, SignerData, restake, send, signed_tx, unjail};
 
+use super::accounts::key_name;
 use super::cometbft::{self, Cometbft, Family};
 use super::config::ValueKind;
 use super::genesis::PREFIX as GENESIS;
@@ -36,9 +39,9 @@ use super::render::{
 use super::rpc::{CometClient, Connection, NodeClient, Rpc, RpcError};
 use super::tx::{sender, senders};
 use super::{
-    BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Jailing,
-    MembershipMethod, NodeLayout, PowerTransactions, Queries, Rendered, RpcFuture, SENDERS, SetupJobs, Transactions,
-    TrustOptions, ValidatorKey, chain_id, resolve_program,
+    Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration,
+    Jailing, MembershipMethod, NodeLayout, PowerTransactions, Queries, Rendered, RpcFuture, SENDERS, SetupJobs,
+    Transactions, TrustOptions, ValidatorKey, chain_id, resolve_program,
 };
 
 /// The [`Chain`] implementation that configures and queries Cosmos SDK nodes.
@@ -143,6 +146,7 @@ impl Chain for CosmosSdk {
             jailing: Some(&Self),
             governance: Some(&governance::Gov),
             state_sync: Some(state_sync_settings),
+            accounts: Some(&Self),
             balances: Some(&Self),
             ..ChainCapabilities::default()
         }
@@ -176,6 +180,22 @@ impl Configuration for CosmosSdk {
 
     fn is_shared(&self, key: &str) -> bool {
         key == BECH32_PREFIX_KEY || key.starts_with(GENESIS)
+    }
+
+    fn import_genesis(&self, file: &Value, network: &mut Network) -> Result<(), String> {
+        super::genesis::import(file, network);
+        import::check(file)
+    }
+}
+
+impl Accounts for CosmosSdk {
+    fn check_balance(&self, amount: &str) -> Result<(), &'static str> {
+        let help = "write positive amounts with their denominations, such as \"1000stake\" or \"1000stake,5utoken\"";
+        genesis::parse_coins(amount).map(drop).ok_or(help)
+    }
+
+    fn address(&self, plan: &Plan, name: &str) -> String {
+        account(plan, &key_name(name)).address()
     }
 }
 
@@ -289,11 +309,12 @@ fn operator(node: &str) -> String {
 }
 
 /// Returns the names from which the genesis accounts are derived, in order of account number. The nodes' operator
-/// accounts come first, then the accounts from which steps send transactions and proposals.
+/// accounts come first, then the accounts from which steps send transactions and proposals, then the scenario's.
 fn accounts(plan: &Plan) -> Vec<String> {
     let mut names: Vec<String> = plan.network.nodes.iter().map(|node| operator(&node.name)).collect();
     names.extend(senders(plan));
     names.extend(plan.proposals().map(|(_, id, _)| id.to_owned()));
+    names.extend(plan.network.overrides.accounts.keys().map(|name| key_name(name)));
     names
 }
 

@@ -45,6 +45,10 @@ impl Chain for Defined {
         None
     }
 
+    fn genesis_file(&self, network: &Network) -> Option<String> {
+        network.definition.as_ref()?.genesis.clone()
+    }
+
     fn layout(&self, network: &Network) -> NodeLayout {
         let ports = network.definition.iter().flat_map(Definition::ports);
         let components = network.definition.iter().flat_map(|definition| &definition.components);

@@ -52,10 +52,7 @@ const KEYS: &[(&str, ValueKind)] = &[
     (HALT, AtLeast(1)),
     (MISBEHAVE, Text),
     ("name", Managed(NODE_NAME)),
-    (
-        "chain_id",
-        Managed("the chain ID derives from the scenario name and the seed"),
-    ),
+    ("chain_id", Managed("the value is the network's `chain_id`")),
     ("p2p_listen", Managed(LISTENS)),
     ("rpc_listen", Managed(LISTENS)),
     ("peers", Managed(PEERS)),

@@ -17,6 +17,7 @@
 
 mod config;
 mod forks;
+mod genesis;
 mod handshake;
 pub(super) mod keys;
 mod rlp;
@@ -170,6 +171,7 @@ impl Chain for Ethereum {
             transactions: Some(&Self),
             contracts: Some(&Self),
             membership: Some(MembershipMethod::Votes(&Self)),
+            accounts: Some(&Self),
             balances: Some(&Self),
             genesis_reports: Some(&Self),
             ..ChainCapabilities::default()
@@ -188,6 +190,19 @@ impl Configuration for Ethereum {
 
     fn is_shared(&self, key: &str) -> bool {
         key.starts_with("Eth.Genesis.") && !forks::is_scheduled(key)
+    }
+
+    fn check_chain_id(&self, id: &str) -> Result<(), &'static str> {
+        let is_valid = id.parse::<u64>().is_ok_and(|id| (1..1 << 53).contains(&id));
+        is_valid.then_some(()).ok_or("use a positive number, such as \"1337\"")
+    }
+
+    fn genesis_key(&self, path: &str) -> String {
+        genesis::config_key(path)
+    }
+
+    fn import_genesis(&self, file: &Value, network: &mut Network) -> Result<(), String> {
+        genesis::import(file, network)
     }
 }
 
@@ -223,6 +238,10 @@ impl ValidatorVotes for Ethereum {
 impl BalanceQueries for Ethereum {
     fn reports_balances(&self, _version: &str) -> bool {
         true
+    }
+
+    fn sums_unknown_accounts(&self) -> bool {
+        false
     }
 
     fn balances<'a>(&'a self, plan: &'a Plan, rpc: &'a Rpc, height: u64) -> RpcFuture<'a, Balances> {
@@ -336,9 +355,12 @@ fn funded(plan: &Plan) -> BTreeSet<String> {
     senders(plan).into_iter().map(address).chain(sealers).collect()
 }
 
-/// Returns the number that geth uses as both chain ID and network ID. It is derived from the scenario name and the
-/// seed, and lies in a range that avoids public networks.
+/// Returns the number that geth uses as both chain ID and network ID. Unless the scenario sets it, it is derived from
+/// the scenario name and the seed, and lies in a range that avoids public networks.
 fn network_id(plan: &Plan) -> u64 {
+    if let Ok(given) = chain_id(plan).parse() {
+        return given;
+    }
     let digest = Sha256::digest(chain_id(plan));
     let number = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
     1_000_000_000 + u64::from(number) % 1_000_000_000
@@ -378,12 +400,12 @@ fn genesis(plan: &Plan) -> Vec<(String, toml::Value)> {
     ]
     .map(|(key, value): (&str, toml::Value)| (format!("Eth.Genesis.{key}"), value))
     .into();
-    let funded = funded(plan).into_iter();
-    let balance = |account| {
-        let key = format!("Eth.Genesis.Alloc.0x{account}.Balance");
-        (key, format!("{BALANCE:#x}").into())
+    let funded = funded(plan).into_iter().map(|account| (account, BALANCE));
+    let balance = |(account, wei): (String, u128)| {
+        let key = format!("{}0x{account}.Balance", genesis::ALLOC);
+        (key, format!("{wei:#x}").into())
     };
-    keys.extend(funded.map(balance));
+    keys.extend(funded.chain(genesis::account_balances(plan)).map(balance));
     keys
 }
 

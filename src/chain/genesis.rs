@@ -1,8 +1,9 @@
-//! The `genesis.*` keys of a scenario, for the chains that use CometBFT's `genesis.json`.
+//! Applies a scenario's genesis file and fields to a JSON genesis, especially to CometBFT's `genesis.json`.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use trialnet_model::Network;
 
 use super::path::{self, PathError};
 
@@ -23,6 +24,72 @@ pub(super) fn initial_height(config: &BTreeMap<String, Value>) -> Option<u64> {
     };
     // CometBFT reads 0 as 1.
     (height <= MAX_INITIAL_HEIGHT).then_some(height.max(1))
+}
+
+/// Parses a JSON genesis.
+///
+/// # Errors
+/// If it is not a JSON object, or has a number that would change when the document is written again.
+pub fn parse(text: &[u8]) -> Result<Value, String> {
+    fn find_inexact(value: &Value) -> Option<f64> {
+        match value {
+            Value::Array(list) => list.iter().find_map(find_inexact),
+            Value::Object(table) => table.values().find_map(find_inexact),
+            _ => value.as_f64().filter(|number| value.is_f64() && number.abs() > 1e18),
+        }
+    }
+    let document = serde_json::from_slice(text).map_err(|error| format!("it is not a JSON object: {error}"));
+    let document = Value::Object(document?);
+    match find_inexact(&document) {
+        Some(number) => Err(format!(
+            "trialnet cannot preserve the number {number:e}, which exceeds 64 bits"
+        )),
+        None => Ok(document),
+    }
+}
+
+/// Returns the scenario's genesis file; `null` if it has none.
+pub(super) fn scenario_file(network: &Network) -> Value {
+    let text = network.overrides.genesis_file.as_deref();
+    text.and_then(|text| serde_json::from_str(text).ok())
+        .unwrap_or_default()
+}
+
+/// Copies the chain ID and the initial height of a genesis `file` to `network`, unless it already sets them.
+pub(super) fn import(file: &Value, network: &mut Network) {
+    let fields = ["chain_id", "initial_height"].into_iter();
+    for (field, value) in fields.filter_map(|field| Some((field, file.get(field)?.clone()))) {
+        if field != "chain_id" || network.overrides.chain_id.is_none() {
+            network.config.entry(format!("{PREFIX}{field}")).or_insert(value);
+        }
+    }
+}
+
+/// Copies the time, the consensus parameters and the application's state from a genesis `file` to `document`.
+pub(super) fn merge_file(document: &mut Value, mut file: Value) {
+    for (from, to) in [
+        ("/genesis_time", "genesis_time"),
+        ("/consensus_params", "consensus_params"),
+        // The layout of Cosmos SDK 0.50 and later.
+        ("/consensus/params", "consensus_params"),
+        ("/app_hash", "app_hash"),
+        ("/app_state", "app_state"),
+    ] {
+        if let Some(value) = file.pointer_mut(from).filter(|value| !value.is_null()) {
+            document[to] = value.take();
+        }
+    }
+}
+
+/// Sets the field at the dotted `path`. A number that replaces a string is written as a string, because Go's JSON
+/// encodes 64-bit integers as strings and rejects them as numbers.
+pub(super) fn set_field(document: &mut Value, path: &str, value: &Value) -> Result<(), PathError> {
+    let slot = path::entry(document, PREFIX, &format!("{PREFIX}{path}"))?;
+    *slot = match value {
+        Value::Number(number) if slot.is_string() => json!(number.to_string()),
+        _ => value.clone(),
+    };
+    Ok(())
 }
 
 /// Applies the `genesis.*` keys of `config` to `document`, and returns an error for each key that cannot be set.
@@ -48,17 +115,12 @@ fn set(document: &mut Value, optional: &Value, key: &str, value: &Value) -> Resu
         let reason = "trialnet writes the validator set; use `count` and `power` in `[network.groups]`";
         return Err(PathError::invalid(key, reason));
     }
-    let default = path::get(document, at).or_else(|| path::get(optional, at));
-    let (known, quoted) = (default.is_some(), default.is_some_and(Value::is_string));
+    let default = path::get(document, at).or_else(|| path::get(optional, at)).cloned();
     let slot = path::entry(document, PREFIX, key)?;
-    if !known && field != "app_state" {
+    if default.is_none() && field != "app_state" {
         let reason = "the genesis has no such field; `trialnet render` shows the genesis";
         return Err(PathError::invalid(key, reason));
     }
-    // Go's JSON encodes 64-bit integers as strings and rejects them as numbers.
-    *slot = match value {
-        Value::Number(number) if quoted => json!(number.to_string()),
-        _ => value.clone(),
-    };
-    Ok(())
+    *slot = default.unwrap_or_default();
+    set_field(document, at, value)
 }

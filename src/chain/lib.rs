@@ -1,6 +1,7 @@
 //! The chains that trialnet can run. Each implements [`Chain`] to define its nodes' components and files, its RPC
 //! client and its consensus model, independently of the backend that runs the nodes.
 
+mod accounts;
 mod capabilities;
 pub mod clock;
 pub mod cometbft;
@@ -14,6 +15,7 @@ mod genesis;
 mod keys;
 pub mod membership;
 pub mod observe;
+mod overrides;
 mod path;
 pub mod prometheus;
 mod registry;
@@ -28,14 +30,17 @@ mod tx;
 use std::collections::BTreeMap;
 use std::fmt;
 
+pub use accounts::describe_accounts;
 pub use capabilities::{
-    BalanceQueries, Balances, ChainCapabilities, Configuration, Contracts, GenesisReports, Governance, Jailing,
-    ProposalStatus, SetupJobs, StateSync, Transactions, TrustOptions,
+    Accounts, BalanceQueries, Balances, ChainCapabilities, Configuration, Contracts, GenesisReports, Governance,
+    Jailing, ProposalStatus, SetupJobs, StateSync, Transactions, TrustOptions,
 };
 pub use config::ConfigProblem;
 use futures::future::BoxFuture;
+pub use genesis::parse as parse_genesis;
 pub use keys::{ValidatorKey, validator_key};
 pub use membership::{MembershipMethod, PowerTransactions, ValidatorVotes, power_tx};
+pub use overrides::{add_job_env, render_network};
 pub use path::PathError;
 pub use registry::{Registry, chain_by_name};
 pub use render::{
@@ -114,6 +119,12 @@ pub trait Chain: Send + Sync {
 
     /// Creates the RPC client for one node. `queries` is `None` unless the chain is a chain definition.
     fn client(&self, connection: Connection, queries: Option<&Queries>) -> Box<dyn NodeClient>;
+
+    /// Returns the path, relative to a node's home, of a JSON file to which trialnet applies a scenario's `genesis`
+    /// after [`Self::render`]. With the default of `None`, the chain's [`Configuration`] receives those settings.
+    fn genesis_file(&self, _network: &Network) -> Option<String> {
+        None
+    }
 
     /// Returns the validation rules for a scenario's `config` keys. The default rejects every key.
     fn configuration(&self) -> &dyn Configuration {

@@ -145,10 +145,14 @@ pub(crate) fn last_segment(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// Returns the chain ID of a run. It is built from the scenario name and the seed, so that nodes of runs that differ in
-/// either reject each other as peers. It has at most 50 characters, which is CometBFT's limit.
+/// Returns the chain ID of a run. Unless the scenario sets it, it is built from the scenario name and the seed, so that
+/// nodes of runs that differ in either reject each other as peers. It has at most 50 characters, CometBFT's limit.
 #[must_use]
 pub fn chain_id(plan: &Plan) -> String {
+    let in_genesis = plan.network.config.get("genesis.chain_id").and_then(Value::as_str);
+    if let Some(id) = plan.network.overrides.chain_id.as_deref().or(in_genesis) {
+        return id.to_owned();
+    }
     let name: String = (plan.network_name().unwrap_or(&plan.scenario))
         .chars()
         .map(|char| if char.is_ascii_alphanumeric() { char } else { '-' })

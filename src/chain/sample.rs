@@ -73,6 +73,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
             nodes,
             links,
             version: version.clone(),
+            overrides: trialnet_model::overrides::Overrides::default(),
             app: None,
             keys: trialnet_model::Keys::Seed,
             attach: None,

@@ -212,6 +212,10 @@ fn environment(escape: fn(String) -> String) -> Environment<'static> {
         Some(number) => format!("{number:#x}"),
         None => format!("0x{}", hex::encode(value.to_string())),
     });
+    environment.add_filter("cosmos_address", move |public_key: &str, prefix: &str| {
+        let public_key = hex::decode(public_key).map_err(|error| invalid(&error));
+        public_key.map(|key| crate::cosmos::bech32_address(&key, prefix))
+    });
     environment.add_filter("rfc3339", |seconds: u32| {
         let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds.into());
         humantime::format_rfc3339_seconds(time).to_string()

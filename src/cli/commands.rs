@@ -1,5 +1,6 @@
 //! The command line. Each submodule defines one command's arguments and the function that runs the command.
 
+mod chain;
 mod doctor;
 mod faults;
 pub mod files;
@@ -86,6 +87,7 @@ pub(crate) async fn run(cli: Cli, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
         Command::Validate(args) => validate::run(args, ui),
         Command::Plan(args) => plan::run(args, ui),
         Command::Render(args) => render::run(args, ui, exe),
+        Command::Chain(command) => Box::pin(chain::run(command, context)).await,
         Command::List(args) => list::run(args, ui),
         Command::Faults(args) => Box::pin(faults::run(args, ui)).await,
         Command::Up(args) => Box::pin(session::up(args, context)).await,
@@ -130,6 +132,9 @@ pub(crate) enum Command {
     /// To have the API server validate them without creating anything, run `trialnet render FILE --namespace NAME |
     /// kubectl apply --dry-run=server -f -`. The namespace must already exist, because a dry run does not create it.
     Render(render::RenderArgs),
+    /// Work with chain definitions.
+    #[command(subcommand)]
+    Chain(chain::ChainCommand),
     /// List the scenarios in files and directories.
     List(list::ListArgs),
     /// List the available faults, and how each is injected and verified.
@@ -183,9 +188,13 @@ impl Command {
             Self::Status(_) | Self::Heal(_) | Self::Down(_) => {
                 Some("finishing this command; interrupt twice more to exit immediately")
             }
-            Self::Run(_) | Self::Up(_) | Self::Shrink(_) | Self::Ps(_) | Self::Doctor(_) | Self::Gc(_) => {
-                Some("reverting faults and cleaning up; interrupt again to kill the nodes")
-            }
+            Self::Run(_)
+            | Self::Chain(_)
+            | Self::Up(_)
+            | Self::Shrink(_)
+            | Self::Ps(_)
+            | Self::Doctor(_)
+            | Self::Gc(_) => Some("reverting faults and cleaning up; interrupt again to kill the nodes"),
             _ => None,
         }
     }

@@ -6,11 +6,15 @@ use std::net::SocketAddr;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use trialnet_chain::observe::pod::Settings as ObserverSettings;
-use trialnet_chain::{Chain, ChainError, ExternalKeys, RPC, Rendered, observe, validator_key};
+use trialnet_chain::{
+    Chain, ChainError, ExternalKeys, RPC, Rendered, add_job_env, observe, render_network, validator_key,
+};
+use trialnet_model::command::CommandLine;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::link::LinkId;
+use trialnet_model::overrides::ProcessSettings;
 use trialnet_model::spec::{Addresses, Component, JobOutput, NodeAddresses, NodeRequest, NodeSpec, Program};
-use trialnet_model::upgrade::{KeyMove, Settings, Upgrade};
+use trialnet_model::upgrade::{KeyMove, Upgrade};
 use trialnet_model::{Attach, Ms, NodeName, ObserveFrom, Plan, SyncMode, effects};
 
 use crate::backend::{Deployer, Observer};
@@ -60,9 +64,7 @@ impl RenderInputs {
     /// # Errors
     /// Rendering fails, for example because another version of trialnet created the plan.
     pub fn render(&self, plan: &Plan, chain: &dyn Chain) -> Result<Rendered, InfraError> {
-        chain
-            .render(plan, &self.addresses(), &self.outputs)
-            .context(InfraCode::Render, RENDER_FAILED)
+        render_network(chain, plan, &self.addresses(), &self.outputs).context(InfraCode::Render, RENDER_FAILED)
     }
 }
 
@@ -74,7 +76,7 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     let mut addresses = deployer.reserve(&node_requests(plan, chain), &all_links(plan)).await?;
     addresses.time = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let outputs = run_jobs(plan, chain, deployer, &addresses).await?;
-    let render = |plan: &Plan| chain.render(plan, &addresses, &outputs);
+    let render = |plan: &Plan| render_network(chain, plan, &addresses, &outputs);
     let rendered = render(plan).context(InfraCode::Render, RENDER_FAILED)?;
     let upgrade_specs =
         render_upgrades(plan, &rendered, chain.info().halt_key, render).context(InfraCode::Render, RENDER_FAILED)?;
@@ -111,6 +113,7 @@ async fn run_jobs(
         if jobs.is_empty() {
             break;
         }
+        add_job_env(&mut jobs, plan, addresses, &outputs);
         let finished = try_join_all(jobs.iter().map(|job| deployer.run_job(job))).await?;
         outputs.extend(jobs.into_iter().map(|job| job.name).zip(finished));
     }
@@ -177,32 +180,22 @@ pub fn render_upgrades(
     render: impl Fn(&Plan) -> Result<Rendered, ChainError>,
 ) -> Result<UpgradeSpecs, ChainError> {
     let mut specs = UpgradeSpecs::new();
-    let mut store = |upgrade: &str, spec: &NodeSpec, extra: Option<&Settings>| {
+    let mut store = |upgrade: &str, spec: &NodeSpec| {
         let mut spec = spec.clone();
         // A node is always started before it is upgraded.
         spec.started = true;
-        for component in &mut spec.components {
-            // Settings apply only to the component that serves RPC.
-            if let Some(extra) = extra
-                && component.ports.iter().any(|port| port == RPC)
-            {
-                component.env.extend(extra.env.clone());
-                component.args.extend(extra.args.clone());
-            }
-        }
         specs.insert((spec.name.clone(), upgrade.to_owned()), spec);
     };
     let includes = |upgrade: &Upgrade, name: &str| upgrade.nodes().any(|node| node == name);
     for spec in &rendered.nodes {
         if plan.upgrades().any(|(_, upgrade)| includes(upgrade, &spec.name)) {
-            store(INITIAL, spec, None);
+            store(INITIAL, spec);
         }
     }
     let mut now = plan.clone();
-    // The environment variables and arguments that upgrades have added, by node.
-    let mut extra: BTreeMap<NodeName, Settings> = BTreeMap::new();
     let mut before = BTreeMap::new();
     for (step, upgrade) in plan.upgrades() {
+        let extra = &mut now.network.overrides.upgrades;
         before.insert(&upgrade.id, (now.network.nodes.clone(), extra.clone()));
         let undone = upgrade.undoes.as_ref().and_then(|of| before.get(of));
         let nodes = now.network.nodes.iter_mut().enumerate();
@@ -214,8 +207,11 @@ pub fn render_upgrades(
             } else {
                 node.version.clone_from(&upgrade.to);
                 node.config.extend(upgrade.settings.config.clone());
-                settings.env.extend(upgrade.settings.env.clone());
-                settings.args.extend(upgrade.settings.args.clone());
+                settings.push(ProcessSettings {
+                    env: upgrade.settings.env.clone(),
+                    args: CommandLine::List(upgrade.settings.args.clone()),
+                    files: BTreeMap::new(),
+                });
             }
             if let Some(key) = halt_key {
                 let first_halt_from = |first_step: usize| {
@@ -238,7 +234,7 @@ pub fn render_upgrades(
             (nodes[to].signs_as, nodes[from].signs_as) = (Some(keys.0), Some(keys.1));
         }
         for spec in render(&now)?.nodes.iter().filter(|spec| includes(upgrade, &spec.name)) {
-            store(&upgrade.id, spec, extra.get(&spec.name));
+            store(&upgrade.id, spec);
         }
     }
     Ok(specs)

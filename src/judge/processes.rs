@@ -61,7 +61,14 @@ impl Judge {
             true => "liveness/exit",
             false => "infra/exit-at-start",
         };
-        self.report_process_event(i, code, "no unexpected exit", exit);
+        // The dynamic loader exits with 127 if it cannot find a library.
+        let expected = match self.nodes[i].exit_code {
+            Some(127) if !self.is_past_startup() => {
+                "no unexpected exit (nodes get a clean environment; set variables such as LD_LIBRARY_PATH in `env`)"
+            }
+            _ => "no unexpected exit",
+        };
+        self.report_process_event(i, code, expected, exit);
     }
 
     fn on_process_started(&mut self, i: usize, generation: u32) {

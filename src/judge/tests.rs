@@ -105,6 +105,7 @@ fn plan(nodes: usize) -> Plan {
             block_time: Ms(BLOCK),
             initial_height: Some(1),
             persistence: Persistence::Volume,
+            overrides: trialnet_model::overrides::Overrides::default(),
             app: None,
             keys: trialnet_model::Keys::Seed,
             attach: None,

@@ -69,14 +69,15 @@ impl BuiltImage {
 /// `infra/binary-not-found` if it does not exist; `infra/image-binary` if it cannot run in an image: a script, a binary
 /// for another platform, or one with a missing library.
 pub fn from_binary(program: &Path) -> Result<BuiltImage, InfraError> {
-    from_binary_named(program, None)
+    from_binary_named(program, None, "")
 }
 
 /// Builds an image from the host binary `program`. `called` is its file name in the image; `None` keeps its own name.
+/// `library_path` is the `LD_LIBRARY_PATH` with which the binary will run, or empty.
 ///
 /// # Errors
 /// See [`from_binary`].
-pub fn from_binary_named(program: &Path, called: Option<&str>) -> Result<BuiltImage, InfraError> {
+pub fn from_binary_named(program: &Path, called: Option<&str>, library_path: &str) -> Result<BuiltImage, InfraError> {
     let path = locate(program)?;
     let file_name = path.file_name().unwrap_or_default().to_string_lossy();
     let program = format!("{BIN_DIR}/{}", called.unwrap_or(&file_name));
@@ -86,7 +87,7 @@ pub fn from_binary_named(program: &Path, called: Option<&str>) -> Result<BuiltIm
         if let Some(loader) = &elf.interpreter {
             add_executable(files, loader, Content::Part(libraries::open(loader)?));
             let mut dirs = Vec::new();
-            for (path, part) in libraries::find(loader, &path, BIN_DIR)? {
+            for (path, part) in libraries::find(loader, &path, BIN_DIR, library_path)? {
                 dirs.extend(path.parent().map(|dir| dir.display().to_string()));
                 add_executable(files, path, Content::Part(part));
             }
@@ -121,7 +122,7 @@ pub fn from_agent(binary: &Path) -> Result<BuiltImage, InfraError> {
         add_executable(files, inner, Content::Text(format!("#!{ld} --library-path\n")));
         add_executable(files, program, content);
         add_executable(files, ld, Content::Part(libraries::open(loader)?));
-        for (path, part) in libraries::find(loader, binary, AGENT_DIR)? {
+        for (path, part) in libraries::find(loader, binary, AGENT_DIR, "")? {
             let name = path.file_name().unwrap_or_default();
             add_executable(files, Path::new(&lib).join(name), Content::Part(part));
         }

@@ -18,6 +18,7 @@ pub mod link;
 pub mod membership;
 pub mod misbehave;
 pub mod networks;
+pub mod overrides;
 pub mod process;
 pub mod query;
 pub mod quorum;

@@ -38,6 +38,9 @@ pub struct Network {
     pub persistence: Persistence,
     /// The chain's own configuration keys, for every node.
     pub config: BTreeMap<String, serde_json::Value>,
+    /// The scenario's own chain ID, genesis, accounts and process settings.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub overrides: crate::overrides::Overrides,
     /// All nodes, including those that start later, in file order.
     pub nodes: Vec<Node>,
     /// The (dialing, dialed) pairs, as indices into `nodes`. Two nodes are peers if either dials the other.

@@ -63,7 +63,8 @@ pub(crate) fn evidence_rows(report: &Report, finding: &Finding) -> Vec<(&'static
 }
 
 /// Formats a finding's label and message as one line. Each part of the message is truncated to `width` characters.
-pub(crate) fn one_line(finding: &Finding, width: usize) -> String {
+#[must_use]
+pub fn one_line(finding: &Finding, width: usize) -> String {
     let format_part = |(name, text): (&str, String)| format!("{name}: {}", ellipsize(&text, width));
     let message = message_rows(finding).into_iter().map(format_part).join("; ");
     format!("{}: {message}", label(finding))

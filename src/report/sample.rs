@@ -59,6 +59,7 @@ pub fn plan() -> Plan {
             block_time: Ms(200),
             initial_height: Some(1),
             persistence: Persistence::Volume,
+            overrides: trialnet_model::overrides::Overrides::default(),
             app: None,
             keys: trialnet_model::Keys::Seed,
             attach: None,

@@ -45,6 +45,13 @@ fn is_path(key: &str, value: &str) -> bool {
     let is_user_data = parts.iter().any(|part| ["env", "config", "set"].contains(part)) && !parts.contains(&"files");
     match parts[..] {
         ["network" | "matrix", "chain"] | ["networks" | "matrix", _, "chain"] => raw::Chain::is_path(value),
+        [.., "env", _]
+            if !parts
+                .iter()
+                .any(|part| ["chain", "app", "run", "services"].contains(part)) =>
+        {
+            value.starts_with("./") || value.starts_with("../")
+        }
         _ if is_user_data => false,
         // A name without a slash is looked up on PATH.
         [.., "binary"] => !parts.contains(&"files") && value.contains('/'),

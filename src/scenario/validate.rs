@@ -12,6 +12,7 @@ mod membership;
 mod move_key;
 mod network;
 mod networks;
+mod overrides;
 mod query;
 mod readings;
 mod references;
@@ -95,6 +96,9 @@ fn check<'a>(
             check.network(network, raw.versions.as_ref());
         }
     });
+    if let Some(network) = &raw.network {
+        check.process_overrides(network, raw.versions.as_ref());
+    }
     check.check_quorum_input(|check| check.timeouts(raw.timeouts.as_ref()));
     check.observe(raw);
     check.check_quorum_input(|check| check.invariants(raw.invariants.as_ref()));

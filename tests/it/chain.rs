@@ -222,6 +222,7 @@ fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: 
             block_time,
             initial_height: Some(1),
             persistence: Persistence::Volume,
+            overrides: trialnet_model::overrides::Overrides::default(),
             app: None,
             keys: trialnet_model::Keys::Seed,
             attach: None,

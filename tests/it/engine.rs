@@ -78,6 +78,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
             block_time: Ms(50),
             initial_height: Some(1),
             persistence: Persistence::Volume,
+            overrides: trialnet_model::overrides::Overrides::default(),
             app: None,
             keys: trialnet_model::Keys::Seed,
             attach: None,

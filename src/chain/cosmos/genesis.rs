@@ -1,13 +1,16 @@
 //! Builds the genesis from the binary's default module state, the plan's accounts and validators, and test network
 //! overrides.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 use trialnet_model::Plan;
 use trialnet_model::spec::JobOutput;
 
 use super::governance::VOTING_PERIOD;
 use super::tx::{Candidate, STAKE, TOKENS_PER_POWER};
-use super::{GENESIS, account, accounts, operator};
+use super::{GENESIS, account, accounts, import, operator};
+use crate::accounts::key_name;
 use crate::keys::ed25519;
 use crate::render::{GENESIS_TIME, genesis_validators};
 use crate::{ChainError, PathError, chain_id, genesis, path};
@@ -18,16 +21,37 @@ pub(super) const SIGNED_WINDOW: &str = "app_state.slashing.params.signed_blocks_
 /// The balance of each account in addition to its current and future stakes.
 const BALANCE: u128 = 1_000_000_000_000;
 
-/// Builds the `genesis.json` of a plan from the output of the binary's `init` command.
+/// Builds the `genesis.json` of a plan from the scenario's genesis file, or else from the output of the binary's `init`
+/// command.
 pub(super) fn document(plan: &Plan, printed: &JobOutput) -> Result<Value, ChainError> {
     let missing = || error("the output of the binary's `init` command has no `app_message`");
     // Which of the two streams has the state depends on the SDK version.
     let state = app_state(&printed.stdout).or_else(|| app_state(&printed.stderr));
-    let mut state = state.ok_or_else(missing)?;
+    let mut state = imported_state(plan).or(state).ok_or_else(missing)?;
     let placeholder = state == placeholder_state();
     add_accounts_and_validators(plan, &mut state)?;
     let (document, errors) = assemble(plan, state, placeholder);
     errors.first().map_or(Ok(document), |error| Err(error.clone().into()))
+}
+
+/// Returns the `app_state` of the scenario's genesis file without its validators; `None` if there is no such file.
+fn imported_state(plan: &Plan) -> Option<Value> {
+    let mut state = genesis::scenario_file(&plan.network).get_mut("app_state")?.take();
+    import::prepare_state(&mut state, accounts(plan).len() as u64);
+    Some(state)
+}
+
+/// Parses an amount such as `5atom,10stake`. Returns the coins in the order of their denominations, as the SDK requires.
+pub(super) fn parse_coins(text: &str) -> Option<Value> {
+    let mut coins = BTreeMap::new();
+    for coin in text.split(',').map(str::trim) {
+        let (amount, denom) = coin.split_at(coin.find(|char: char| char.is_ascii_alphabetic())?);
+        let amount = amount.parse::<u128>().ok().filter(|amount| *amount > 0)?;
+        let is_denom = denom.len() >= 3 && denom.bytes().all(|byte| byte.is_ascii_graphic());
+        let coin = json!({ "denom": denom, "amount": amount.to_string() });
+        (is_denom && coins.insert(denom, coin).is_none()).then_some(())?;
+    }
+    Some(coins.into_values().collect())
 }
 
 pub(super) fn error(reason: &str) -> ChainError {
@@ -41,7 +65,7 @@ pub(super) fn placeholder_state() -> Value {
 
 /// Returns an error for each `genesis.*` key that can be rejected without running the binary's `init` command.
 pub(super) fn check_paths(plan: &Plan) -> Vec<PathError> {
-    assemble(plan, placeholder_state(), true).1
+    assemble(plan, imported_state(plan).unwrap_or_else(placeholder_state), true).1
 }
 
 /// Builds the genesis with `state` as its `app_state`. Also returns an error for each `genesis.*` key that cannot be
@@ -69,8 +93,9 @@ fn assemble(plan: &Plan, state: Value, placeholder: bool) -> (Value, Vec<PathErr
             "version": {},
         },
         "app_hash": "",
-        "app_state": state,
     });
+    genesis::merge_file(&mut document, genesis::scenario_file(&plan.network));
+    document["app_state"] = state;
     for (at, value) in test_network_overrides(plan) {
         if (placeholder || path::get(&document, at).is_some())
             && let Ok(slot) = path::entry(&mut document, "", at)
@@ -120,7 +145,10 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
             "sequence": "0",
         }));
         let amount = (BALANCE + (stake(name) + later) * TOKENS_PER_POWER).to_string();
-        balances.push(json!({ "address": address, "coins": [{ "denom": STAKE, "amount": amount }] }));
+        let own = (plan.network.overrides.accounts.iter()).find(|(own, _)| key_name(own) == *name);
+        let coins = own.and_then(|(_, balance)| parse_coins(balance));
+        let coins = coins.unwrap_or_else(|| json!([{ "denom": STAKE, "amount": amount }]));
+        balances.push(json!({ "address": address, "coins": coins }));
     }
     let chain = chain_id(plan);
     // The SDK verifies signatures with account number 0 only at height 0, which it skips if the chain starts higher.
@@ -136,6 +164,16 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
         let number = plan.node_index(&node.name).filter(|_| numbered).unwrap_or(0);
         candidate.genesis_tx(&account(plan, &operator(&node.name)), number as u64, &chain)
     });
+    for (pointer, own) in [("/auth/accounts", &mut known), ("/bank/balances", &mut balances)] {
+        own.extend(
+            state
+                .pointer(pointer)
+                .and_then(Value::as_array)
+                .into_iter()
+                .flatten()
+                .cloned(),
+        );
+    }
     for (module, key, value) in [
         ("auth", "accounts", Value::from(known)),
         ("bank", "balances", balances.into()),

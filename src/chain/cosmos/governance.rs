@@ -102,7 +102,10 @@ fn build_vote(voter: &Account, proposal_id: u64) -> Any {
 /// Returns the on-chain ID of a step's upgrade proposal. The ID is known in advance, because the chain numbers
 /// proposals from 1 and only trialnet submits them.
 fn proposal_id(plan: &Plan, step: &str) -> u64 {
-    plan.proposals().take_while(|(_, id, _)| *id != step).count() as u64 + 1
+    let file = crate::genesis::scenario_file(&plan.network);
+    let first = file.pointer("/app_state/gov/starting_proposal_id");
+    let first = first.and_then(|id| id.as_str()?.parse().ok()).unwrap_or(1_u64);
+    first.saturating_add(plan.proposals().take_while(|(_, id, _)| *id != step).count() as u64)
 }
 
 /// Parses the status of the proposal in a `QueryProposalResponse`.

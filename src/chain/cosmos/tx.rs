@@ -50,10 +50,15 @@ impl Account {
 
     /// Returns the account's address in Bech32 (BIP-173) with the given prefix.
     fn bech32(&self, prefix: &str) -> String {
-        let hash = Ripemd160::digest(Sha256::digest(self.key.compressed_point()));
-        let prefix = Hrp::parse(prefix).unwrap_or(Hrp::parse_unchecked("cosmos"));
-        bech32::encode::<Bech32>(prefix, &hash).expect("a 20-byte address fits the Bech32 length limit")
+        bech32_address(&self.key.compressed_point(), prefix)
     }
+}
+
+/// Returns the address of a compressed secp256k1 public key in Bech32 (BIP-173) with the given prefix.
+pub(crate) fn bech32_address(public_key: &[u8], prefix: &str) -> String {
+    let hash = Ripemd160::digest(Sha256::digest(public_key));
+    let prefix = Hrp::parse(prefix).unwrap_or(Hrp::parse_unchecked("cosmos"));
+    bech32::encode::<Bech32>(prefix, &hash).expect("a 20-byte address fits the Bech32 length limit")
 }
 
 /// The chain and account state that a signature covers.

@@ -33,7 +33,10 @@ const KEYS: &[(&str, ValueKind)] = &[
     ("Eth.Genesis.Difficulty", Managed(GENESIS)),
     ("Eth.Genesis.ExtraData", Managed(GENESIS)),
     ("Eth.Genesis.GasLimit", AtLeast(5_000)),
-    ("Eth.Genesis.Config.ChainID", Managed(GENESIS)),
+    (
+        "Eth.Genesis.Config.ChainID",
+        Managed("the value is the network's `chain_id`"),
+    ),
     ("Eth.Genesis.Config.Clique.Period", Managed(BLOCK_TIME)),
     ("Eth.Genesis.Config.Clique.Epoch", AtLeast(1)),
     ("Eth.Genesis.Config.BerlinBlock", Height),
@@ -73,6 +76,9 @@ const KEYS: &[(&str, ValueKind)] = &[
 
 /// Validates a geth configuration key that a scenario sets, and its value. Returns the value as TOML.
 pub(super) fn check(key: &str, value: &Value) -> Result<toml::Value, ConfigProblem> {
+    if key.starts_with(super::genesis::ALLOC) {
+        return super::genesis::check_alloc(key, value);
+    }
     if let Some((_, kind)) = KEYS.iter().find(|(known, _)| *known == key) {
         return kind.check(key, value);
     }

@@ -49,7 +49,7 @@ impl Key {
     }
 
     /// Returns the 32-byte private key in hex, as in a `nodekey` file.
-    pub(super) fn private(&self) -> String {
+    pub(crate) fn private(&self) -> String {
         hex::encode(self.0.to_bytes())
     }
 

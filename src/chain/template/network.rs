@@ -52,6 +52,7 @@ impl<'a> NetworkVariables<'a> {
             .map_or(0, |chain| chain.genesis_delay.0);
         let mut shared = Variables::default()
             .with("chain_id", &chain_id(plan).into())
+            .with("accounts", &crate::describe_accounts(plan))
             .with("seed", &plan.seed.into())
             .with("genesis_time", &(addresses.time + delay.div_ceil(1000)).into())
             .with("block_time_ms", &plan.network.block_time.0.into())

@@ -41,7 +41,7 @@ pub(crate) struct ImageArgs {
 /// Writes the image archive of the given binary, or else of the trialnet agent. `exe` is the running executable.
 pub(super) fn run(args: &ImageArgs, ui: &Ui, exe: &Path) -> Result<u8, CommandError> {
     let mut built = match &args.binary {
-        Some(binary) => image::from_binary_named(binary, args.binary_name.as_deref())?,
+        Some(binary) => image::from_binary_named(binary, args.binary_name.as_deref(), "")?,
         None => {
             let arch = args.arch.clone().unwrap_or(Platform::assume(Provider::Existing).arch);
             image::from_agent(&image::find_agent(exe, &arch)?)?

@@ -133,6 +133,14 @@ fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
     if network.keys == Keys::InPlace {
         rows.push(("keys", "each node generates its own key".to_owned()));
     }
+    let overrides = &network.overrides;
+    rows.push(("chain ID", overrides.chain_id.clone().unwrap_or_default()));
+    let mut accounts = overrides
+        .accounts
+        .iter()
+        .map(|(name, balance)| format!("{name} = {balance}"));
+    rows.push(("accounts", accounts.join(", ")));
+    rows.push(("genesis", format_settings(&overrides.genesis_fields)));
     rows.push(("config", format_settings(&network.config)));
     rows.retain(|(_, value)| !value.is_empty());
     rows.into_iter().map(|(name, value)| [name.to_owned(), value]).collect()

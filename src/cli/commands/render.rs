@@ -103,7 +103,7 @@ pub fn objects_with_images(
     let setup = chain.capabilities().setup;
     let render = |plan: &Plan| {
         let outputs = setup.map(|setup| setup.placeholder_outputs(plan));
-        chain.render(plan, &addresses, &outputs.unwrap_or_default())
+        trialnet_chain::render_network(chain, plan, &addresses, &outputs.unwrap_or_default())
     };
     let failure = "cannot render the network";
     let rendered = render(plan).context(InfraCode::Render, failure)?;

@@ -124,6 +124,13 @@ impl Network {
             )
         };
         set("chain-id", chain_id(&self.plan));
+        let accounts = trialnet_chain::describe_accounts(&self.plan);
+        for account in accounts.as_array().into_iter().flatten() {
+            let text = |field: &str| account[field].as_str().unwrap_or_default().to_owned();
+            for field in ["address", "private_key"] {
+                set(&format!("account-{}-{field}", text("name")), text(field));
+            }
+        }
         for (name, node) in &addresses.nodes {
             let Some(port) = node.ports.get(RPC) else { continue };
             let url = format!("http://{}:{port}", node.host);

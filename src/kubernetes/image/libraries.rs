@@ -30,33 +30,39 @@ pub(super) fn open(path: &Path) -> Result<FilePrefix, LibraryError> {
 
 /// Returns all shared libraries that `binary` needs, keyed by their paths in an image that has the binary in
 /// `image_dir`. A library found through `$ORIGIN` stays relative to the binary; the others keep their host paths.
+/// `library_path` is the `LD_LIBRARY_PATH` with which the binary will run.
 pub(super) fn find(
     loader: &Path,
     binary: &Path,
     image_dir: &str,
+    library_path: &str,
 ) -> Result<BTreeMap<PathBuf, FilePrefix>, LibraryError> {
     let binary = binary.canonicalize().unwrap_or_else(|_| binary.to_owned());
-    let mut paths = list(loader, &binary)?;
+    let mut paths = list(loader, &binary, library_path)?;
     let libc = paths.iter().find(|path| path.ends_with("libc.so.6")).cloned();
     let resolvers = libc
         .iter()
         .flat_map(|libc| RESOLVERS.map(|name| libc.with_file_name(name)));
     for resolver in resolvers.filter(|path| path.exists()) {
-        paths.extend(list(loader, &resolver)?);
+        paths.extend(list(loader, &resolver, library_path)?);
         paths.push(resolver);
     }
     let origin = binary.parent().unwrap_or(&binary);
     let in_image = |path: &Path| match path.strip_prefix(origin) {
-        Ok(relative) => normalize(&Path::new(image_dir).join(relative)),
-        Err(_) => normalize(path),
+        Ok(relative) if !library_path.split(':').any(|dir| path.parent() == Some(Path::new(dir))) => {
+            normalize(&Path::new(image_dir).join(relative))
+        }
+        _ => normalize(path),
     };
     paths.iter().map(|path| Ok((in_image(path), open(path)?))).collect()
 }
 
 /// Returns the paths of the shared libraries that `file` needs, by running the dynamic `loader` with `--list`.
-fn list(loader: &Path, file: &Path) -> Result<Vec<PathBuf>, LibraryError> {
-    // Without `LD_LIBRARY_PATH`, because trialnet starts nodes without it.
-    let output = Command::new(loader).arg("--list").arg(file).env_clear().output();
+fn list(loader: &Path, file: &Path, library_path: &str) -> Result<Vec<PathBuf>, LibraryError> {
+    // Nodes do not inherit trialnet's own `LD_LIBRARY_PATH`.
+    let mut command = Command::new(loader);
+    command.env_clear().env("LD_LIBRARY_PATH", library_path);
+    let output = command.arg("--list").arg(file).output();
     let output = output.map_err(|error| LibraryError::Loader(loader.to_owned(), error))?;
     if !output.status.success() {
         return Err(LibraryError::Missing(

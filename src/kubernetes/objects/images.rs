@@ -25,8 +25,9 @@ pub struct Images {
     agent_lacks_chains: bool,
     /// The pull policy for images that come from a registry.
     pull: PullPolicy,
-    /// The images built so far, by the host path of their binary. The key of trialnet's own image is [`AGENT_PATH`].
-    built: BTreeMap<PathBuf, BuiltImage>,
+    /// The images built so far, by the host path of their binary and its `LD_LIBRARY_PATH`. The path of trialnet's own
+    /// image is [`AGENT_PATH`].
+    built: BTreeMap<(PathBuf, String), BuiltImage>,
 }
 
 impl Images {
@@ -42,7 +43,9 @@ impl Images {
         let (name, agent_pull) = match agent {
             Agent::Image(name) => (name, pull),
             Agent::Binary(path) | Agent::TestBinary(path) => {
-                let image = built.entry(AGENT_PATH.into()).or_insert(image::from_agent(&path)?);
+                let image = built
+                    .entry((AGENT_PATH.into(), String::new()))
+                    .or_insert(image::from_agent(&path)?);
                 (image.tag.clone(), PullPolicy::Never)
             }
         };
@@ -139,10 +142,12 @@ impl Images {
         let Platform { can_load, arch, .. } = &self.platform;
         let on_host = binary.as_deref().filter(|_| *can_load).and_then(find_binary);
         if let Some(path) = on_host.clone().filter(|path| !image::is_foreign(path, arch)) {
-            if !self.built.contains_key(&path) {
-                self.built.insert(path.clone(), image::from_binary(&path)?);
+            let library_path = component.env.get("LD_LIBRARY_PATH").cloned().unwrap_or_default();
+            let key = (path, library_path);
+            if !self.built.contains_key(&key) {
+                (self.built).insert(key.clone(), image::from_binary_named(&key.0, None, &key.1)?);
             }
-            let built = &self.built[&path];
+            let built = &self.built[&key];
             return chosen(&built.tag, &built.program, PullPolicy::Never);
         }
         if let Some(name) = image {

@@ -46,7 +46,8 @@ infra_codes! {
          finding states which, and quotes any invalid response. Check the node's log.";
     ExitAtStart = "infra/exit-at-start", "a process exited during startup",
         "The finding has the exit code and the log line that states the cause (or else the last lines). Usually the \
-         binary rejects its configuration, or an address is already in use.";
+         binary rejects its configuration, or an address is already in use. Nodes get a clean environment: if the \
+         binary needs a variable such as LD_LIBRARY_PATH, set it in `env` of the network, the version or the group.";
     FaultNoEffect = "infra/fault-no-effect", "a fault did not have the requested effect",
         "No independent probe confirmed the effect in time, or the effect vanished before the revert. An active fault \
          is probed every ten seconds, shortly before its revert, and after a finding. A link fault also has no effect \

@@ -44,6 +44,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
             block_time: Ms(500),
             initial_height: Some(1),
             persistence: Persistence::Volume,
+            overrides: trialnet_model::overrides::Overrides::default(),
             app: None,
             keys: trialnet_model::Keys::Seed,
             attach: None,

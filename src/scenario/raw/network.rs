@@ -4,7 +4,7 @@ use trialnet_model::command::CommandLine;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::{Keys, Ms, Persistence, Role, Start, SyncMode};
 
-use super::{Chain, Config, Executable, Named, Power, Selectors, keywords, tables};
+use super::{Chain, Config, Executable, Genesis, Named, Power, ProcessSettings, Selectors, keywords, tables};
 
 tables! {
     /// The initial network.
@@ -23,6 +23,13 @@ tables! {
         persistence: Persistence,
         /// Chain-specific configuration for all nodes.
         config: Config,
+        /// The chain ID; on Ethereum, a number in quotes. Default: derived from the scenario's name and the seed.
+        chain_id: String,
+        /// Genesis fields to set, and a genesis file to start from.
+        genesis: Genesis,
+        /// Accounts to fund in the genesis: the balance of each by name, such as { alice = "1000stake" } or
+        /// { alice = "5ether" }. Their keys derive from the seed; templates see them as `accounts`.
+        accounts: Named<String>,
         /// A custom ABCI application that replaces the built-in one. It runs next to each node and listens on a
         /// Unix socket. CometBFT only.
         app: App,
@@ -30,6 +37,7 @@ tables! {
         keys: Keys,
         /// Uses existing pods as the nodes instead of creating them. Kubernetes only.
         attach: Attach,
+        ..process: ProcessSettings,
     }
 
     /// An application that runs next to each node as the component `app`, connected over a Unix socket.
@@ -88,6 +96,7 @@ tables! {
         resources: Resources,
         /// Label selector for this group's pods; only with `attach`. Set it on all groups or on none.
         selector: String,
+        ..process: ProcessSettings,
     }
 
     /// Resource requests and limits of a container, as Kubernetes quantities. The local backend ignores them.
@@ -118,6 +127,7 @@ tables! {
         /// The binary or image of single components, by component name. The other components run the program of the
         /// network's version.
         components: Named<Executable>,
+        ..process: ProcessSettings,
     }
 }
 

@@ -166,9 +166,9 @@ tables! {
         /// Configuration to merge into the nodes' current configuration. Genesis keys are allowed only if a running
         /// chain accepts them, such as Ethereum's hard fork heights.
         config: Config,
-        /// Environment variables to merge into the nodes' current environment.
+        /// Templates of environment variables to merge into the nodes' current environment.
         env: Named<String>,
-        /// Command-line arguments to append to those of the upgraded nodes.
+        /// Templates of arguments to append to those of the upgraded nodes.
         args: Vec<At<String>>,
         /// Nodes to upgrade. Default: all started nodes that have no active fault and run a different version.
         nodes: Selectors,

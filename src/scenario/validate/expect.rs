@@ -264,6 +264,11 @@ impl Checker<'_> {
         let Some(queries) = self.chain?.capabilities().balances else {
             return self.reject_on_chain(at, "this chain has no account balances", help);
         };
+        let overrides = &self.plan.network.overrides;
+        if !queries.sums_unknown_accounts() && (!overrides.accounts.is_empty() || overrides.genesis_file.is_some()) {
+            let message = "this chain cannot list the recipients of the scenario's own accounts, so the sum is unknown";
+            return self.reject_on_chain(at, message, help);
+        }
         // A version without `reported_version` is assumed to be recent enough.
         let reported_version = |version: &String| self.plan.versions.get(version)?.reported_version.clone();
         let mut reported = self

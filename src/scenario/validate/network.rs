@@ -50,6 +50,7 @@ impl Checker<'_> {
         self.require_config_defaults(config);
         let settings = self.check_config(config, &version);
         self.plan.network.config.extend(settings);
+        self.genesis_settings(network);
         let created = self.chain.filter(|_| attach.is_none());
         self.plan.network.initial_height =
             created.and_then(|chain| chain.configuration().initial_height(&self.plan.network));

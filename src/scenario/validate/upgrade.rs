@@ -100,6 +100,12 @@ impl Checker<'_> {
             env: Named::to_map(env.as_ref()),
             args: raw::values(args.as_ref()),
         };
+        for variables in self.node_variables(|_| env.is_some() || args.is_some()) {
+            self.check_env(env.as_ref(), &variables);
+            for arg in args.iter().flat_map(|args| &args.value) {
+                self.check_template(&arg.at, variables.render(arg));
+            }
+        }
         let after: Vec<_> = upgraded
             .iter()
             .map(|node| self.config_after(*node, &settings))

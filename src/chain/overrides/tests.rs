@@ -1,0 +1,155 @@
+use serde_json::json;
+use trialnet_model::command::CommandLine;
+use trialnet_model::spec::Component;
+
+use super::*;
+use crate::sample::{addresses, plan};
+use crate::{chain_by_name, describe_accounts};
+
+fn components(plan: &Plan) -> Vec<Component> {
+    let chain = chain_by_name(&plan.network.chain);
+    let outputs = chain.capabilities().setup.map(|setup| setup.placeholder_outputs(plan));
+    let rendered = render_network(chain, plan, &addresses(plan), &outputs.unwrap_or_default()).unwrap();
+    rendered.nodes.into_iter().flat_map(|spec| spec.components).collect()
+}
+
+fn text(component: &Component, path: &str) -> String {
+    let mut files = component.files.iter().filter(|file| file.path == Path::new(path));
+    let (file, duplicate) = (files.next().unwrap(), files.next());
+    assert_eq!(duplicate, None);
+    String::from_utf8(file.content.clone()).unwrap()
+}
+
+fn genesis_of(plan: &Plan) -> Value {
+    serde_json::from_str(&text(&components(plan)[0], "config/genesis.json")).unwrap()
+}
+
+fn import(plan: &mut Plan, file: &Value) -> Result<(), String> {
+    plan.network.overrides.genesis_file = Some(file.to_string());
+    (chain_by_name(&plan.network.chain).configuration()).import_genesis(file, &mut plan.network)
+}
+
+fn settings(level: &str) -> ProcessSettings {
+    ProcessSettings {
+        env: [("LEVEL".into(), format!("{level} of {{{{ node.name }}}}"))].into(),
+        args: CommandLine::Text(format!("--{level}")),
+        files: [
+            ("config.json".into(), level.into()),
+            (level.into(), "{{ chain_id }}".into()),
+        ]
+        .into(),
+    }
+}
+
+#[test]
+fn a_group_overrides_its_version_and_the_network() {
+    let mut plan = plan("devnode", 1, 1);
+    let (version, overrides) = (plan.network.version.clone(), &mut plan.network.overrides);
+    overrides.chain_id = Some("mine-1".into());
+    overrides.network = settings("network");
+    overrides.versions = [(version, settings("version")), ("other".into(), settings("other"))].into();
+    overrides.groups.insert("full".into(), settings("group"));
+    let [validator, full] = components(&plan).try_into().unwrap();
+    assert_eq!(validator.env["LEVEL"], "version of validator-0");
+    assert_eq!(full.env["LEVEL"], "group of full-0");
+    assert_eq!(full.args[3..], ["--network", "--version", "--group"]);
+    assert_eq!(
+        [text(&full, "config.json"), text(&full, "network")],
+        ["group", "mine-1"]
+    );
+}
+
+#[test]
+fn setup_jobs_get_the_environment() {
+    let mut plan = plan("cosmos-sdk", 1, 0);
+    (plan.network.overrides.versions).insert(plan.network.version.clone(), settings("version"));
+    let (addresses, outputs) = (addresses(&plan), BTreeMap::new());
+    let setup = chain_by_name("cosmos-sdk").capabilities().setup.unwrap();
+    let mut jobs = setup.next_jobs(&plan, &addresses, &outputs).unwrap();
+    add_job_env(&mut jobs, &plan, &addresses, &outputs);
+    assert_eq!(jobs[0].env["LEVEL"], "version of validator-0");
+}
+
+#[test]
+fn a_cometbft_genesis_keeps_everything_but_its_validators() {
+    let mut plan = plan("cometbft", 2, 0);
+    let file = json!({ "chain_id": "real-4", "initial_height": "70", "validators": [{}], "app_state": { "a": 1 } });
+    import(&mut plan, &file).unwrap();
+    let genesis = genesis_of(&plan);
+    assert_eq!([&genesis["chain_id"], &genesis["initial_height"]], ["real-4", "70"]);
+    assert_eq!(genesis["app_state"], file["app_state"]);
+    assert_eq!(genesis["validators"][1]["name"], "validator-1");
+    assert_eq!(crate::chain_id(&plan), "real-4");
+}
+
+#[test]
+fn an_export_loses_its_validators_and_gains_the_accounts() {
+    let mut plan = plan("cosmos-sdk", 1, 0);
+    (plan.network.overrides.accounts).insert("alice".into(), "5utoken,7stake".into());
+    let mut file = json!({ "app_state": {
+        "auth": { "accounts": [
+            { "address": "user", "account_number": "0" },
+            { "name": "bonded_tokens_pool", "base_account": { "address": "pool", "account_number": "1" } },
+        ] },
+        "bank": { "balances": [{ "address": "pool" }, { "address": "user" }], "supply": [{}] },
+        "staking": { "params": { "bond_denom": "stake" }, "validators": [{}], "exported": true },
+        "genutil": { "gen_txs": [{}, {}] },
+    } });
+    import(&mut plan, &file).unwrap();
+    let state = &genesis_of(&plan)["app_state"];
+    let coins = json!([{ "denom": "stake", "amount": "7" }, { "denom": "utoken", "amount": "5" }]);
+    let alice = json!({ "address": describe_accounts(&plan)[0]["address"], "coins": coins });
+    assert_eq!(
+        state["bank"]["balances"].as_array().unwrap()[1..],
+        [alice, json!({ "address": "user" })]
+    );
+    assert_eq!(state["auth"]["accounts"][3]["base_account"]["account_number"], "3");
+    assert_eq!(state["staking"]["validators"], json!([]));
+    assert_eq!(state["genutil"]["gen_txs"].as_array().unwrap().len(), 1);
+    file["app_state"]["staking"]["params"]["bond_denom"] = json!("uatom");
+    assert!(import(&mut plan, &file).unwrap_err().contains("`uatom`"));
+}
+
+#[test]
+fn a_geth_genesis_supplies_accounts_and_forks() {
+    let mut plan = plan("ethereum", 1, 0);
+    (plan.network.overrides.accounts).insert("alice".into(), "2gwei".into());
+    let account = json!({ "balance": "16", "code": "0x6001", "storage": { "0x1": "0x2" } });
+    let file = json!({ "config": { "chainId": 77, "berlinBlock": 0 }, "alloc": { "AB".repeat(20): account } });
+    import(&mut plan, &file).unwrap();
+    let config = json!(
+        text(&components(&plan)[0], "config.toml")
+            .parse::<toml::Table>()
+            .unwrap()
+    );
+    let genesis = &config["Eth"]["Genesis"];
+    assert_eq!(genesis["Config"]["ChainID"], 77);
+    assert_eq!(genesis["Config"].get("LondonBlock"), None);
+    let word = |number: u8| format!("{number:#066x}");
+    let expected = json!({ "Balance": "0x10", "Code": [0x60, 1], "Storage": { word(1): word(2) } });
+    assert_eq!(genesis["Alloc"][format!("0x{}", "ab".repeat(20))], expected);
+    let accounts = describe_accounts(&plan);
+    assert_eq!(
+        genesis["Alloc"][accounts[0]["address"].as_str().unwrap()]["Balance"],
+        "0x77359400"
+    );
+    import(&mut plan, &json!({ "alloc": { "0x12": { "balance": "1" } } })).unwrap_err();
+}
+
+#[test]
+fn a_generated_genesis_is_replaced_and_edited() {
+    let mut plan = plan("devnode", 1, 0);
+    let mut spec = chain_by_name("devnode")
+        .render(&plan, &addresses(&plan), &BTreeMap::new())
+        .unwrap()
+        .nodes
+        .remove(0);
+    plan.network.overrides.genesis_file = Some(r#"{ "id": "{{ id }}", "limit": "1" }"#.into());
+    (plan.network.overrides.genesis_fields).insert("limit".into(), json!(2));
+    let variables = Variables::default().with("id", &json!("x"));
+    apply_genesis(&mut spec, "genesis.json", &plan, &variables).unwrap();
+    let genesis: Value = serde_json::from_str(&text(&spec.components[0], "genesis.json")).unwrap();
+    assert_eq!(genesis, json!({ "id": "x", "limit": "2" }));
+    apply_genesis(&mut spec, "missing.json", &plan, &variables).unwrap_err();
+    genesis::parse(br#"{ "balance": 1000000000000000000000001 }"#).unwrap_err();
+}

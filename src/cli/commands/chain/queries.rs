@@ -1,0 +1,169 @@
+//! Derives from a run's records which queries of a chain definition work.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trialnet_model::query::Queries;
+use trialnet_model::record::{NodeEvent, Phase, Query, Record, RpcFailure, Sample, TimedRecord};
+use trialnet_model::{Ms, Plan, RpcData, count};
+
+use super::Outcome;
+
+/// How long a node may give only invalid responses to the status queries. A node that is starting may give some.
+const INVALID_LIMIT: Ms = Ms::secs(8);
+
+/// Collects the responses to each query, and decides when it is pointless to continue the run.
+pub(super) struct QueryWatcher<'a> {
+    plan: &'a Plan,
+    /// How long after the last process start the height must have grown.
+    limit: Ms,
+    last_start: Option<Ms>,
+    /// When the first invalid response to the status queries arrived.
+    invalid_since: Option<Ms>,
+    /// The last failure of the status queries. An invalid response takes precedence over a connection error.
+    status_error: Option<String>,
+    /// The lowest height that a node has reported.
+    lowest: u64,
+    /// The sample with the greatest height.
+    highest: Option<Sample>,
+    /// The block hashes by height.
+    hashes: BTreeMap<u64, String>,
+    /// The latest result of each query. Once a query has worked, its failures are ignored.
+    results: BTreeMap<Query, Outcome>,
+    /// Whether the run got far enough for a missing response to mean that its query does not work.
+    is_conclusive: bool,
+}
+
+impl<'a> QueryWatcher<'a> {
+    pub(super) const fn new(plan: &'a Plan, limit: Ms) -> Self {
+        Self {
+            plan,
+            limit,
+            last_start: None,
+            invalid_since: None,
+            status_error: None,
+            lowest: u64::MAX,
+            highest: None,
+            hashes: BTreeMap::new(),
+            results: BTreeMap::new(),
+            is_conclusive: false,
+        }
+    }
+
+    /// Processes a record, and returns whether the run should stop because a query does not work.
+    pub(super) fn should_stop_after(&mut self, TimedRecord { at, record }: &TimedRecord) -> bool {
+        self.collect(*at, record);
+        let exceeds = |since: Option<Ms>, limit| since.is_some_and(|since| at.since(since) > limit);
+        let is_invalid = self.highest.is_none() && exceeds(self.invalid_since, INVALID_LIMIT.min(self.limit));
+        let is_stuck = !self.has_grown() && exceeds(self.last_start, self.limit);
+        let has_ended = *record == Record::Phase(Phase::Settling);
+        self.is_conclusive |= is_invalid || is_stuck || has_ended;
+        let fails = |(_, outcome): &(&str, Outcome)| matches!(outcome, Outcome::Fails(_));
+        is_invalid || is_stuck || (has_ended && self.rows().iter().any(fails))
+    }
+
+    fn has_grown(&self) -> bool {
+        self.highest.as_ref().is_some_and(|sample| sample.height > self.lowest)
+    }
+
+    fn collect(&mut self, at: Ms, record: &Record) {
+        let mut works = |query, text| drop(self.results.insert(query, Outcome::Works(text)));
+        match record {
+            Record::Node {
+                event: NodeEvent::Started { .. },
+                ..
+            } => self.last_start = Some(at),
+            Record::Sample(sample) => {
+                self.lowest = self.lowest.min(sample.height);
+                if self.highest.as_ref().is_none_or(|old| old.height <= sample.height) {
+                    self.highest = Some(sample.clone());
+                }
+            }
+            Record::RpcFailure {
+                node, cause, detail, ..
+            } => {
+                let is_invalid = *cause == RpcFailure::InvalidResponse;
+                self.invalid_since = self.invalid_since.or(is_invalid.then_some(at));
+                if is_invalid || self.invalid_since.is_none() {
+                    self.status_error = Some(format!("{node}: {detail}"));
+                }
+            }
+            Record::InvalidResponse { node, query, detail } => {
+                (self.results.entry(*query)).or_insert_with(|| Outcome::Fails(format!("{node}: {detail}")));
+            }
+            Record::Headers { headers, .. } => {
+                for header in headers {
+                    works(Query::Headers, format!("{} at height {}", header.hash, header.height));
+                    self.hashes.insert(header.height, header.hash.clone());
+                }
+            }
+            Record::AppState { height, hash, .. } => works(Query::AppState, format!("{hash} at height {height}")),
+            Record::Peers { count: peers, .. } => works(Query::Peers, count(peers, "peer")),
+            Record::Validators { powers, .. } => works(Query::Validators, count(powers.len(), "validator")),
+            _ => {}
+        }
+    }
+
+    /// Returns the name and the result of each query. Empty if the run failed before the queries could be judged.
+    pub(super) fn rows(&self) -> Vec<(&'static str, Outcome)> {
+        if !self.is_conclusive {
+            return Vec::new();
+        }
+        let Some(sample) = &self.highest else {
+            let error = self.status_error.as_deref().unwrap_or("no node responded");
+            let note = "The status consists of `height`, `version`, `syncing` and `finalized`.";
+            return vec![("status", Outcome::Fails(format!("{error}\n{note}")))];
+        };
+        if !self.has_grown() {
+            let (height, limit) = (sample.height, self.limit);
+            let text = format!(
+                "the height stayed at {height} for {limit}. Check that the pointer selects the height, that the nodes \
+                 connect to each other, and whether the chain needs `empty_blocks = false` or a longer --within"
+            );
+            return vec![("height", Outcome::Fails(text))];
+        }
+        let Queries { finalized, syncing, .. } = self.plan.network.queries().cloned().unwrap_or_default();
+        let finalized = finalized.is_some().then(|| match sample.finalized {
+            Some(height @ 1..) => Outcome::Works(height.to_string()),
+            _ => Outcome::Skipped(format!("no block was final at height {}", sample.height)),
+        });
+        let syncing = syncing.is_some().then(|| match sample.catching_up {
+            true => Outcome::Fails("the node with the greatest height reports that it is catching up".into()),
+            false => Outcome::Works("false".into()),
+        });
+        let version = (!sample.version.is_empty()).then(|| Outcome::Works(sample.version.clone()));
+        let rows = [
+            (
+                "height",
+                Some(Outcome::Works(format!(
+                    "grew from {} to {}",
+                    self.lowest, sample.height
+                ))),
+            ),
+            ("finalized", finalized),
+            ("syncing", syncing),
+            ("version", version),
+            ("block", self.result(Query::Headers, RpcData::Blocks)),
+            ("state", self.result(Query::AppState, RpcData::States)),
+            ("peers", self.result(Query::Peers, RpcData::Peers)),
+            ("validators", self.result(Query::Validators, RpcData::Validators)),
+        ];
+        let undefined = || Outcome::Skipped("the definition has no such query".into());
+        (rows.map(|(name, outcome)| (name, outcome.unwrap_or_else(undefined)))).into()
+    }
+
+    /// Returns the result of `query`, which provides `data`; `None` if the definition does not have it.
+    fn result(&self, query: Query, data: RpcData) -> Option<Outcome> {
+        let distinct: BTreeSet<&String> = self.hashes.values().collect();
+        if query == Query::Headers && self.hashes.len() > 1 && distinct.len() == 1 {
+            let text = "every height has the same hash, so a fork would go unnoticed; the request must use \
+                        `{{ height }}`, and `hash` must point to the block's hash";
+            return Some(Outcome::Fails(text.into()));
+        }
+        let silent =
+            || Outcome::Fails("no node returned a value: the response was `null`, or the request failed".into());
+        (self.plan.network.exposes(data)).then(|| self.results.get(&query).cloned().unwrap_or_else(silent))
+    }
+}
+
+#[cfg(test)]
+mod tests;

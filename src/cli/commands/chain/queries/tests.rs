@@ -1,0 +1,75 @@
+use trialnet_model::record::Header;
+
+use super::*;
+
+fn sample(height: u64) -> Record {
+    let sample = serde_json::json!({
+        "node": "node-0", "sent": 0, "took": 0, "height": height, "hash": "", "catching_up": false, "version": "",
+        "chain": "",
+    });
+    Record::Sample(serde_json::from_value(sample).unwrap())
+}
+
+fn headers(hashes: [&str; 2]) -> Record {
+    let header = |(hash, height): (&str, u64)| Header {
+        height,
+        hash: hash.into(),
+        parent: String::new(),
+        time: String::new(),
+    };
+    Record::Headers {
+        node: "node-0".into(),
+        sent: Ms(0),
+        headers: hashes.into_iter().zip(1..).map(header).collect(),
+    }
+}
+
+/// Feeds records, each with its time in seconds. Returns whether the last one stops the run, and the row `name`.
+fn watch(records: Vec<(u64, Record)>, name: &str) -> (bool, Option<Outcome>) {
+    let mut plan = Plan::default();
+    plan.network.chain = "devnode".into();
+    let mut watcher = QueryWatcher::new(&plan, Ms::secs(30));
+    watcher.last_start = Some(Ms(0));
+    let mut stops = false;
+    for (seconds, record) in records {
+        let at = Ms::secs(seconds);
+        stops = watcher.should_stop_after(&TimedRecord { at, record });
+    }
+    let row = watcher.rows().into_iter().find(|(row, _)| *row == name);
+    (stops, row.map(|(_, outcome)| outcome))
+}
+
+#[test]
+fn an_invalid_status_stops_the_run_early_with_the_response() {
+    let invalid = || Record::RpcFailure {
+        node: "node-0".into(),
+        sent: Ms(0),
+        cause: RpcFailure::InvalidResponse,
+        detail: "no value at `/hieght` in {}".into(),
+    };
+    assert_eq!(watch(vec![(1, invalid()), (5, invalid())], "status"), (false, None));
+    assert!(!watch(vec![(1, invalid()), (2, sample(1)), (20, sample(1))], "status").0);
+    let (stops, row) = watch(vec![(1, invalid()), (10, invalid())], "status");
+    assert!(stops && matches!(row, Some(Outcome::Fails(text)) if text.contains("`/hieght` in {}")));
+}
+
+#[test]
+fn a_constant_height_stops_the_run() {
+    assert!(!watch(vec![(1, sample(7)), (31, sample(8))], "height").0);
+    let (stops, row) = watch(vec![(1, sample(7)), (31, sample(7))], "height");
+    assert!(stops && matches!(row, Some(Outcome::Fails(text)) if text.contains("stayed at 7")));
+}
+
+#[test]
+fn block_hashes_must_differ_between_heights() {
+    let row = |hashes| {
+        let end = Record::Phase(Phase::Settling);
+        watch(
+            vec![(1, sample(1)), (2, sample(2)), (2, headers(hashes)), (3, end)],
+            "block",
+        )
+        .1
+    };
+    assert_eq!(row(["A", "B"]), Some(Outcome::Works("B at height 2".into())));
+    assert!(matches!(row(["A", "A"]), Some(Outcome::Fails(_))));
+}

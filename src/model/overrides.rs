@@ -1,0 +1,56 @@
+//! The additions of a scenario to the network that its chain generates. They have the same form on every chain.
+
+use std::collections::BTreeMap;
+
+use indexmap::IndexMap;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::command::CommandLine;
+use crate::{Node, NodeName};
+
+/// A scenario's own chain ID, genesis, accounts and process settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Overrides {
+    /// The chain ID; `None` to derive it from the scenario's name and the seed.
+    pub chain_id: Option<String>,
+    /// The text of the scenario's genesis file, if it has one.
+    pub genesis_file: Option<String>,
+    /// Values by dotted path, to set in the genesis after the chain has generated it. Empty for a chain that takes
+    /// them as configuration keys.
+    pub genesis_fields: BTreeMap<String, Value>,
+    /// The initial balance of each funded account, in the chain's own notation, by account name.
+    pub accounts: IndexMap<String, String>,
+    /// The settings of all nodes.
+    pub network: ProcessSettings,
+    /// The settings of the nodes that run a version, by version name.
+    pub versions: BTreeMap<String, ProcessSettings>,
+    /// The settings of the nodes of a group, by group name.
+    pub groups: BTreeMap<String, ProcessSettings>,
+    /// The settings that upgrades have added to a node, in order. Filled only while the engine renders an upgrade.
+    #[serde(skip)]
+    pub upgrades: BTreeMap<NodeName, Vec<ProcessSettings>>,
+}
+
+impl Overrides {
+    /// Returns the settings that apply to a node, in ascending order of precedence.
+    pub fn settings_of(&self, node: &Node) -> impl Iterator<Item = &ProcessSettings> {
+        std::iter::once(&self.network)
+            .chain(self.versions.get(&node.version))
+            .chain(self.groups.get(&node.group))
+            .chain(self.upgrades.get(&node.name).into_iter().flatten())
+    }
+}
+
+/// Additions to the process of a node that serves RPC requests. All values are templates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProcessSettings {
+    /// Environment variables.
+    pub env: BTreeMap<String, String>,
+    /// Arguments to append to the command line.
+    pub args: CommandLine,
+    /// File contents by path, relative to the node's home. A file replaces a generated file of the same path.
+    pub files: BTreeMap<String, String>,
+}
