@@ -195,7 +195,7 @@ fn name_part(key: &str, value: &str) -> String {
     let short = if short == "version" { "" } else { short };
     // The name of a run must not depend on the directory from which a path was resolved.
     let value = match value.rsplit_once('/') {
-        Some((_, file)) if key.rsplit('.').next() == Some("binary") => file,
+        Some((_, file)) if matches!(key.rsplit('.').next(), Some("binary" | "chain" | "from")) => file,
         _ => value,
     };
     let mut part = String::new();
