@@ -198,8 +198,10 @@ impl Judge {
         let others = group.members.len().saturating_sub(1);
         text.extend((others > 0).then(|| format!(" and {others} more")));
         text.extend(group.header.as_deref().map(|header| {
-            let (height, parent, time) = (header.height, &header.parent, &header.time);
-            format!(" (height {height}, parent {parent}, time {time})")
+            let field = |name: &str, value: &str| (!value.is_empty()).then(|| format!(", {name} {value}"));
+            let (parent, time) = (field("parent", &header.parent), field("time", &header.time));
+            let fields: String = parent.into_iter().chain(time).collect();
+            format!(" (height {}{fields})", header.height)
         }));
         text
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use futures::{StreamExt as _, stream};
 use serde_json::{Value, json};
 use trialnet_model::query::{BlockQuery, BuiltinClient, Queries, Query, TxQuery, ValidatorsQuery};
-use trialnet_model::record::Header;
+use trialnet_model::record::{Header, RpcFailure};
 
 use super::json::{normalize_hex, number, quote, truncate};
 use super::{
@@ -77,6 +77,21 @@ impl QueryClient {
         self.connection.send_with(&query.request, &variables, decode).await
     }
 
+    /// Sends the `height` query, if there is one. A failed command does not tell whether the node is down, which the
+    /// probes of faults need to know, so the RPC port is then checked.
+    async fn query_height(&self) -> Result<Option<u64>, RpcError> {
+        let query = self.queries.height.as_ref();
+        let height = self.query(query, number).await;
+        if query.is_some_and(|query| query.request.is_command())
+            && matches!(height, Err(RpcError::Refused { .. }))
+            && let Err(closed) = self.connection.get_json::<Value>("/").await
+            && closed.to_failure().0 == RpcFailure::Refused
+        {
+            return Err(closed);
+        }
+        height
+    }
+
     /// Queries the transaction with the hash `id`.
     async fn find_tx(&self, tx: &TxQuery, id: &str) -> Result<Option<Committed>, RpcError> {
         let decode = |found: &Value| {
@@ -107,7 +122,7 @@ impl NodeClient for QueryClient {
             if let Some(builtin) = self.builtin.as_ref().filter(|_| !overridden) {
                 status = builtin.status().await?;
             }
-            if let Some(height) = self.query(queries.height.as_ref(), number).await? {
+            if let Some(height) = self.query_height().await? {
                 (status.height, status.earliest, status.hash) = (height, height.min(1), String::new());
             }
             // Some chains return their sync progress instead of `true`.

@@ -6,7 +6,6 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use futures::future::BoxFuture;
 use trialnet_model::command::{CommandLine, Exec, ExecOutput, Exit};
 use trialnet_model::query::{Operation, Request, SendTxQuery};
-use trialnet_model::record::RpcFailure;
 use trialnet_testutil::HANG_GUARD;
 
 use super::*;
@@ -201,6 +200,12 @@ async fn the_output_of_a_command_is_a_response() {
     };
     let status = rpc(queries).await.status().await.unwrap();
     assert_eq!((status.height, status.version.as_str()), (7, "1.10"));
+    let failing = Queries {
+        peers: Some(command("false")),
+        ..Queries::default()
+    };
+    let error = rpc(failing).await.peers().await.unwrap_err().to_string();
+    assert!(error.contains("`false` failed and printed `warning`"), "{error}");
 }
 
 #[tokio::test]
@@ -223,11 +228,8 @@ async fn errors_quote_the_response_and_name_the_party_at_fault() {
             InvalidResponse,
             "is not a number; received `soon`",
         ),
-        (
-            command("false"),
-            InvalidResponse,
-            "`false` failed and printed `warning`",
-        ),
+        // The failure of a command is explained by the closed RPC port.
+        (command("false"), RpcFailure::Refused, "refused"),
         (command("missing"), NotSent, "cannot run `missing`: no such program"),
         (get("/{{ nothing }}", ""), NotSent, "unknown name `nothing`"),
     ] {
