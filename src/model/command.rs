@@ -174,6 +174,7 @@ pub fn format_command(args: &[String]) -> String {
         };
         let word = format!("{:.ARGUMENT_CHARS$}{more}", arg.replace('\n', " "));
         match word.is_empty() || word.contains(' ') {
+            true if word.contains('\'') => format!("{word:?}"),
             true => format!("'{word}'"),
             false => word,
         }
