@@ -90,13 +90,17 @@ pub(crate) fn family_of(plan: &Plan, version: &str) -> Family {
 pub(crate) const PEX: &str = "p2p.pex";
 /// The configuration key that turns on the Prometheus endpoint.
 pub(crate) const METRICS_KEY: &str = "instrumentation.prometheus";
+/// The configuration key that makes a node wait for a remote signer on the port [`SIGNER`].
+const SIGNER_KEY: &str = "priv_validator_laddr";
+const SIGNER: &str = "signer";
 
-/// Returns a node's ports, including that of the metrics if the network or any node sets [`METRICS_KEY`].
+/// Returns a node's ports, including those of the metrics and the signer if the network or any node sets their key.
 pub(crate) fn ports(network: &Network) -> Vec<Port> {
-    let mut configs = network.nodes.iter().map(|node| &node.config).chain([&network.config]);
-    let metrics = configs.any(|config| config.contains_key(METRICS_KEY));
+    let configs = || network.nodes.iter().map(|node| &node.config).chain([&network.config]);
+    let is_set = |key| configs().any(|config| config.contains_key(key));
     let mut ports = super::comet_ports();
-    ports.extend(metrics.then(|| Port::new(METRICS, 26660)));
+    ports.extend(is_set(METRICS_KEY).then(|| Port::new(METRICS, 26660)));
+    ports.extend(is_set(SIGNER_KEY).then(|| Port::new(SIGNER, 26659)));
     ports
 }
 
@@ -505,6 +509,9 @@ pub(super) fn core_config<'a>(
         let value =
             config::check(Some(family), key, value).map_err(|problem| context.invalid_setting(key, &problem))?;
         settings.insert(key, value);
+    }
+    if let Some(value) = settings.get_mut(SIGNER_KEY) {
+        *value = format!("tcp://{}", context.listen_address(SIGNER)?).into();
     }
     peers::configure(context, &mut settings)?;
     if plan.network.app.is_some() {

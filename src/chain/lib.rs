@@ -23,6 +23,7 @@ mod render;
 pub mod rpc;
 #[cfg(any(test, feature = "test-support"))]
 pub mod sample;
+pub mod service;
 pub mod template;
 mod topology;
 mod tx;

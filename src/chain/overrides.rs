@@ -10,11 +10,13 @@ use trialnet_model::spec::{Addresses, File, Job, JobOutput, NodeSpec};
 
 use crate::definition::render_files;
 use crate::render::json_file;
+use crate::service::render_initial;
 use crate::template::{NetworkVariables, PLACEHOLDER, TemplateError, Variables};
 use crate::{Chain, ChainError, HOME, RPC, Rendered, genesis};
 
 /// Generates the command line and files of each node: those of [`Chain::render`], with the scenario's `env`, `args`,
-/// `files` and `genesis` applied. `outputs` holds the output of each setup job, by job name.
+/// `files` and `genesis` applied. The specs of the services follow those of the nodes. `outputs` holds the output of
+/// each setup job, by job name.
 ///
 /// # Errors
 /// If the chain cannot render a node, or a template or genesis field of the scenario is invalid.
@@ -26,7 +28,7 @@ pub fn render_network(
 ) -> Result<Rendered, ChainError> {
     let mut rendered = chain.render(plan, addresses, outputs)?;
     let overrides = &plan.network.overrides;
-    if *overrides == Overrides::default() {
+    if *overrides == Overrides::default() && plan.services.is_empty() {
         return Ok(rendered);
     }
     let variables = NetworkVariables::new(plan, addresses, outputs);
@@ -40,6 +42,9 @@ pub fn render_network(
         if let Some(path) = chain.genesis_file(&plan.network).filter(|_| has_run) {
             apply_genesis(spec, &path, plan, &variables.shared)?;
         }
+    }
+    for service in &plan.services {
+        rendered.nodes.push(render_initial(service, &variables.shared)?);
     }
     Ok(rendered)
 }

@@ -10,7 +10,6 @@ use trialnet_model::link::LinkId;
 use trialnet_model::spec::{Addresses, Component, File, NodeAddresses, NodeSpec, Program, WritePolicy};
 use trialnet_model::{Node, Plan, Role, Start};
 
-use crate::prometheus::METRICS;
 use crate::{Chain, ConfigProblem, P2P, PathError, RPC, Rendered};
 
 /// An error in generating a node's files, the genesis or a transaction from a plan.
@@ -109,9 +108,12 @@ impl<'a> NodeContext<'a> {
         let args = args.iter().map(ToString::to_string).collect();
         let mut spec = single_component_spec(self.node, component, program, args, files);
         spec.components[0].user = user(self.plan, self.node);
-        if self.reserved.ports.contains_key(METRICS) {
-            spec.components[0].ports.push(METRICS.into());
-        }
+        let optional = self
+            .reserved
+            .ports
+            .keys()
+            .filter(|port| ![P2P, RPC].contains(&port.as_str()));
+        spec.components[0].ports.extend(optional.cloned());
         spec
     }
 }

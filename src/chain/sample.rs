@@ -93,6 +93,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
         steps: Vec::new(),
         outcome: None,
         repeats: Vec::new(),
+        services: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
         networks: Vec::new(),

@@ -1,5 +1,6 @@
 //! Gives RPC clients access to all ports of a node, and lets them run commands in it.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -28,6 +29,19 @@ pub(crate) fn endpoint(
         node: Some(Arc::new(access)),
         ..nodes.endpoint(node, port)?
     })
+}
+
+/// Returns an endpoint without an address of its own, through which requests reach any port of a service.
+pub(crate) fn service_endpoint(nodes: &Arc<dyn Nodes>, service: &str) -> Endpoint {
+    let access = BackendAccess {
+        nodes: Arc::clone(nodes),
+        node: service.to_owned(),
+        variables: Variables::default(),
+    };
+    Endpoint {
+        node: Some(Arc::new(access)),
+        ..SocketAddr::from(([127, 0, 0, 1], 0)).into()
+    }
 }
 
 struct BackendAccess {

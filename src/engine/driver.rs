@@ -15,6 +15,7 @@ use trialnet_chain::{Chain, observe};
 use trialnet_judge::Judge;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::{Phase, Record};
+use trialnet_model::service::ServiceStart;
 use trialnet_model::verdict::Verdict;
 use trialnet_model::{Ms, Plan};
 
@@ -262,6 +263,8 @@ impl RunDriver {
         let network = self.connect(ops, prepared, dialer)?;
         self.coordinator.publish(&network);
         let mut first_tx = network.start_block_txs();
+        // These come first, because the chain may be waiting for one of them.
+        Box::pin(network.start_services(ServiceStart::WithNodes)).await?;
         if !engine
             .wait_until(limit.since(self.clock.now().since(begun)), Judge::is_ready)
             .await
@@ -277,6 +280,7 @@ impl RunDriver {
         // Allow the same time as for a node that a step starts. The judge reports nodes that still lag.
         engine.wait_until(self.plan.timeouts.settle, Judge::is_caught_up).await;
         self.coordinator.synchronize(Stage::Ready).await;
+        Box::pin(network.start_services(ServiceStart::Auto)).await?;
         engine.record(Record::Ready);
         Ok(network)
     }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::observe::Target;
-use trialnet_chain::rpc::{Client, ClientFactory, Rpc};
+use trialnet_chain::rpc::{Client, ClientFactory, Connection, Rpc};
 use trialnet_chain::template::NetworkVariables;
 use trialnet_chain::{Chain, ExternalKeys, RPC};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
@@ -19,7 +19,7 @@ use crate::dispatcher::EngineHandle;
 use crate::faults::{FaultController, FaultSet};
 use crate::logs::Logs;
 use crate::prepare::{Prepared, RenderInputs};
-use crate::probe::{ActiveRules, Prober};
+use crate::probe::{ActiveRules, Prober, ServiceProbe};
 use crate::steps::{LoadTracker, Revisions, Series};
 
 /// The timeout of the engine's own RPC requests.
@@ -76,7 +76,7 @@ impl Network {
         let addresses = inputs.map(RenderInputs::addresses).unwrap_or_default();
         let outputs = inputs.map(|inputs| inputs.outputs.clone()).unwrap_or_default();
         let variables = (plan.network.queries()).map(|_| NetworkVariables::new(&plan, &addresses, &outputs));
-        for node in prepared.rendered.nodes.iter().map(|spec| spec.name.clone()) {
+        for node in plan.network.nodes.iter().map(|node| node.name.clone()) {
             let of_node = variables.as_ref().zip(plan.node_index(&node));
             let of_node = of_node.map(|(variables, index)| variables.of_node(index));
             let endpoint = access::endpoint(&ops.nodes, &node, RPC, of_node.unwrap_or_default())?;
@@ -84,7 +84,16 @@ impl Network {
             rpc.insert(node.clone(), http.node(endpoint.clone(), client.clone(), RPC_TIMEOUT));
             targets.push(Target { node, endpoint, client });
         }
+        let services = plan.services.iter().map(|service| {
+            let probe = ServiceProbe {
+                ready: service.ready.clone(),
+                connection: http.connect(access::service_endpoint(&ops.nodes, &service.name), RPC_TIMEOUT),
+                variables: (NetworkVariables::new(&plan, &addresses, &outputs).shared).with_service(&service.name),
+            };
+            (service.name.clone(), probe)
+        });
         let prober = Prober {
+            services: services.collect(),
             ops: ops.clone(),
             rpc: rpc.clone(),
             handshakes: prepared.rendered.handshakes.clone(),
@@ -111,6 +120,12 @@ impl Network {
             series: Mutex::default(),
             pending_powers: Mutex::default(),
         })
+    }
+
+    /// Returns the transport for requests to the node or service with this name.
+    pub(crate) fn connection(&self, name: &str) -> Connection {
+        let service = self.faults.prober.services.get(name);
+        service.map_or_else(|| self.rpc[name].connection(), |service| service.connection.clone())
     }
 
     /// Runs a task in the background until it ends or the network is removed.

@@ -6,8 +6,9 @@ use std::net::SocketAddr;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use trialnet_chain::observe::pod::Settings as ObserverSettings;
+use trialnet_chain::service::service_layout;
 use trialnet_chain::{
-    Chain, ChainError, ExternalKeys, RPC, Rendered, add_job_env, observe, render_network, validator_key,
+    Chain, ChainError, ExternalKeys, NodeLayout, RPC, Rendered, add_job_env, observe, render_network, validator_key,
 };
 use trialnet_model::command::CommandLine;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
@@ -80,10 +81,11 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     let rendered = render(plan).context(InfraCode::Render, RENDER_FAILED)?;
     let upgrade_specs =
         render_upgrades(plan, &rendered, chain.info().halt_key, render).context(InfraCode::Render, RENDER_FAILED)?;
-    // Detect missing binaries before anything runs. State sync nodes get new files when they start.
+    // Detect missing binaries before anything runs. State sync nodes and services get new files when they start.
     let nodes = plan.network.nodes.iter().zip(&rendered.nodes);
     let state_sync = nodes.filter_map(|(node, spec)| (node.sync == SyncMode::State).then_some(spec));
-    let replacements: Vec<NodeSpec> = upgrade_specs.values().chain(state_sync).cloned().collect();
+    let later = state_sync.chain(&rendered.nodes[plan.network.nodes.len()..]);
+    let replacements: Vec<NodeSpec> = upgrade_specs.values().chain(later).cloned().collect();
     deployer.prepare_replacements(&replacements).await?;
     let inputs = Some(RenderInputs {
         time: addresses.time,
@@ -156,15 +158,15 @@ async fn prepare_attached(
     Ok(prepared)
 }
 
-/// Returns the ports and volumes to reserve for each node.
+/// Returns the ports and volumes to reserve for each node, and then for each service.
 pub fn node_requests(plan: &Plan, chain: &dyn Chain) -> Vec<NodeRequest> {
     let layout = chain.layout(&plan.network);
-    let requests = plan.network.nodes.iter().map(|node| NodeRequest {
-        node: node.name.clone(),
-        ports: layout.ports.clone(),
-        volumes: layout.volumes.clone(),
-    });
-    requests.collect()
+    let request = |node: &NodeName| {
+        let NodeLayout { ports, volumes, .. } = plan.service(node).map_or_else(|| layout.clone(), service_layout);
+        let node = node.clone();
+        NodeRequest { node, ports, volumes }
+    };
+    plan.target_names().map(request).collect()
 }
 
 /// Generates the spec that each node has after each of the plan's upgrades. Settings of earlier upgrades carry over.
@@ -253,9 +255,9 @@ pub fn observer(plan: &Plan, chain: &dyn Chain, rendered: &Rendered) -> Option<O
         ports: ports.map(|port| (port.name.to_string(), port.number)).collect(),
         config: observer_config(plan, &rendered.keys, Vec::new()),
     };
-    let target = |spec: &NodeSpec| (spec.name.clone(), RPC.to_owned());
+    let target = |node: &trialnet_model::Node| (node.name.clone(), RPC.to_owned());
     Some(Observer {
-        targets: rendered.nodes.iter().map(target).collect(),
+        targets: plan.network.nodes.iter().map(target).collect(),
         settings: serde_json::to_value(settings).expect("settings have only string keys"),
     })
 }

@@ -6,6 +6,7 @@ mod delay;
 mod links;
 mod nodes;
 mod packets;
+mod services;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -22,6 +23,7 @@ use trialnet_model::{Ms, NodeName};
 pub(crate) use self::delay::DelayedLink;
 pub(crate) use self::nodes::StartFailure;
 pub(crate) use self::packets::ActiveRules;
+pub(crate) use self::services::ServiceProbe;
 use crate::backend::NodeOps;
 
 /// The timeout for verifying a fault's effect. It also applies to reverts that need no node to start up, such as
@@ -37,6 +39,7 @@ const CONCLUSIVE_ATTEMPTS: u32 = 3;
 pub(crate) struct Prober {
     pub(crate) ops: NodeOps,
     pub(crate) rpc: BTreeMap<NodeName, Rpc>,
+    pub(crate) services: BTreeMap<NodeName, ServiceProbe>,
     /// The handshake bytes that a probe sends to each node's peer ports to get a response.
     pub(crate) handshakes: Handshakes,
     /// The packet loss and rate limit rules that may currently apply.

@@ -11,6 +11,7 @@ mod networks;
 mod readings;
 mod repeat;
 mod run;
+mod services;
 mod snapshots;
 mod state_sync;
 mod upgrade;
@@ -19,7 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use futures::future::OptionFuture;
+use futures::future::{OptionFuture, try_join};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_judge::{Judge, StepOutcome};
@@ -263,11 +264,14 @@ impl Network {
         match &step.action {
             Action::Fault(fault) => self.inject(fault).await?,
             Action::Start { nodes } => {
-                let expected = format!("the started nodes ({}) respond to RPC", nodes.join(", "));
+                let expected = format!("the started nodes or services ({}) respond", nodes.join(", "));
                 let failed = |error| StepFailure::infra(InfraCode::StartFailed, expected.clone(), error);
-                let specs = self.state_sync_specs(nodes).await;
+                let specs = try_join(self.state_sync_specs(nodes), self.service_specs(nodes)).await;
                 let specs = specs.map_err(|error| failed(FaultError::from(error)))?;
-                self.faults.start(nodes.clone(), specs).await.map_err(failed)?;
+                self.faults
+                    .start(nodes.clone(), [specs.0, specs.1].concat())
+                    .await
+                    .map_err(failed)?;
             }
             Action::Heal { faults } => {
                 let expected = format!("{} healed", faults.join(", "));

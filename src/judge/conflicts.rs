@@ -114,7 +114,7 @@ impl Judge {
         let is_missing = |i: usize, conflict: &Conflict| {
             !self.is_rpc_excused(i) && !conflict.groups.iter().any(|group| group.members.contains(i))
         };
-        let all_reported = |conflict: &Conflict| !(0..self.nodes.len()).any(|i| is_missing(i, conflict));
+        let all_reported = |conflict: &Conflict| !(0..self.chain_nodes().len()).any(|i| is_missing(i, conflict));
         let is_due = |conflict: &Conflict| self.now > conflict_deadline(conflict) || all_reported(conflict);
         // A second report of the previous height shows whether that height is the wrong one.
         let is_decided = |link: &ParentMismatch| {

@@ -87,7 +87,7 @@ impl Judge {
             self.add_finding(DraftFinding::new("evidence/no-samples", ready, expected, observed));
             return;
         }
-        for i in 0..self.nodes.len() {
+        for i in 0..self.chain_nodes().len() {
             if self.is_rpc_excused(i) || self.is_taken_out(i) {
                 continue;
             }

@@ -151,7 +151,10 @@ impl Judge {
             ExpectScope::Network => self.nodes_where(|i| !self.is_rpc_excused(i)),
             ExpectScope::Nodes(_) | ExpectScope::Unaffected => nodes,
         };
-        let observed_to_end = |i: &usize| self.nodes[*i].sample_since(end).is_some();
+        let observed_to_end = |i: &usize| match self.is_service(*i) {
+            true => self.has_sample_since(end),
+            false => self.nodes[*i].sample_since(end).is_some(),
+        };
         if self.now < end || !(nodes.iter().all(observed_to_end) || self.now > end + MAX_GAP) {
             return;
         }

@@ -34,6 +34,8 @@ pub(crate) struct FaultTrack {
     /// The other nodes that the fault has disconnected from the quorum, such as a validator whose sentries it kills.
     /// Like the targets, they may lag, and must catch up after the revert.
     pub(crate) dependents: BTreeSet<usize>,
+    /// Those dependents that require a service which the fault takes down. They may also exit or stop responding.
+    required_by: BTreeSet<usize>,
     pub(crate) planned: Option<Ms>,
     pub(crate) injected: Option<Ms>,
     pub(crate) verified: Option<Ms>,
@@ -117,9 +119,11 @@ impl FaultTrack {
 
     fn new(plan: &Plan, step: Option<usize>, fault: &Fault) -> Self {
         let targets = match &fault.targets {
-            Targets::Nodes(names) => names.iter().filter_map(|name| plan.node_index(name)).collect(),
+            Targets::Nodes(names) => plan.target_indices(names),
             Targets::Leader { .. } => Vec::new(),
         };
+        let mut required_by = plan.nodes_down_with(&targets);
+        required_by.retain(|node| fault.impact().offline && !targets.contains(node));
         let recovery_timeout = plan.steps.iter().find_map(|step| match &step.action {
             Action::Expect(Expect {
                 condition: Condition::Recovery { of },
@@ -135,7 +139,8 @@ impl FaultTrack {
             step,
             repeat_of: None,
             targets,
-            dependents: BTreeSet::new(),
+            dependents: required_by.clone(),
+            required_by,
             planned: None,
             injected: None,
             verified: None,
@@ -174,9 +179,11 @@ impl FaultTrack {
         self.repeat_of.is_some() && self.verified.is_none() && self.skipped.is_none() && !self.has_failed()
     }
 
-    /// Whether `node` is a target that was neither replaced nor restarted by a `start` step during the fault.
+    /// Whether `node` is a target that was neither replaced nor restarted by a `start` step during the fault, or
+    /// requires a service that is a target.
     pub(crate) fn applies_to(&self, node: usize) -> bool {
-        self.targets.contains(&node) && !self.dropped_targets.contains_key(&node) && !self.released.contains(&node)
+        let is_current = !self.dropped_targets.contains_key(&node) && !self.released.contains(&node);
+        self.targets.contains(&node) && is_current || self.required_by.contains(&node)
     }
 
     /// Whether the fault accounts for failures of `node`. If the node's pod or process was replaced during the fault,
@@ -184,7 +191,7 @@ impl FaultTrack {
     fn explains(&self, node: usize, now: Ms) -> bool {
         let left = self.dropped_targets.get(&node);
         let targeted = self.targets.contains(&node) && !self.released.contains(&node);
-        targeted && left.is_none_or(|at| now <= *at + self.recovery_timeout)
+        targeted && left.is_none_or(|at| now <= *at + self.recovery_timeout) || self.required_by.contains(&node)
     }
 
     /// Whether the fault's injection has begun and its revert is not verified yet. Such a fault is called *declared*.
@@ -267,7 +274,7 @@ impl FaultTrack {
         match action {
             Action::Heal { faults } => faults.iter().any(|id| self.matches_id(id)),
             Action::Start { nodes } => {
-                let is_started = |i: &usize| nodes.contains(&plan.network.nodes[*i].name);
+                let is_started = |i: &usize| plan.node_names([i]).iter().any(|name| nodes.contains(name));
                 self.ends_by_start() && self.targets.iter().any(is_started)
             }
             _ => false,

@@ -75,6 +75,8 @@ pub struct Judge {
     now: Ms,
     run: RunTrack,
     // Observations.
+    /// The nodes and then the services, by target index. A service never counts as `started`, so that no check of the
+    /// chain waits for it.
     nodes: Vec<NodeTrack>,
     heights: Heights,
     agreement: Agreement,
@@ -131,14 +133,14 @@ impl Judge {
     /// Creates a judge for `plan`.
     #[must_use]
     pub fn new(plan: &Plan) -> Self {
-        let nodes = &plan.network.nodes;
+        let nodes = (0..plan.network.nodes.len()).map(|i| NodeTrack::new(plan, i));
         Self {
             plan: Arc::new(plan.clone()),
             net: net_of(plan),
-            by_name: nodes.iter().map(|node| node.name.clone()).zip(0..).collect(),
+            by_name: plan.target_names().cloned().zip(0..).collect(),
             now: Ms(0),
             run: RunTrack::default(),
-            nodes: (0..nodes.len()).map(|i| NodeTrack::new(plan, i)).collect(),
+            nodes: nodes.chain(plan.services.iter().map(NodeTrack::of_service)).collect(),
             heights: Heights::default(),
             agreement: Agreement::default(),
             finality_depth: trialnet_model::effects::finality_depth(plan),
@@ -234,7 +236,7 @@ impl Judge {
     /// disabled. At startup, a node may lag only because its pod started later than the others.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
-        let mut started = self.nodes.iter().filter(|node| node.alive == Some(true));
+        let mut started = self.chain_nodes().iter().filter(|node| node.alive == Some(true));
         self.is_disabled(Invariant::MaxLag) || started.all(|node| self.has_joined(node.max_height))
     }
 
@@ -255,7 +257,7 @@ impl Judge {
     pub fn waiting_for_ready(&self) -> Option<String> {
         let auto = |i: &usize| self.plan.network.nodes[*i].start == Start::Auto;
         let missing = |i: &usize| auto(i) && (self.nodes[*i].last.is_none() || self.nodes[*i].rpc_failure.is_some());
-        let missing: Vec<usize> = (0..self.nodes.len()).filter(missing).collect();
+        let missing: Vec<usize> = self.nodes_where(|i| missing(&i));
         if !missing.is_empty() {
             let missing = join_list(missing.into_iter().map(|i| self.nodes[i].describe()));
             return Some(format!("responses from {missing}"));
@@ -414,9 +416,18 @@ impl Judge {
         names.iter().filter_map(|name| self.node_index(name)).collect()
     }
 
-    /// Returns the indices of the nodes that satisfy `filter`.
+    /// Returns the nodes without the services.
+    fn chain_nodes(&self) -> &[NodeTrack] {
+        &self.nodes[..self.plan.network.nodes.len()]
+    }
+
+    fn is_service(&self, i: usize) -> bool {
+        self.plan.service_at(i).is_some()
+    }
+
+    /// Returns the indices of the nodes that satisfy `filter`, without the services.
     fn nodes_where(&self, filter: impl Fn(usize) -> bool) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|i| filter(*i)).collect()
+        (0..self.chain_nodes().len()).filter(|i| filter(*i)).collect()
     }
 
     fn is_disabled(&self, invariant: Invariant) -> bool {

@@ -56,7 +56,7 @@ impl Judge {
             return;
         };
         let power_of = |name: &str| set.get(name).copied().unwrap_or(0);
-        let mut powers: Vec<u64> = self.nodes.iter().map(|node| power_of(&node.name)).collect();
+        let mut powers: Vec<u64> = self.chain_nodes().iter().map(|node| power_of(&node.name)).collect();
         let sum = |powers: &mut dyn Iterator<Item = &u64>| powers.fold(0, |sum: u64, power| sum.saturating_add(*power));
         let foreign = sum(&mut set.values()).saturating_sub(sum(&mut powers.iter()));
         powers.push(foreign);
@@ -65,7 +65,7 @@ impl Judge {
             self.views_stale = true;
             self.update_quorum_height(self.now);
         }
-        if count * 2 > self.nodes.len() {
+        if count * 2 > self.chain_nodes().len() {
             self.check_jailed();
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use trialnet_model::record::{Header, Query, RpcFailure, Sample};
+use trialnet_model::service::Service;
 use trialnet_model::{Invariant, Ms, Plan, Start};
 
 use crate::effects::holds_quorum;
@@ -120,6 +121,13 @@ impl NodeTrack {
             version: node.version.clone(),
             key_holder: index,
             started: node.start == Start::Auto,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn of_service(service: &Service) -> Self {
+        Self {
+            name: service.name.clone(),
             ..Self::default()
         }
     }
@@ -362,6 +370,10 @@ impl Judge {
 
     /// Records that a node was polled, and checks for an observation gap before this poll.
     pub(crate) fn record_poll(&mut self, i: usize, sent: Ms) {
+        // Services are not polled. Their process events arrive as long as the run is observed.
+        for service in &mut self.nodes[self.plan.network.nodes.len()..] {
+            service.last_polled = service.last_polled.max(Some(sent));
+        }
         let before = self.nodes[i].last_polled;
         self.nodes[i].last_polled = before.max(Some(sent));
         let (Some(before), Some(ready)) = (before, self.run.ready) else {

@@ -1,11 +1,14 @@
 //! Checks that every exit and restart of a node's process is explained by a step or a fault.
 
+use trialnet_model::error::InfraCode;
 use trialnet_model::record::NodeEvent;
 use trialnet_model::{Action, Invariant, crash};
 
 use crate::findings::DraftFinding;
 use crate::nodes::Corruption;
 use crate::{Judge, MAX_GAP};
+
+const SERVICE_EXITED: &str = InfraCode::ServiceExited.as_str();
 
 impl Judge {
     /// Records that a process of node `i` started or exited, or that the node's data was deleted or corrupted.
@@ -58,6 +61,7 @@ impl Judge {
             return;
         }
         let code = match self.is_past_startup() {
+            _ if self.is_service(i) => SERVICE_EXITED,
             true => "liveness/exit",
             false => "infra/exit-at-start",
         };
@@ -79,7 +83,7 @@ impl Judge {
         let by_step = self.running_actions().any(starts_node);
         let excused = by_step || self.is_restart_excused(i) || !self.is_past_startup();
         let settle = self.plan.timeouts.settle;
-        let had_crashed = self.nodes[i].crashed;
+        let (had_crashed, is_service) = (self.nodes[i].crashed, self.is_service(i));
         let node = &mut self.nodes[i];
         node.alive = Some(true);
         node.restarted = generation > 1;
@@ -88,7 +92,7 @@ impl Judge {
         if node.corruption == Corruption::Down {
             node.corruption = Corruption::Started;
         }
-        if !node.started || by_step {
+        if !is_service && (!node.started || by_step) {
             node.started = true;
             node.join_by = Some(self.now + settle);
             self.views_stale = true;
@@ -102,7 +106,8 @@ impl Judge {
             return;
         }
         let observed = format!("a process of the node was restarted ({generation} starts in total)");
-        self.report_process_event(i, "liveness/restart", "no unexpected restart", &observed);
+        let code = if is_service { SERVICE_EXITED } else { "liveness/restart" };
+        self.report_process_event(i, code, "no unexpected restart", &observed);
     }
 
     /// Handles an exit of node `i` that trialnet caused, and reports it if no step or fault targets the node.
@@ -124,8 +129,9 @@ impl Judge {
 
     /// Adds a finding about an exit or restart of node `i`, labeled with the highest height that the node has reported.
     fn report_process_event(&mut self, i: usize, code: &'static str, expected: &str, observed: &str) {
+        let height = (!self.is_service(i)).then_some(self.nodes[i].max_height);
         let draft = DraftFinding::new(code, self.now, expected, observed);
-        self.add_finding(draft.on_node(i).at_height(self.nodes[i].max_height));
+        self.add_finding(draft.on_node(i).at_height(height));
     }
 }
 

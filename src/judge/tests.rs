@@ -19,6 +19,7 @@ mod invariants;
 mod logs;
 mod properties;
 mod readings;
+mod services;
 mod topology;
 mod upgrades;
 
@@ -128,6 +129,7 @@ fn plan(nodes: usize) -> Plan {
         steps: Vec::new(),
         outcome: None,
         repeats: Vec::new(),
+        services: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
         networks: Vec::new(),

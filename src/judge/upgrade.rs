@@ -410,7 +410,7 @@ impl Judge {
 
     /// Returns the version that each node runs now; empty if no node was upgraded.
     pub(crate) fn current_versions(&self) -> BTreeMap<NodeName, String> {
-        let nodes = self.nodes.iter().filter(|_| !self.upgrades.nodes.is_empty());
+        let nodes = self.chain_nodes().iter().filter(|_| !self.upgrades.nodes.is_empty());
         nodes.map(|node| (node.name.clone(), node.version.clone())).collect()
     }
 }

@@ -6,13 +6,15 @@ use crate::quorum::{ConsensusModel, Effect, NetworkModel, connected_components};
 use crate::upgrade::Upgrade;
 use crate::{Action, Disruption, Fault, LinkSet, NodeName, Plan};
 
-/// Returns a fault's effects on the quorum when it targets these node indices. A delay or packet loss has none.
+/// Returns a fault's effects on the quorum when it has these target indices. A delay or packet loss has none, and
+/// neither has a fault on a service that no node requires.
 #[must_use]
 pub fn effects_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Vec<Effect> {
     let impact = fault.impact();
-    let nodes = || targets.iter().copied().collect();
+    let nodes = || plan.nodes_down_with(targets);
+    let spares_nodes = !targets.is_empty() && nodes().is_empty();
     let effects = [
-        impact.offline.then(|| Effect::Down(nodes())),
+        (impact.offline && !spares_nodes).then(|| Effect::Down(nodes())),
         impact.byzantine.then(|| Effect::Byzantine(nodes())),
         (impact.cuts_links).then(|| Effect::Cut(cut_links(plan, fault, &plan.node_names(targets)))),
     ];

@@ -36,6 +36,9 @@ pub struct Plan {
     pub kubernetes: Kubernetes,
     /// The network before the first step.
     pub network: Network,
+    /// The processes that run next to the network, in start order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<crate::service::Service>,
     /// The versions that the plan uses, by name.
     pub versions: IndexMap<String, Version>,
     /// The timeouts for starting the network, running the steps and recovering.
@@ -146,12 +149,10 @@ impl Plan {
         names.into_iter().filter_map(|name| self.node_index(name)).collect()
     }
 
-    /// Returns the names of the nodes with these indices.
+    /// Returns the names of the nodes, or services, with these target indices.
     pub fn node_names<'a>(&self, indices: impl IntoIterator<Item = &'a usize>) -> Vec<NodeName> {
-        indices
-            .into_iter()
-            .map(|node| self.network.nodes[*node].name.clone())
-            .collect()
+        let name = |target: &usize| self.target_names().nth(*target).cloned();
+        indices.into_iter().filter_map(name).collect()
     }
 
     /// Returns the faults of the steps, in order.

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::Ms;
 
+/// The beginning of the line that a supervisor writes to a component's log before each start of its process.
+pub const START_MARKER: &str = "=== trialnet: ";
+
 /// The state of a node, as the operating system reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeState {

@@ -86,6 +86,7 @@ pub fn plan() -> Plan {
             disabled: [Invariant::AppState].into(),
         },
         repeats: Vec::new(),
+        services: Vec::new(),
         quorum: (0..steps.len()).map(sum).collect(),
         matrix: indexmap::IndexMap::new(),
         networks: Vec::new(),

@@ -208,7 +208,7 @@ pub(super) fn active_time(fault: &Fault) -> Ms {
 }
 
 fn quorum_effects(plan: &Plan, fault: &Fault) -> Vec<Effect> {
-    effects_of(plan, fault, &plan.node_indices::<Vec<_>>(fault.targets.nodes()))
+    effects_of(plan, fault, &plan.target_indices::<Vec<_>>(fault.targets.nodes()))
 }
 
 /// Returns whether the schedule already has the maximum number of kubelet restarts for `node`. After one more, the

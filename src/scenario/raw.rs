@@ -14,6 +14,7 @@ mod overrides;
 mod query;
 mod read;
 mod run;
+mod service;
 mod steps;
 mod table;
 mod value;
@@ -30,6 +31,7 @@ pub(crate) use self::overrides::*;
 pub(crate) use self::query::*;
 pub(crate) use self::read::*;
 pub(crate) use self::run::*;
+pub(crate) use self::service::*;
 pub(crate) use self::steps::*;
 pub(crate) use self::table::*;
 pub(crate) use self::value::*;
@@ -57,6 +59,8 @@ tables! {
         seed: u64,
         /// Version definitions by name. Only needed for versions that trialnet does not have built in for the chain.
         versions: Named<Version>,
+        /// Processes or pods that are not nodes, such as relayers, remote signers and indexers, by name.
+        services: Named<Service>,
         /// Timeouts for starting the network, running the steps and letting nodes catch up.
         timeouts: Timeouts,
         /// Settings for the checks that run throughout every run, such as those for forks and stalls. All have

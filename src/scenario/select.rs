@@ -14,7 +14,7 @@ use super::random::SeededRng;
 use super::raw::{At, Selectors};
 use super::validate::{Checker, RefKind};
 
-/// A set of node indices.
+/// A set of node indices. In a step that may target services, it may also have their target indices.
 pub(super) type Nodes = BTreeSet<usize>;
 
 /// What validation knows about the network before a step: its started nodes, its faults and the elapsed time.
@@ -22,6 +22,8 @@ pub(super) type Nodes = BTreeSet<usize>;
 pub(super) struct Timeline {
     /// The nodes that have been started at least once.
     pub(super) started: Nodes,
+    /// The target indices of the services that have been started at least once.
+    pub(super) services: Nodes,
     /// A lower bound on the time from when the network is ready until the current step.
     pub(super) elapsed: Ms,
     /// The faults of all steps validated so far, including those that have ended.
@@ -90,10 +92,10 @@ impl Timeline {
         &self.started - &impaired.copied().collect()
     }
 
-    /// Returns the started nodes, except those that a `kill` or `stop` may still be keeping down.
+    /// Returns the started nodes and services, except those that a `kill` or `stop` may still be keeping down.
     pub(super) fn running_nodes(&self) -> Nodes {
         let dead = self.active_faults().filter(|tracked| tracked.is_ended_by_start());
-        &self.started - &dead.flat_map(|tracked| &tracked.targets).copied().collect()
+        &(&self.started | &self.services) - &dead.flat_map(|tracked| &tracked.targets).copied().collect()
     }
 
     /// Returns whether a fault without a duration makes the node unhealthy, and no step has healed that fault yet.
@@ -118,11 +120,11 @@ impl Checker<'_> {
     /// Records that `fault` is active on `targets` from the current step on. `repeat_span` is the longest time from its
     /// first injection to its last, or zero if it does not repeat.
     pub(super) fn track_fault(&mut self, fault: &Fault, targets: &[NodeName], repeat_span: Ms) {
-        let (targets, impact): (Nodes, _) = (self.plan.node_indices(targets), fault.impact());
+        let (targets, impact): (Nodes, _) = (self.plan.target_indices(targets), fault.impact());
         let mut impaired = match cut_off_nodes(&self.plan, fault, &self.powers) {
             _ if impact.only_degrades() || impact.restarts => Nodes::new(),
             Some(cut_off) => &targets & &cut_off,
-            None => targets.clone(),
+            None => self.plan.nodes_down_with(&Vec::from_iter(targets.clone())),
         };
         if !impact.restarts {
             // A node also falls behind if the fault takes away its last route to the quorum.
@@ -164,6 +166,7 @@ impl Checker<'_> {
             included = self.all_nodes();
         }
         let selected = &included - &excluded;
+        self.forbid_services(&selected, &selectors.at)?;
         let (message, help) = if selectors.is_empty() {
             let help = "omit the key to select all started nodes without an active fault, or write [\"all\"]";
             ("an empty list selects no nodes", help)
@@ -224,11 +227,12 @@ impl Checker<'_> {
             let help = format!("write `group:{text}` to select the group, or rename the group");
             return self.reject(code::UNKNOWN_NODE, &selector.at, message, "ambiguous name", help);
         } else {
-            let found = self.nodes_where(|node| node.name == text || node.group == text);
+            let mut found = self.nodes_where(|node| node.name == text || node.group == text);
+            found.extend(self.plan.target_indices::<Nodes>([&text.to_owned()]));
             if !found.is_empty() {
                 return Some(found);
             }
-            let help = did_you_mean(text, nodes.iter().map(|node| node.name.as_str()).chain(groups));
+            let help = did_you_mean(text, self.plan.target_names().map(String::as_str).chain(groups));
             (found, format!("unknown node or group `{text}`"), help)
         };
         if found.is_empty() {
@@ -243,7 +247,7 @@ impl Checker<'_> {
         self.resolve_ref(&selector, RefKind::Fault)?;
         let tracked = self.timeline.faults.iter().find(|tracked| tracked.fault.id == id)?;
         if let Targets::Nodes(names) = &tracked.fault.targets {
-            return Some(self.plan.node_indices(names));
+            return Some(self.plan.target_indices(names));
         }
         let message = format!("the targets of `{id}` are not known until run time");
         let help = "`pick = \"leader\"` is resolved when the step starts; name the nodes in this step or in that fault";
@@ -363,7 +367,7 @@ impl Checker<'_> {
 
     /// Checks that all of the nodes have been started.
     pub(super) fn require_started(&mut self, nodes: &Nodes, at: &Span) -> Option<()> {
-        let late = nodes - &self.timeline.started;
+        let late = &(nodes - &self.timeline.started) - &self.timeline.services;
         if late.is_empty() {
             return Some(());
         }
@@ -401,7 +405,7 @@ impl Checker<'_> {
     }
 
     pub(super) fn name(&self, node: usize) -> NodeName {
-        self.plan.network.nodes[node].name.clone()
+        self.plan.node_names([&node]).concat()
     }
 
     pub(super) fn names(&self, nodes: &Nodes) -> Vec<NodeName> {

@@ -19,6 +19,7 @@ mod references;
 mod repeat;
 mod run;
 mod scale;
+mod services;
 mod session;
 mod steps;
 mod template;
@@ -91,10 +92,13 @@ fn check<'a>(
         .directory
         .extend(raw.commands.as_ref().and_then(|commands| commands.directory.value()));
     check.kubernetes(raw);
+    let services = raw.services.as_ref().map_or(&[][..], |services| &services.0);
     check.check_quorum_input(|check| {
+        check.declare_services(services);
         if let Some(network) = &raw.network {
             check.network(network, raw.versions.as_ref());
         }
+        check.connect_services(services);
     });
     if let Some(network) = &raw.network {
         check.process_overrides(network, raw.versions.as_ref());
@@ -120,6 +124,9 @@ fn check<'a>(
         }
         check.plan.chaos = raw.chaos.as_ref().and_then(|chaos| check.chaos(chaos, begin));
     });
+    for (index, (_, service)) in services.iter().enumerate() {
+        check.complete_service(index, service);
+    }
     check
 }
 
@@ -148,6 +155,8 @@ pub(super) struct Checker<'a> {
     /// Whether the node list is complete, so that an unknown node name is an error.
     pub(super) nodes_known: bool,
     pub(super) timeline: Timeline,
+    /// Whether the selectors that are being resolved may name services.
+    allows_services: bool,
     /// The nodes already reported for being used before they start. They are not reported again as never started.
     pub(super) used_before_start: Nodes,
     /// The steps that have an ID by which other steps can refer to them.
@@ -234,6 +243,7 @@ impl<'a> Checker<'a> {
             chain: None,
             nodes_known: false,
             timeline: Timeline::default(),
+            allows_services: false,
             used_before_start: Nodes::new(),
             ids: Vec::new(),
             current: 0,

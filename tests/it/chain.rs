@@ -245,6 +245,7 @@ fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: 
         steps: Vec::new(),
         outcome: None,
         repeats: Vec::new(),
+        services: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
         networks: Vec::new(),

@@ -20,6 +20,7 @@ mod repeat;
 mod reverts;
 mod routes;
 mod run_outcomes;
+mod services;
 mod stress;
 mod toy;
 mod upgrade;
@@ -103,6 +104,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         steps: actions.into_iter().enumerate().map(step).collect(),
         outcome: None,
         repeats: Vec::new(),
+        services: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
         networks: Vec::new(),

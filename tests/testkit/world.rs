@@ -175,7 +175,7 @@ impl World {
         let up = |index: usize| *self.nodes[index].run.borrow() == RunState::Running;
         let powers = self.powers(self.height);
         let mut best = (0, BTreeSet::new());
-        for start in (0..self.nodes.len()).filter(|&index| up(index)) {
+        for start in (0..powers.len()).filter(|&index| up(index)) {
             let mut reached = BTreeSet::from([start]);
             let mut queue = vec![start];
             while let Some(here) = queue.pop() {
@@ -268,7 +268,7 @@ impl World {
             powers: self.powers(self.height + 1),
             ..net_of(&self.plan, ConsensusModel::Bft)
         };
-        let down = (0..self.nodes.len())
+        let down = (0..network.nodes.len())
             .filter(|&index| *self.nodes[index].run.borrow() != RunState::Running)
             .collect();
         let cut = network

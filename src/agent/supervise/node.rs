@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use trialnet_model::Ms;
 use trialnet_model::crash::ExitLog;
 use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::process::START_MARKER;
 use trialnet_model::record::NodeEvent;
 
 use super::protocol::{ComponentDef, NodeDef};
@@ -151,7 +152,7 @@ impl Node {
         for (component, process) in components.filter(|(_, process)| !process.running) {
             let ComponentDef { name, version, .. } = component;
             let generation = process.generation + 1;
-            let marker = format!("=== trialnet: {name} {version}, generation {generation} ===");
+            let marker = format!("{START_MARKER}{name} {version}, generation {generation} ===");
             let spawned = platform.spawn(&self.def, component, marker);
             let pid = spawned.map_err(|error| error.on_node(&self.def.name))?;
             *process = Process {

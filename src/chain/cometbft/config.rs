@@ -37,7 +37,11 @@ const KEYS: &[(&str, ValueKind, &[Family])] = &[
     ("genesis_file", Managed(FILES), ALL),
     ("priv_validator_key_file", Managed(FILES), ALL),
     ("priv_validator_state_file", Managed(FILES), ALL),
-    ("priv_validator_laddr", Managed(FILES), ALL),
+    (
+        super::SIGNER_KEY,
+        True("trialnet assigns the address: the signer dials the node's port `signer`"),
+        ALL,
+    ),
     ("node_key_file", Managed(FILES), ALL),
     ("abci", Managed("the ABCI transport is not configurable"), ALL),
     ("filter_peers", Flag, ALL),

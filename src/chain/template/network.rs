@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use minijinja::Value;
 use serde_json::{Map, Value as Json, json};
 use trialnet_model::link::LinkId;
+use trialnet_model::service::Service;
 use trialnet_model::spec::{Addresses, JobOutput, NodeAddresses};
 use trialnet_model::{Node, Plan};
 
@@ -50,7 +51,13 @@ impl<'a> NetworkVariables<'a> {
             .definition
             .as_ref()
             .map_or(0, |chain| chain.genesis_delay.0);
+        let services = plan.services.iter().map(|Service { name, .. }| {
+            let mut table = json!({ "name": name });
+            add_addresses(&mut table, addresses.nodes.get(name));
+            (name, table)
+        });
         let mut shared = Variables::default()
+            .with("services", &services.collect())
             .with("chain_id", &chain_id(plan).into())
             .with("accounts", &crate::describe_accounts(plan))
             .with("seed", &plan.seed.into())
@@ -111,22 +118,38 @@ fn describe_node(plan: &Plan, node: &Node, reserved: Option<&NodeAddresses>) -> 
             "secp256k1": { "private": private, "public": public },
         },
     });
+    add_addresses(&mut table, reserved);
     if let Some(reserved) = reserved {
-        table["ip"] = json!(reserved.ip);
-        table["host"] = json!(reserved.host);
-        table["ports"] = json!(reserved.ports);
         let peer_ports = plan.network.peer_port_names().into_iter();
         let advertised = peer_ports.filter_map(|port| reserved.advertised.get_key_value(port));
         table["advertised"] = json!(advertised.collect::<BTreeMap<_, _>>());
-        table["home"] = json!(reserved.volumes.get(HOME).map(|path| path.to_string_lossy()));
-        if let Some(port) = reserved.ports.get(RPC) {
-            table["rpc"] = format!("http://{}:{port}", reserved.host).into();
-        }
     }
     table
 }
 
-/// Returns made-up addresses for the nodes and links of a plan, with which templates can be checked before a run.
+/// Adds the addresses and the home directory of a node or a service to its `table`.
+fn add_addresses(table: &mut Json, reserved: Option<&NodeAddresses>) {
+    let Some(reserved) = reserved else { return };
+    table["ip"] = json!(reserved.ip);
+    table["host"] = json!(reserved.host);
+    table["ports"] = json!(reserved.ports);
+    table["home"] = json!(reserved.volumes.get(HOME).map(|path| path.to_string_lossy()));
+    if let Some(port) = reserved.ports.get(RPC) {
+        table["rpc"] = format!("http://{}:{port}", reserved.host).into();
+    }
+}
+
+impl Variables {
+    /// Returns these variables with `service`: the element of `services` that has this name.
+    #[must_use]
+    pub fn with_service(mut self, name: &str) -> Self {
+        let service = self.0.get("services").and_then(|services| services.get_attr(name).ok());
+        self.0.extend(service.map(|service| ("service".to_owned(), service)));
+        self
+    }
+}
+
+/// Returns made-up addresses for a plan's nodes, services and links, to check templates before a run.
 #[must_use]
 pub fn placeholder_addresses(plan: &Plan) -> Addresses {
     let (network, mut addresses) = (&plan.network, Addresses::default());
@@ -152,5 +175,9 @@ pub fn placeholder_addresses(plan: &Plan) -> Addresses {
     }
     let nodes = network.nodes.iter().map(|node| (node.name.clone(), reserved.clone()));
     addresses.nodes = nodes.collect();
+    for Service { name, component, .. } in &plan.services {
+        let own = addresses.nodes.entry(name.clone()).or_insert_with(|| reserved.clone());
+        own.ports = (component.ports.iter().map(|(name, port)| (name.clone(), port.number))).collect();
+    }
     addresses
 }

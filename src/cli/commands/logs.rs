@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use futures::{AsyncBufReadExt, TryStreamExt};
 use itertools::Itertools;
+use trialnet_chain::service::service_layout;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_report::run_dir::LOGS;
 
@@ -63,14 +64,15 @@ async fn select_components<'a>(session: &Session, target: &'a str) -> Result<(&'
     let network = &state.plan.network;
     let (node, component) = target.split_once('.').unzip();
     let node = node.unwrap_or(target);
-    if !network.nodes.iter().any(|known| known.name == node) {
-        let known = network.nodes.iter().map(|known| &known.name).join(", ");
+    if !state.plan.target_names().any(|known| known == node) {
+        let known = state.plan.target_names().join(", ");
         return Err(not_found(
             format!("unknown node {node}"),
             format!("the network has the nodes {known}"),
         ));
     }
-    let all = state.chain().layout(network).components;
+    let service = state.plan.service(node).map(service_layout);
+    let all = service.unwrap_or_else(|| state.chain().layout(network)).components;
     match component {
         None => Ok((node, all)),
         Some(component) if all.iter().any(|known| known == component) => Ok((node, vec![component.to_owned()])),

@@ -62,8 +62,10 @@ pub fn render_plan(plan: &Plan) -> String {
         paint::bold(&plan.scenario) + &prefixed("\n", description),
         table("  ", &overview_rows(plan)),
         format!("{nodes}\n{}{}", node_table(network), prefixed("\n  ", links)),
-        render_steps(plan),
     ];
+    let services = plan.services.iter().map(|service| &service.name).join(", ");
+    sections.extend((!services.is_empty()).then(|| format!("{}\n  {services}", paint::bold("services"))));
+    sections.push(render_steps(plan));
     sections.extend(plan.chaos.as_ref().map(render_chaos));
     sections.extend(plan.outcome.as_ref().map(render_outcome));
     sections.join("\n\n")

@@ -29,7 +29,7 @@ pub(crate) struct Status {
     location: String,
     /// When the session expires, as Unix time in milliseconds.
     until: u64,
-    /// The status of each node, in the order in which the plan lists the nodes.
+    /// The status of each node and then of each service, in plan order.
     nodes: Vec<NodeStatus>,
     /// The active faults, in injection order.
     faults: Vec<FaultStatus>,
@@ -79,8 +79,8 @@ impl Session {
         let state = self.load_state().await?;
         let (records, _receiver) = tokio::sync::mpsc::unbounded_channel();
         let client = Box::pin(self.attach(exe, &state, records)).await?;
-        let nodes = state.plan.network.nodes.iter();
-        let nodes = nodes.map(|node| query_node(&client, &node.name, state.present.contains(&node.name)));
+        let nodes = state.plan.target_names();
+        let nodes = nodes.map(|node| query_node(&client, node, state.present.contains(node)));
         let nodes = futures::future::join_all(nodes).await;
         let now = unix_now();
         let faults = state.faults.iter().map(|fault| FaultStatus {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use trialnet_model::link::LinkId;
+use trialnet_model::service::ServiceStart;
 use trialnet_model::{Disruption, Fault, Impact, Impairment, LinkSet, NodeName, Plan, Start};
 
 use super::desired::{DesiredRunState, DesiredState};
@@ -35,13 +36,18 @@ pub struct StoredFault {
 }
 
 impl FaultSet {
-    /// Returns the state of a new network: no faults, and only the nodes that start automatically are present.
+    /// Returns the state of a new network: no faults, and only the nodes and services that start automatically are
+    /// present.
     #[must_use]
     pub fn initial(plan: &Plan) -> Self {
         let present = (plan.network.nodes.iter())
             .filter(|node| node.start == Start::Auto)
-            .map(|node| node.name.clone())
-            .collect();
+            .map(|node| node.name.clone());
+        let services = plan
+            .services
+            .iter()
+            .filter(|service| service.start != ServiceStart::Manual);
+        let present = present.chain(services.map(|service| service.name.clone())).collect();
         Self {
             on: Vec::new(),
             present,

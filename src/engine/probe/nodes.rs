@@ -34,7 +34,7 @@ impl Prober {
     pub(crate) async fn check_gone(&self, node: &str, component: Option<&str>) -> Probed {
         let state = self.component_state(node, component).await?;
         require_state(node, &state, RunState::Gone)?;
-        if component.is_some() {
+        if component.is_some() || self.services.contains_key(node) {
             return Ok(processes(node, &state, RunState::Gone, None));
         }
         match self.require_rpc_failure(node, LONG_RPC_TIMEOUT).await? {
@@ -100,6 +100,9 @@ impl Prober {
     pub(crate) async fn check_paused(&self, node: &str) -> Probed {
         let state = self.ops.nodes.state(node).await?;
         require_state(node, &state, RunState::Paused)?;
+        if self.services.contains_key(node) {
+            return Ok(processes(node, &state, RunState::Paused, None));
+        }
         let rpc = match self.require_rpc_failure(node, SHORT_RPC_TIMEOUT).await? {
             (RpcFailure::Timeout, _) => RpcState::Silent(SHORT_RPC_TIMEOUT),
             // It was paused before it began to listen.
@@ -175,7 +178,8 @@ impl Prober {
         volumes.into_iter().map(check).collect()
     }
 
-    /// Waits until all components of a node run and it responds. Calls `on_down` whenever a component is down.
+    /// Waits until all components of a node run and it responds, or until a service is ready. Calls `on_down` whenever
+    /// a component is down.
     pub(crate) async fn wait_for_rpc(&self, node: &str, timeout: Ms, on_down: impl Fn(&str)) -> Probed {
         let attempt = || async {
             let state = self.ops.nodes.state(node).await?;
@@ -183,6 +187,10 @@ impl Prober {
                 on_down(node);
             }
             require_state(node, &state, RunState::Running)?;
+            if let Some(probe) = self.services.get(node) {
+                self.check_ready(node, probe).await?;
+                return Ok(processes(node, &state, RunState::Running, None));
+            }
             self.read_version(node).await?;
             Ok::<_, ProbeFailure>(processes(node, &state, RunState::Running, Some(RpcState::Responds)))
         };

@@ -33,15 +33,19 @@ impl Network {
         let condition = Condition::Value(source.clone(), render_predicate(&planned, &variables).map_err(failed)?);
         self.engine.record(Record::Condition { step, condition });
         self.spawn(async move {
-            let nodes = (network.rpc.keys()).filter(|node| named.as_ref().is_none_or(|named| named.contains(*node)));
-            let polls = join_all(nodes.map(|node| network.poll_node(step, node, &source, &variables)));
+            let nodes = named.unwrap_or_else(|| network.rpc.keys().cloned().collect());
+            let polls = join_all(
+                nodes
+                    .iter()
+                    .map(|node| network.poll_node(step, node, &source, &variables)),
+            );
             tokio::select! { _ = network.wait_for_judgment(step) => {}, _ = polls => {} }
         });
         Ok(())
     }
 
     async fn poll_node(&self, step: usize, node: &str, source: &ValueSource, variables: &Variables) {
-        let connection = self.rpc[node].connection();
+        let connection = self.connection(node);
         loop {
             let (node, next) = (node.to_owned(), Instant::now() + POLL_INTERVAL.duration());
             let reading = Box::pin(read(&connection, source, variables)).await;
@@ -50,10 +54,10 @@ impl Network {
         }
     }
 
-    /// Scrapes the plan's metrics from every node until the network is removed.
+    /// Scrapes the plan's metrics from every node and service until the network is removed.
     pub(crate) fn start_scraping(self: &Arc<Self>) {
-        for (node, rpc) in self.rpc.iter().filter(|_| !self.plan.metrics().is_empty()) {
-            let (network, node, connection) = (Arc::clone(self), node.clone(), rpc.connection());
+        for node in self.plan.target_names().filter(|_| !self.plan.metrics().is_empty()) {
+            let (network, node, connection) = (Arc::clone(self), node.clone(), self.connection(node));
             self.spawn(async move {
                 loop {
                     let (node, next) = (node.clone(), Instant::now() + 2 * POLL_INTERVAL.duration());

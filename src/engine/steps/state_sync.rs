@@ -18,7 +18,7 @@ const SERVERS: usize = 2;
 
 /// The reason why there is no block yet that state sync can use as its trusted block.
 #[derive(Debug, thiserror::Error)]
-enum TrustError {
+pub(super) enum TrustError {
     #[error("no node has a block yet")]
     NoBlock,
     #[error("no majority of the nodes reports the same block at height {0}")]
@@ -80,7 +80,7 @@ impl Network {
 
 /// Returns the latest height that a majority of the responding nodes has reached, the block hash that most of them
 /// report for it, and the nodes that report this hash.
-async fn majority_block(nodes: Vec<(&NodeName, &Rpc)>) -> Result<(u64, String, Vec<NodeName>), TrustError> {
+pub(super) async fn majority_block(nodes: Vec<(&NodeName, &Rpc)>) -> Result<(u64, String, Vec<NodeName>), TrustError> {
     let heights = join_all(nodes.iter().map(|(_, rpc)| rpc.status())).await;
     let mut heights: Vec<u64> = heights.into_iter().flatten().map(|status| status.height).collect();
     heights.sort_unstable();

@@ -69,7 +69,8 @@ impl Judge {
         let node = &self.nodes[i];
         let applies =
             |at: &usize| self.faults[*at].impact.explains_rpc_failure && self.faults[*at].explains(i, self.now);
-        let excused = !node.started || node.crashed || node.has_infra_error || node.join_by.is_some();
+        let is_absent = !node.started && !self.is_service(i);
+        let excused = is_absent || node.crashed || node.has_infra_error || node.join_by.is_some();
         excused || self.liveness_view.set.iter().any(applies) || self.may_be_evicted(i)
     }
 

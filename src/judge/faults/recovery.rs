@@ -73,6 +73,8 @@ impl Judge {
     pub(crate) fn unrecovered_nodes(&self, at: usize) -> Vec<usize> {
         let mut nodes = self.must_recover(at);
         if let Some((_, counts)) = &self.faults[at].recovery {
+            // The probe that verified the revert has seen the services pass their readiness checks.
+            nodes.retain(|node| !self.is_service(*node));
             nodes.retain(|node| counts.get(node).is_none_or(|count| *count < RECOVERY_SAMPLES));
         }
         nodes

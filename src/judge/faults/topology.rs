@@ -42,6 +42,6 @@ impl Judge {
         };
         let discovers = |i: &usize| network.discovery.seeds.iter().any(|(node, _)| node == i);
         let is_weak = |i: &usize| seeds.contains(i) || discovers(i) && lacks_peers(i);
-        (0..self.nodes.len()).filter(is_weak).collect()
+        (0..self.chain_nodes().len()).filter(is_weak).collect()
     }
 }

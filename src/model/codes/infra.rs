@@ -48,6 +48,13 @@ infra_codes! {
         "The finding has the exit code and the log line that states the cause (or else the last lines). Usually the \
          binary rejects its configuration, or an address is already in use. Nodes get a clean environment: if the \
          binary needs a variable such as LD_LIBRARY_PATH, set it in `env` of the network, the version or the group.";
+    ServiceNotReady = "infra/service-not-ready", "a service did not become ready",
+        "A service did not pass its `ready` check within `timeouts.start`, or could not be started. The finding has \
+         the result of the last check. The service's log is `logs/NAME.service.log` in the run directory.";
+    ServiceExited = "infra/service-exited", "a service exited",
+        "A service's process exited or was restarted although no fault targets it. The finding has the exit code and \
+         the log line that states the cause. A service is not part of the chain, so this is not a failure of the \
+         chain. For a command that is meant to end, use a `run` step.";
     FaultNoEffect = "infra/fault-no-effect", "a fault did not have the requested effect",
         "No independent probe confirmed the effect in time, or the effect vanished before the revert. An active fault \
          is probed every ten seconds, shortly before its revert, and after a finding. A link fault also has no effect \

@@ -269,6 +269,10 @@ codes! {
          the placeholders with templates: `{ip}` with `{{ node.ip }}`, `{rpc}` with `{{ node.ports.rpc }}`, `{home}` \
          with `{{ node.home }}`, a key of `config` with `{{ config.KEY }}`, and `{peer}` with \
          `{% for peer in peers %} {{ peer.dial.p2p }}{% endfor %}`.";
+    SERVICE = "scenario/service", "a service is invalid, or a step cannot target it",
+        "`[services.NAME]` needs a program, and a name that no node or group has. Its `ready` check is an open `port`, \
+         a request or a `log` line. Steps select a service only by its name: process and resource faults, `start`, \
+         `run`, and `expect.log`, `expect.restarts`, `expect.rpc` and `expect.metric`.";
     TEMPLATE = "scenario/template", "a template is invalid or uses an unknown name",
         "Templates use the syntax of MiniJinja (Jinja2): `{{ node.home }}` inserts a value, and \
          `{% for peer in peers %}…{% endfor %}` repeats text. An unknown name is always an error; the message lists \

@@ -37,10 +37,10 @@ impl FaultTable for DiskFill {
             .stressor()
             .and_then(|stress| stress.fill)
             .map_or(0, |fill| fill.size);
-        let nodes = &check.plan.network.nodes;
-        let too_small = nodes.iter().find_map(|node| {
-            let limit = node.resources.memory_limit.as_deref()?;
-            (fault.targets.nodes().contains(&node.name) && parse_bytes(limit)? <= size).then_some((&node.name, limit))
+        let limit = |(target, name)| (name, check.plan.resources(target).memory_limit.as_deref());
+        let limits: Vec<_> = check.plan.target_names().enumerate().map(limit).collect();
+        let too_small = limits.iter().find_map(|&(name, limit)| {
+            (fault.targets.nodes().contains(name) && parse_bytes(limit?)? <= size).then_some((name, limit?))
         });
         let (message, label, help) = if check.plan.network.persistence != Persistence::Memory {
             (
@@ -50,7 +50,7 @@ impl FaultTable for DiskFill {
                 "use `persistence = \"memory\"`, which gives each node a memory-backed volume of the size `storage` in \
                  `[backend.kubernetes]`",
             )
-        } else if size > MAX_SIZE_WITHOUT_LIMIT && nodes.iter().any(|node| node.resources.memory_limit.is_none()) {
+        } else if size > MAX_SIZE_WITHOUT_LIMIT && limits.iter().any(|(_, limit)| limit.is_none()) {
             (
                 "filling a volume of this size could exhaust the cluster node's memory".to_owned(),
                 "no memory limit",

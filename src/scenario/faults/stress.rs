@@ -64,12 +64,12 @@ impl FaultTable for Stress {
                 .map(|tracked| allocated(&tracked.fault))
                 .fold(0, u64::saturating_add)
         };
-        let limit = |node: usize| check.plan.network.nodes[node].resources.memory_limit.as_deref();
+        let limit = |node: usize| check.plan.resources(node).memory_limit.as_deref();
         let is_full = |node: &usize| {
             let total = by_others(*node).saturating_add(allocated(fault));
             limit(*node).and_then(parse_bytes).is_some_and(|limit| total >= limit)
         };
-        let targets: Nodes = check.plan.node_indices(fault.targets.nodes());
+        let targets: Nodes = check.plan.target_indices(fault.targets.nodes());
         let unlimited: Nodes = targets.iter().copied().filter(|node| limit(*node).is_none()).collect();
         let full: Nodes = targets.into_iter().filter(is_full).collect();
         let (message, label, help) = if check.plan.network.attach.is_some() {

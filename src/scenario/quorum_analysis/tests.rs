@@ -67,6 +67,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
         steps: Vec::new(),
         outcome: None,
         repeats: Vec::new(),
+        services: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
         networks: Vec::new(),

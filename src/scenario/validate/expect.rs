@@ -120,11 +120,12 @@ impl Checker<'_> {
         let queries_nodes = !matches!(condition, None | Some(Condition::Log(_) | Condition::Restarts(_)));
         // A later step may bring a node back while this expectation is pending.
         let is_pending = ctx.background || window == Some(Window::Never);
-        let nodes = match nodes {
-            Some(selectors) if queries_nodes && !is_pending => Some(self.select_running(selectors)?),
-            Some(selectors) => Some(self.select_started(selectors)?),
-            None => None,
-        };
+        let on_services = !queries_nodes || matches!(condition, Some(Condition::Value(..)));
+        let nodes = self.with_services(on_services, |check| match nodes {
+            Some(selectors) if queries_nodes && !is_pending => check.select_running(selectors).map(Some),
+            Some(selectors) => check.select_started(selectors).map(Some),
+            None => Some(None),
+        })?;
         Some(Expect {
             condition: condition?,
             nodes: nodes.map(|nodes| self.names(&nodes)),

@@ -112,7 +112,11 @@ impl Checker<'_> {
             return Some(Targets::Nodes(self.names(&ends)));
         }
         let impact = Impact::of(&lowered.disruptions);
-        let targets = self.resolve_targets(step, impact.needs_running_targets())?;
+        let on_services = step.shared.pick.is_none()
+            && lowered.component.is_none()
+            && lowered.disruptions.iter().all(applies_to_services);
+        let not_paused = impact.needs_running_targets();
+        let targets = self.with_services(on_services, |check| check.resolve_targets(step, not_paused))?;
         match lowered.disruptions.iter().find_map(leader_restriction) {
             Some((code, reason)) => self.forbid_leader(step, &targets, code, reason).map(|()| targets),
             None => Some(targets),
@@ -359,6 +363,14 @@ const fn needs_supervisor(disruption: &Disruption) -> bool {
         | Disruption::Stress { .. }
         | Disruption::KubeNode(_) => false,
     }
+}
+
+/// Returns whether a disruption can target a service, which has processes and a volume, but no links and no chain.
+const fn applies_to_services(disruption: &Disruption) -> bool {
+    matches!(
+        disruption,
+        Disruption::Process(_) | Disruption::Stress { .. } | Disruption::Volume(_)
+    )
 }
 
 /// Returns the error code and the reason if `disruption` does not support `pick = "leader"`.

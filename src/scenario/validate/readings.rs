@@ -23,7 +23,7 @@ impl Checker<'_> {
             let help = "write only the name here, and select series with `labels = { key = \"value\" }`";
             self.report(code::QUERY, &name.at, "invalid metric name", "not a name", help);
         }
-        let ports = chain.layout(&self.plan.network).ports;
+        let ports = self.common_layout(raw.test.nodes.as_ref())?.ports;
         let port = self.known_name("port", port, ports.iter().map(|port| &*port.name))?;
         let metric = MetricSelector {
             name: name.value.clone(),
@@ -38,7 +38,7 @@ impl Checker<'_> {
     }
 
     pub(super) fn expect_rpc(&mut self, ctx: &StepContext, raw: &At<raw::ExpectRpc>) -> Option<Expect> {
-        let (variables, layout) = (self.step_variables(None)?, self.chain?.layout(&self.plan.network));
+        let (variables, layout) = (self.step_variables(None)?, self.common_layout(raw.test.nodes.as_ref())?);
         let query = self.query(&raw.query, &raw.key, RequestScope::new(&variables, &layout));
         self.expect_value(ctx, query.map(Box::new).map(ValueSource::Response), &raw.test)
     }

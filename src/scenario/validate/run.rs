@@ -1,6 +1,7 @@
 //! Validates `run` steps, and provides the template variables with which steps are checked.
 
 use serde_json::{Value, json};
+use trialnet_chain::service::service_layout;
 use trialnet_chain::template::{NetworkVariables, PLACEHOLDER, Variables, placeholder_addresses};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::command::{Place, Run};
@@ -68,7 +69,7 @@ impl Checker<'_> {
         }))
     }
 
-    /// Returns where a command runs, and the index of its node unless that is the host.
+    /// Returns where a command runs, and the index of its node unless that is the host or a service.
     fn locate_command(&mut self, run: &raw::Run) -> Option<(Option<usize>, Place)> {
         let Some(name) = &run.node else {
             if let Some(component) = run.component.as_ref().filter(|_| !run.present.has("node")) {
@@ -79,9 +80,11 @@ impl Checker<'_> {
             return Some((None, Place::Host { directory }));
         };
         self.require_supervisor("`run` with `node`", &name.key)?;
-        let index = self.resolve_node(name)?;
+        let service = self.plan.service(name).map(service_layout);
+        let known_index = self.plan.target_indices::<Vec<_>>([&name.value]).pop();
+        let index = known_index.or_else(|| self.resolve_node(name))?;
         self.require_started(&[index].into(), &name.at)?;
-        let known = self.chain?.layout(&self.plan.network).components;
+        let known = service.unwrap_or(self.chain?.layout(&self.plan.network)).components;
         if let Some(unknown) = run.component.as_ref().filter(|component| !known.contains(component)) {
             let message = format!("`{name}` has no component `{unknown}`");
             let help = did_you_mean(unknown, known.iter().map(String::as_str));
@@ -89,6 +92,6 @@ impl Checker<'_> {
         }
         let component = run.component.as_deref().or(known.first())?.clone();
         let node = name.value.clone();
-        Some((Some(index), Place::Node { node, component }))
+        Some((self.plan.node_index(name), Place::Node { node, component }))
     }
 }

@@ -1,6 +1,8 @@
 //! Validates a single step for a running network (a session).
 
+use trialnet_chain::service::render_service;
 use trialnet_model::codes::scenario as code;
+use trialnet_model::service::Readiness;
 use trialnet_model::{Action, BackendKind, Ms, NodeName, OnRestart, Plan, Step, SyncMode};
 
 use super::{Checker, NamedStep, StepContext};
@@ -8,6 +10,9 @@ use crate::diag::Problem;
 use crate::fault_type::{FaultType, Sessions};
 use crate::raw::{At, OptionalKey as _};
 use crate::{ActiveFaultRef, NetworkContext, Options, raw};
+
+const SERVICE_NEEDS_RUN: &str =
+    "in a cluster, only `trialnet run` can start a service that uses `latest`, `steps` or `ready.log`";
 
 impl<'a> Checker<'a> {
     /// Returns a [`Checker`] that validates a step against the running network `given` instead of a scenario file.
@@ -25,7 +30,7 @@ impl<'a> Checker<'a> {
         };
         check.nodes_known = true;
         check.reset_node_state();
-        check.timeline.started = given.plan.node_indices(given.started);
+        check.mark_started(&given.plan.target_indices(given.started));
         for ActiveFaultRef { fault, targets } in &given.active {
             check.ids.push(NamedStep {
                 id: fault.id.clone(),
@@ -53,6 +58,13 @@ impl<'a> Checker<'a> {
             let new = index.filter(|index| !ran.contains(index));
             new.is_some_and(|index| self.plan.network.nodes[index].sync == SyncMode::State)
         };
+        let reads_log = |name: &NodeName| {
+            (self.plan.service(name)).is_some_and(|service| matches!(service.ready, Some(Readiness::Log(_))))
+        };
+        let needs_run = |name: &NodeName| {
+            let late = self.plan.service(name).zip(self.placeholder_variables(None));
+            reads_log(name) || late.is_some_and(|(service, variables)| render_service(service, &variables).is_err())
+        };
         match action {
             Action::Fault(fault) if in_pods && fault.impact().drops_packets => {
                 Some(("packet-level faults expire unless `trialnet run` renews them", None))
@@ -69,6 +81,10 @@ impl<'a> Checker<'a> {
                 "starting a node with state sync requires `trialnet run`, because its pod must be replaced",
                 Some("write a scenario and `trialnet run` it, or start the network without `sync`"),
             )),
+            Action::Start { nodes } if in_pods && nodes.iter().any(needs_run) => Some((SERVICE_NEEDS_RUN, None)),
+            Action::Fault(fault) if in_pods && fault.targets.nodes().iter().any(reads_log) => {
+                Some((SERVICE_NEEDS_RUN, None))
+            }
             _ => None,
         }
     }

@@ -300,7 +300,7 @@ impl Checker<'_> {
     }
 
     pub(super) fn start(&mut self, selectors: &At<raw::Selectors>) -> Option<Action> {
-        let nodes = self.select(selectors)?;
+        let nodes = self.with_services(true, |check| check.select(selectors))?;
         let running = &nodes & &self.timeline.running_nodes();
         if !running.is_empty() && self.may_have_rejected(&["kill", "stop"]) {
             return None;
@@ -313,7 +313,7 @@ impl Checker<'_> {
             let label = "no earlier step stops these nodes";
             return self.reject(code::ALREADY_STARTED, &selectors.at, message, label, help);
         }
-        self.timeline.started.extend(&nodes);
+        self.mark_started(&nodes);
         for tracked in &mut self.timeline.faults {
             if tracked.is_ended_by_start() {
                 tracked.targets.retain(|node| !nodes.contains(node));

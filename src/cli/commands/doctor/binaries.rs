@@ -3,6 +3,7 @@
 use itertools::Itertools;
 use trialnet_agent::binary::find_binary;
 use trialnet_chain::ChainError;
+use trialnet_chain::service::service_program;
 use trialnet_kubernetes::image::{Platform, is_foreign};
 use trialnet_model::spec::Program;
 use trialnet_model::{BackendKind, Node, Plan, Provider};
@@ -54,9 +55,10 @@ pub(crate) fn list_programs(plan: &Plan) -> Vec<(String, Programs)> {
     let chain = trialnet_chain::chain_by_name(&plan.network.chain);
     let nodes = plan.network.nodes.iter().cloned().chain(upgraded);
     let nodes = nodes.filter(|_| plan.network.attach.is_none());
-    nodes
-        .map(|node| (node.version.clone(), chain.programs(plan, &node)))
-        .collect()
+    let of_nodes = nodes.map(|node| (node.version.clone(), chain.programs(plan, &node)));
+    let services =
+        (plan.services.iter()).map(|service| (format!("service {}", service.name), service_program(service)));
+    of_nodes.chain([(String::new(), Ok(services.collect()))]).collect()
 }
 
 /// Returns one check per binary that the plans run, at the start or after an upgrade. `runs_host_binaries` is `false`

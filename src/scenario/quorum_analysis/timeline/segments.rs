@@ -82,7 +82,10 @@ impl<'a> Timeline<'a> {
         let mut by_start: BTreeMap<Option<usize>, Vec<usize>> = BTreeMap::new();
         for name in fault.targets.nodes() {
             let started = self.next_start(name, step.index + 1);
-            by_start.entry(started).or_default().extend(self.plan.node_index(name));
+            by_start
+                .entry(started)
+                .or_default()
+                .extend(self.plan.target_indices::<Vec<_>>([name]));
         }
         for (started, nodes) in by_start {
             self.add_segment(step, fault, (effects_of(self.plan, fault, &nodes), true), started);
@@ -93,7 +96,7 @@ impl<'a> Timeline<'a> {
     /// voting). With `pick = "leader"`, the target is not known yet, so the effect is "one of the candidate nodes is
     /// down".
     fn planned_effects(&self, step: &Step, fault: &Fault) -> (Vec<Effect>, bool) {
-        let targets: Vec<usize> = self.plan.node_indices(fault.targets.nodes());
+        let targets: Vec<usize> = self.plan.target_indices(fault.targets.nodes());
         let (effects, impact) = (effects_of(self.plan, fault, &targets), fault.impact());
         if matches!(fault.targets, Targets::Nodes(_)) || targets.len() == 1 || effects.is_empty() {
             return (effects, !impact.may_stay_online);

@@ -1,0 +1,57 @@
+//! Renders services. A backend runs a service like a node with one component.
+
+use trialnet_model::command::CommandLine;
+use trialnet_model::service::{Service, ServiceStart};
+use trialnet_model::spec::{NodeSpec, Port, Program};
+
+use crate::definition::{render_component, render_files, to_program};
+use crate::template::{TemplateError, Variables};
+use crate::{ChainError, HOME, NodeLayout};
+
+/// Returns the ports, the volume and the component of a service.
+#[must_use]
+pub fn service_layout(service: &Service) -> NodeLayout {
+    let ports = service.component.ports.iter();
+    let ports = ports.map(|(name, port)| Port::new(name.clone(), port.number));
+    NodeLayout::single(Service::COMPONENT, ports.collect())
+}
+
+/// Returns the binary or image that a service runs.
+#[must_use]
+pub fn service_program(service: &Service) -> Program {
+    to_program(&service.component.executable, table_name(service))
+}
+
+fn table_name(service: &Service) -> String {
+    format!("`[services.{}]`", service.name)
+}
+
+/// Renders the command line and the files of a service. `variables` are those of the network.
+///
+/// # Errors
+/// If a template cannot be rendered, for example because it uses a value that does not exist yet.
+pub fn render_service(service: &Service, variables: &Variables) -> Result<NodeSpec, TemplateError> {
+    let variables = variables.clone().with_service(&service.name);
+    let mut component = render_component(&service.component, table_name(service), &service.resources, &variables)?;
+    component.files = render_files(&service.files, &variables)?;
+    Ok(NodeSpec {
+        name: service.name.clone(),
+        components: vec![component],
+        volumes: vec![HOME.into()],
+        started: service.start == ServiceStart::WithNodes,
+    })
+}
+
+/// Returns the spec with which a service is deployed. If a service that starts after the nodes uses values of the
+/// running network, the spec has no arguments or files, and the engine replaces it when it starts the service.
+pub(crate) fn render_initial(service: &Service, variables: &Variables) -> Result<NodeSpec, ChainError> {
+    let mut rendered = render_service(service, variables);
+    if rendered.is_err() && service.start != ServiceStart::WithNodes {
+        let mut blank = service.clone();
+        blank.component.args = CommandLine::default();
+        blank.component.env.clear();
+        blank.files.clear();
+        rendered = render_service(&blank, variables);
+    }
+    rendered.map_err(|error| error.of(&service.name))
+}

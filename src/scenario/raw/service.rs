@@ -1,0 +1,43 @@
+//! The keys of `[services]`.
+
+use trialnet_model::service::ServiceStart;
+
+use super::{Component, FileContent, Named, RequestKeys, Resources, Selectors, keywords, tables};
+
+tables! {
+    /// A process or pod that is not a node, such as a relayer, a remote signer or an indexer. Its templates have the
+    /// network's variables, and `service` in place of `node`. Unless it starts with the nodes, they also have `latest`
+    /// and `steps`.
+    Service "a service" {
+        /// Templates of files by their path in the service's home. Written at every start.
+        files: Named<FileContent>,
+        /// The check that must pass within `timeouts.start` after each start. Default: the process runs.
+        ready: Ready,
+        /// When the service starts. Default: "auto".
+        start: ServiceStart,
+        /// The nodes that cannot take part in consensus without the service, such as the validator of a remote signer.
+        /// They count as down while a fault keeps the service down.
+        required_by: Selectors,
+        /// Resource requests and limits of the service's container.
+        resources: Resources,
+        ..component: Component,
+    }
+
+    /// A service's readiness check: a request that succeeds, only a `port` that accepts connections, or a `log` line.
+    Ready "`ready`" {
+        /// Text that the service logs when it is ready.
+        log: String,
+        ..request: RequestKeys,
+    }
+}
+
+keywords! {
+    ServiceStart {
+        /// The service starts when the chain has a block, before the first step.
+        "auto" => Self::Auto,
+        /// The service starts together with the nodes, for example because they need it to sign.
+        "with-nodes" => Self::WithNodes,
+        /// The service stays down until a `start` step names it.
+        "manual" => Self::Manual,
+    }
+}
