@@ -504,6 +504,8 @@ pub(super) fn core_config<'a>(
     settings.extend(consensus_timeouts(&plan.network).map(|(key, ms)| (key, toml::Value::from(format!("{ms}ms")))));
     if let Ok(address) = context.listen_address(METRICS) {
         settings.insert("instrumentation.prometheus_listen_addr", address.to_string().into());
+        // Steps scrape concurrently, and the default limit is three requests.
+        settings.insert("instrumentation.max_open_connections", 0.into());
     }
     for (key, value) in given {
         let value =

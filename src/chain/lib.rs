@@ -172,8 +172,7 @@ pub struct ChainInfo {
     pub fatal_log_patterns: &'static [&'static str],
     /// The configuration key that sets a block height at which a node exits with code 0; `None` if the chain has none.
     pub halt_key: Option<&'static str>,
-    /// The boolean configuration key that makes a node serve Prometheus metrics on the port
-    /// [`METRICS`](prometheus::METRICS). Validation sets it if a scenario names a metric.
+    /// The boolean configuration key that turns on the port [`prometheus::METRICS`]. An `expect.metric` sets it.
     pub metrics_key: Option<&'static str>,
     /// The files, relative to the node's home, that record what a validator has signed. `None` if the chain has no
     /// separate files for this, so a validator that is restored from older data may double-sign.

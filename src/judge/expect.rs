@@ -1,8 +1,7 @@
 //! Evaluates `expect` steps: decides whether a condition holds in its time window.
 //!
 //! `conditions` checks and describes a condition at one moment, `metrics` defines the conditions that compare a value
-//! of each node, and `halts` evaluates `halt` and `recovery`, whose windows depend on a fault. `readings` evaluates
-//! `metric` and `rpc`, whose evidence is the step's own polls.
+//! of each node, `halts` evaluates `halt` and `recovery`, and `readings` evaluates `metric` and `rpc`.
 
 pub(crate) mod conditions;
 pub(crate) mod fault_scope;

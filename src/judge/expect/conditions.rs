@@ -193,8 +193,7 @@ impl Judge {
             Condition::Halt { of } => self.describe_halt(of),
             Condition::Recovery { of } => self.describe_recovery(of),
             Condition::Log(pattern) => self.describe_log(pattern, step, &nodes),
-            Condition::Value(..) if nodes.is_empty() => each(&|node, _| node.describe()),
-            Condition::Value(..) => self.describe_readings(step, &nodes),
+            Condition::Value(..) if !nodes.is_empty() => self.describe_readings(step, &nodes),
             Condition::Tx { of } => self.describe_tx(of, &nodes),
             Condition::Balances => each(&|node, i| {
                 let balance = match self.steps[step].balances.get(&i) {
@@ -211,9 +210,9 @@ impl Judge {
                 };
                 format!("{}: {balance}", node.name)
             }),
-            other => Comparison::of(other).map_or_else(String::new, |comparison| {
-                each(&|node, _| comparison.metric.describe(self, node))
-            }),
+            other => {
+                each(&|node, _| Comparison::of(other).map_or_else(String::new, |of| of.metric.describe(self, node)))
+            }
         }
     }
 }
