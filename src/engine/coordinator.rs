@@ -16,7 +16,7 @@ pub(crate) enum Stage {
     Starting,
     /// The nodes respond and the chain has a block.
     Ready,
-    /// The first step can begin.
+    /// The services are ready too, so the first step can begin.
     Running,
     /// The network runs the step with this index, or waits for another network to run it.
     Step(usize),

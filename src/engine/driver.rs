@@ -188,7 +188,6 @@ impl RunDriver {
             return if has_findings { Err(Abort::Recorded) } else { Ok(()) };
         }
 
-        self.coordinator.synchronize(Stage::Running).await;
         engine.record(Record::Phase(Phase::Running));
         network.start_scraping();
         let _manual_heals =
@@ -281,6 +280,8 @@ impl RunDriver {
         engine.wait_until(self.plan.timeouts.settle, Judge::is_caught_up).await;
         self.coordinator.synchronize(Stage::Ready).await;
         Box::pin(network.start_services(ServiceStart::Auto)).await?;
+        // The reports count time from `Ready`, so all networks record it at once.
+        self.coordinator.synchronize(Stage::Running).await;
         engine.record(Record::Ready);
         Ok(network)
     }

@@ -213,7 +213,7 @@ pub fn describe_action(action: &Action) -> String {
         Action::Fault(fault) => describe_fault(fault),
         Action::Start { nodes } => format!("start {}", format_node_names(nodes)),
         Action::Heal { faults } => format!("heal {}", faults.join(", ")),
-        Action::Remote(remote) => format!("wait for `{}` in the network {}", remote.keyword, remote.network),
+        Action::Remote(remote) => format!("`{}` in the network {}", remote.keyword, remote.network),
         Action::Wait(duration) => format!("wait {duration}"),
         Action::Load(load) => {
             let subject = match &load.call {

@@ -74,7 +74,7 @@ function activeFaults() {
       ending ? h("span", { class: "soft" }, "reverting") : h("button", { type: "button", class: "heal", "data-fault": fault.id, onclick: () => confirmHeal(target) }, "Heal"));
   });
   return h("section", { id: scopedId("active-faults"), class: "card active-faults", "aria-label": "Active faults" },
-    rows.length ? h("ul", {}, rows) : h("p", { class: "soft" }, `${scopedTitle("No active faults")}.`), healStatus && h("p", { class: "warn", role: "status" }, healStatus),
+    rows.length ? h("ul", {}, rows) : h("p", { class: "soft" }, `No active faults${networkName ? ` in ${networkName}` : ""}.`), healStatus && h("p", { class: "warn", role: "status" }, healStatus),
     disconnected && h("p", { class: "warn", role: "status", id: scopedId("lost") }, "Connection to trialnet lost. Showing the last received data while reconnecting."));
 }
 function confirmHeal(target) {

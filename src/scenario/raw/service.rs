@@ -13,6 +13,8 @@ tables! {
         files: Named<FileContent>,
         /// The check that must pass within `timeouts.start` after each start. Default: the process runs.
         ready: Ready,
+        /// The network with which the service is deployed, in a scenario with `networks`. Default: the first.
+        network: String,
         /// When the service starts. Default: "auto".
         start: ServiceStart,
         /// The nodes that cannot take part in consensus without the service, such as the validator of a remote signer.

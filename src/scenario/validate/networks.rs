@@ -37,9 +37,18 @@ pub(crate) fn validate_networks(
     random_seed: u64,
 ) -> Result<(Plan, Vec<Problem>), Vec<Problem>> {
     let (mut problems, mut parsed) = (Vec::new(), Vec::new());
-    for (name, document) in raw::split_networks(root, &mut problems) {
+    let documents = raw::split_networks(root, &mut problems);
+    let names: Vec<String> = documents.iter().map(|(name, _)| name.value.clone()).collect();
+    for (name, document) in documents {
         let mut found = Vec::new();
-        let raw = raw::read::<raw::Scenario>(document, &mut found).unwrap_or_default();
+        let mut raw = raw::read::<raw::Scenario>(document, &mut found).unwrap_or_default();
+        if let Some(services) = &mut raw.services {
+            // The first network also gets the services whose `network` is unknown, and reports them.
+            services.value.0.retain(|(_, service)| {
+                let named = service.network.value().filter(|network| names.contains(network));
+                *named.as_ref().unwrap_or(&names[0]) == name.value
+            });
+        }
         let seed = options.seed.or(raw.seed.value()).unwrap_or(random_seed);
         parsed.push((name, raw, found, seed));
     }
@@ -65,10 +74,10 @@ pub(crate) fn validate_networks(
     }
     exchange_durations(&mut checkers);
     let (mut networks, mut merged) = (Vec::<Plan>::new(), Vec::new());
-    for (checker, (name, _)) in checkers.into_iter().zip(&all) {
+    for (checker, name) in checkers.into_iter().zip(&names) {
         let (plan, found) = (checker.finish()).map_or_else(|found| (None, found), |(plan, found)| (Some(plan), found));
         networks.extend(plan);
-        merge_problems(&mut merged, name, found);
+        merge_problems(&mut merged, &format!("network `{name}`"), found);
     }
     problems.extend(label_problems(merged, all.len()));
     let Some(first) = networks.first().filter(|_| networks.len() == all.len()) else {
@@ -85,7 +94,7 @@ pub(crate) fn validate_networks(
         networks,
         ..Plan::default()
     };
-    for (network, (name, _)) in plan.networks.iter_mut().zip(&all) {
+    for (network, name) in plan.networks.iter_mut().zip(&names) {
         network.scenario = format!("{}/{name}", network.scenario);
     }
     Ok((plan, problems))

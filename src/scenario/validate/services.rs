@@ -45,6 +45,7 @@ impl Checker<'_> {
     /// Checks the services against the network, and resolves their `required_by`. Must be called before the steps.
     pub(super) fn connect_services(&mut self, services: &Services) {
         for (index, (name, raw)) in services.iter().enumerate() {
+            self.resolve_network(raw.network.as_ref());
             let help = "deploy the service next to the pods yourself, or start it with a background `run` step";
             self.forbid_attached(&name.at, "trialnet cannot add a service to attached pods", help);
             let namesakes = self.nodes_where(|node| node.name == name.value || node.group == name.value);
