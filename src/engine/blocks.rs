@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, timeout};
+use tokio::time::{Instant, MissedTickBehavior};
 use trialnet_chain::load_tx;
-use trialnet_chain::rpc::RpcError;
+use trialnet_chain::rpc::{Rpc, RpcError};
 use trialnet_model::Ms;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::RpcFailure;
 
-use crate::network::{Network, RPC_TIMEOUT};
+use crate::network::Network;
 
 /// The result of sending a transaction.
 type Sent = Result<(), RpcError>;
@@ -31,7 +31,8 @@ impl Network {
             .as_ref()
             .is_some_and(|chain| chain.blocks_need_txs)
         {
-            first.send_modify(|first| *first = Err(no_response()));
+            let (cause, detail) = (RpcFailure::Timeout, "no response".to_owned());
+            first.send_modify(|first| *first = Err(RpcError::Failed { cause, detail }));
             self.spawn(Arc::clone(self).send_block_txs(first));
         }
         receiver
@@ -41,11 +42,13 @@ impl Network {
         let mut tick = tokio::time::interval(self.plan.network.block_time.duration());
         tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let (mut sending, mut reached) = (JoinSet::new(), Instant::now());
+        let nodes: Arc<[_]> = self.rpc.values().cloned().map(Mutex::new).collect();
         for number in 0.. {
             tick.tick().await;
             // A node without a quorum may not respond, which must not delay the next transaction.
-            sending.spawn(Arc::clone(&self).send_block_tx(number));
+            sending.spawn(Arc::clone(&self).send_block_tx(number, Arc::clone(&nodes)));
             while let Some(Ok(sent)) = sending.try_join_next() {
+                let Some(sent) = sent else { continue };
                 if first.borrow().is_err() {
                     first.send_modify(|first| first.clone_from(&sent));
                 }
@@ -62,35 +65,26 @@ impl Network {
     }
 
     /// Offers a transaction to the nodes in turn until one accepts it. Each transaction starts at the next node.
-    async fn send_block_tx(self: Arc<Self>, number: usize) -> Sent {
-        let bytes = load_tx(self.plan.seed, "blocks", number as u64, 0);
-        let (count, mut errors) = (self.rpc.len(), Vec::new());
-        let offer = async {
-            for rpc in self.rpc.values().cycle().skip(number % count).take(count) {
-                match rpc.send_tx(&bytes).await {
-                    Ok(_) => return true,
-                    Err(error) => errors.push(error),
-                }
+    /// Returns `None` if every node is still busy with an earlier one.
+    async fn send_block_tx(self: Arc<Self>, number: usize, nodes: Arc<[Mutex<Rpc>]>) -> Option<Sent> {
+        let (bytes, mut errors) = (load_tx(self.plan.seed, "blocks", number as u64, 0), Vec::new());
+        for offset in 0..nodes.len() {
+            // One request per node keeps a halted network from being flooded with connections.
+            let Ok(rpc) = nodes[(number + offset) % nodes.len()].try_lock() else {
+                continue;
+            };
+            match rpc.send_tx(&bytes).await {
+                Ok(_) => return Some(Ok(())),
+                Err(error) => errors.push(error),
             }
-            false
-        };
-        if timeout(RPC_TIMEOUT.duration(), offer).await == Ok(true) {
-            return Ok(());
         }
         // A node's own error is the most informative one.
-        let rank = |error: &RpcError| {
-            (
-                error.to_failure().0.is_infrastructure(),
-                matches!(error, RpcError::Failed { .. }),
-            )
-        };
-        Err(errors.into_iter().min_by_key(rank).unwrap_or_else(no_response))
+        errors.sort_by_key(|error| matches!(error, RpcError::Failed { .. }));
+        let error = errors
+            .into_iter()
+            .min_by_key(|error| error.to_failure().0.is_infrastructure());
+        error.map(Err)
     }
-}
-
-fn no_response() -> RpcError {
-    let (cause, detail) = (RpcFailure::Timeout, "no response".to_owned());
-    RpcError::Failed { cause, detail }
 }
 
 /// Returns the error for a chain that makes no blocks because trialnet's transactions do not reach it.
