@@ -291,8 +291,9 @@ pub(crate) fn pull_secrets(options: &Options, namespace: &str) -> Vec<Manifest> 
     options.settings.pull_secrets.iter().map(copy).collect()
 }
 
-/// Builds the namespace's ResourceQuota: the sum of the nodes' requests, plus one small pod for a job or the observer.
-/// The scenario's `quota` settings override these values.
+/// Builds the namespace's ResourceQuota: twice the nodes' requests, plus one small pod for a job or the observer. A
+/// replaced pod counts twice, because Kubernetes releases the old pod's share only some time after deleting it. The
+/// scenario's `quota` settings override these values.
 fn quota(specs: &[NodeSpec], options: &Options) -> Result<Manifest, InfraError> {
     let small = (
         parse_quantity("cpu", DEFAULT_REQUESTS.0)?,
@@ -306,15 +307,15 @@ fn quota(specs: &[NodeSpec], options: &Options) -> Result<Manifest, InfraError> 
             sum = (sum.0 + requests.0, sum.1 + requests.1);
         }
         // The init container runs before the others, so the larger request counts.
-        cpu += sum.0.max(small.0);
-        memory += sum.1.max(small.1);
+        cpu += 2 * sum.0.max(small.0);
+        memory += 2 * sum.1.max(small.1);
     }
     let claims: usize = match options.persistence {
         Persistence::Volume => specs.iter().map(|spec| spec.volumes.len()).sum(),
         Persistence::Memory | Persistence::Ephemeral => 0,
     };
     let hard = json!({
-        "pods": (specs.len() + 1).to_string(),
+        "pods": (2 * specs.len() + 1).to_string(),
         "requests.cpu": quantity::cpu(cpu),
         "requests.memory": quantity::bytes(memory),
         "persistentvolumeclaims": claims.to_string(),

@@ -424,17 +424,17 @@ fn pods_are_pinned_to_the_cluster_node_that_has_their_volumes() {
 }
 
 #[test]
-fn the_quota_fits_the_plan_exactly() {
+fn the_quota_leaves_room_to_replace_every_pod() {
     let specs = specs();
     let mut options = options(&specs);
     let hard = |options: &Options| quota(&specs, options).unwrap().value["spec"]["hard"].clone();
     assert_eq!(
         hard(&options),
         json!({
-            // Two nodes and a spare pod. `app` requests half a CPU and 32 MiB (its limit); `core` has the default
-            // requests.
-            "pods": "3",
-            "requests.memory": "256Mi",
+            // Two nodes, their replacements and a spare pod. `app` requests half a CPU and 32 MiB (its limit); `core`
+            // has the default requests.
+            "pods": "5",
+            "requests.memory": "448Mi",
             "persistentvolumeclaims": "2",
             "requests.storage": "2048Mi",
             // From the scenario's settings.
@@ -444,7 +444,7 @@ fn the_quota_fits_the_plan_exactly() {
     );
     options.settings.quota.clear();
     options.settings.storage = Some("10Gi".into());
-    assert_eq!(hard(&options)["requests.cpu"], "1060m");
+    assert_eq!(hard(&options)["requests.cpu"], "2100m");
     assert_eq!(hard(&options)["requests.storage"], "20480Mi");
     options.settings.storage = Some("much".into());
     assert!(quota(&specs, &options).unwrap_err().to_string().contains("much"));
