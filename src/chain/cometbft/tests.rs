@@ -79,9 +79,9 @@ fn node_config_overrides_network_config_and_defaults() {
     assert_eq!(one["consensus"]["timeout_precommit"].as_str(), Some("500ms"));
     assert_eq!(one["mempool"]["size"].as_integer(), Some(7));
     assert_eq!(other["mempool"]["size"].as_integer(), Some(8));
-    plan.network.config.insert("p2p.pex".into(), json!(true));
+    plan.network.config.insert("p2p.seed_mode".into(), json!(true));
     let error = Cometbft.render(&plan, &addresses(&plan), &BTreeMap::new()).unwrap_err();
-    assert!(error.reason.contains("p2p.pex"), "{error}");
+    assert!(error.reason.contains("p2p.seed_mode"), "{error}");
 }
 
 #[test]

@@ -101,7 +101,7 @@ impl RouteCheck {
                         "{PROBLEM}: no node connected to the proxy of {links} within {DIAL_TIMEOUT}; {REMEDY}"
                     ))
                 }
-                // The built-in adapters turn discovery off, and do not let a scenario turn it on.
+                // The nodes of the built-in chains know only addresses that lead to the proxies.
                 Ok(None) if self.plan.network.definition.is_none() => return Ok(()),
                 Ok(None) => {
                     return Err(ProbeFailure::inconclusive(
