@@ -14,7 +14,7 @@ const INVALID_LIMIT: Ms = Ms::secs(8);
 /// Collects the responses to each query, and decides when it is pointless to continue the run.
 pub(super) struct QueryWatcher<'a> {
     plan: &'a Plan,
-    /// How long after the last process start the height must have grown.
+    /// How long after the last process start, and any `genesis_delay`, the height must have grown.
     limit: Ms,
     last_start: Option<Ms>,
     /// When the first invalid response to the status queries arrived.
@@ -54,7 +54,8 @@ impl<'a> QueryWatcher<'a> {
         self.collect(*at, record);
         let exceeds = |since: Option<Ms>, limit| since.is_some_and(|since| at.since(since) > limit);
         let is_invalid = self.highest.is_none() && exceeds(self.invalid_since, INVALID_LIMIT.min(self.limit));
-        let is_stuck = !self.has_grown() && exceeds(self.last_start, self.limit);
+        let delay = self.plan.network.definition.as_ref().map(|chain| chain.genesis_delay);
+        let is_stuck = !self.has_grown() && exceeds(self.last_start, self.limit + delay.unwrap_or_default());
         let has_ended = *record == Record::Phase(Phase::Settling);
         self.is_conclusive |= is_invalid || is_stuck || has_ended;
         let fails = |(_, outcome): &(&str, Outcome)| matches!(outcome, Outcome::Fails(_));
