@@ -40,7 +40,7 @@ pub fn render_network(
             apply_settings(spec, settings, &own).map_err(|error| error.of(&node.name))?;
         }
         if let Some(path) = chain.genesis_file(&plan.network).filter(|_| has_run) {
-            apply_genesis(spec, &path, plan, &variables.shared)?;
+            apply_genesis(spec, &path, plan, &own)?;
         }
     }
     for service in &plan.services {

@@ -1,6 +1,6 @@
 //! Translates geth's `genesis.json` to the `Eth.Genesis.*` configuration keys, and funds a scenario's accounts.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use trialnet_model::{Network, Plan};
 
 use super::{Ethereum, config};
@@ -30,15 +30,12 @@ pub(super) fn check_alloc(key: &str, value: &Value) -> Result<toml::Value, Confi
     let word =
         |text: &str| Some(format!("0x{:0>64}", text.trim_start_matches("0x"))).filter(|word| has_length(word, 32));
     let parts: Vec<&str> = key[ALLOC.len()..].split('.').collect();
+    let text = value.as_str().unwrap_or_default();
     let converted = match parts[1..] {
         _ if !has_length(parts[0], 20) => None,
-        ["Balance"] => (quantity(value)
-            .map(|wei| format!("{wei:#x}"))
-            .or_else(|| word(value.as_str()?)))
-        .map(Into::into),
-        ["Nonce"] => quantity(value)
-            .and_then(|nonce| i64::try_from(nonce).ok())
-            .map(Into::into),
+        ["Balance"] if text.starts_with("0x") => word(text).map(Into::into),
+        ["Balance"] => quantity::<u128>(value).map(|wei| format!("{wei:#x}").into()),
+        ["Nonce"] => quantity::<i64>(value).map(Into::into),
         ["Code"] => value.as_str().and_then(bytes).map(Into::into),
         ["Storage", slot] if has_length(slot, 32) => value.as_str().and_then(word).map(Into::into),
         _ => None,
@@ -48,11 +45,12 @@ pub(super) fn check_alloc(key: &str, value: &Value) -> Result<toml::Value, Confi
 }
 
 /// Parses a JSON number, or a decimal or hexadecimal string.
-fn quantity(value: &Value) -> Option<u128> {
-    let Value::String(text) = value else {
-        return value.as_u64().map(Into::into);
-    };
-    (text.strip_prefix("0x")).map_or_else(|| text.parse().ok(), |digits| u128::from_str_radix(digits, 16).ok())
+fn quantity<T: TryFrom<u128>>(value: &Value) -> Option<T> {
+    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let (digits, radix) = text
+        .strip_prefix("0x")
+        .map_or((text.as_str(), 10), |digits| (digits, 16));
+    T::try_from(u128::from_str_radix(digits, radix).ok()?).ok()
 }
 
 /// Copies the chain ID, accounts, gas limit, fork heights and epoch of a `genesis.json` to `network`, unless it already
@@ -65,23 +63,12 @@ pub(super) fn import(file: &Value, network: &mut Network) -> Result<(), String> 
     network.overrides.chain_id = network.overrides.chain_id.take().or(chain_id);
     let mut fields = Vec::new();
     flatten("alloc".into(), &file["alloc"], &mut fields);
-    for path in [
-        "gasLimit",
-        "config.clique.epoch",
-        "config.berlinBlock",
-        "config.londonBlock",
-    ] {
-        let number = crate::path::get(file, path)
-            .and_then(quantity)
-            .and_then(|number| u64::try_from(number).ok());
+    let forks = ["config.berlinBlock", "config.londonBlock"];
+    for path in ["gasLimit", "config.clique.epoch"].into_iter().chain(forks) {
+        let number = crate::path::get(file, path).and_then(quantity::<u64>).map(Value::from);
         // A fork that a chain configuration omits never happens.
-        let disabled = (path.ends_with("Block") && file["config"].is_object()).then(|| json!(false));
-        fields.extend(
-            number
-                .map(Value::from)
-                .or(disabled)
-                .map(|value| (path.to_owned(), value)),
-        );
+        let disabled = (forks.contains(&path) && file["config"].is_object()).then_some(Value::Bool(false));
+        fields.extend(number.or(disabled).map(|value| (path.to_owned(), value)));
     }
     for (path, value) in fields {
         let key = config_key(&path);

@@ -161,13 +161,7 @@ impl Checker<'_> {
         for (name, _) in keys.env.iter().flat_map(|env| &env.0) {
             if name.is_empty() || name.contains(['=', '\0']) {
                 let message = format!("invalid environment variable name \"{name}\"");
-                self.report(
-                    code::BAD_NAME,
-                    &name.at,
-                    message,
-                    "invalid name",
-                    "write `NAME = \"value\"`",
-                );
+                self.report(code::BAD_NAME, &name.at, message, "invalid name", "remove the `=`");
             }
         }
         for variables in self.node_variables(applies) {
