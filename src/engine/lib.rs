@@ -116,7 +116,7 @@ pub struct Finished {
 
 /// Runs a plan from deployment to teardown.
 pub async fn run(setup: Setup<'_>) -> Finished {
-    execute(setup, false, Coordinator::default()).await.0
+    Box::pin(execute(setup, false, Coordinator::default())).await.0
 }
 
 /// Runs the networks of one scenario together, given one setup for each of [`Plan::each_network`]. Returns their
@@ -134,7 +134,7 @@ pub async fn run_networks(setups: Vec<Setup<'_>>) -> Vec<Finished> {
 /// Starts a plan's network and leaves it running, without executing the steps. A network that does not become ready is
 /// torn down, and the [`RenderInputs`] are `None`.
 pub async fn up(setup: Setup<'_>) -> (Finished, Option<RenderInputs>) {
-    execute(setup, true, Coordinator::default()).await
+    Box::pin(execute(setup, true, Coordinator::default())).await
 }
 
 async fn execute(setup: Setup<'_>, detach: bool, coordinator: Coordinator) -> (Finished, Option<RenderInputs>) {

@@ -13,25 +13,17 @@ impl Network {
     /// addresses work on the host or, without `on_host`, in the nodes and services of any network.
     pub(super) fn all_networks(&self, on_host: bool) -> Vec<(String, Arc<Self>, Addresses)> {
         let with_addresses = |(name, network): (String, Arc<Self>)| {
-            let addresses = if on_host {
-                network.host_addresses()
-            } else {
-                network.qualified_addresses()
-            };
+            let mut addresses = network.addresses();
+            if on_host {
+                addresses = network.host_addresses();
+            } else if let Some(domain) = network.ops.nodes.domain() {
+                for node in addresses.nodes.values_mut() {
+                    node.host = format!("{}.{domain}", node.host);
+                }
+            }
             (name, network, addresses)
         };
         self.coordinator.networks().into_iter().map(with_addresses).collect()
-    }
-
-    /// Returns the addresses at which the nodes of other networks reach this one.
-    fn qualified_addresses(&self) -> Addresses {
-        let mut addresses = self.addresses();
-        if let Some(domain) = self.ops.nodes.domain() {
-            for node in addresses.nodes.values_mut() {
-                node.host = format!("{}.{domain}", node.host);
-            }
-        }
-        addresses
     }
 
     /// Returns `variables` with `networks`, and with the output of all networks' `run` steps as `steps`.

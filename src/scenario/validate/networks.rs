@@ -64,10 +64,8 @@ pub(crate) fn validate_networks(
         checker.check_name("network name", name, MAX_NAME);
         checker.check_shared_cluster();
         if let Some(at) = raw.network.as_ref().and_then(|network| network.attach.key_span()) {
-            let (message, help) = (
-                "`attach` requires a single `[network]`",
-                "write one scenario per network",
-            );
+            let message = "`attach` requires a single `[network]`";
+            let help = "write one scenario per network";
             checker.report(code::NETWORKS, at, message, "not supported with `[networks]`", help);
         }
         checkers.push(checker);
@@ -128,15 +126,8 @@ impl<'a> Checker<'a> {
             _ => did_you_mean(name, known.clone()),
         };
         let found = known.find(|known| *known == name.value);
-        found.or_else(|| {
-            self.reject(
-                code::NETWORKS,
-                &name.at,
-                format!("unknown network `{name}`"),
-                "not found",
-                help,
-            )
-        })
+        let message = format!("unknown network `{name}`");
+        found.or_else(|| self.reject(code::NETWORKS, &name.at, message, "not found", help))
     }
 
     /// Returns the network that runs a step; `None` if the step does not name a network and must.
@@ -156,12 +147,8 @@ impl<'a> Checker<'a> {
         if on_host && !step.when.as_ref().is_some_and(|when| when.present.has("within")) {
             return self.resolve_network(None);
         }
-        let names: Vec<&str> = self.networks.all.iter().map(|(name, _)| name.as_str()).collect();
         let message = format!("this `{}` step does not name its network", ctx.action);
-        let help = format!(
-            "add `network = \"NAME\"` to the step, with one of: {}",
-            names.join(", ")
-        );
+        let help = format!("add a key such as `network = \"{}\"`", self.resolve_network(None)?);
         self.reject(code::NETWORKS, &ctx.key, message, "missing `network`", help)
     }
 
