@@ -681,6 +681,8 @@ fn peak_memory(mut child: Child) -> u64 {
 #[rustfmt::skip]
 const COVERED_ELSEWHERE: &[(&str, &str, &str)] = &[
     ("expect/balances", "tests/it/detection.rs", "balances_above_the_total_supply_are_detected"),
+    ("expect/metric", "src/judge/tests/readings.rs", "one_node_decides_each_window"),
+    ("expect/rpc", "src/judge/tests/readings.rs", "a_value_in_a_response_is_judged_like_a_metric"),
     // Validation rejects an expected halt while a quorum remains, and progress without a quorum is a safety violation.
     ("expect/halt", "src/judge/tests/expectations/halts_and_recoveries.rs", "a_halt_where_a_quorum_is_left_is_a_wrong_expectation"),
     ("expect/load", "tests/it/engine/run_outcomes.rs", "a_fully_rejected_load_skips_later_steps_unless_continue_is_set"),

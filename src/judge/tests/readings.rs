@@ -174,3 +174,14 @@ fn a_rendered_predicate_replaces_the_planned_one() {
     assert_eq!(sim.findings[0].expected, "metric peers at least 7 within 2s");
     assert!(sim.findings[0].observed.ends_with("validator-3: 3"));
 }
+
+#[test]
+fn a_value_in_a_response_is_judged_like_a_metric() {
+    let query = query::Query {
+        request: query::Request::get("rpc", "/net_info"),
+        pointer: "/peers".to_owned(),
+    };
+    let peers = Condition::Value(ValueSource::Response(query.into()), reaches(3));
+    assert_eq!(outcome(peers.clone(), WITHIN, |_, _| value(3)), "passed");
+    assert_eq!(outcome(peers, WITHIN, |_, _| value(2)), "validator-0 expect/rpc");
+}
