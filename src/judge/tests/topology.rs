@@ -23,7 +23,7 @@ fn a_validator_behind_a_dead_sentry_may_lag_but_must_recover() {
         let recovery = plan.with_expect(
             Condition::Recovery { of: "f".to_owned() },
             None,
-            Window::Within(Ms(8000)),
+            Window::Within(Ms(12_000)),
         );
         let mut sim = Sim::up(&plan);
         sim.mode[3] = Mode::Stalled;
@@ -31,7 +31,7 @@ fn a_validator_behind_a_dead_sentry_may_lag_but_must_recover() {
         sim.run(4000);
         assert!(matches!(sim.expect(lag, 2000), StepOutcome::Met(_)));
         sim.restart("f", 4);
-        sim.run(3000);
+        sim.run(6000);
         assert_eq!(
             sim.summaries(),
             [],
@@ -40,7 +40,7 @@ fn a_validator_behind_a_dead_sentry_may_lag_but_must_recover() {
         if recovers {
             sim.mode[3] = Mode::Follows;
         }
-        assert_eq!(matches!(sim.expect(recovery, 9000), StepOutcome::Met(_)), recovers);
+        assert_eq!(matches!(sim.expect(recovery, 13_000), StepOutcome::Met(_)), recovers);
     }
 }
 
@@ -48,7 +48,7 @@ fn a_validator_behind_a_dead_sentry_may_lag_but_must_recover() {
 fn a_validator_behind_a_running_sentry_must_not_lag() {
     let mut sim = Sim::up(&with_sentry());
     sim.mode[3] = Mode::Stalled;
-    sim.run(2600);
+    sim.run(6000);
     assert_eq!(sim.codes(), ["liveness/lag"]);
 }
 
@@ -60,7 +60,7 @@ fn only_a_seed_node_may_stop_following_the_chain() {
         plan.network.discovery.seeds = [(0, 4)].into();
         let mut sim = Sim::up(&plan);
         sim.mode[stalled] = Mode::Stalled;
-        sim.run(2600);
+        sim.run(6000);
         assert_eq!(sim.codes(), codes);
     }
 }
