@@ -17,14 +17,16 @@ pub(super) fn from_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError>
     })
 }
 
+/// How many bytes of a response an error message quotes.
+pub(super) const QUOTED_BYTES: usize = 200;
+
 /// Returns the start of a response body on one line, for an error message.
 pub(super) fn quote(body: &[u8]) -> String {
-    const BYTES: usize = 200;
-    let text = String::from_utf8_lossy(&body[..body.len().min(BYTES)]).replace(char::is_control, " ");
+    let text = String::from_utf8_lossy(&body[..body.len().min(QUOTED_BYTES)]).replace(char::is_control, " ");
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     match body.len() {
         0 => "an empty body".to_owned(),
-        1..=BYTES => format!("`{text}`"),
+        1..=QUOTED_BYTES => format!("`{text}`"),
         _ => format!("`{text}…`"),
     }
 }

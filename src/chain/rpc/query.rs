@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use trialnet_model::query::{BlockQuery, BuiltinClient, Queries, Query, TxQuery, ValidatorsQuery};
 use trialnet_model::record::{Header, RpcFailure};
 
-use super::json::{normalize_hex, number, quote, truncate};
+use super::json::{QUOTED_BYTES, normalize_hex, number, quote, truncate};
 use super::{
     AppState, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS, NodeClient, Peers, RpcError, Status,
     Validator, ValidatorSet,
@@ -292,8 +292,17 @@ fn parse_validators(query: &ValidatorsQuery, found: &Value) -> Result<Vec<Valida
 }
 
 fn find<'a>(response: &'a Value, at: &str) -> Result<&'a Value, RpcError> {
-    let missing = || RpcError::invalid_response(format!("the response has no value at the JSON pointer `{at}`"));
-    response.pointer(at).ok_or_else(missing)
+    response.pointer(at).ok_or_else(|| {
+        // A long response is quoted only in part, so list the keys of the deepest table that the pointer reaches.
+        let mut parents = at
+            .rmatch_indices('/')
+            .filter_map(|(end, _)| response.pointer(&at[..end]));
+        let table = parents.next().and_then(Value::as_object);
+        let keys = (table.filter(|_| response.to_string().len() > QUOTED_BYTES))
+            .map(|table| truncate(table.keys().map(String::as_str).collect::<Vec<_>>().join(", ")));
+        let keys = keys.map(|keys| format!(" (keys there: {keys})")).unwrap_or_default();
+        RpcError::invalid_response(format!("the response has no value at the JSON pointer `{at}`{keys}"))
+    })
 }
 
 fn text(value: &Value) -> Result<String, RpcError> {

@@ -30,7 +30,7 @@ pub(super) fn open(path: &Path) -> Result<FilePrefix, LibraryError> {
 
 /// Returns all shared libraries that `binary` needs, keyed by their paths in an image that has the binary in
 /// `image_dir`. A library found through `$ORIGIN` stays relative to the binary; the others keep their host paths.
-/// `library_path` is the `LD_LIBRARY_PATH` with which the binary will run.
+/// `library_path` is the `LD_LIBRARY_PATH` with which the binary will run; its libraries go next to libc.
 pub(super) fn find(
     loader: &Path,
     binary: &Path,
@@ -48,11 +48,13 @@ pub(super) fn find(
         paths.push(resolver);
     }
     let origin = binary.parent().unwrap_or(&binary);
+    // A volume of the pod can hide a host path such as /tmp, but the loader always searches libc's directory.
+    let default_dir = libc.as_deref().and_then(Path::parent).unwrap_or(Path::new("/usr/lib"));
+    let is_private = |path: &Path| library_path.split(':').any(|dir| path.parent() == Some(Path::new(dir)));
     let in_image = |path: &Path| match path.strip_prefix(origin) {
-        Ok(relative) if !library_path.split(':').any(|dir| path.parent() == Some(Path::new(dir))) => {
-            normalize(&Path::new(image_dir).join(relative))
-        }
-        _ => normalize(path),
+        _ if is_private(path) => normalize(&default_dir.join(path.file_name().unwrap_or_default())),
+        Ok(relative) => normalize(&Path::new(image_dir).join(relative)),
+        Err(_) => normalize(path),
     };
     paths.iter().map(|path| Ok((in_image(path), open(path)?))).collect()
 }
