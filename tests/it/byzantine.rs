@@ -681,6 +681,7 @@ fn peak_memory(mut child: Child) -> u64 {
 #[rustfmt::skip]
 const COVERED_ELSEWHERE: &[(&str, &str, &str)] = &[
     ("expect/balances", "tests/it/detection.rs", "balances_above_the_total_supply_are_detected"),
+    ("expect/command", "tests/it/engine/commands.rs", "a_failure_shows_the_rendered_command_and_its_cause"),
     ("expect/metric", "src/judge/tests/readings.rs", "one_node_decides_each_window"),
     ("expect/rpc", "src/judge/tests/readings.rs", "a_value_in_a_response_is_judged_like_a_metric"),
     // Validation rejects an expected halt while a quorum remains, and progress without a quorum is a safety violation.

@@ -450,7 +450,7 @@ mod tests {
     }
 
     /// Step keys that are not faults.
-    const NON_FAULT_KEYS: [&str; 16] = [
+    const NON_FAULT_KEYS: [&str; 18] = [
         "start",
         "scale",
         "upgrade",
@@ -467,6 +467,8 @@ mod tests {
         "when",
         "background",
         "continue",
+        "run",
+        "network",
     ];
 
     #[test]
