@@ -1,13 +1,14 @@
 //! A started network: the state that its steps share.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::observe::Target;
 use trialnet_chain::rpc::{Client, ClientFactory, Connection, Rpc};
-use trialnet_chain::template::NetworkVariables;
+use trialnet_chain::template::{NetworkVariables, Variables};
 use trialnet_chain::{Chain, ExternalKeys, RPC};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::{Ms, NodeName, Plan};
@@ -79,15 +80,19 @@ impl Network {
         for node in plan.network.nodes.iter().map(|node| node.name.clone()) {
             let of_node = variables.as_ref().zip(plan.node_index(&node));
             let of_node = of_node.map(|(variables, index)| variables.of_node(index));
-            let endpoint = access::endpoint(&ops.nodes, &node, RPC, of_node.unwrap_or_default())?;
+            let base = ops.nodes.endpoint(&node, RPC)?;
+            let endpoint = access::endpoint(&ops.nodes, &node, base, of_node.unwrap_or_default());
             let client = factory.clone();
             rpc.insert(node.clone(), http.node(endpoint.clone(), client.clone(), RPC_TIMEOUT));
             targets.push(Target { node, endpoint, client });
         }
         let services = plan.services.iter().map(|service| {
+            // A service may have no port, and each request names its own.
+            let base = SocketAddr::from(([127, 0, 0, 1], 0)).into();
+            let endpoint = access::endpoint(&ops.nodes, &service.name, base, Variables::default());
             let probe = ServiceProbe {
                 ready: service.ready.clone(),
-                connection: http.connect(access::service_endpoint(&ops.nodes, &service.name), RPC_TIMEOUT),
+                connection: http.connect(endpoint, RPC_TIMEOUT),
                 variables: (NetworkVariables::new(&plan, &addresses, &outputs).shared).with_service(&service.name),
             };
             (service.name.clone(), probe)

@@ -10,7 +10,7 @@ use trialnet_model::{Action, RpcData, Step};
 
 use super::Checker;
 use super::query::RequestScope;
-use crate::diag::{Span, did_you_mean};
+use crate::diag::Span;
 use crate::raw::{self, At, OptionalKey as _};
 use crate::select::Nodes;
 
@@ -54,18 +54,10 @@ impl Checker<'_> {
                 let (message, help) = (format!("the name `{name}` is already in use"), "rename the service");
                 self.report(code::SERVICE, &name.at, message, "a node, a group or reserved", help);
             }
-            let start = self.plan.services[index].start;
-            if start != ServiceStart::Manual {
+            if self.plan.services[index].start != ServiceStart::Manual {
                 self.timeline.services.insert(self.plan.network.nodes.len() + index);
             }
             let Some(selectors) = &raw.required_by else { continue };
-            if start != ServiceStart::WithNodes {
-                let (message, help) = (
-                    "a required service must start with the nodes",
-                    "add `start = \"with-nodes\"`",
-                );
-                self.report(code::SERVICE, &selectors.key, message, "the service starts later", help);
-            }
             let nodes = self.select(selectors).unwrap_or_default();
             self.plan.services[index].required_by = self.names(&nodes);
         }
@@ -76,18 +68,11 @@ impl Checker<'_> {
     pub(super) fn complete_service(&mut self, index: usize, raw: &raw::Service) -> Option<()> {
         let service = self.plan.services[index].clone();
         let starts = |step: &&Step| matches!(&step.action, Action::Start { nodes } if nodes.contains(&service.name));
-        self.current = match (service.start, self.plan.steps.iter().find(starts)) {
-            (ServiceStart::Auto | ServiceStart::WithNodes, _) => 0,
-            (ServiceStart::Manual, Some(step)) => step.index,
-            (ServiceStart::Manual, None) if self.may_have_rejected(&["start"]) => return None,
-            (ServiceStart::Manual, None) => {
-                let (at, message) = (&raw.start.as_ref()?.at, format!("no step starts {}", service.name));
-                let help = format!(
-                    "add a step `start = {{ nodes = [\"{}\"] }}`, or remove `start`",
-                    service.name
-                );
-                return self.reject(code::NEVER_STARTED, at, message, "requires a `start` step", help);
-            }
+        let start = self.plan.steps.iter().find(starts).map(|step| step.index);
+        // A manual service that no step starts is still of use in a session.
+        self.current = match service.start {
+            ServiceStart::Manual => start.unwrap_or(usize::MAX),
+            ServiceStart::Auto | ServiceStart::WithNodes => 0,
         };
         // The readiness check is repeated after each restart, so it has only the variables that never change.
         let fixed = self.placeholder_variables(None)?.with_service(&service.name);
@@ -109,18 +94,9 @@ impl Checker<'_> {
         let has_pointer = (raw.request.request.iter().chain(&raw.request.grpc)).any(|text| text.contains('#'));
         match (&raw.log, &raw.request.transport.port) {
             (Some(text), _) if has_only("log") && !text.trim().is_empty() => Some(Readiness::Log(text.value.clone())),
-            (_, Some(port)) if has_only("port") && service.component.ports.contains_key(&port.value) => {
-                Some(Readiness::Port(port.value.clone()))
-            }
             (_, Some(port)) if has_only("port") => {
-                let help = did_you_mean(port, service.component.ports.keys().map(String::as_str));
-                self.reject(
-                    code::SERVICE,
-                    &port.at,
-                    format!("unknown port `{port}`"),
-                    "not in `ports`",
-                    help,
-                )
+                let known = service.component.ports.keys().map(String::as_str);
+                self.known_name("port", port.clone(), known).map(Readiness::Port)
             }
             (None, _) if !has_pointer => {
                 let layout = service_layout(service);
@@ -172,9 +148,8 @@ impl Checker<'_> {
     /// Records that the nodes and services with these target indices have been started.
     pub(super) fn mark_started(&mut self, targets: &Nodes) {
         let mut nodes = targets.clone();
-        self.timeline
-            .services
-            .extend(nodes.split_off(&self.plan.network.nodes.len()));
+        let services = nodes.split_off(&self.plan.network.nodes.len());
+        self.timeline.services.extend(services);
         self.timeline.started.extend(nodes);
     }
 }
