@@ -317,12 +317,14 @@ impl<'a> Checker<'a> {
             let message = format!("unknown finding code \"{finding}\"");
             self.report(code::UNKNOWN_VALUE, &finding.at, message, "unknown code", help);
         }
-        let node = raw.node.as_ref().and_then(|node| self.resolve_node(node));
+        if let Some(node) = raw.node.as_ref().filter(|node| self.plan.service(node).is_none()) {
+            self.resolve_node(node);
+        }
         let only = raw.allowed_codes.is_some() || raw.only.value() == Some(true);
         self.plan.outcome = raw.verdict.value().map(|verdict| Outcome {
             verdict,
             code: raw.code.value(),
-            node: node.map(|node| self.name(node)),
+            node: raw.node.value(),
             message_contains: raw.message_contains.value(),
             allowed_codes: only.then(|| raw::values(raw.allowed_codes.as_ref())),
         });
