@@ -44,8 +44,10 @@ pub(crate) struct StepTrack {
     /// not an `expect`, or the start of the run for a `never` expectation.
     pub(crate) logs_since: Ms,
     pub(crate) load: LoadTrack,
-    /// For an `expect.metric` or `expect.rpc` step: the readings by node index, and the condition after rendering.
+    /// For an `expect.metric` or `expect.rpc` step: the values polled from each node, by node index.
     pub(crate) readings: BTreeMap<usize, Readings>,
+    /// For an `expect.metric` or `expect.rpc` step: its condition, with its templates rendered; `None` until polling
+    /// starts.
     pub(crate) condition: Option<Condition>,
     /// For an `expect.balances` step, by node index: the height that was read, and the sum of balances and total
     /// supply.

@@ -420,7 +420,7 @@ pub enum NodeEvent {
         component: String,
         /// The process ID.
         pid: u32,
-        /// Which start of the component this process was, from 1.
+        /// The `generation` of this process's `Started` event: 1 for the component's first process, 2 after a restart.
         generation: u32,
         /// The exit code, if the process exited on its own rather than by a signal.
         code: Option<i32>,

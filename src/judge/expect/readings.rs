@@ -85,7 +85,8 @@ impl Judge {
         (values.len() > 1).then(|| 2 * values.iter().filter(|value| Some(**value) == own).count() > values.len())
     }
 
-    /// Decides an `expect.metric` or `expect.rpc` step if its readings allow it.
+    /// Marks an `expect.metric` or `expect.rpc` step as met, failed or inconclusive, based on the values polled so far
+    /// and the elapsed time. Does nothing if it is too early to tell.
     pub(super) fn evaluate_readings(&mut self, step: usize, expect: &Expect, began: Ms, same: bool) {
         let (nodes, now) = (self.checked_nodes(expect), self.now);
         let find = |wanted| (nodes.iter().copied()).find(|i| self.check_node(expect, step, *i) == wanted);

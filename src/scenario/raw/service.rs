@@ -25,7 +25,8 @@ tables! {
         ..component: Component,
     }
 
-    /// A service's readiness check: a request that succeeds, only a `port` that accepts connections, or a `log` line.
+    /// A service's readiness check. Set one of: a request that must succeed, a `log` line that must appear, or a `port`
+    /// that must accept connections. Together with a request, `port` selects where the request is sent.
     Ready "`ready`" {
         /// Text that the service logs when it is ready.
         log: String,
