@@ -24,7 +24,7 @@ pub fn write<C: AsRef<[u8]>>(
             to.parent().map_or(Ok(()), fs_err::create_dir_all)?;
             // The containers of a pod may write the same file at once. Some file systems cannot lock a directory.
             let directory = to.parent().and_then(|parent| std::fs::File::open(parent).ok());
-            let _lock = directory.filter(|directory| directory.lock().is_ok());
+            let _lock = directory.filter(lock_briefly);
             if policy == WritePolicy::Once && to.try_exists()? {
                 return Ok(());
             }
@@ -32,6 +32,17 @@ pub fn write<C: AsRef<[u8]>>(
             write_atomically(to, content.as_ref(), if secret { 0o600 } else { 0o644 })
         }
     }
+}
+
+/// Tries to lock a directory for up to a second, because a node's database may hold the lock for as long as it runs.
+fn lock_briefly(directory: &std::fs::File) -> bool {
+    for _ in 0..100 {
+        match directory.try_lock() {
+            Err(std::fs::TryLockError::WouldBlock) => std::thread::sleep(std::time::Duration::from_millis(10)),
+            locked => return locked.is_ok(),
+        }
+    }
+    false
 }
 
 pub(crate) fn remove_if_exists(file: &Path) -> io::Result<()> {

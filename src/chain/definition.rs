@@ -207,14 +207,18 @@ fn render_env(
     templates.iter().map(render).collect()
 }
 
-/// Renders templates, given by path, as files in the home directory. A file is secret if it uses a private key.
+/// The words that mark a file as secret if its path contains one.
+const SECRET_NAMES: [&str; 5] = ["key", "secret", "jwt", "mnemonic", "password"];
+
+/// Renders templates, given by path, as files in the home directory. A file is secret if its template mentions
+/// `private`, or its path suggests a secret.
 ///
 /// # Errors
 /// If a template cannot be rendered.
 pub fn render_files(templates: &BTreeMap<String, String>, variables: &Variables) -> Result<Vec<File>, TemplateError> {
     let render = |(path, template): (&String, &String)| {
         Ok(File {
-            secret: template.contains(".private"),
+            secret: template.contains("private") || SECRET_NAMES.iter().any(|word| path.contains(word)),
             ..file(path, variables.render(template)?)
         })
     };

@@ -30,6 +30,8 @@ use super::{Chain, RpcFuture};
 
 /// The maximum number of block headers that one [`NodeClient::headers`] request returns.
 pub const MAX_HEADERS: u64 = 20;
+/// The JSON-RPC 2.0 error code for a method that the server does not have.
+pub const METHOD_NOT_FOUND: i64 = -32601;
 
 /// The requests that trialnet sends to a node of any chain. Hashes and addresses are in upper-case hex.
 ///
@@ -242,7 +244,7 @@ impl RpcError {
     #[must_use]
     pub fn unsupported(request: &str) -> Self {
         Self::refused(
-            -32601,
+            METHOD_NOT_FOUND,
             format!("this chain's RPC does not support the `{request}` request"),
         )
     }

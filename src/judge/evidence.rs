@@ -110,7 +110,8 @@ impl Judge {
         }
         self.check_load_commits();
         self.check_app_state_evidence(ready);
-        if self.nodes.len() > 1 && self.limit_to_finalized(1) == 0 && !self.is_disabled(Invariant::Coverage) {
+        let has_final_block = self.final_height(self.limit_to_finalized(u64::MAX)) > 0;
+        if self.chain_nodes().len() > 1 && !has_final_block && !self.is_disabled(Invariant::Coverage) {
             let expected = "a block that two nodes have finalized, so that its hash can be compared";
             let observed = "fewer than two nodes reported a finalized block";
             self.add_finding(DraftFinding::new("evidence/coverage", ready, expected, observed));

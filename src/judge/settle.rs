@@ -67,8 +67,17 @@ impl Judge {
                 // A node that started late must catch up now, although the quorum analysis does not count it yet.
                 let counts = quorum_side[i] || node.join_by.is_some();
                 let awaited = node.started && !node.has_infra_error && !self.has_crashed(i);
-                if awaited && counts && !is_held_down(i) && node.settled < RECOVERY_SAMPLES {
+                if !awaited || !counts || is_held_down(i) {
+                    continue;
+                }
+                if node.settled < RECOVERY_SAMPLES {
                     let text = format!("{} to pass height {mark} and catch up", node.describe());
+                    missing.push((Some(i), text));
+                } else if let Some((finalized, goal)) = node.finalized.zip(self.settle.coverage_goal)
+                    && finalized < goal
+                {
+                    // Only finalized blocks are compared, so a node that stops finalizing could hide a fork.
+                    let text = format!("{} to finalize height {goal} (it is at {finalized})", node.name);
                     missing.push((Some(i), text));
                 }
             }

@@ -56,7 +56,8 @@ fn is_path(key: &str, value: &str) -> bool {
         // A name without a slash is looked up on PATH.
         [.., "binary"] => !parts.contains(&"files") && value.contains('/'),
         [.., "from"] => parts.contains(&"files") || parts.contains(&"genesis"),
-        ["commands", "directory"] | [.., "proto" | "descriptor_set"] => true,
+        [.., "proto" | "descriptor_set"] => !parts.contains(&"files") && !parts.contains(&"labels"),
+        ["commands", "directory"] => true,
         _ => false,
     }
 }

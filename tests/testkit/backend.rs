@@ -284,12 +284,17 @@ impl Nodes for Memory {
         let (height, argument) = (self.lock().height, exec.args[1..].join(" "));
         let succeeds = match (exec.args[0].as_str(), argument.parse::<u64>()) {
             ("echo", _) => true,
+            ("hang", _) => false,
             ("above", Ok(limit)) => height > limit,
             ("below", Ok(limit)) => height < limit,
             _ => return Err(InfraError::new(InfraCode::Command, "no such program")),
         };
         Ok(ExecOutput {
-            exit: Exit::Code(i32::from(!succeeds)),
+            exit: if exec.args[0] == "hang" {
+                Exit::TimedOut
+            } else {
+                Exit::Code(i32::from(!succeeds))
+            },
             stdout: argument + "\n",
             stderr: if succeeds { "" } else { "Error: wrong height\n" }.to_owned(),
         })

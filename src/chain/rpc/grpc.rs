@@ -144,7 +144,7 @@ impl Call<'_> {
         if self.use_reflection && self.channel.types.get_service_by_name(service).is_none() {
             self.reflect(service).await?;
         }
-        let method = find_method(&self.channel.types, name).map_err(RpcError::invalid_response)?;
+        let method = find_method(&self.channel.types, name).map_err(RpcError::not_sent)?;
         let message = encode(&method, body).map_err(RpcError::not_sent)?;
         let response = self.exchange(name, &message).await?;
         let invalid = |error: String| RpcError::invalid_response(format!("invalid response of {name}: {error}"));
@@ -196,7 +196,7 @@ impl Call<'_> {
             file.extension.clear();
         }
         let added = self.channel.types.add_file_descriptor_protos(files);
-        added.map_err(|error| RpcError::invalid_response(format!("invalid descriptors for `{symbol}`: {error}")))
+        added.map_err(|error| RpcError::not_sent(format!("invalid descriptors for `{symbol}`: {error}")))
     }
 
     /// Sends one reflection request. Returns no files if the server does not know the name.
@@ -213,7 +213,7 @@ impl Call<'_> {
             return Ok(result.files.unwrap_or_default().file);
         }
         let message = "the server does not support gRPC reflection; set `proto` or `descriptor_set`";
-        Err(RpcError::refused(UNIMPLEMENTED, message.into()))
+        Err(RpcError::not_sent(message))
     }
 
     /// Sends one encoded message to a method, and returns the first message of the response.

@@ -9,8 +9,8 @@ use trialnet_model::record::{Header, RpcFailure};
 
 use super::json::{QUOTED_BYTES, normalize_hex, number, quote, truncate};
 use super::{
-    AppState, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS, NodeClient, Peers, RpcError, Status,
-    Validator, ValidatorSet,
+    AppState, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS, METHOD_NOT_FOUND, NodeClient, Peers,
+    RpcError, Status, Validator, ValidatorSet,
 };
 use crate::RpcFuture;
 use crate::template::Variables;
@@ -101,7 +101,7 @@ impl QueryClient {
             height.map(|height| Ok((height, code.unwrap_or(Ok(0))?))).transpose()
         };
         let found = match self.look_up(&tx.query, ("hash", id.into()), decode).await {
-            Err(RpcError::Refused { message, .. }) if message.to_lowercase().contains("not found") => None,
+            Err(error) if is_not_found(&error) => None,
             found => found?.flatten(),
         };
         let Some((height, code)) = found else { return Ok(None) };
@@ -111,6 +111,12 @@ impl QueryClient {
             confirmations: self.status().await?.height.saturating_sub(height),
         }))
     }
+}
+
+/// Returns whether a node reports that it lacks the requested item, as opposed to the requested JSON-RPC method.
+fn is_not_found(error: &RpcError) -> bool {
+    matches!(error, RpcError::Refused { code, message }
+        if *code != METHOD_NOT_FOUND && message.to_lowercase().contains("not found"))
 }
 
 impl NodeClient for QueryClient {
@@ -137,7 +143,7 @@ impl NodeClient for QueryClient {
                 let found = self.look_up(finalized, ("height", status.height.into()), number).await;
                 status.finalized = Some(match found {
                     // geth returns an error until the first block is finalized.
-                    Err(RpcError::Refused { message, .. }) if message.contains("not found") => 0,
+                    Err(error) if is_not_found(&error) => 0,
                     found => found?.unwrap_or_default().min(status.height),
                 });
             }

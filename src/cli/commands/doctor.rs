@@ -37,7 +37,9 @@ pub(super) async fn run(args: &DoctorArgs, ui: &Ui) -> Result {
         Some(file) => LoadArgs::default().load(std::slice::from_ref(file), args.backend.into(), None, ui)?,
         None => Vec::new(),
     };
-    let plans: Vec<_> = runs.into_iter().map(|(_, run)| run.plan).collect();
+    let plans: Vec<_> = (runs.iter().flat_map(|(_, run)| run.plan.each_network()))
+        .cloned()
+        .collect();
     let mut checks = host::checks(args.backend);
     let mut runs_host_binaries = true;
     if args.backend == Backend::Kubernetes {

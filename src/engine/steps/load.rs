@@ -8,10 +8,10 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
-use trialnet_chain::rpc::{Committed, Rpc, RpcError};
+use trialnet_chain::rpc::{Committed, METHOD_NOT_FOUND, Rpc, RpcError};
 use trialnet_chain::{Balances, Queries, SENDERS, tx_bytes};
-use trialnet_model::error::InfraCode;
-use trialnet_model::record::{BalancesResult, Record, TxEvent};
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::record::{BalancesResult, Record, RpcFailure, TxEvent};
 use trialnet_model::sync::lock;
 use trialnet_model::{Condition, Expect, Load, Ms, NodeName, Tx, TxBody, effects};
 
@@ -43,6 +43,17 @@ pub(crate) struct LoadTracker {
     slots: Arc<Semaphore>,
     /// Cancelled when polling first finds one of the load's transactions committed.
     first_commit: CancellationToken,
+}
+
+/// How long the responses to a chain definition's transaction lookup may be unusable before the run fails.
+const LOOKUP_TIMEOUT: Ms = Ms::secs(3);
+
+/// Returns whether an error shows that a query is wrong, as opposed to a node being down or lacking the data.
+fn is_unusable(error: &RpcError) -> bool {
+    match error {
+        RpcError::Failed { cause, .. } => matches!(cause, RpcFailure::NotSent | RpcFailure::InvalidResponse),
+        RpcError::Refused { code, .. } => *code == METHOD_NOT_FOUND,
+    }
 }
 
 impl Network {
@@ -106,10 +117,25 @@ impl Network {
 
     /// Polls a node until it reports the transaction as final, and then keeps checking that the node has not lost it.
     async fn track_tx(self: Arc<Self>, id: String, hash: String, node: NodeName, rpc: Rpc) {
-        let mut committed = false;
+        let has_own_lookup = self.plan.network.queries().is_some_and(|queries| queries.tx.is_some());
+        let (mut committed, mut unusable_since) = (false, None);
         loop {
             let node = node.clone();
-            match rpc.tx(&hash).await {
+            let found = rpc.tx(&hash).await;
+            // The lookup of a chain definition can be wrong, and must not make the transaction look uncommitted.
+            let unusable = found
+                .as_ref()
+                .err()
+                .filter(|error| has_own_lookup && is_unusable(error));
+            unusable_since = unusable.map(|_| unusable_since.unwrap_or_else(Instant::now));
+            if let Some((error, since)) = unusable.zip(unusable_since)
+                && since.elapsed() > LOOKUP_TIMEOUT.duration()
+            {
+                let failure = InfraError::new(InfraCode::Rpc, format!("cannot look up the transaction {id}: {error}"));
+                let help = "correct `tx` in the definition's `[queries]`";
+                return self.engine.record(failure.on_node(node).with_help(help));
+            }
+            match found {
                 Ok(Some(tx @ Committed { height, code, .. })) if !committed && self.is_final(&tx) => {
                     committed = true;
                     self.record_tx(&id, TxEvent::Committed { node, height, code });

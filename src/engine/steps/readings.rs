@@ -114,7 +114,20 @@ fn select_value(response: &Value, pointer: &str) -> Reading {
         let detail = format!("the value has more than {MAX_VALUE} bytes; select a part of it with `pointer`");
         return Reading::Failed(RpcFailure::InvalidResponse, detail);
     }
+    if is_rounded(value) {
+        let detail = "the value has a JSON number of more than 64 bits, which cannot be compared exactly";
+        return Reading::Failed(RpcFailure::InvalidResponse, detail.to_owned());
+    }
     Reading::Value(value.clone())
+}
+
+/// Returns whether a value contains a number so large that parsing may have rounded it.
+fn is_rounded(value: &Value) -> bool {
+    match value {
+        Value::Array(list) => list.iter().any(is_rounded),
+        Value::Object(table) => table.values().any(is_rounded),
+        _ => value.is_f64() && value.as_f64().is_some_and(|number| number.abs() >= 2_f64.powi(63)),
+    }
 }
 
 /// Renders the templates of a predicate, and checks the results.
@@ -145,6 +158,14 @@ mod tests {
             let expected = Reading::Missing(format!("nothing at {pointer} ({expected})"));
             assert_eq!(select_value(&response, pointer), expected);
         }
+    }
+
+    #[test]
+    fn a_rounded_number_is_not_compared() {
+        let response = serde_json::from_str(r#"{ "a": [1000000000000000000000001], "b": 18446744073709551615 }"#);
+        let response: Value = response.unwrap();
+        assert!(matches!(select_value(&response, "/a"), Reading::Failed(..)));
+        assert_eq!(select_value(&response, "/b"), Reading::Value(u64::MAX.into()));
     }
 
     #[test]

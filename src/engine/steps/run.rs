@@ -155,22 +155,37 @@ impl Network {
         }
         let printed = json!({ "stdout": output.stdout.trim(), "stderr": output.stderr.trim() });
         lock(&self.step_outputs).extend(step.id.clone().map(|id| (id, printed)));
-        if (output.exit == Exit::Code(run.exit_code.into())) != (run.window == Window::Never) {
+        let is_match = output.exit == Exit::Code(run.exit_code.into());
+        if is_match && run.window != Window::Never {
             return Ok(());
         }
         let observed = format!("the command {}{}", output.exit.describe(run.timeout), output.explain());
-        Err(self.blame(run, exec, observed))
+        let failure = self.blame(run, exec, observed);
+        // Only another exit code is evidence for `never`; a timeout, a signal or a lost port-forward is not.
+        let has_other_code = !is_match && matches!(output.exit, Exit::Code(_)) && !failure.is_infra();
+        (run.window == Window::Never && has_other_code)
+            .then_some(())
+            .ok_or(failure)
+    }
+
+    /// Returns the error of a port-forward to any port of this network, if one is down.
+    fn find_lost_port_forward(&self) -> Option<String> {
+        let addresses = self.host_addresses();
+        let ports = (addresses.nodes.iter()).flat_map(|(name, node)| node.ports.keys().map(move |port| (name, port)));
+        let endpoints = ports.filter_map(|(name, port)| self.ops.nodes.endpoint(name, port).ok());
+        let mut failures = endpoints.filter_map(|endpoint| endpoint.port_forward?.last_failure());
+        let lost = failures.find(|(cause, _)| matches!(cause, RpcFailure::PortForward | RpcFailure::Opening));
+        lost.map(|(_, error)| error)
     }
 
     /// Returns the failure of a command. It is trialnet's if the command ran on the host while a port-forward was down.
     fn blame(&self, run: &Run, exec: &Exec, observed: String) -> StepFailure {
         let expected = format!("`{}` {}", format_command(&exec.args), run.describe_outcome());
         let networks = self.coordinator.networks();
-        let targets = (self.targets.iter()).chain(networks.iter().flat_map(|(_, network)| &network.targets));
-        let targets = targets.filter(|_| matches!(run.place, Place::Host { .. }));
-        let mut failures = targets.filter_map(|target| target.endpoint.port_forward.as_ref()?.last_failure());
-        match failures.find(|(cause, _)| matches!(cause, RpcFailure::PortForward | RpcFailure::Opening)) {
-            Some((_, lost)) => StepFailure::infra(InfraCode::PortForward, expected, format!("{observed}; but {lost}")),
+        let networks = std::iter::once(self).chain(networks.iter().map(|(_, network)| &**network));
+        let mut used = networks.filter(|_| matches!(run.place, Place::Host { .. }));
+        match used.find_map(Self::find_lost_port_forward) {
+            Some(lost) => StepFailure::infra(InfraCode::PortForward, expected, format!("{observed}; but {lost}")),
             None => StepFailure::unmet("expect/command", expected, observed),
         }
     }

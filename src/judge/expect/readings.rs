@@ -66,6 +66,11 @@ impl Judge {
             track.gap = Some(track.last.as_ref().map_or(&reading, |(_, last)| last).clone());
         }
         track.holds = reading.value().and_then(|value| predicate.test(value));
+        // Nodes return `null` or no text for data that they lack, which is no evidence that they agree.
+        let is_empty = reading.value().is_some_and(|value| value.is_null() || *value == "");
+        if is_empty && predicate.same && predicate.equals.is_none() {
+            track.holds = None;
+        }
         track.tested = track.holds.map(|_| now).or(track.tested);
         track.last = Some((now, reading));
         Some(())

@@ -185,3 +185,21 @@ fn a_run_without_a_finalized_block_is_inconclusive() {
     let (mut sim, _) = finalizing(0);
     assert_only_finding(&sim.finish(), "evidence/coverage", Class::Inconclusive, None);
 }
+
+#[test]
+fn a_node_that_stops_finalizing_has_not_recovered() {
+    let (mut sim, tip) = finalizing(2);
+    sim.at += 1;
+    sim.finalized = Some(5);
+    for i in [0, 1, 3] {
+        sim.sample(i, tip);
+    }
+    sim.finalized = Some(2);
+    sim.push(Record::Phase(Phase::Settling));
+    sim.run(2000);
+    let waiting = sim.judge.describe_unsettled();
+    assert!(
+        waiting.contains("validator-2 to finalize height 5 (it is at 2)"),
+        "{waiting}"
+    );
+}

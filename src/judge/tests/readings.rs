@@ -161,6 +161,12 @@ fn same_blames_the_minority_and_needs_a_value_from_every_node() {
     assert_eq!(run([2, 1, 1, 1].map(value)), "validator-0 expect/metric");
     assert_eq!(run([2, 2, 1, 1].map(value)), "expect/metric");
     assert_eq!(run(std::array::from_fn(|_| missing())), "expect/metric");
+    for empty in [json!(null), json!("")] {
+        assert_eq!(
+            run(std::array::from_fn(|_| Reading::Value(empty.clone()))),
+            "expect/metric"
+        );
+    }
     let silent = failed(RpcFailure::Timeout);
     assert_eq!(run([value(1), value(1), value(1), silent]), "evidence/not-evaluated");
 }
