@@ -121,7 +121,7 @@ fn leaves(value: &mut Value) -> Vec<&mut Value> {
 
 /// Adds a configuration key, or replaces one value.
 fn mutate(scenario: &mut Value, dice: &mut SeededRng) {
-    if dice.range(0, 3) > 0 {
+    if dice.range(0, 3) > 0 || scenario.get("network").is_none() {
         let mut leaves = leaves(scenario);
         let at = usize::try_from(dice.range(0, leaves.len() as u64 - 1)).unwrap();
         *leaves[at] = extreme(leaves[at], dice);
