@@ -209,7 +209,7 @@ async fn run_with_chain(
     tamper: Tamper,
     during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync,
 ) -> EndedRun {
-    run_with_driver(trialnet_engine::run, chain, plan, tamper, during).await
+    Box::pin(run_with_driver(trialnet_engine::run, chain, plan, tamper, during)).await
 }
 
 async fn run_with_driver(
