@@ -55,9 +55,9 @@ const PARTS: &[Part] = &[
     Part {
         name: "cluster-scenarios",
         description: "all scenarios on the Kubernetes backend, except those of multi-node-scenarios",
-        // The chain of `custom/majority` is a Python script, from which trialnet cannot build an image.
+        // The chain of `own-chain/majority` is a Python script, from which trialnet cannot build an image.
         run: |_| {
-            let filter = "not (test(scenarios/cluster/) | test(scenarios/custom/majority))";
+            let filter = "not (test(scenarios/cluster/) | test(scenarios/own-chain/majority))";
             run_on_cluster(scenario_tests("kubernetes", "chains,cluster", filter))
         },
     },

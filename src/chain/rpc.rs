@@ -249,6 +249,12 @@ impl RpcError {
         )
     }
 
+    /// Returns the error for a response body that exceeds `limit` bytes, such as [`MAX_BODY`].
+    #[must_use]
+    pub fn too_large(limit: usize) -> Self {
+        Self::invalid_response(format!("the response exceeds trialnet's limit of {limit} bytes"))
+    }
+
     fn failed(cause: RpcFailure, detail: impl fmt::Display) -> Self {
         let detail = detail.to_string();
         Self::Failed { cause, detail }

@@ -278,6 +278,7 @@ impl RunDriver {
         first_tx.borrow().clone().map_err(no_blocks)?;
         // Allow the same time as for a node that a step starts. The judge reports nodes that still lag.
         engine.wait_until(self.plan.timeouts.settle, Judge::is_caught_up).await;
+        Box::pin(network.faults.check_peer_ports()).await?;
         self.coordinator.synchronize(Stage::Ready).await;
         Box::pin(network.start_services(ServiceStart::Auto)).await?;
         // The reports count time from `Ready`, so all networks record it at once.

@@ -26,6 +26,12 @@ pub fn capabilities() -> &'static Capabilities {
                 "measuring a link's throughput needs extra loopback addresses, which only Linux has by default; use \
                  `delay`, or the kubernetes backend",
             ),
+            #[cfg(not(target_os = "linux"))]
+            (
+                "advertised",
+                "advertised addresses need extra loopback addresses, which only Linux has by default; use \
+                 `peer.dial.PORT`, or the kubernetes backend",
+            ),
             (
                 "pods",
                 "local nodes are processes, not pods that can be deleted or evicted; use `method = \"process\"`, or \

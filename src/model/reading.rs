@@ -60,7 +60,7 @@ pub enum Reading {
     Counter(Value),
     /// The node responded without the value. Describes what it sent instead.
     Missing(String),
-    /// The node did not respond. Holds the kind of failure and the error message.
+    /// The node did not respond, or the response exceeds a limit of trialnet. Holds the kind of failure and a message.
     Failed(RpcFailure, String),
 }
 

@@ -36,7 +36,7 @@ fn a_bypassed_link_fault_is_an_infrastructure_error() {
     let bandwidth = r#"bandwidth = { nodes = ["all"], rate = "1mbit" }"#;
     for (route, fault, evidence) in [
         ("direct", delay, "is connected to"),
-        ("direct", ISOLATE, "is connected to"),
+        ("direct", ISOLATE, "(port `p2p`), bypassing"),
         ("both", bandwidth, "is connected to"),
         ("one-link", ISOLATE, "node-0 -> node-2"),
         ("fallback", ISOLATE, "is connected to"),

@@ -61,5 +61,5 @@ fn a_cosmos_sdk_validator_recovers_from_a_kill() {
 #[ignore = "needs chain binaries"]
 fn a_custom_chain_halts_while_it_is_paused() {
     require_binary("geth-1.13.15");
-    assert_passes(include_str!("../../scenarios/custom/geth-dev.toml"));
+    assert_passes(include_str!("../../scenarios/own-chain/geth-dev.toml"));
 }

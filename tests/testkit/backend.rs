@@ -348,6 +348,7 @@ impl Links for Memory {
                 let bytes = if cut { 0 } else { world.height };
                 let mut nodes = world.nodes.iter();
                 let responds = nodes.any(|node| node.name == *to && *node.run.borrow() == RunState::Running);
+                let responds = responds && world.tamper != Tamper::SilentPorts;
                 let first_byte = (responds && !cut && latency < options.timeout).then_some(latency);
                 LinkEvidence {
                     link: link.clone(),

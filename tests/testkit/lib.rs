@@ -40,6 +40,8 @@ pub enum Tamper {
     None,
     /// `set_links` succeeds without effect.
     CutNothing,
+    /// The peer ports send no data to link probes.
+    SilentPorts,
     /// `kill` succeeds without effect.
     KillNothing,
     /// `kill` also kills the next node.

@@ -239,8 +239,7 @@ async fn fetch(request: RequestBuilder, max_bytes: usize) -> Result<Received, Rp
             }
         };
         if body.len() + chunk.len() > max_bytes {
-            let detail = format!("the response has more than {max_bytes} bytes");
-            return Err(RpcError::invalid_response(detail));
+            return Err(RpcError::too_large(max_bytes));
         }
         body.extend_from_slice(&chunk);
     }

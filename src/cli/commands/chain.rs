@@ -130,7 +130,7 @@ pub(super) async fn run(ChainCommand::Check(args): &ChainCommand, context: Conte
         // If the watcher stopped the run, its rows have stated the reason.
         if ran.report.verdict != Verdict::Interrupted {
             let row = if name == QUERIES { "progress" } else { name };
-            print_row(row, &outcome_of(&ran.report), ui);
+            print_row(row, &outcome_of(name, &ran.report), ui);
             exit_code = exit::worst([exit_code, exit::for_report(&ran.report)]);
         }
         if name == QUERIES && exit_code != exit::PASSED {
@@ -175,15 +175,20 @@ fn load(args: &CheckArgs, check: &str, nodes: usize, network: &Network) -> Resul
     trialnet_scenario::load_all_text("the generated scenario", &text, &options).map(|mut runs| runs.remove(0))
 }
 
-fn outcome_of(report: &Report) -> Outcome {
+fn outcome_of(check: &str, report: &Report) -> Outcome {
     if let Some(first) = report.findings.first() {
         return Outcome::Fails(finding::one_line(first, 1_000));
     }
-    let compared = report.coverage.compared;
-    Outcome::Works(match compared {
-        0 => "no blocks were compared between nodes".to_owned(),
+    Outcome::Works(describe_agreement(check, report.coverage.compared))
+}
+
+/// Describes how many blocks a check compared. Only the first check says if there were none; all share the reason.
+fn describe_agreement(check: &str, compared: u64) -> String {
+    match compared {
+        0 if check == QUERIES => "no blocks were compared between nodes".to_owned(),
+        0 => String::new(),
         _ => format!("the nodes agree on {}", count(compared, "block")),
-    })
+    }
 }
 
 fn print_row(name: &str, outcome: &Outcome, ui: &Ui) {
@@ -194,7 +199,7 @@ fn print_row(name: &str, outcome: &Outcome, ui: &Ui) {
         Outcome::Skipped(text) => (paint::dim("skipped"), text),
     };
     let text = wrap_indented(text, INDENT, 120, 20).join("\n");
-    ui.out(&format!("{name:<10}  {result}  {}", text.trim_start()));
+    ui.out(format!("{name:<10}  {result}  {}", text.trim_start()).trim_end());
 }
 
 #[cfg(test)]
@@ -216,5 +221,12 @@ mod tests {
         for check in CHECKS {
             load(&args, check, DEFAULT_NODES, &network).unwrap();
         }
+    }
+
+    #[test]
+    fn only_the_first_check_says_that_no_blocks_were_compared() {
+        let texts = CHECKS.map(|check| describe_agreement(check, 0));
+        assert_eq!(texts.concat(), "no blocks were compared between nodes");
+        assert_eq!(describe_agreement("kill", 2), "the nodes agree on 2 blocks");
     }
 }

@@ -7,15 +7,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::time::Instant;
+use trialnet_model::definition::Definition;
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::LinkId;
 use trialnet_model::traffic::{Bypass, Traffic, Transport};
-use trialnet_model::{Ms, NodeName, Plan, SyncMode};
+use trialnet_model::{Fault, Ms, NodeName, Plan, SyncMode};
 
 use super::checks::probes_streams;
 use super::desired::{DesiredNode, DesiredState, directions};
 use super::state::{ActiveFault, State};
-use super::{all_links, connects};
-use crate::probe::{ProbeFailure, Prober};
+use super::{FaultController, all_links, connects};
+use crate::probe::{ProbeFailure, Prober, VERIFY_TIMEOUT};
 
 /// How long to wait for the nodes to connect through a link's proxy. A fault can be injected before they have
 /// connected, or just after a restart.
@@ -23,9 +25,31 @@ const DIAL_TIMEOUT: Ms = Ms::secs(15);
 const POLL_INTERVAL: Ms = Ms(200);
 
 const PROBLEM: &str = "the nodes' traffic does not use the links that the fault acts on";
-/// The advice shown when the nodes' traffic bypasses the link proxies. Kept short, because findings are truncated.
-const REMEDY: &str =
-    "turn off peer discovery, UDP and QUIC, or run on Kubernetes with `backend.kubernetes.link_faults = \"packets\"`";
+/// The advice shown when the nodes' traffic bypasses the link proxies.
+const REMEDY: &str = "in templates, address peers by `peer.dial.PORT` instead of `rpc`, `ip` or `host`, and turn off \
+    peer discovery, UDP and QUIC; or run on Kubernetes with `backend.kubernetes.link_faults = \"packets\"`";
+
+impl FaultController {
+    /// Checks that each peer port of a chain definition responds to the link probes, if the plan has link faults.
+    ///
+    /// # Errors
+    /// A port sends no data on any node, usually because it needs a `handshake`. Its links would always appear cut.
+    pub(crate) async fn check_peer_ports(&self) -> Result<(), InfraError> {
+        let mut impairments = self.plan.every_fault().flat_map(Fault::link_impairments);
+        if self.plan.has_packet_links() || impairments.all(|(_, impairment)| impairment.drops_packets()) {
+            return Ok(());
+        }
+        let live = self.update(|state| state.desired().live_links(all_links(&self.plan)));
+        for port in &self.plan.network.peer_ports {
+            let of_port = live.iter().filter(|link| link.port == *port);
+            let links: Vec<_> = of_port.map(|link| (link.clone(), Ms(0))).collect();
+            if let Err(failure) = self.prober.verify_open(&links, VERIFY_TIMEOUT).await {
+                return Err(InfraError::new(InfraCode::FaultFailed, "cannot verify link faults").caused_by(failure));
+            }
+        }
+        Ok(())
+    }
+}
 
 /// A check that the nodes' own traffic passes through the proxies of a fault's links, and does not bypass them.
 pub(super) struct RouteCheck {
@@ -133,6 +157,9 @@ impl RouteCheck {
         let Some(bypass @ Bypass { to, address, .. }) = bypasses.next() else {
             return Ok(());
         };
+        let mut ports = self.plan.network.definition.iter().flat_map(Definition::ports);
+        let named = ports.find(|(_, port)| port.number == address.port());
+        let address = named.map_or_else(|| address.to_string(), |(name, _)| format!("{address} (port `{name}`)"));
         let route = match (&bypass.from, &bypass.transport) {
             (Some(from), Transport::Tcp) => {
                 format!("{from} is connected to {to} at {address}, bypassing the proxy of the link {from} -> {to}")
@@ -171,8 +198,9 @@ impl RouteCheck {
         } else {
             self.usable.iter().collect()
         };
-        let (LinkId { from, to, .. }, rest) = unused.split_first()?;
-        Some(format!("the link {from} -> {to}{}", describe_rest(rest.len())))
+        let (LinkId { from, to, port }, rest) = unused.split_first()?;
+        let more = describe_rest(rest.len());
+        Some(format!("the link {from} -> {to} for the port `{port}`{more}"))
     }
 }
 

@@ -145,15 +145,21 @@ fn explain_slow_links(slow: &[LinkEvidence]) -> Option<ProbeFailure> {
         Some(time) => format!("latency is still {time} from {} to {}", link.to, link.from),
     };
     let impaired = || slow.iter().filter(|evidence| is_caused_by_link(evidence));
-    Some(match impaired().next() {
-        Some(first) => ProbeFailure {
+    if let Some(first) = impaired().next() {
+        return Some(ProbeFailure {
             collateral: endpoints_by_count(impaired().map(|evidence| &evidence.link)),
             ..ProbeFailure::mismatch(describe(first))
-        },
-        None => ProbeFailure::inconclusive(
-            describe(slow.first()?) + ", but a direct connection was slow too, so the link may not be the cause",
+        });
+    }
+    let first @ LinkEvidence { link, .. } = slow.first()?;
+    Some(ProbeFailure::inconclusive(match first.first_byte {
+        Some(_) => describe(first) + ", but a direct connection was slow too, so the link may not be the cause",
+        None => format!(
+            "the TCP port `{}` of {} sends no data, even on a direct connection; if the node waits for the client to \
+             send first, set the port's `handshake` to data that it responds to",
+            link.port, link.to
         ),
-    })
+    }))
 }
 
 /// Returns whether the link itself made the first byte late or lost. If a direct connection (the baseline) was much
@@ -244,5 +250,17 @@ pub(super) mod tests {
     fn a_busy_host_is_not_a_remaining_delay() {
         assert!(is_caused_by_link(&link_evidence(90, 2)));
         assert!(!is_caused_by_link(&link_evidence(90, 45)));
+    }
+
+    #[test]
+    fn a_silent_port_is_named_with_the_handshake_key() {
+        let silent = LinkEvidence {
+            first_byte: None,
+            baseline: None,
+            ..link_evidence(0, 0)
+        };
+        let failure = explain_slow_links(&[silent]).unwrap();
+        assert_eq!(failure.state(), None);
+        assert!(failure.observed.contains("port `p2p` of b") && failure.observed.contains("`handshake`"));
     }
 }

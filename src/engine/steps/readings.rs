@@ -6,7 +6,7 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
 use trialnet_chain::prometheus::read_metric;
-use trialnet_chain::rpc::{Connection, RpcError};
+use trialnet_chain::rpc::{Connection, MAX_BODY, RpcError};
 use trialnet_chain::template::Variables;
 use trialnet_model::error::{BoxError, InfraCode};
 use trialnet_model::query::Request;
@@ -80,10 +80,15 @@ async fn read(connection: &Connection, source: &ValueSource, variables: &Variabl
             response.map(|response| select_value(&response, &query.pointer))
         }
     };
-    reading.unwrap_or_else(|error| match error.to_failure() {
-        (RpcFailure::InvalidResponse, detail) => Reading::Missing(detail),
+    reading.unwrap_or_else(|error| classify_error(&error))
+}
+
+/// Returns the reading for a failed request. An invalid response lacks the value; an oversized one may have it.
+fn classify_error(error: &RpcError) -> Reading {
+    match error.to_failure() {
+        (RpcFailure::InvalidResponse, detail) if *error != RpcError::too_large(MAX_BODY) => Reading::Missing(detail),
         (cause, detail) => Reading::Failed(cause, detail),
-    })
+    }
 }
 
 /// Returns the page of metrics in which a selector's series are expected.
@@ -180,5 +185,15 @@ mod tests {
             render("oops").unwrap_err().to_string(),
             "the bound \"oops\" is not a number"
         );
+    }
+
+    #[test]
+    fn an_oversized_response_is_not_a_missing_value() {
+        let oversized = classify_error(&RpcError::too_large(MAX_BODY));
+        assert!(matches!(oversized, Reading::Failed(RpcFailure::InvalidResponse, _)));
+        assert!(matches!(
+            classify_error(&RpcError::unsupported("a")),
+            Reading::Missing(_)
+        ));
     }
 }

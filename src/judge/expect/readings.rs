@@ -136,8 +136,9 @@ impl Judge {
             Some((i, Reading::Failed(RpcFailure::PortForward | RpcFailure::Opening, _))) => {
                 self.mark_disconnected(step, expect, i);
             }
-            Some((i, Reading::Failed(RpcFailure::NotSent, detail))) => {
-                let draft = DraftFinding::new("infra/rpc", self.began(step), "trialnet sends the request", detail);
+            // `InvalidResponse` marks one of trialnet's limits here; a wrong response is `Reading::Missing`.
+            Some((i, Reading::Failed(RpcFailure::NotSent | RpcFailure::InvalidResponse, detail))) => {
+                let draft = DraftFinding::new("infra/rpc", self.began(step), "trialnet reads the value", detail);
                 self.mark_inconclusive(step, draft.on_node(i));
             }
             _ => {

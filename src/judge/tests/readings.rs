@@ -191,3 +191,12 @@ fn a_value_in_a_response_is_judged_like_a_metric() {
     assert_eq!(outcome(peers.clone(), WITHIN, |_, _| value(3)), "passed");
     assert_eq!(outcome(peers, WITHIN, |_, _| value(2)), "validator-0 expect/rpc");
 }
+
+#[test]
+fn a_response_beyond_a_limit_of_trialnet_is_an_infrastructure_error() {
+    for window in [Window::Now, WITHIN, FOR, Window::Never] {
+        let condition = Condition::Value(ValueSource::Metric(selector()), reaches(3));
+        let found = outcome(condition, window, |_, _| failed(RpcFailure::InvalidResponse));
+        assert_eq!(found, "validator-0 infra/rpc", "{window:?}");
+    }
+}

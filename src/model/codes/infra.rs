@@ -101,7 +101,7 @@ infra_codes! {
     Rpc = "infra/rpc", "a request to a node failed",
         "A step's request got no valid response, although the node responds to other requests. If the node of a `tx` \
          step does not respond at all and no fault explains it, the unresponsive node is reported instead of this \
-         error.";
+         error. An `expect.rpc` or `expect.metric` step also reports a response that is too large for trialnet.";
     FaultFailed = "infra/fault-failed", "a fault could not be injected or verified",
         "The step fails at that point. The finding has the last result of the injector or the probe.";
     KeyNotMoved = "infra/key-not-moved", "a validator's key could not be moved to another node",

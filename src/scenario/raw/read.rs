@@ -255,6 +255,7 @@ pub(crate) fn unknown_key(entry: &Input<'_, '_>, title: &str, known: &[&str]) ->
         format!("unknown key `{name}` in {title}"),
     );
     problem.label("unknown key").help(match (name, title) {
+        ("for", "`log`") => "a line has no duration: use `within` if it must appear, or `never = true` if not".into(),
         ("wipe", "a step") => {
             "`wipe` is an option of `kill`, `stop` and `restart`: `stop = { nodes = [\"full-0\"], wipe = true }`".into()
         }

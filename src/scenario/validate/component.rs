@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use trialnet_chain::P2P;
 use trialnet_chain::template::Variables;
+use trialnet_chain::{P2P, RPC};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::{Component, Executable, Handshake, Port};
 use trialnet_model::{BackendKind, Corrupt};
@@ -155,6 +155,11 @@ impl<'a> Checker<'a> {
         self.check_name("port name", name, 15);
         let number = self.number_in_range(&port.number, name, 1, 65_535);
         let peer = port.peer.value().unwrap_or(name.value == P2P);
+        if let Some(at) = port.peer.key_span().filter(|_| peer && name.value == RPC) {
+            let message = "`rpc` cannot be a peer port, because clients connect to it without the link proxies";
+            let help = "make the node listen for its peers on a second port, and name that port `p2p`";
+            self.report(code::DEFINITION, at, message, "not allowed on `rpc`", help);
+        }
         let handshake = port.handshake.as_ref().and_then(|text| {
             if !peer {
                 let (message, help) = ("`handshake` only applies to a peer port", "add `peer = true`");

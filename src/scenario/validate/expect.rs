@@ -233,7 +233,8 @@ impl Checker<'_> {
     }
 
     fn log(&mut self, ctx: &StepContext, log: &At<raw::Log>) -> Option<Expect> {
-        if !log.present.has_any(&["within", "never"]) {
+        // `for` has already been reported as an unknown key.
+        if !log.present.has_any(&["within", "never", "for"]) {
             let message = "`log` requires `within` or `never`";
             let help = "add `within = \"10s\"`, or `never = true` if the line must not appear";
             self.report(code::WINDOW, &log.key, message, "missing `within` or `never`", help);

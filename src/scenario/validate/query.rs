@@ -345,8 +345,10 @@ impl Checker<'_> {
         let path = &std::path::absolute(self.resolve_path(file)).unwrap_or_default();
         let read = match (&keys.proto, &keys.descriptor_set) {
             (Some(_), Some(_)) => Err("`proto` cannot be combined with `descriptor_set`".to_owned()),
-            (Some(_), None) => compile_proto(path).map_err(|error| format!("cannot compile {file}: {error:?}")),
-            (None, _) => std::fs::read(path).map_err(|error| format!("cannot read {file}: {error}")),
+            (Some(_), None) if path.is_file() => {
+                compile_proto(path).map_err(|error| format!("cannot compile {file}: {error:?}"))
+            }
+            _ => std::fs::read(path).map_err(|error| format!("cannot read {file}: {error}")),
         };
         let help = "the path is relative to this file; imports are searched in its directory and those above it";
         read.map_or_else(

@@ -9,6 +9,9 @@ use crate::diag::{Span, did_you_mean};
 impl Checker<'_> {
     /// Reports the error in `rendered`, the result of rendering the template whose TOML value has the span `at`.
     pub(crate) fn check_template<T>(&mut self, at: &Span, rendered: Result<T, TemplateError>) -> Option<T> {
+        if self.text(at).contains(".advertised") {
+            self.require_capability("advertised", "advertised.PORT", at)?;
+        }
         let error = match rendered {
             Ok(rendered) => return Some(rendered),
             Err(error) => error,

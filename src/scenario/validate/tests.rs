@@ -88,3 +88,52 @@ fn an_empty_list_in_between_is_rejected_for_a_delay() {
     let message = &diagnostics.problems()[0].message;
     assert_eq!(message, "an empty list in `between` selects no nodes");
 }
+
+/// Returns a scenario whose chain definition has a component with these `keys`, and this `height` query.
+fn defined_chain(keys: &str, height: &str) -> String {
+    format!(
+        "format = 2\nname = 'test'\n[network]\ngroups.node = {{ role = 'validator' }}\n[network.chain]\n\
+         components.node = {{ binary = 'chaind', {keys} }}\nqueries.height = {height}\n"
+    )
+}
+
+#[test]
+fn a_mistake_is_reported_once_with_its_cause() {
+    let grpc = "{ grpc = 'a.B/C', pointer = '/height', proto = 'missing.proto' }";
+    for (text, expected) in [
+        (
+            defined_chain("ports.rpc = { number = 80, peer = true }", "'/#/h'"),
+            "`rpc` cannot be a peer port",
+        ),
+        (defined_chain("ports.rpc = 80", grpc), "cannot read missing.proto"),
+        (
+            scenario("[[steps]]\nexpect.log = { contains = 'a', for = '5s' }"),
+            "a line has no duration",
+        ),
+    ] {
+        let errors = load(&text).unwrap_err();
+        let found = format!("{:?}", errors.problems());
+        assert!(errors.problems().len() == 1 && found.contains(expected), "{found}");
+    }
+}
+
+#[test]
+fn advertised_addresses_need_the_support_of_the_backend() {
+    let keys = "ports = { rpc = 80, p2p = 81 }, args = '{{ node.advertised.p2p }}'";
+    let text = defined_chain(keys, "'/#/h'");
+    load(&text).unwrap();
+    let options = Options {
+        seed: Some(1),
+        backend: BackendKind::Local,
+        capabilities: &Capabilities {
+            backend: "local",
+            unsupported: [("advertised", "needs Linux")].into(),
+        },
+    };
+    let errors = load_text("test.toml", &text, &options).unwrap_err();
+    assert!(
+        errors.problems()[0]
+            .message
+            .contains("does not support `advertised.PORT`")
+    );
+}

@@ -42,7 +42,9 @@ async fn a_bypassed_fault_is_never_verified() {
             assert!(!ended.states("link").contains(&FaultState::Verified));
             let observed = &ended.finished.report.findings[0].observed;
             assert!(
-                observed.contains("-> validator-3") && observed.contains("link_faults"),
+                ["-> validator-3", "`peer.dial.PORT`", "link_faults"]
+                    .iter()
+                    .all(|part| observed.contains(part)),
                 "{observed}"
             );
         }
@@ -89,6 +91,27 @@ async fn packet_rules_act_on_any_route() {
     plan.kubernetes.link_faults = LinkFaults::Packets;
     assert!(plan.agent_requirements().packets);
     run_routed(plan, &ALL_PAIRS, DIRECT)
+        .await
+        .assert_verdict(Verdict::Passed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_peer_port_is_reported_before_a_link_fault() {
+    let with_port = |mut plan: Plan| {
+        plan.network.peer_ports = vec!["p2p".to_owned()];
+        plan
+    };
+    let isolating = with_port(link_fault_plan(sample::ISOLATE));
+    run(isolating.clone(), Tamper::None)
+        .await
+        .assert_verdict(Verdict::Passed);
+    let ended = run(isolating, Tamper::SilentPorts).await;
+    ended.assert_verdict(Verdict::Infrastructure);
+    assert!(ended.states("link").is_empty());
+    assert!(ended.finished.report.findings[0].observed.contains("`handshake`"));
+
+    let without_link_faults = with_port(plan(vec![("", progress(3))]));
+    run(without_link_faults, Tamper::SilentPorts)
         .await
         .assert_verdict(Verdict::Passed);
 }
