@@ -24,10 +24,10 @@ use crate::probe::{ProbeFailure, Prober, VERIFY_TIMEOUT};
 const DIAL_TIMEOUT: Ms = Ms::secs(15);
 const POLL_INTERVAL: Ms = Ms(200);
 
-const PROBLEM: &str = "the nodes' traffic does not use the links that the fault acts on";
-/// The advice shown when the nodes' traffic bypasses the link proxies.
-const REMEDY: &str = "in templates, address peers by `peer.dial.PORT` instead of `rpc`, `ip` or `host`, and turn off \
-    peer discovery, UDP and QUIC; or run on Kubernetes with `backend.kubernetes.link_faults = \"packets\"`";
+const PROBLEM: &str = "the nodes' traffic does not use the links of the fault";
+/// The advice shown when the nodes' traffic bypasses the link proxies. Kept short, because findings are truncated.
+const REMEDY: &str = "use `peer.dial.PORT`, not `rpc`, `ip` or `host`; turn off discovery, UDP and QUIC; or set \
+    `link_faults = \"packets\"` on Kubernetes";
 
 impl FaultController {
     /// Checks that each peer port of a chain definition responds to the link probes, if the plan has link faults.

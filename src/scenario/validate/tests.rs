@@ -93,7 +93,7 @@ fn an_empty_list_in_between_is_rejected_for_a_delay() {
 fn defined_chain(keys: &str, height: &str) -> String {
     format!(
         "format = 2\nname = 'test'\n[network]\ngroups.node = {{ role = 'validator' }}\n[network.chain]\n\
-         components.node = {{ binary = 'chaind', {keys} }}\nqueries.height = {height}\n"
+         components.node = {{ binary = 'chaind', {keys} }}\nqueries.height = {height}\n[[steps]]\nwait = '1s'\n"
     )
 }
 
