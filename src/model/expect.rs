@@ -162,28 +162,28 @@ pub struct Invariants {
     pub disabled: BTreeSet<Invariant>,
 }
 
-/// An invariant, by the name that a scenario uses to disable it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Invariant {
-    /// Safety: all nodes report the same block hash for a height.
-    Fork,
-    /// Safety: all nodes report the same application state for a height.
-    AppState,
-    /// Safety: the hash that a node reported for a height never changes.
-    HashChange,
-    /// Safety: a node's height never decreases.
-    HeightRegression,
-    /// Safety: the parent of block h+1 is block h.
-    ParentLink,
-    /// Safety: the side of a partition that has no quorum commits no blocks.
-    Minority,
-    /// Liveness: the chain never stalls for longer than `max_stall`.
-    MaxStall,
-    /// Liveness: no node is more than `max_lag` blocks behind the height that a quorum has reached.
-    MaxLag,
-    /// Liveness: a node's process exits or restarts only if a step causes it.
-    Restarts,
-    /// Evidence: at least two nodes report each height, so that a fork would be noticed.
-    Coverage,
+crate::keywords! {
+    /// An invariant, by the name that a scenario uses to disable it.
+    pub enum Invariant {
+        /// Safety: all nodes report the same block hash for a height.
+        Fork = "fork",
+        /// Safety: all nodes report the same application state for a height.
+        AppState = "app-state",
+        /// Safety: the hash that a node reported for a height never changes.
+        HashChange = "hash-change",
+        /// Safety: a node's height never decreases.
+        HeightRegression = "height-regression",
+        /// Safety: the parent of block h+1 is block h.
+        ParentLink = "parent-link",
+        /// Safety: the side of a partition that has no quorum commits no blocks.
+        Minority = "minority",
+        /// Liveness: the chain never stalls for longer than `max_stall`.
+        MaxStall = "max-stall",
+        /// Liveness: no node is more than `max_lag` blocks behind the height that a quorum has reached.
+        MaxLag = "max-lag",
+        /// Liveness: a node's process exits or restarts only if a step causes it.
+        Restarts = "restarts",
+        /// Evidence: at least two nodes report each height, so that a fork would be noticed.
+        Coverage = "coverage",
+    }
 }

@@ -166,15 +166,16 @@ pub enum FaultDuration {
     Immediate,
 }
 
-/// The behavior of a fault when a target's pod or container is replaced.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum OnRestart {
-    /// The fault is applied again to the target's new pod or container.
-    #[default]
-    Reapply,
-    /// The fault ends for the target whose pod or container was replaced, and continues for the other targets.
-    Drop,
+crate::keywords! {
+    /// The behavior of a fault when a target's pod or container is replaced.
+    #[derive(Default)]
+    pub enum OnRestart {
+        /// The fault is applied again to the target's new pod or container.
+        #[default]
+        Reapply = "reapply",
+        /// The fault ends for the target whose pod or container was replaced, and continues for the other targets.
+        Drop = "drop",
+    }
 }
 
 /// The second or a later occurrence of a fault that is repeated with `every` and `times`.

@@ -38,15 +38,18 @@ pub struct Kubernetes {
     pub link_faults: LinkFaults,
 }
 
-/// How `partition`, `isolate` and `delay` are injected between pods that trialnet creates.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum LinkFaults {
-    /// TCP proxies inside the pods apply the faults, which needs no privileges.
-    #[default]
-    Proxies,
-    /// The node agent (trialnet's privileged DaemonSet) applies the faults to all packets between two pods.
-    Packets,
+crate::keywords! {
+    /// How `partition`, `isolate` and `delay` are injected between pods that trialnet creates.
+    #[derive(Default)]
+    pub enum LinkFaults {
+        /// TCP proxies inside the pods inject link faults. Needs no privileges, but the nodes must dial only the peer
+        /// addresses that trialnet gives them.
+        #[default]
+        Proxies = "proxies",
+        /// A privileged trialnet pod on each cluster node applies link faults to all packets between two pods. Works
+        /// with peer discovery, UDP and QUIC.
+        Packets = "packets",
+    }
 }
 
 /// A Secret with registry credentials.
@@ -76,39 +79,37 @@ impl std::fmt::Display for PullSecret {
     }
 }
 
-/// The type of a Kubernetes cluster, which determines how images get into it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Provider {
-    /// kind (Kubernetes in Docker): images are loaded into its cluster nodes.
-    Kind,
-    /// minikube: images are loaded with its CLI.
-    Minikube,
-    /// Any cluster other than kind and minikube; it pulls its images from a registry.
-    Existing,
-}
+crate::keywords! {
+    /// The type of a Kubernetes cluster, which determines how images get into it.
+    pub enum Provider {
+        /// kind (Kubernetes in Docker). Images are loaded into the cluster nodes.
+        Kind = "kind",
+        /// minikube. Images are loaded with the `minikube` command.
+        Minikube = "minikube",
+        /// Any other cluster. Images are pulled from a registry.
+        Existing = "existing",
+    }
 
-/// When the cluster pulls an image.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum PullPolicy {
-    /// The image is pulled at every container start.
-    Always,
-    /// The image is pulled only if the cluster node does not have it.
-    IfNotPresent,
-    /// The image is never pulled, so it must already be on the cluster node.
-    Never,
-}
+    /// When the cluster pulls an image.
+    pub enum PullPolicy {
+        /// Pulls the image each time a container starts.
+        Always = "always",
+        /// Pulls the image only if the cluster node does not have it.
+        IfNotPresent = "if-not-present",
+        /// Never pulls the image.
+        Never = "never",
+    }
 
-/// Where the observer, which polls the nodes over RPC, runs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum ObserveFrom {
-    /// The observer runs in trialnet's own process.
-    #[default]
-    Host,
-    /// The observer runs in a pod of the run's namespace, so it can reach the nodes during an API server outage.
-    Cluster,
+    /// Where the observer, which polls the nodes over RPC, runs.
+    #[derive(Default)]
+    pub enum ObserveFrom {
+        /// The observer runs in the trialnet process.
+        #[default]
+        Host = "host",
+        /// The observer runs in a pod in the run's namespace. It queries the nodes directly, so it keeps working during
+        /// an API server outage.
+        Cluster = "cluster",
+    }
 }
 
 /// The operations that a plan needs from the node agent, trialnet's privileged DaemonSet.

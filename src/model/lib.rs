@@ -37,6 +37,7 @@ pub mod volume;
 
 mod expect;
 mod fault;
+mod keyword;
 mod kubernetes;
 mod network;
 mod plan;

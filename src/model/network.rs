@@ -139,12 +139,9 @@ impl Network {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct App {
-    /// The application's binary: a name on PATH, or a path; see [`Version::binary`].
-    pub binary: Option<String>,
-    /// The application's container image; see [`Version::image`].
-    pub image: Option<String>,
-    /// The binary's name or path in the image; `None` to use `binary`. The image's entry point is never used.
-    pub program: Option<String>,
+    /// The application's program.
+    #[serde(flatten)]
+    pub executable: Executable,
     /// The template of the application's arguments; the variable `socket` is the path of its Unix socket.
     pub args: CommandLine,
     /// Templates of the application's environment variables.
@@ -160,15 +157,11 @@ impl App {
     /// Returns the application as a component. Its version is named after its binary or image.
     #[must_use]
     pub fn component(&self) -> Component {
-        let source = self.binary.as_deref().or(self.image.as_deref()).unwrap_or_default();
+        let Executable { binary, image, .. } = &self.executable;
+        let source = binary.as_deref().or(image.as_deref()).unwrap_or_default();
         Component {
             name: Self::COMPONENT.to_owned(),
-            executable: Executable {
-                binary: self.binary.clone(),
-                image: self.image.clone(),
-                program: self.program.clone(),
-                user: None,
-            },
+            executable: self.executable.clone(),
             version: source.rsplit('/').next().unwrap_or_default().to_owned(),
             args: self.args.clone(),
             env: self.env.clone(),
@@ -177,15 +170,17 @@ impl App {
     }
 }
 
-/// The source of the validator keys.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Keys {
-    /// Trialnet derives the keys from the run's seed, so the same seed gives the same keys.
-    #[default]
-    Seed,
-    /// The chain's binary generates each key in the node's volume, and the key never leaves it.
-    InPlace,
+crate::keywords! {
+    /// The source of the validator keys.
+    #[derive(Default)]
+    pub enum Keys {
+        /// Trialnet derives the validator keys from the run's seed.
+        #[default]
+        Seed = "seed",
+        /// The chain's binary generates each node's keys once, on that node's own storage. The keys survive every
+        /// `kill` fault and are never copied elsewhere.
+        InPlace = "in-place",
+    }
 }
 
 /// One node of the network.
@@ -224,61 +219,48 @@ impl Node {
     }
 }
 
-/// A node's role in consensus.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Role {
-    /// A node that votes on blocks with its voting power.
-    Validator,
-    /// A node that follows the chain and relays messages, but does not vote.
-    Full,
-}
+crate::keywords! {
+    /// A node's role in consensus.
+    pub enum Role {
+        /// Votes in consensus.
+        Validator = "validator",
+        /// Follows the chain and relays messages, but does not vote.
+        Full = "full",
+    }
 
-/// When a node is started.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Start {
-    /// The node starts together with the network.
-    Auto,
-    /// The node starts only when a `start` step names it.
-    Manual,
-}
+    /// When a node is started.
+    pub enum Start {
+        /// The nodes start when the network starts, before the first step.
+        Auto = "auto",
+        /// The nodes stay down until a `start` step starts them.
+        Manual = "manual",
+    }
 
-/// How a node that starts after the others catches up with the chain.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum SyncMode {
-    /// Block sync: the node fetches every block, starting with the first.
-    #[default]
-    Blocks,
-    /// State sync: the node starts from a recent application state, and has no earlier blocks.
-    State,
-}
+    /// How a node that starts after the others catches up with the chain.
+    #[derive(Default)]
+    pub enum SyncMode {
+        /// Block sync: fetches every block since genesis.
+        #[default]
+        Blocks = "blocks",
+        /// State sync: fetches a recent application state from its peers, then the blocks after it.
+        State = "state",
+    }
 
-/// Whether a node's data outlives its process.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Persistence {
-    /// Data survives when the process is killed or replaced.
-    #[default]
-    Volume,
-    /// Data survives the process but not the pod: volumes are memory-backed, with the size set in the plan.
-    Memory,
-    /// Data is lost whenever the node's process exits.
-    Ephemeral,
+    /// Whether a node's data outlives its process.
+    #[derive(Default)]
+    pub enum Persistence {
+        /// Data survives when the process is killed or replaced.
+        #[default]
+        Volume = "volume",
+        /// Data survives when the process is killed or replaced, but is lost with the pod. Uses memory-backed volumes
+        /// of size `storage`.
+        Memory = "memory",
+        /// Data is lost when the process exits.
+        Ephemeral = "ephemeral",
+    }
 }
 
 impl Persistence {
-    /// Returns the value of the `persistence` key that selects this variant.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Volume => "volume",
-            Self::Memory => "memory",
-            Self::Ephemeral => "ephemeral",
-        }
-    }
-
     /// Returns whether a node loses its data when its process exits or, if `with_pod`, when its pod is removed.
     #[must_use]
     pub const fn is_lost(self, with_pod: bool) -> bool {

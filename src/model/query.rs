@@ -93,10 +93,7 @@ impl std::fmt::Display for Request {
         match &self.operation {
             Operation::Http { path, .. } => f.write_str(path),
             Operation::JsonRpc { method, .. } | Operation::Grpc { method, .. } => f.write_str(method),
-            Operation::Command { command, .. } => match command {
-                CommandLine::Text(text) => f.write_str(text.trim()),
-                CommandLine::List(args) => f.write_str(&args.join(" ")),
-            },
+            Operation::Command { command, .. } => write!(f, "{command}"),
         }
     }
 }
@@ -110,14 +107,14 @@ pub struct Query {
     pub pointer: String,
 }
 
-/// A client that is built into trialnet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum BuiltinClient {
-    /// CometBFT's RPC, which the devnode implements too.
-    Cometbft,
-    /// Ethereum's JSON-RPC.
-    Ethereum,
+crate::keywords! {
+    /// A client that is built into trialnet.
+    pub enum BuiltinClient {
+        /// CometBFT's RPC.
+        Cometbft = "cometbft",
+        /// Ethereum's JSON-RPC.
+        Ethereum = "ethereum",
+    }
 }
 
 /// How trialnet reads the nodes of a chain: with a built-in client, with queries, or with both. Data that neither

@@ -48,17 +48,18 @@ pub enum Readiness {
     Log(String),
 }
 
-/// When a service is started.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum ServiceStart {
-    /// The service starts when the chain has a block, before the first step.
-    #[default]
-    Auto,
-    /// The service starts together with the nodes.
-    WithNodes,
-    /// The service starts only when a `start` step names it.
-    Manual,
+crate::keywords! {
+    /// When a service is started.
+    #[derive(Default)]
+    pub enum ServiceStart {
+        /// The service starts when the chain has a block, before the first step.
+        #[default]
+        Auto = "auto",
+        /// The service starts together with the nodes, for example because they need it to sign.
+        WithNodes = "with-nodes",
+        /// The service stays down until a `start` step names it.
+        Manual = "manual",
+    }
 }
 
 impl Plan {

@@ -92,33 +92,19 @@ impl Settings {
     }
 }
 
-/// The strategy that divides an upgrade into batches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Strategy {
-    /// One node is upgraded at a time.
-    Rolling,
-    /// A fixed number of nodes is upgraded at a time.
-    Batch,
-    /// One node is upgraded first, then the others.
-    Canary,
-    /// All nodes are upgraded at once.
-    AllAtOnce,
-    /// All nodes are upgraded at once, after they have exited at a configured height.
-    AtHeight,
-}
-
-impl Strategy {
-    /// Returns the value of the `strategy` key that selects this variant.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Rolling => "rolling",
-            Self::Batch => "batch",
-            Self::Canary => "canary",
-            Self::AllAtOnce => "all-at-once",
-            Self::AtHeight => "at-height",
-        }
+crate::keywords! {
+    /// The strategy that divides an upgrade into batches.
+    pub enum Strategy {
+        /// Upgrades one node at a time.
+        Rolling = "rolling",
+        /// Upgrades `batch` nodes at a time.
+        Batch = "batch",
+        /// Upgrades one node first, then `batch` nodes at a time.
+        Canary = "canary",
+        /// Upgrades all nodes at the same time.
+        AllAtOnce = "all-at-once",
+        /// All nodes exit after the block at `height`, using the chain's halt-height setting, and restart upgraded.
+        AtHeight = "at-height",
     }
 }
 
@@ -151,16 +137,17 @@ pub struct Gate {
     pub within: Ms,
 }
 
-/// The action when an upgrade fails on a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum OnFailure {
-    /// Leave all nodes as they are.
-    Stop,
-    /// Roll back the upgraded nodes, last batch first.
-    Rollback,
-    /// Roll back, and restore the snapshots taken before each node's upgrade.
-    Restore,
+crate::keywords! {
+    /// The action when an upgrade fails on a node.
+    pub enum OnFailure {
+        /// Leaves the nodes as they are and fails the step.
+        Stop = "stop",
+        /// Returns the upgraded nodes to their previous version, in reverse batch order, and fails the step.
+        Rollback = "rollback",
+        /// Like "rollback", but also restores each node's pre-upgrade data, except for its signing state. Use it when
+        /// the old version cannot read the new version's data.
+        Restore = "restore",
+    }
 }
 
 impl Upgrade {

@@ -7,24 +7,24 @@ use serde::{Deserialize, Serialize};
 
 use super::{BackendKind, NodeName};
 
-/// The verdict of a run, from worst to best; the worst of all findings wins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Verdict {
-    /// The chain violated safety, for example with two blocks at one height or a height regression.
-    SafetyViolated,
-    /// The chain made no progress when it had to.
-    LivenessFailed,
-    /// An expectation of the scenario was not met.
-    ExpectationFailed,
-    /// Something outside the chain failed, such as a missing binary, an ineffective fault or trialnet itself.
-    Infrastructure,
-    /// The run was interrupted.
-    Interrupted,
-    /// Evidence is missing and no cause is known.
-    Inconclusive,
-    /// Every expectation and invariant was evaluated, and held.
-    Passed,
+crate::keywords! {
+    /// The verdict of a run, from worst to best; the worst of all findings wins.
+    pub enum Verdict {
+        /// The chain violated safety, for example with two blocks at one height or a height regression.
+        SafetyViolated = "safety-violated",
+        /// The chain made no progress when it had to.
+        LivenessFailed = "liveness-failed",
+        /// An expectation of the scenario was not met.
+        ExpectationFailed = "expectation-failed",
+        /// Something outside the chain failed, such as a missing binary, an ineffective fault or trialnet itself.
+        Infrastructure = "infrastructure",
+        /// The run was interrupted.
+        Interrupted = "interrupted",
+        /// Evidence is missing and no cause is known.
+        Inconclusive = "inconclusive",
+        /// Every expectation and invariant was evaluated, and held.
+        Passed = "passed",
+    }
 }
 
 /// The class of a finding: the verdict that it alone would give.

@@ -149,14 +149,7 @@ tables! {
     }
 }
 
-keywords! {
-    OnRestart {
-        /// Injects the fault again into the target's new pod or container.
-        "reapply" => Self::Reapply,
-        /// Ends the fault for the target whose pod or container was replaced.
-        "drop" => Self::Drop,
-    }
-}
+keywords!(impl OnRestart);
 
 /// The context in which a fault is validated: its type, its step, and the keys that it shares with other faults.
 pub(crate) struct FaultStep<'a> {

@@ -80,9 +80,8 @@ fn collect<'a>(key: &str, value: &'a Spanned<DeValue<'_>>, paths: &mut Vec<(Rang
 
 #[cfg(test)]
 mod tests {
-    use trialnet_model::BackendKind;
-
     use super::*;
+    use crate::validate::tests::options;
 
     #[test]
     fn only_relative_paths_on_the_host_are_replaced() {
@@ -114,18 +113,10 @@ mod tests {
             "format = 2\nname = \"x\"\n[network]\nchain = \"cometbft\"\nversion = \"mine\"\ngroups.validator = { role \
              = \"validator\" }\n[versions.mine]\nbinary = './noded'\n[[steps]]\nwait = \"1s\"\n"
                 .to_owned();
-        let options = crate::Options {
-            seed: Some(1),
-            backend: BackendKind::Local,
-            capabilities: &trialnet_model::spec::Capabilities {
-                backend: "local",
-                unsupported: [].into(),
-            },
-        };
         for directory in [&original, &other] {
             let file = directory.path().join("scenario.toml");
             std::fs::write(&file, &text).unwrap();
-            let loaded = crate::load(&file, &options).unwrap();
+            let loaded = crate::load(&file, &options()).unwrap();
             let binary = loaded.plan.versions["mine"].binary.as_deref();
             assert_eq!(binary, original.path().join("noded").to_str());
             text = loaded.text;

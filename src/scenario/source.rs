@@ -90,10 +90,8 @@ impl Source {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_model::BackendKind;
-    use trialnet_model::spec::Capabilities;
-
-    use crate::{Diagnostics, LoadedScenario, Options};
+    use crate::validate::tests::options;
+    use crate::{Diagnostics, LoadedScenario};
 
     const SCENARIO: &str = "format = 2\nname = \"x\"\n[network]\nchain = \"chains/mine.toml\"\n\
                             groups.node = { role = \"validator\" }\n[[steps]]\nwait = \"1s\"\n";
@@ -110,15 +108,7 @@ mod tests {
         ] {
             std::fs::write(root.path().join(path), text).unwrap();
         }
-        let options = Options {
-            seed: Some(1),
-            backend: BackendKind::Local,
-            capabilities: &Capabilities {
-                backend: "local",
-                unsupported: [].into(),
-            },
-        };
-        crate::load(&root.path().join("x.toml"), &options)
+        crate::load(&root.path().join("x.toml"), &options())
     }
 
     #[test]

@@ -154,7 +154,6 @@ fn load_network(args: &CheckArgs) -> Result<Plan, Diagnostics> {
 /// Generates and validates the scenario of a check. Its steps depend on the chain that `network` describes.
 fn load(args: &CheckArgs, check: &str, nodes: usize, network: &Network) -> Result<LoadedScenario, Diagnostics> {
     let path = std::path::absolute(&args.file).unwrap_or_else(|_| args.file.clone());
-    let has_lookup = |queries: &Queries| queries.tx.is_some() || queries.client.is_some();
     let variables = Variables::default()
         .with("check", &check.into())
         .with("nodes", &nodes.into())
@@ -163,7 +162,10 @@ fn load(args: &CheckArgs, check: &str, nodes: usize, network: &Network) -> Resul
             &toml::Value::from(path.display().to_string()).to_string().into(),
         )
         .with("within", &args.within(network).to_string().into())
-        .with("can_look_up_tx", &network.queries().is_some_and(has_lookup).into())
+        .with(
+            "can_look_up_tx",
+            &network.queries().is_some_and(Queries::can_find_tx).into(),
+        )
         .with(
             "has_quorum_rule",
             &(network.consensus != ConsensusModel::Unknown).into(),

@@ -123,8 +123,9 @@ fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
         }
     }
     if let Some(app) = &network.app {
-        let program = app.binary.as_deref().or(app.program.as_deref()).unwrap_or_default();
-        let image = prefixed(" from ", app.image.as_ref());
+        let own = &app.executable;
+        let program = own.binary.as_deref().or(own.program.as_deref()).unwrap_or_default();
+        let image = prefixed(" from ", own.image.as_ref());
         rows.push(("app", format!("{program}{image} {}", app.args)));
     }
     if let Some(definition) = &network.definition {

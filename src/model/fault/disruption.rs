@@ -213,12 +213,12 @@ pub enum KubeNodeAction {
     Fail(Outage),
 }
 
-/// The failure mode of a cluster node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Outage {
-    /// The cluster node is powered off: all its processes are terminated.
-    Stop,
-    /// The cluster node is paused: all its processes are frozen.
-    Pause,
+crate::keywords! {
+    /// The failure mode of a cluster node.
+    pub enum Outage {
+        /// Powers the cluster node off, which terminates its processes.
+        Stop = "stop",
+        /// Freezes the cluster node and its processes.
+        Pause = "pause",
+    }
 }

@@ -45,26 +45,17 @@ impl FaultTable for CutLink {
 #[cfg(test)]
 mod tests {
     use trialnet_model::codes::scenario as code;
-    use trialnet_model::spec::Capabilities;
-    use trialnet_model::{BackendKind, Plan, effects};
+    use trialnet_model::{Plan, effects};
 
-    use crate::{Diagnostics, Options, load_text};
+    use crate::Diagnostics;
 
     /// Loads a `cut_link` step with these keys on a network of `count` validators.
     fn load(count: usize, keys: &str) -> Result<Plan, Diagnostics> {
-        let options = Options {
-            seed: Some(1),
-            backend: BackendKind::Local,
-            capabilities: &Capabilities {
-                backend: "local",
-                unsupported: [].into(),
-            },
-        };
         let text = format!(
             "format = 2\nname = \"cut\"\n[network]\nchain = \"devnode\"\n\
              groups.validator = {{ role = \"validator\", count = {count} }}\n[[steps]]\ncut_link = {{ {keys} }}"
         );
-        load_text("cut.toml", &text, &options)
+        crate::validate::tests::load(&text)
     }
 
     #[track_caller]

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use toml::de::DeValue;
 
 use super::prelude::*;
-use crate::diag::{Problem, Span, did_you_mean};
+use crate::diag::{Problem, Span};
 use crate::raw::{Definitions, Input, Read, unknown_value};
 
 tables! {
@@ -134,13 +134,7 @@ fn is_whole_node(check: &mut Checker<'_>, name: &At<String>) -> Option<bool> {
         return Some(false);
     }
     let known = check.chain?.layout(&check.plan.network).components;
-    if known.contains(&name.value) {
-        return Some(known.len() == 1);
-    }
-    let message = format!("the nodes have no component `{name}`");
-    let label = "unknown component";
-    let help = did_you_mean(name, known.iter().map(String::as_str));
-    check.reject(code::KILL, &name.at, message, label, help)
+    check.find_component(Some(name), &known).map(|_| known.len() == 1)
 }
 
 /// Validates a deletion's grace period: whole seconds, at least one.
@@ -165,35 +159,23 @@ fn reject<T>(check: &mut Checker<'_>, at: &Span, message: &str, help: &str) -> O
     check.reject(code::KILL, at, message, "invalid for this `kill`", help)
 }
 
-/// How a `kill` fault terminates a node: by killing its process or by removing its pod.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Method {
-    Process,
-    Delete,
-    ForceDelete,
-    Evict,
-}
-
-/// The component that restarts a killed node.
-pub(crate) enum Restarter {
-    Kubelet,
-}
-
 keywords! {
-    Method {
+    /// How a `kill` fault terminates a node: by killing its process or by removing its pod.
+    pub(crate) enum Method {
         /// Kills the process with SIGKILL.
-        "process" => Self::Process,
+        Process = "process",
         /// Deletes the pod with a grace period. Kubernetes recreates it.
-        "delete" => Self::Delete,
+        Delete = "delete",
         /// Deletes the pod without waiting for its processes to exit, so two instances of a node may briefly run.
-        "force-delete" => Self::ForceDelete,
+        ForceDelete = "force-delete",
         /// Evicts the pod, as a drain does. The PodDisruptionBudget may block the eviction.
-        "evict" => Self::Evict,
+        Evict = "evict",
     }
 
-    Restarter {
+    /// The component that restarts a killed node.
+    pub(crate) enum Restarter {
         /// The kubelet restarts the container, with its usual back-off.
-        "kubelet" => Self::Kubelet,
+        Kubelet = "kubelet",
     }
 }
 
@@ -210,7 +192,7 @@ impl Read for Down {
             DeValue::String(text) if text == "until-start" => Some(Self::UntilStart),
             DeValue::String(text) if !text.trim_start().starts_with(|first: char| first.is_ascii_digit()) => {
                 let known = ["until-start", "a duration such as 5s"];
-                out.push(unknown_value(from, text, &known, &[]));
+                out.push(unknown_value(from, text, &known));
                 None
             }
             _ => Ms::read(from, out).map(Self::For),

@@ -11,6 +11,8 @@ tables! {
     }
 }
 
+keywords!(impl Outage);
+
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for"],
     examples: &[r#"method = "stop", nodes = ["validator-0"], for = "5s""#],
@@ -30,14 +32,5 @@ impl FaultTable for NodeFailure {
             Disruption::KubeNode(KubeNodeAction::Fail(outage)),
             description,
         ))
-    }
-}
-
-keywords! {
-    Outage {
-        /// Powers the cluster node off, which terminates its processes.
-        "stop" => Self::Stop,
-        /// Freezes the cluster node and its processes.
-        "pause" => Self::Pause,
     }
 }

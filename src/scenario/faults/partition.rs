@@ -98,33 +98,21 @@ fn resolve_sides(
     disjoint.then_some(sides)
 }
 
-/// Where a partition puts the nodes that are not listed.
-#[derive(Clone, Copy)]
-pub(crate) enum Others {
-    Alone,
-    WithFirst,
-}
-
-/// The direction in which a partition drops traffic.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Direction {
-    Both,
-    OneWay,
-}
-
 keywords! {
-    Others {
+    /// Where a partition puts the nodes that are not listed.
+    pub(crate) enum Others {
         /// Puts each node that `sides` does not list on a side of its own.
-        "alone" => Self::Alone,
+        Alone = "alone",
         /// Adds the unlisted nodes to the first side.
-        "with-first" => Self::WithFirst,
+        WithFirst = "with-first",
     }
 
-    Direction {
+    /// The direction in which a partition drops traffic.
+    pub(crate) enum Direction {
         /// Drops traffic in both directions.
-        "both" => Self::Both,
+        Both = "both",
         /// Drops packets from the first side to the second only. Requires exactly two sides and a backend with
         /// packet-level faults.
-        "one-way" => Self::OneWay,
+        OneWay = "one-way",
     }
 }

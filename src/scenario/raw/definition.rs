@@ -9,9 +9,8 @@ use trialnet_model::Ms;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::command::CommandLine;
 use trialnet_model::query::BuiltinClient;
-use trialnet_model::quorum::ConsensusModel;
 
-use super::{At, Config, Definitions, Input, Named, Queries, Read, keywords, tables, unknown_value};
+use super::{At, Config, Consensus, Definitions, Input, Named, Queries, Read, keywords, tables, unknown_value};
 use crate::diag::Problem;
 
 tables! {
@@ -42,7 +41,7 @@ tables! {
         block_time: Ms,
         /// Consensus model for quorum analysis. Default: "none", which does not predict whether the chain makes
         /// progress.
-        consensus: ConsensusModel,
+        consensus: Consensus,
         /// Number of confirmations after which a block counts as final. Only with `consensus = "longest-chain"`.
         depth: u64,
         /// Texts that mark a fatal error in a node's log. An upgrade fails if a node logs one.
@@ -61,9 +60,10 @@ tables! {
         /// Name of a binary on PATH, or a path to one. Backends that run containers build an image from it unless
         /// `image` is set.
         binary: String,
-        /// Container image, for backends that run containers. Requires `program`.
+        /// Container image, for backends that run containers.
         image: String,
-        /// Name or path of the binary inside the image. The image's entry point is not used.
+        /// Name or path of the binary inside the image. The image's entry point is not used. Required with `image`,
+        /// except in a version, which defaults to the chain's usual program.
         program: String,
         /// Numeric ID of the user that runs the binary in the container. Default: 1000.
         user: u64,
@@ -124,19 +124,13 @@ tables! {
     }
 }
 
-/// The value of a job's `per`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum JobScope {
-    Node,
-    Network,
-}
-
 keywords! {
-    JobScope {
+    /// The value of a job's `per`.
+    pub(crate) enum JobScope {
         /// The job runs for each node, in the node's home.
-        "node" => Self::Node,
+        Node = "node",
         /// The job runs once, in an empty directory.
-        "network" => Self::Network,
+        Network = "network",
     }
 }
 
@@ -220,7 +214,7 @@ impl Read for Chain {
         } else {
             let mut known: Vec<_> = Self::adapters().map(|chain| chain.info().name).collect();
             known.push("the path of a definition such as ./mychain.toml");
-            unknown_value(from, &name, &known, &["cita-cloud"])
+            unknown_value(from, &name, &known)
         });
         None
     }

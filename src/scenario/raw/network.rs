@@ -1,7 +1,6 @@
 //! The keys of `[network]` and `[versions]`.
 
 use trialnet_model::command::CommandLine;
-use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::{Keys, Ms, Persistence, Role, Start, SyncMode};
 
 use super::{Chain, Config, Executable, Genesis, Named, Power, ProcessSettings, Selectors, keywords, tables};
@@ -42,17 +41,12 @@ tables! {
 
     /// An application that runs next to each node as the component `app`, connected over a Unix socket.
     App "`app`" {
-        /// Name of a binary on PATH, or a path to one.
-        binary: String,
-        /// Container image, for backends that run containers. Requires `program`.
-        image: String,
-        /// Name or path of the binary inside the image.
-        program: String,
         /// Template of the arguments. `{{ socket }}` is the path of the Unix socket that the application must listen
         /// on.
         args: CommandLine,
         /// Templates of environment variables.
         env: Named<String>,
+        ..executable: Executable,
     }
 
     /// Uses existing pods as the nodes. Matching pods are sorted by name (natural order) and assigned to the groups in
@@ -113,89 +107,39 @@ tables! {
 
     /// The binary or image that a named version of the node software runs.
     Version "a version" {
-        /// Name of a binary on PATH, or a path to one. Backends that run containers build an image from it unless
-        /// `image` is set.
-        binary: String,
-        /// Container image, for backends that run containers.
-        image: String,
-        /// Name or path of the binary inside the image. Default: the same as in the chain's standard image.
-        program: String,
-        /// Numeric ID of the user that runs the binary in the container. Default: 1000.
-        user: u64,
         /// The version string that nodes of this version report over RPC.
         reported_version: String,
         /// The binary or image of single components, by component name. The other components run the program of the
         /// network's version.
         components: Named<Executable>,
+        ..executable: Executable,
         ..process: ProcessSettings,
     }
 }
 
-/// How the nodes of a group are linked to each other.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Topology {
-    Line,
-    Ring,
-}
+keywords!(impl Role, Start, SyncMode, Persistence, Keys);
 
 keywords! {
-    Topology {
+    /// How the nodes of a group are linked to each other.
+    pub(crate) enum Topology {
         /// Each node is a peer of the next one.
-        "line" => Self::Line,
+        Line = "line",
         /// Each node is a peer of the next one, and the last node is a peer of the first.
-        "ring" => Self::Ring,
+        Ring = "ring",
     }
 
-    ConsensusModel {
+    /// The value of `consensus`.
+    pub(crate) enum Consensus {
         /// The consensus model is unknown, so trialnet does not predict whether faults halt the chain.
-        "none" => Self::Unknown,
+        Unknown = "none",
         /// Byzantine fault tolerant: progress requires more than two thirds of the voting power.
-        "bft" => Self::Bft,
+        Bft = "bft",
         /// Clique (proof of authority): progress requires a majority of the validators, which take turns signing
         /// blocks. A block counts as final once enough blocks follow it.
-        "clique" => Self::Clique,
+        Clique = "clique",
         /// Raft: progress requires a majority of the validators.
-        "raft" => Self::Raft,
+        Raft = "raft",
         /// Any block producer can make progress. Blocks are final after `depth` confirmations.
-        "longest-chain" => Self::LongestChain { depth: 0 },
-    }
-
-    Role {
-        /// Votes in consensus.
-        "validator" => Self::Validator,
-        /// Follows the chain and relays messages, but does not vote.
-        "full" => Self::Full,
-    } [reserved: "seed", "light"]
-
-    Start {
-        /// The nodes start when the network starts, before the first step.
-        "auto" => Self::Auto,
-        /// The nodes stay down until a `start` step starts them.
-        "manual" => Self::Manual,
-    }
-
-    SyncMode {
-        /// Block sync: fetches every block since genesis.
-        "blocks" => Self::Blocks,
-        /// State sync: fetches a recent application state from its peers, then the blocks after it.
-        "state" => Self::State,
-    }
-
-    Persistence {
-        /// Data survives when the process is killed or replaced.
-        "volume" => Self::Volume,
-        /// Data survives when the process is killed or replaced, but is lost with the pod. Uses memory-backed volumes
-        /// of size `storage`.
-        "memory" => Self::Memory,
-        /// Data is lost when the process exits.
-        "ephemeral" => Self::Ephemeral,
-    }
-
-    Keys {
-        /// Trialnet derives the validator keys from the run's seed.
-        "seed" => Self::Seed,
-        /// The chain's binary generates each node's keys once, on that node's own storage. The keys survive every
-        /// `kill` fault and are never copied elsewhere.
-        "in-place" => Self::InPlace,
+        LongestChain = "longest-chain",
     }
 }

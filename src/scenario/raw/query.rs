@@ -114,14 +114,7 @@ tables! {
     }
 }
 
-keywords! {
-    BuiltinClient {
-        /// CometBFT's RPC.
-        "cometbft" => Self::Cometbft,
-        /// Ethereum's JSON-RPC.
-        "ethereum" => Self::Ethereum,
-    }
-}
+keywords!(impl BuiltinClient);
 
 /// A query: a table, or a string that stands for its `request`.
 pub(crate) struct Query(pub(crate) QueryKeys);

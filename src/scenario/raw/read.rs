@@ -272,13 +272,16 @@ const RESERVED_KEYS: &[(&str, &str)] = &[
     ),
 ];
 
+/// The values reserved for a future version of trialnet, as (key, value).
+const RESERVED_VALUES: &[(&str, &str)] = &[("role", "seed"), ("role", "light"), ("chain", "cita-cloud")];
+
 pub(crate) fn missing_key(from: &Input<'_, '_>, title: &str, key: &str, known: &[&str]) -> Problem {
     Problem::new(code::MISSING_KEY, &from.key, format!("missing key `{key}` in {title}"))
         .label(format!("`{key}` is missing"))
         .help(format!("valid keys in {title}: {}", known.join(", ")))
 }
 
-pub(crate) fn unknown_value(from: &Input<'_, '_>, value: &str, known: &[&str], later: &[&str]) -> Problem {
+pub(crate) fn unknown_value(from: &Input<'_, '_>, value: &str, known: &[&str]) -> Problem {
     let name = from.name;
     let replacement = match (name, value) {
         ("down", "platform") => Some("restart = \"kubelet\"".to_owned()),
@@ -288,7 +291,7 @@ pub(crate) fn unknown_value(from: &Input<'_, '_>, value: &str, known: &[&str], l
     if let Some(new) = replacement {
         let message = format!("\"{value}\" was renamed in format 2");
         problem(code::UNKNOWN_VALUE, message, "old name").help(format!("write `{new}`"))
-    } else if later.contains(&value) {
+    } else if RESERVED_VALUES.contains(&(name, value)) {
         let message = format!("`{name} = \"{value}\"` is not supported yet");
         let help = format!("supported values: {}", known.join(", "));
         problem(code::NOT_IMPLEMENTED, message, "not supported yet").help(help)

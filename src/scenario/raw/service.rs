@@ -34,13 +34,4 @@ tables! {
     }
 }
 
-keywords! {
-    ServiceStart {
-        /// The service starts when the chain has a block, before the first step.
-        "auto" => Self::Auto,
-        /// The service starts together with the nodes, for example because they need it to sign.
-        "with-nodes" => Self::WithNodes,
-        /// The service stays down until a `start` step names it.
-        "manual" => Self::Manual,
-    }
-}
+keywords!(impl ServiceStart);

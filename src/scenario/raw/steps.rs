@@ -328,27 +328,4 @@ tables! {
     }
 }
 
-keywords! {
-    Strategy {
-        /// Upgrades one node at a time.
-        "rolling" => Self::Rolling,
-        /// Upgrades `batch` nodes at a time.
-        "batch" => Self::Batch,
-        /// Upgrades one node first, then `batch` nodes at a time.
-        "canary" => Self::Canary,
-        /// Upgrades all nodes at the same time.
-        "all-at-once" => Self::AllAtOnce,
-        /// All nodes exit after the block at `height`, using the chain's halt-height setting, and restart upgraded.
-        "at-height" => Self::AtHeight,
-    }
-
-    OnFailure {
-        /// Leaves the nodes as they are and fails the step.
-        "stop" => Self::Stop,
-        /// Returns the upgraded nodes to their previous version, in reverse batch order, and fails the step.
-        "rollback" => Self::Rollback,
-        /// Like "rollback", but also restores each node's pre-upgrade data, except for its signing state. Use it when
-        /// the old version cannot read the new version's data.
-        "restore" => Self::Restore,
-    }
-}
+keywords!(impl Strategy, OnFailure);

@@ -119,7 +119,6 @@ macro_rules! tables {
         pub(crate) struct $name {
             $(pub(crate) $field: Option<$crate::raw::At<$type>>,)*
             $(pub(crate) $group: $group_type,)*
-            #[allow(dead_code, reason = "only some validators need it")]
             pub(crate) present: $crate::raw::PresentKeys,
         }
 
@@ -148,9 +147,11 @@ macro_rules! tables {
                 fn read_field(&mut self, entry: &Input<'_, '_>, out: &mut Vec<Problem>) -> bool {
                     $(if entry.name == stringify!($field).trim_start_matches("r#") {
                         self.$field = entry.read(out);
-                        return true;
-                    })*
-                    false $(|| self.$group.read_field(entry, out))*
+                    } else)* if !(false $(|| self.$group.read_field(entry, out))*) {
+                        return false;
+                    }
+                    self.present.0.push((entry.name.to_owned(), entry.key.clone()));
+                    true
                 }
             }
 
@@ -171,27 +172,30 @@ macro_rules! tables {
 }
 pub(crate) use tables;
 
-/// Implements [`Read`](super::Read) for enums that a scenario writes as one of several strings. The strings in
-/// `[reserved: …]` are rejected as not yet supported.
+/// Defines enums with [`trialnet_model::keywords`], and implements [`Read`](super::Read) for them. `impl A, B` does
+/// only the latter, for enums of the model.
 macro_rules! keywords {
-    ($($type:ident {
-        $($(#[doc = $doc:literal])* $keyword:literal => $value:expr,)*
-    } $([reserved: $($reserved:literal),*])?)*) => {$(
+    (impl $($type:ty),*) => {$(
         impl $crate::raw::Read for $type {
             fn read(from: &$crate::raw::Input<'_, '_>, out: &mut Vec<$crate::diag::Problem>) -> Option<Self> {
-                match <String as $crate::raw::Read>::read(from, out)?.as_str() {
-                    $($keyword => Some($value),)*
-                    other => {
-                        out.push($crate::raw::unknown_value(from, other, &[$($keyword),*], &[$($($reserved),*)?]));
-                        None
-                    }
-                }
+                let text = <String as $crate::raw::Read>::read(from, out)?;
+                let known: Vec<&str> = Self::VARIANTS.iter().map(|(variant, _)| variant.as_str()).collect();
+                let found = known.iter().position(|keyword| *keyword == text);
+                out.extend(found.is_none().then(|| $crate::raw::unknown_value(from, &text, &known)));
+                Some(Self::VARIANTS[found?].0)
             }
 
             fn schema(_: &mut $crate::raw::Definitions) -> serde_json::Value {
-                serde_json::json!({ "oneOf": [$({ "const": $keyword, "description": concat!($($doc),*).trim() }),*] })
+                let choices = Self::VARIANTS.iter().map(|(variant, description)| {
+                    serde_json::json!({ "const": variant.as_str(), "description": description.trim() })
+                });
+                serde_json::json!({ "oneOf": choices.collect::<Vec<_>>() })
             }
         }
     )*};
+    ($($(#[$meta:meta])* $visibility:vis enum $name:ident $variants:tt)*) => {
+        trialnet_model::keywords! { $($(#[$meta])* $visibility enum $name $variants)* }
+        $crate::raw::keywords!(impl $($name),*);
+    };
 }
 pub(crate) use keywords;

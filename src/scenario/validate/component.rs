@@ -108,12 +108,7 @@ impl<'a> Checker<'a> {
 
     /// Validates `binary`, `image`, `program` and `user`. On Kubernetes, an image takes precedence over a binary.
     pub(crate) fn executable(&mut self, keys: &raw::Executable) -> Executable {
-        for text in [&keys.binary, &keys.image, &keys.program].into_iter().flatten() {
-            if text.trim().is_empty() {
-                let (message, help) = ("this value must not be empty", "set a value, or remove the key");
-                self.report(code::OUT_OF_RANGE, &text.at, message, "empty", help);
-            }
-        }
+        self.require_non_empty(&[&keys.binary, &keys.image, &keys.program]);
         let uses_image = keys.image.is_some() && self.options.backend == BackendKind::Kubernetes;
         let binary = keys.binary.as_ref().filter(|_| !uses_image).map(|binary| {
             // A name without a slash is looked up on PATH.
@@ -131,7 +126,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Reports an executable that the backend cannot run. `subject` names its owner, such as ``component `node` ``.
-    pub(crate) fn require_executable(&mut self, executable: &Executable, subject: &str, at: &Span) {
+    pub(crate) fn require_executable(&mut self, code: &'static str, executable: &Executable, subject: &str, at: &Span) {
         let (message, help) = match (&executable.binary, &executable.image, &executable.program) {
             (None, Some(_), _) if self.options.backend == BackendKind::Local => (
                 format!("{subject} has only an image, which the local backend cannot run"),
@@ -147,7 +142,7 @@ impl<'a> Checker<'a> {
             ),
             _ => return,
         };
-        self.report(code::DEFINITION, at, message, "nothing to run", help);
+        self.report(code, at, message, "nothing to run", help);
     }
 
     fn port(&mut self, name: &At<String>, port: &raw::PortTable) -> Port {

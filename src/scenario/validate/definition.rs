@@ -9,14 +9,14 @@ use trialnet_chain::template::{NetworkVariables, Variables, placeholder_addresse
 use trialnet_chain::{CUSTOM, RPC, chain_by_name};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::{Component, Definition, Job};
-use trialnet_model::query::BuiltinClient;
+use trialnet_model::query::{BuiltinClient, Queries};
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::spec::{Addresses, JobOutput};
 use trialnet_model::{App, FORMAT, Ms, Plan, RpcData};
 
 use super::{Checker, RequestScope};
 use crate::diag::{Span, did_you_mean};
-use crate::raw::{self, At, Config, Named, OptionalKey as _, Read as _};
+use crate::raw::{self, At, Config, Consensus, Named, OptionalKey as _, Read as _};
 
 impl Checker<'_> {
     /// Selects the scenario's chain. If a definition describes it, adds the definition to the plan and returns its
@@ -120,17 +120,23 @@ impl Checker<'_> {
     }
 
     /// Returns the consensus model that the `consensus` and `depth` keys describe.
-    fn consensus_model(&mut self, consensus: Option<&At<ConsensusModel>>, depth: Option<&At<u64>>) -> ConsensusModel {
-        let mut model = consensus.map_or(ConsensusModel::Unknown, |consensus| consensus.value);
-        if let (ConsensusModel::LongestChain { depth: confirmations }, Some(consensus)) = (&mut model, consensus) {
-            *confirmations = self.number_in_range(depth, "depth", 1, 10_000).unwrap_or(1);
-            if depth.is_none() {
-                let message =
-                    "`consensus = \"longest-chain\"` requires `depth`, the number of confirmations for finality";
-                let help = "add `depth = 6`";
-                self.report(code::DEFINITION, &consensus.at, message, "missing `depth`", help);
+    fn consensus_model(&mut self, consensus: Option<&At<Consensus>>, depth: Option<&At<u64>>) -> ConsensusModel {
+        let model = match consensus.map(|consensus| (consensus.value, &consensus.at)) {
+            None | Some((Consensus::Unknown, _)) => ConsensusModel::Unknown,
+            Some((Consensus::Bft, _)) => ConsensusModel::Bft,
+            Some((Consensus::Clique, _)) => ConsensusModel::Clique,
+            Some((Consensus::Raft, _)) => ConsensusModel::Raft,
+            Some((Consensus::LongestChain, at)) => {
+                if depth.is_none() {
+                    let message =
+                        "`consensus = \"longest-chain\"` requires `depth`, the number of confirmations for finality";
+                    self.report(code::DEFINITION, at, message, "missing `depth`", "add `depth = 6`");
+                }
+                let depth = self.number_in_range(depth, "depth", 1, 10_000).unwrap_or(1);
+                return ConsensusModel::LongestChain { depth };
             }
-        } else if let Some(depth) = depth {
+        };
+        if let Some(depth) = depth {
             let message = "`depth` only applies to `consensus = \"longest-chain\"`";
             let help = "remove `depth`, or use `consensus = \"longest-chain\"`";
             self.report(code::DEFINITION, &depth.key, message, "no effect", help);
@@ -149,14 +155,16 @@ impl Checker<'_> {
         }
         let executable = self.executable(&job.executable);
         if executable.is_set() && self.plan.network.attach.is_none() {
-            self.require_executable(&executable, "this job", &job.key);
+            self.require_executable(code::DEFINITION, &executable, "this job", &job.key);
         }
         let component = job.component.as_ref().and_then(|name| {
             if executable.is_set() {
                 let message = "`component` cannot be combined with `binary` or `image`";
                 return self.reject(code::DEFINITION, &name.key, message, "no effect", "remove one of them");
             }
-            self.find_component(name, components.iter().map(|component| component.name.as_str()))
+            let mut known = components.iter().map(|component| component.name.as_str());
+            let name = self.find_name(code::UNKNOWN_VALUE, "component", name, known.clone())?;
+            known.position(|known| known == name)
         });
         for pattern in job.outputs.iter().flat_map(|outputs| &outputs.value) {
             self.check_home_path(pattern);
@@ -174,14 +182,6 @@ impl Checker<'_> {
             outputs: raw::values(job.outputs.as_ref()),
             timeout: timeout.unwrap_or(Ms::secs(120)),
         }
-    }
-
-    /// Returns the position of `name` among the `known` component names, or reports it.
-    fn find_component<'k>(&mut self, name: &At<String>, known: impl Iterator<Item = &'k str> + Clone) -> Option<usize> {
-        known.clone().position(|known| known == name.value).or_else(|| {
-            let (message, help) = (format!("unknown component `{name}`"), did_you_mean(name, known));
-            self.reject(code::DEFINITION, &name.at, message, "unknown component", help)
-        })
     }
 
     /// Reports the keys of a scenario's `config` table for which the definition has no default.
@@ -230,7 +230,7 @@ impl Checker<'_> {
     /// Checks that a version replaces only `known` components, and that each of them can run at that version.
     fn check_version_components(&mut self, name: &At<String>, version: &raw::Version, known: &[String]) {
         for (component, _) in version.components.iter().flat_map(|tables| &tables.value.0) {
-            self.find_component(component, known.iter().map(String::as_str));
+            self.find_component(Some(component), known);
         }
         let network = &self.plan.network;
         let defined = network
@@ -254,7 +254,7 @@ impl Checker<'_> {
             let resolved = component.at_version(&self.plan, name);
             if resolved.executable != component.executable && self.plan.network.attach.is_none() {
                 let subject = format!("component `{}` at version \"{name}\"", component.name);
-                self.require_executable(&resolved.executable, &subject, &name.at);
+                self.require_executable(code::DEFINITION, &resolved.executable, &subject, &name.at);
             }
         }
     }
@@ -350,7 +350,7 @@ impl Checker<'_> {
             let variables = described.of_node(node);
             for ((name, table), component) in components().zip(&definition.components) {
                 let executable = component.at_version(plan, &network.nodes[node].version).executable;
-                self.require_executable(&executable, &format!("component `{name}`"), &name.at);
+                self.require_executable(code::DEFINITION, &executable, &format!("component `{name}`"), &name.at);
                 self.check_component(table, &variables);
             }
             self.check_files(keys.files.as_ref(), &variables);
@@ -395,45 +395,35 @@ impl Checker<'_> {
         if self.plan.network.exposes(what) {
             return Some(());
         }
-        let (message, help) = match what {
-            RpcData::Peers => (
-                "no RPC query is defined for the nodes' peers",
-                "add `peers` to `[queries]`",
-            ),
-            RpcData::Version => (
-                "no RPC query is defined for the nodes' version",
-                "add `version` to `[queries]`",
-            ),
-            RpcData::Blocks | RpcData::Parents | RpcData::States => {
-                ("no RPC query is defined for blocks", "add `block` to `[queries]`")
-            }
-            RpcData::Validators => (
-                "no RPC query is defined for the validators",
-                "add `validators` to `[queries]`",
-            ),
+        let key = match what {
+            RpcData::Peers => "peers",
+            RpcData::Version => "version",
+            RpcData::Blocks | RpcData::Parents | RpcData::States => "block",
+            RpcData::Validators => "validators",
         };
+        self.reject_missing_query(key, at)
+    }
+
+    /// Rejects the key at the span `at`, which needs the query `key` of the chain definition.
+    pub(super) fn reject_missing_query(&mut self, key: &str, at: &Span) -> Option<()> {
+        let message = format!("the chain definition has no `{key}` query");
+        let help = format!("add `{key}` to `[queries]`");
         self.reject(code::UNSUPPORTED, at, message, "not available over RPC", help)
     }
 
     /// Rejects the key at `at` if trialnet cannot build transactions for the scenario's chain.
     pub(super) fn require_transactions(&mut self, at: &Span) -> Option<()> {
-        let message = if self
-            .plan
-            .network
-            .queries()
-            .is_some_and(|queries| !queries.can_send_tx())
-        {
-            "the chain definition has no `send_tx` query"
-        } else if self
+        if !self.plan.network.queries().is_none_or(Queries::can_send_tx) {
+            return self.reject_missing_query("send_tx", at);
+        }
+        if self
             .chain
-            .is_some_and(|chain| chain.capabilities().transactions.is_none())
+            .is_none_or(|chain| chain.capabilities().transactions.is_some())
         {
-            "trialnet cannot build transactions for this chain"
-        } else {
             return Some(());
-        };
+        }
         let help = "remove this key, or send transactions with an external tool during the run";
-        self.reject_on_chain(at, message, help)
+        self.reject_on_chain(at, "trialnet cannot build transactions for this chain", help)
     }
 
     /// Reports a problem and returns `None` on a defined chain, where the nodes' consensus keys are unknown.

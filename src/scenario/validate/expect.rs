@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::scenario as code;
+use trialnet_model::query::Queries;
 use trialnet_model::{Action, Bounds, Condition, Expect, LogPattern, Ms, NodeName, RpcData, Window};
 
 use super::{Checker, RefKind, StepContext};
@@ -11,7 +12,8 @@ use crate::raw::{self, At, Named, OptionalKey as _, Selectors, WindowKeys};
 
 impl Checker<'_> {
     pub(super) fn expect(&mut self, ctx: &StepContext, expect: &At<raw::Expect>) -> Option<Action> {
-        let (keyword, at) = self.condition_key(expect)?;
+        let conditions = raw::keys_of::<raw::Expect>();
+        let (keyword, at) = self.only_key(&expect.present, &conditions, &expect.key, ("`expect`", "condition"))?;
         let expect = self.condition(ctx, keyword, at, expect)?;
         if expect.window == Window::Never && ctx.background {
             let message = "a `never` expectation already runs in the background";
@@ -43,6 +45,9 @@ impl Checker<'_> {
             "peers" => self.require_query(RpcData::Peers, at)?,
             "version" => self.require_query(RpcData::Version, at)?,
             "validators" => self.require_query(RpcData::Validators, at)?,
+            "tx" if !self.plan.network.queries().is_none_or(Queries::can_find_tx) => {
+                self.reject_missing_query("tx", at)?
+            }
             _ => {}
         }
         match keyword {
@@ -66,7 +71,6 @@ impl Checker<'_> {
             }
             "tx" => {
                 let raw = expect.tx.as_ref()?;
-                self.require_tx_query(&raw.key)?;
                 let of = self.reference(&raw.of, RefKind::Tx);
                 self.within(of.map(|of| Condition::Tx { of }), &raw.within)
             }
@@ -83,28 +87,6 @@ impl Checker<'_> {
             "rpc" => self.expect_rpc(ctx, expect.rpc.as_ref()?),
             other => unreachable!("the condition `{other}` has no validator"),
         }
-    }
-
-    /// Returns the key and span of the condition, and checks that there is exactly one.
-    fn condition_key<'e>(&mut self, expect: &'e At<raw::Expect>) -> Option<(&'static str, &'e Span)> {
-        let conditions = raw::keys_of::<raw::Expect>();
-        match expect.present.among(&conditions)[..] {
-            [one] => return Some(one),
-            // The unknown key is probably a misspelled condition, and has already been reported.
-            [] if !expect.present.0.is_empty() => {}
-            [] => {
-                let message = "this `expect` has no condition";
-                let help = format!("add one of: {}", conditions.join(", "));
-                self.report(code::ONE_ACTION, &expect.key, message, "missing condition", help);
-            }
-            [(first, first_at), (second, at), ..] => {
-                let message = format!("an `expect` takes exactly one condition, found `{first}` and `{second}`");
-                let help = "use a separate [[steps]] entry for each";
-                let problem = self.report(code::ONE_ACTION, at, message, "second condition", help);
-                problem.add_related(first_at, "first condition");
-            }
-        }
-        None
     }
 
     /// Builds an expectation on the selected `nodes`. Validates `nodes` and `window` even if `condition` is invalid

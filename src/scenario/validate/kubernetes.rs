@@ -11,17 +11,17 @@ use super::{Checker, StepContext};
 use crate::diag::Span;
 use crate::raw::{self, At, Named, OptionalKey as _};
 
+/// The keys that apply only to nodes that trialnet creates.
+const CONFIGURATION_KEYS: [&str; 12] = [
+    "config", "chain_id", "accounts", "genesis", "app", "keys", "env", "args", "files", "peers", "topology", "seeds",
+];
+
 impl Checker<'_> {
     pub(super) fn kubernetes(&mut self, raw: &raw::Scenario) {
         let Some(table) = raw.backend.as_ref().and_then(|backend| backend.kubernetes.as_ref()) else {
             return;
         };
-        for text in [&table.context, &table.cluster, &table.node_image, &table.agent_image]
-            .into_iter()
-            .flatten()
-        {
-            self.require_non_empty(text);
-        }
+        self.require_non_empty(&[&table.context, &table.cluster, &table.node_image, &table.agent_image]);
         if let Some(name) = &table.storage_class {
             self.check_object_name(name, 253);
         }
@@ -268,11 +268,11 @@ impl Checker<'_> {
         }
     }
 
-    fn require_non_empty(&mut self, text: &At<String>) {
-        if text.trim().is_empty() {
-            let help = "remove the key to use the default";
-            let message = "this value must not be empty";
-            self.report(code::KUBERNETES, &text.at, message, "empty", help);
+    /// Rejects the keys of the network, a group or a version that configure nodes, if those are attached pods.
+    pub(super) fn forbid_configuring_attached(&mut self, keys: &raw::PresentKeys) {
+        for (key, at) in keys.among(&CONFIGURATION_KEYS) {
+            let help = format!("remove `{key}`; attached pods keep their existing configuration");
+            self.forbid_attached(at, "trialnet cannot configure attached pods", &help);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Validates the network: groups, voting power, versions and configuration.
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{App, BackendKind, Keys, Ms, Node, Role, Start, SyncMode};
+use trialnet_model::{App, Keys, Ms, Node, Role, Start, SyncMode};
 
 use super::Checker;
 use crate::diag::{Problem, Span};
@@ -30,6 +30,7 @@ impl Checker<'_> {
     pub(super) fn network(&mut self, network: &At<raw::Network>, versions: Option<&At<Named<raw::Version>>>) {
         let (attach, config) = (&network.attach, network.config.as_ref());
         self.plan.network.attach = attach.as_ref().and_then(|attach| self.attach(attach));
+        self.forbid_configuring_attached(&network.present);
         let definition = network.chain.as_ref().and_then(|chain| self.select_chain(chain));
         if let Some(time) = self.duration_in_range(network.block_time.as_ref(), Ms(50), Ms::secs(60)) {
             self.plan.network.block_time = time;
@@ -59,10 +60,6 @@ impl Checker<'_> {
         self.plan.network.app = network.app.as_ref().and_then(|app| self.app(app));
         if let Some(key_source) = &network.keys {
             self.key_source(key_source);
-        }
-        if let Some(config) = config {
-            let help = "remove `config`; attached pods keep their existing configuration";
-            self.forbid_attached(&config.key, "trialnet cannot configure attached pods", help);
         }
         if let Some(groups) = &network.groups {
             self.nodes_known = true;
@@ -118,67 +115,30 @@ impl Checker<'_> {
 
     /// Validates `[network.app]`, the ABCI application that runs next to each node.
     fn app(&mut self, app: &At<raw::App>) -> Option<App> {
-        let (binary, image, program, args) = (&app.binary, &app.image, &app.program, &app.args);
-        // A key with a parse error must not also be reported as missing.
-        let parsed = [binary, image, program].into_iter().flatten().count() + usize::from(args.is_some());
-        if app.present.among(&["binary", "image", "program", "args"]).len() > parsed {
-            return None;
+        if self.chain.is_some_and(|chain| !chain.info().supports_external_app) {
+            let message = "`app` is only supported on CometBFT";
+            let help = "use `chain = \"cometbft\"`, or remove `app`";
+            return self.reject(code::APP, &app.key, message, "in this application", help);
         }
-        let help = "remove `app`; attached pods already run their application";
-        self.forbid_attached(&app.key, "trialnet cannot add an application to attached pods", help)?;
-        let blank = [binary, image, program]
-            .into_iter()
-            .flatten()
-            .any(|text| text.trim().is_empty());
-        let missing_image = self.options.backend == BackendKind::Kubernetes && binary.is_none() && image.is_none();
-        let missing_binary = self.options.backend == BackendKind::Local && binary.is_none();
-        let (message, help) = if self.chain.is_some_and(|chain| !chain.info().supports_external_app) {
-            (
-                "`app` is only supported on CometBFT",
-                "use `chain = \"cometbft\"`, or remove `app`",
-            )
-        } else if blank {
-            (
-                "`binary`, `image` and `program` must not be empty",
-                "set a value, or remove the key",
-            )
-        } else if missing_binary {
-            (
-                "missing binary for the application",
-                "add `binary = \"…\"`; the local backend cannot run images",
-            )
-        } else if missing_image {
-            (
-                "missing binary or image for the application",
-                "add `binary = \"…\"`, or `image = \"…\"` and `program = \"…\"`",
-            )
-        } else if image.is_some() && program.is_none() {
-            (
-                "`image` requires `program`",
-                "add `program = \"…\"` with the binary's name or path in the image; trialnet starts it directly",
-            )
-        } else if !args.as_ref().is_some_and(|args| mentions_socket(self.text(&args.at))) {
-            (
-                "the application's `args` do not include its socket path",
-                "write `{{ socket }}` in `args`, for example `args = \"--address unix://{{ socket }}\"`",
-            )
-        } else {
-            let from_image = image.is_some() && self.options.backend == BackendKind::Kubernetes;
-            return Some(App {
-                binary: binary.value().filter(|_| !from_image),
-                image: image.value(),
-                program: program.value(),
-                args: args.value().unwrap_or_default(),
-                env: Named::to_map(app.env.as_ref()),
-            });
-        };
-        self.reject(code::APP, &app.key, message, "in this application", help)
+        let executable = self.executable(&app.executable);
+        // A key with a parse error must not also be reported as missing.
+        if self.parse_errors.is_empty() {
+            self.require_executable(code::APP, &executable, "the application", &app.key);
+            if !(app.args.iter()).any(|args| mentions_socket(self.text(&args.at))) {
+                let message = "the application's `args` do not include its socket path";
+                let help = "write `{{ socket }}` in `args`, for example `args = \"--address unix://{{ socket }}\"`";
+                self.report(code::APP, &app.key, message, "in this application", help);
+            }
+        }
+        Some(App {
+            executable,
+            args: app.args.value().unwrap_or_default(),
+            env: Named::to_map(app.env.as_ref()),
+        })
     }
 
     /// Validates `keys`, which sets how validator keys are generated.
     fn key_source(&mut self, keys: &At<Keys>) -> Option<()> {
-        let help = "remove `keys`; attached pods already have their keys";
-        self.forbid_attached(&keys.key, "trialnet cannot generate keys for attached pods", help)?;
         if keys.value == Keys::InPlace && self.chain.is_some_and(|chain| !chain.info().can_generate_keys) {
             let message = "`keys = \"in-place\"` is only supported on CometBFT";
             return self.reject_on_chain(&keys.at, message, "use `chain = \"cometbft\"`, or remove `keys`");
@@ -224,10 +184,7 @@ impl Checker<'_> {
             let help = "remove `start`; attached pods are already running";
             self.forbid_attached(&start.at, "trialnet cannot start attached pods", help);
         }
-        if let Some(config) = config {
-            let help = "remove `config`; attached pods keep their existing configuration";
-            self.forbid_attached(&config.key, "trialnet cannot configure attached pods", help);
-        }
+        self.forbid_configuring_attached(&group.present);
         let sync = group.sync.as_ref().map_or(SyncMode::Blocks, |sync| {
             self.check_sync(sync, start.value().unwrap_or(Start::Auto));
             sync.value

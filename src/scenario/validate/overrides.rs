@@ -9,9 +9,6 @@ use trialnet_model::{BackendKind, Node};
 use super::Checker;
 use crate::raw::{self, At, Config, Named, OptionalKey as _};
 
-const ATTACHED: &str = "trialnet cannot configure attached pods";
-const ATTACHED_HELP: &str = "remove this key; attached pods keep their existing configuration";
-
 /// The size limit of a genesis file on Kubernetes, where it is part of a ConfigMap.
 const MAX_CLUSTER_GENESIS: usize = 1 << 20;
 
@@ -19,9 +16,6 @@ impl Checker<'_> {
     /// Validates `chain_id`, `accounts` and `genesis`. Must be called after the network's `config` is in the plan.
     pub(super) fn genesis_settings(&mut self, network: &raw::Network) {
         let Some(chain) = self.chain else { return };
-        for (_, at) in network.present.among(&["chain_id", "accounts", "genesis"]) {
-            self.forbid_attached(at, ATTACHED, ATTACHED_HELP);
-        }
         if let Some(id) = &network.chain_id {
             self.require_variable("chain_id", id);
             if let Err(help) = chain.configuration().check_chain_id(id) {
@@ -153,11 +147,9 @@ impl Checker<'_> {
 
     /// Validates the settings of the nodes that `applies` selects.
     fn process_settings(&mut self, keys: &raw::ProcessSettings, applies: impl Fn(&Node) -> bool) -> ProcessSettings {
-        let given = [keys.env.key_span(), keys.args.key_span(), keys.files.key_span()];
-        let Some(at) = given.into_iter().flatten().next() else {
+        if keys.present.0.is_empty() {
             return ProcessSettings::default();
-        };
-        self.forbid_attached(at, ATTACHED, ATTACHED_HELP);
+        }
         for (name, _) in keys.env.iter().flat_map(|env| &env.0) {
             if name.is_empty() || name.contains(['=', '\0']) {
                 let message = format!("invalid environment variable name \"{name}\"");

@@ -12,7 +12,7 @@ use trialnet_model::query::{
 };
 
 use super::Checker;
-use crate::diag::{Span, did_you_mean};
+use crate::diag::Span;
 use crate::raw::{self, At, Named, OptionalKey as _, QueryKeys, RequestKeys, TransportKeys};
 
 /// What a request can refer to.
@@ -139,21 +139,6 @@ impl Checker<'_> {
         }
     }
 
-    /// Rejects the expectation at the span `at` if trialnet cannot look up transactions.
-    pub(super) fn require_tx_query(&mut self, at: &Span) -> Option<()> {
-        if self.plan.network.queries().is_none_or(Queries::can_find_tx) {
-            return Some(());
-        }
-        let message = "the chain definition has no query that looks up a transaction";
-        self.reject(
-            code::UNSUPPORTED,
-            at,
-            message,
-            "not available",
-            "add `tx` to `[queries]`",
-        )
-    }
-
     /// Validates a query that must depend on the template variable `name`, of which `examples` are two values.
     fn lookup(
         &mut self,
@@ -198,9 +183,9 @@ impl Checker<'_> {
         self.reject_unused_keys(keys, &operation);
         let (own, mut request) = (&keys.transport, Request::new(RPC, operation));
         if !request.is_command() {
-            let port = scope.inherit(own, |keys| &keys.port).cloned();
-            let ports = scope.layout.ports.iter().map(|port| &*port.name);
-            request.port = self.known_name("port", port.unwrap_or_else(|| At::new(&given, RPC.into())), ports)?;
+            let default = At::new(&given, RPC.to_owned());
+            let port = scope.inherit(own, |keys| &keys.port).unwrap_or(&default);
+            request.port = self.find_port(port, scope.layout)?;
             request.tls = scope.inherit(own, |keys| &keys.tls).is_some_and(|tls| tls.value);
             request.headers = Named::to_map(scope.defaults.and_then(|keys| keys.headers.as_ref()));
             request.headers.extend(Named::to_map(own.headers.as_ref()));
@@ -275,10 +260,8 @@ impl Checker<'_> {
             (None, None, Some(command)) => {
                 let message = "trialnet cannot run commands in attached pods";
                 self.forbid_attached(&command.key, message, "use `request` or `grpc`")?;
-                let components = scope.layout.components.iter().map(|name| &**name);
-                let first = At::new(&command.key, components.clone().next()?.to_owned());
                 let operation = Operation::Command {
-                    component: self.known_name("component", keys.component.clone().unwrap_or(first), components)?,
+                    component: self.find_component(keys.component.as_ref(), &scope.layout.components)?,
                     command: command.value.clone(),
                 };
                 return Some((operation, command.at.clone()));
@@ -302,41 +285,18 @@ impl Checker<'_> {
             Operation::Grpc { .. } => ("a gRPC method", "body, proto, descriptor_set, port, tls, headers"),
             Operation::Command { .. } => ("a command", "component"),
         };
-        let transport = &keys.transport;
-        for (name, at) in [
-            ("params", keys.params.key_span()),
-            ("body", keys.body.key_span()),
-            ("component", keys.component.key_span()),
-            ("port", transport.port.key_span()),
-            ("path", transport.path.key_span()),
-            ("tls", transport.tls.key_span()),
-            ("headers", transport.headers.key_span()),
-            ("proto", transport.proto.key_span()),
-            ("descriptor_set", transport.descriptor_set.key_span()),
-        ] {
-            if let Some(at) = at.filter(|_| !used.split(", ").any(|used| used == name)) {
+        for (name, at) in &keys.present.0 {
+            if !(used.split(", ").chain(["request", "grpc", "command"])).any(|used| used == name) {
                 let message = format!("`{name}` cannot be used with {kind}");
                 self.report(code::QUERY, at, message, "no effect", format!("{kind} takes: {used}"));
             }
         }
     }
 
-    /// Returns `name` if it is one of `known`, and otherwise reports an unknown `what`.
-    pub(super) fn known_name<'n>(
-        &mut self,
-        what: &str,
-        name: At<String>,
-        known: impl Iterator<Item = &'n str>,
-    ) -> Option<String> {
-        let known: Vec<&str> = known.collect();
-        if known.contains(&name.as_str()) {
-            return Some(name.value);
-        }
-        let (message, help) = (
-            format!("unknown {what} `{name}`"),
-            did_you_mean(&name, known.iter().copied()),
-        );
-        self.reject(code::QUERY, &name.at, message, "not defined", help)
+    /// Returns `name` if `layout` has such a port, and otherwise reports it.
+    pub(super) fn find_port(&mut self, name: &At<String>, layout: &NodeLayout) -> Option<String> {
+        let known = layout.ports.iter().map(|port| &*port.name);
+        self.find_name(code::QUERY, "port", name, known)
     }
 
     /// Returns the encoded descriptor set of the `proto` or `descriptor_set` file.

@@ -23,8 +23,8 @@ impl Checker<'_> {
             let help = "write only the name here, and select series with `labels = { key = \"value\" }`";
             self.report(code::QUERY, &name.at, "invalid metric name", "not a name", help);
         }
-        let ports = self.common_layout(raw.test.nodes.as_ref())?.ports;
-        let port = self.known_name("port", port, ports.iter().map(|port| &*port.name))?;
+        let layout = self.common_layout(raw.test.nodes.as_ref())?;
+        let port = self.find_port(&port, &layout)?;
         let metric = MetricSelector {
             name: name.value.clone(),
             labels: Named::to_map(raw.labels.as_ref()),

@@ -8,7 +8,6 @@ use trialnet_model::command::{Place, Run};
 use trialnet_model::{Action, Ms, Step};
 
 use super::{Checker, NamedStep, StepContext};
-use crate::diag::did_you_mean;
 use crate::raw::{self, At, Named};
 
 impl Checker<'_> {
@@ -85,12 +84,7 @@ impl Checker<'_> {
         let index = known_index.or_else(|| self.resolve_node(name))?;
         self.require_started(&[index].into(), &name.at)?;
         let known = service.unwrap_or(self.chain?.layout(&self.plan.network)).components;
-        if let Some(unknown) = run.component.as_ref().filter(|component| !known.contains(component)) {
-            let message = format!("`{name}` has no component `{unknown}`");
-            let help = did_you_mean(unknown, known.iter().map(String::as_str));
-            return self.reject(code::UNKNOWN_VALUE, &unknown.at, message, "unknown component", help);
-        }
-        let component = run.component.as_deref().or(known.first())?.clone();
+        let component = self.find_component(run.component.as_ref(), &known)?;
         let node = name.value.clone();
         Some((self.plan.node_index(name), Place::Node { node, component }))
     }

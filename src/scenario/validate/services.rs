@@ -23,7 +23,8 @@ impl Checker<'_> {
         for (name, raw) in services {
             self.check_name("service name", name, 30);
             let component = self.component(&name.with(Service::COMPONENT.to_owned()), &raw.component);
-            self.require_executable(&component.executable, &format!("service `{name}`"), &name.at);
+            let subject = format!("service `{name}`");
+            self.require_executable(code::SERVICE, &component.executable, &subject, &name.at);
             for (_, port) in raw.component.ports.iter().flat_map(|ports| &ports.0) {
                 if let Some((key, at)) = port.value.0.present.other_than(&["number"]) {
                     let message = format!("`{key}` does not apply to a service, which has no peers");
@@ -92,14 +93,11 @@ impl Checker<'_> {
     fn readiness(&mut self, raw: &At<raw::Ready>, service: &Service, variables: &Variables) -> Option<Readiness> {
         let has_only = |key| raw.present.other_than(&[key]).is_none();
         let has_pointer = (raw.request.request.iter().chain(&raw.request.grpc)).any(|text| text.contains('#'));
+        let layout = service_layout(service);
         match (&raw.log, &raw.request.transport.port) {
             (Some(text), _) if has_only("log") && !text.trim().is_empty() => Some(Readiness::Log(text.value.clone())),
-            (_, Some(port)) if has_only("port") => {
-                let known = service.component.ports.keys().map(String::as_str);
-                self.known_name("port", port.clone(), known).map(Readiness::Port)
-            }
+            (_, Some(port)) if has_only("port") => self.find_port(port, &layout).map(Readiness::Port),
             (None, _) if !has_pointer => {
-                let layout = service_layout(service);
                 let request = self.request(&raw.request, &raw.key, RequestScope::new(variables, &layout))?;
                 Some(Readiness::Request(Box::new(request)))
             }

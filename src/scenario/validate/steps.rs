@@ -136,23 +136,34 @@ impl Checker<'_> {
 
     /// Returns the key and span of a step's action, and checks that there is exactly one.
     pub(super) fn action_key<'s>(&mut self, step: &'s At<raw::Step>) -> Option<(&'static str, &'s Span)> {
-        let found = step.present.among(&ACTIONS);
-        match found.as_slice() {
+        self.only_key(&step.present, &ACTIONS, &step.at, ("step", "action"))
+    }
+
+    /// Returns the one key of `choices` that the table at the span `at` has. Reports a table with none or several.
+    /// `table` and `choice` are the nouns for the messages.
+    pub(super) fn only_key<'s>(
+        &mut self,
+        present: &'s raw::PresentKeys,
+        choices: &[&'static str],
+        at: &Span,
+        (table, choice): (&str, &str),
+    ) -> Option<(&'static str, &'s Span)> {
+        match present.among(choices).as_slice() {
             [one] => return Some(*one),
-            // The unknown key is probably a misspelled action, and has already been reported.
-            [] if step.present.other_than(&COMMON_KEYS).is_some() => {}
+            // The unknown key is probably a misspelled choice, and has already been reported.
+            [] if present.other_than(&COMMON_KEYS).is_some() => {}
             [] => {
-                let message = "this step has no action";
-                let help = format!("add one of: {}", ACTIONS.join(", "));
-                self.report(code::ONE_ACTION, &step.at, message, "missing action", help);
+                let message = format!("this {table} has no {choice}");
+                let help = format!("add one of: {}", choices.join(", "));
+                self.report(code::ONE_ACTION, at, message, &format!("missing {choice}"), help);
             }
-            [(first, _), (second, at), rest @ ..] => {
-                let message = format!("a step takes exactly one action, found `{first}` and `{second}`");
+            [(first, first_at), (second, at), rest @ ..] => {
+                let message = format!("each {table} takes exactly one {choice}, found `{first}` and `{second}`");
                 let help = "use a separate [[steps]] entry for each; steps run in file order";
-                let problem = self.report(code::ONE_ACTION, at, message, "second action", help);
-                problem.add_related(found[0].1, "first action");
+                let problem = self.report(code::ONE_ACTION, at, message, &format!("second {choice}"), help);
+                problem.add_related(first_at, format!("first {choice}"));
                 for (_, at) in rest {
-                    problem.add_related(at, "another action");
+                    problem.add_related(at, format!("another {choice}"));
                 }
             }
         }

@@ -1,3 +1,5 @@
+use std::sync::LazyLock;
+
 use trialnet_model::spec::Capabilities;
 use trialnet_model::{BackendKind, Plan};
 
@@ -11,16 +13,21 @@ fn scenario(rest: &str) -> String {
     )
 }
 
-pub(super) fn load(text: &str) -> Result<Plan, Diagnostics> {
-    let options = Options {
+/// Returns the options of a local backend that supports every feature.
+pub(crate) fn options() -> Options<'static> {
+    static CAPABILITIES: LazyLock<Capabilities> = LazyLock::new(|| Capabilities {
+        backend: "local",
+        unsupported: [].into(),
+    });
+    Options {
         seed: Some(1),
         backend: BackendKind::Local,
-        capabilities: &Capabilities {
-            backend: "local",
-            unsupported: [].into(),
-        },
-    };
-    load_text("test.toml", text, &options)
+        capabilities: &CAPABILITIES,
+    }
+}
+
+pub(crate) fn load(text: &str) -> Result<Plan, Diagnostics> {
+    load_text("test.toml", text, &options())
 }
 
 #[test]

@@ -42,13 +42,10 @@ impl Checker<'_> {
             valid &= (group.seeds.iter()).all(|seeds| self.add_seeds(chain, &members, seeds).is_some());
             keys.extend(group.peers.iter().chain(&group.seeds).map(|list| &list.key));
         }
-        let (key, help) = (
-            *keys.first().filter(|_| valid)?,
-            "remove `peers`, `topology` and `seeds`",
-        );
-        self.forbid_attached(key, "trialnet cannot choose the peers of attached pods", help)?;
+        let key = *keys.first().filter(|_| valid)?;
         if self.plan.network.links.is_empty() {
             let message = "the nodes cannot have peers: there is only one, or the chain has no peer port";
+            let help = "remove `peers`, `topology` and `seeds`";
             return self.reject(code::TOPOLOGY, key, message, "no effect", help);
         }
         link_nodes(&mut self.plan.network, chain, &defaults, pairs);

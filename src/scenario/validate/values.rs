@@ -29,6 +29,37 @@ impl Checker<'_> {
         found
     }
 
+    /// Returns `name` if it is one of `known`, and otherwise reports an unknown `what`.
+    pub(super) fn find_name<'k>(
+        &mut self,
+        code: &'static str,
+        what: &str,
+        name: &At<String>,
+        known: impl Iterator<Item = &'k str> + Clone,
+    ) -> Option<String> {
+        if known.clone().any(|known| known == name.value) {
+            return Some(name.value.clone());
+        }
+        let (message, help) = (format!("unknown {what} `{name}`"), did_you_mean(name, known));
+        self.reject(code, &name.at, message, "not defined", help)
+    }
+
+    /// Returns the component that `name` selects among the `known` ones, or the first without a name.
+    pub(crate) fn find_component(&mut self, name: Option<&At<String>>, known: &[String]) -> Option<String> {
+        let Some(name) = name else {
+            return known.first().cloned();
+        };
+        self.find_name(code::UNKNOWN_VALUE, "component", name, known.iter().map(String::as_str))
+    }
+
+    /// Reports each of `texts` that is given, but blank.
+    pub(super) fn require_non_empty(&mut self, texts: &[&Option<At<String>>]) {
+        for text in texts.iter().copied().flatten().filter(|text| text.trim().is_empty()) {
+            let (message, help) = ("this value must not be empty", "set a value, or remove the key");
+            self.report(code::OUT_OF_RANGE, &text.at, message, "empty", help);
+        }
+    }
+
     /// Returns whether `name` is a DNS-style label of at most `longest` characters. If not, reports an invalid `what`.
     pub(crate) fn check_name(&mut self, what: &str, name: &At<String>, longest: usize) -> bool {
         let valid = name.len() <= longest

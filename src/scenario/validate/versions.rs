@@ -16,39 +16,35 @@ impl Checker<'_> {
     /// Validates `[versions]` and adds the definitions to the plan.
     pub(super) fn declare_versions(&mut self, versions: &At<Named<raw::Version>>) {
         for (name, version) in &versions.0 {
-            let (binary, image, program) = (&version.binary, &version.image, &version.program);
-            let reported_version = &version.reported_version;
             if name.trim().is_empty() || name.len() > 60 || name.contains(char::is_whitespace) {
                 let message = format!("invalid version name \"{name}\"");
                 let help = "use 1 to 60 characters without whitespace, for example `[versions.\"0.38.26\"]`";
                 self.report(code::BAD_NAME, &name.at, message, "invalid name", help);
             }
-            for text in [binary, image, program, reported_version].into_iter().flatten() {
-                if text.trim().is_empty() {
-                    let message = "this value must not be empty";
-                    let help = "remove the key to use the chain's default";
-                    self.report(code::OUT_OF_RANGE, &text.at, message, "empty", help);
-                }
-            }
+            self.forbid_configuring_attached(&version.present);
+            self.require_non_empty(&[&version.reported_version]);
+            let own = self.executable(&version.executable);
             let known = self.chain.and_then(|chain| chain.version(name)).unwrap_or_default();
             // A key with a parse error must not also be reported as missing.
             let unread = |key: &str| version.present.has(key).then(String::new);
-            let text = |key: &str, own: &Option<At<String>>, known: Option<String>| {
-                own.value().or(known).or_else(|| unread(key))
-            };
+            let text = |key: &str, own: Option<String>, known: Option<String>| own.or(known).or_else(|| unread(key));
             // The file overrides the chain's defaults. On Kubernetes, a version is either an image or a binary: the
             // file's image takes precedence over any binary, and the file's binary over the chain's default image.
             let images = self.options.backend == BackendKind::Kubernetes;
-            let user = self.number_in_range(&version.user, "user", 1, 2_147_483_647);
+            let (has_binary, has_image) = (own.binary.is_some(), own.image.is_some());
             let components = version.components.iter().flat_map(|components| &components.value.0);
             let components = components.map(|(name, keys)| (name.value.clone(), self.executable(keys)));
             let version = Version {
                 components: components.collect(),
-                binary: text("binary", binary, known.binary).filter(|_| !(images && image.is_some())),
-                image: text("image", image, known.image).filter(|_| !images || image.is_some() || binary.is_none()),
-                program: text("program", program, known.program),
-                user: user.and_then(|user| u32::try_from(user).ok()),
-                reported_version: text("reported_version", reported_version, known.reported_version),
+                binary: text("binary", own.binary, known.binary).filter(|_| !(images && has_image)),
+                image: text("image", own.image, known.image).filter(|_| !(images && has_binary)),
+                program: text("program", own.program, known.program),
+                user: own.user,
+                reported_version: text(
+                    "reported_version",
+                    version.reported_version.value(),
+                    known.reported_version,
+                ),
             };
             self.plan.versions.insert(name.value.clone(), version);
         }
