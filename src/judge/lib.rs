@@ -485,10 +485,5 @@ fn format_duration(time: Ms) -> String {
 
 /// Joins items with commas, shortening a long list to its first items and a count.
 fn join_list(items: impl IntoIterator<Item = String>) -> String {
-    const SHOWN: usize = 8;
-    let items: Vec<String> = items.into_iter().collect();
-    match items.len().saturating_sub(SHOWN) {
-        0 => items.join(", "),
-        more => format!("{} and {more} more", items[..SHOWN].join(", ")),
-    }
+    trialnet_model::list(&Vec::from_iter(items), 8)
 }

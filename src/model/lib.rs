@@ -60,6 +60,16 @@ pub fn count(number: impl std::fmt::Display, noun: &str) -> String {
     }
 }
 
+/// Joins words as `a, b, c`, truncated after `limit` items.
+#[must_use]
+pub fn list<T: AsRef<str>>(items: &[T], limit: usize) -> String {
+    let shown: Vec<&str> = items.iter().take(limit).map(AsRef::as_ref).collect();
+    match items.len().saturating_sub(limit) {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
 /// Returns whether serde may omit a field, because it has its default value.
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()

@@ -233,14 +233,6 @@ pub struct MixedReport {
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::SafetyViolated => "safety violated",
-            Self::LivenessFailed => "liveness failed",
-            Self::ExpectationFailed => "expectation failed",
-            Self::Infrastructure => "infrastructure",
-            Self::Interrupted => "interrupted",
-            Self::Inconclusive => "inconclusive",
-            Self::Passed => "passed",
-        })
+        f.pad(&self.as_str().replace('-', " "))
     }
 }

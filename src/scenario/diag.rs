@@ -6,6 +6,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use miette::{Diagnostic, GraphicalReportHandler, GraphicalTheme, LabeledSpan, NamedSource, SourceCode};
+use trialnet_model::count;
+pub(crate) use trialnet_model::list;
 
 /// A byte range in a scenario file.
 pub(crate) type Span = Range<usize>;
@@ -180,15 +182,9 @@ impl Diagnostics {
     pub fn summary(&self) -> String {
         let (errors, warnings): (Vec<_>, Vec<_>) =
             (self.problems.iter()).partition(|problem| problem.severity == Severity::Error);
-        let count = |problems: &[&Problem], noun: &str| match problems.len() {
-            0 => None,
-            1 => Some(format!("1 {noun}")),
-            count => Some(format!("{count} {noun}s")),
-        };
-        let counts: Vec<_> = [count(&errors, "error"), count(&warnings, "warning")]
-            .into_iter()
-            .flatten()
-            .collect();
+        let counts = [(errors.len(), "error"), (warnings.len(), "warning")].into_iter();
+        let counts = counts.filter(|(number, _)| *number > 0);
+        let counts: Vec<_> = counts.map(|(number, noun)| count(number, noun)).collect();
         let consequence = if errors.is_empty() { "" } else { "; nothing was started" };
         let more = errors.first().or(warnings.first()).map_or_else(String::new, |problem| {
             format!(" Run `trialnet explain {}` for details.", problem.code)
@@ -283,15 +279,6 @@ pub(super) fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
         .filter(|(_, edits, similarity)| *edits <= 1 || *similarity > 0.84)
         .min_by(|a, b| a.1.cmp(&b.1).then(b.2.total_cmp(&a.2)))
         .map(|(candidate, _, _)| candidate)
-}
-
-/// Joins words as `a, b, c`, truncated after `limit` items.
-pub(super) fn list<T: AsRef<str>>(items: &[T], limit: usize) -> String {
-    let shown: Vec<&str> = items.iter().take(limit).map(AsRef::as_ref).collect();
-    match items.len().saturating_sub(limit) {
-        0 => shown.join(", "),
-        more => format!("{} and {more} more", shown.join(", ")),
-    }
 }
 
 /// Wraps text to `width` columns at spaces. Never breaks inside backticks, so that users can copy commands and keys.

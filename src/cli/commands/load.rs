@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use itertools::Itertools;
-use trialnet_model::BackendKind;
+use trialnet_model::{BackendKind, list};
 use trialnet_report::describe::count;
 use trialnet_report::ui::Ui;
 use trialnet_scenario::{Diagnostics, LoadedScenario, RenderStyle};
@@ -139,15 +139,7 @@ fn select_runs(mut runs: Vec<FileRun>, name: &str) -> Result<Vec<FileRun>> {
 }
 
 fn list_names(runs: &[FileRun]) -> String {
-    let shown = runs
-        .iter()
-        .take(MAX_NAMES)
-        .map(|(_, run)| &run.plan.scenario)
-        .join(", ");
-    match runs.len().saturating_sub(MAX_NAMES) {
-        0 => shown,
-        more => format!("{shown} and {more} more"),
-    }
+    list(&runs.iter().map(|(_, run)| &run.plan.scenario).collect_vec(), MAX_NAMES)
 }
 
 #[cfg(test)]

@@ -35,7 +35,8 @@ codes! {
         "The key requires a different type, for example a list instead of a string. `nodes` is always a list, even \
          for one node; `pick` is always a string; durations are strings with a unit; numbers are not quoted.";
     UNKNOWN_VALUE = "scenario/unknown-value", "a value is not one of the allowed keywords",
-        "Some keys accept only a fixed set of keywords. The message lists them and suggests the closest one.";
+        "Some keys accept only a fixed set of keywords, or the name of a component. The message lists them and \
+         suggests the closest one.";
     NOT_IMPLEMENTED = "scenario/not-implemented", "a keyword that this version of trialnet does not support",
         "The keyword is reserved in the scenario language, but this version of trialnet does not implement it, so it \
          is rejected instead of ignored. Use the alternative that the message names, or another version of trialnet.";

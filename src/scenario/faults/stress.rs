@@ -39,7 +39,7 @@ impl FaultTable for Stress {
                 .and(parse_bytes(memory))?,
             None => 0,
         };
-        let threads = (cpu > 0).then(|| format!("{cpu} thread{}", if cpu == 1 { "" } else { "s" }));
+        let threads = (cpu > 0).then(|| trialnet_model::count(cpu, "thread"));
         let size = (memory > 0).then(|| format!("{} of memory", format_size(memory)));
         let load: Vec<String> = threads.into_iter().chain(size).collect();
         let description = format!("stress {{targets}} with {}", load.join(" and "));

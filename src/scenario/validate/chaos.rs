@@ -1,5 +1,7 @@
 //! Validates `[chaos]`: either the parameters of a generated schedule, or an explicit schedule.
 
+use std::fmt::Display;
+
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{Action, Chaos, Fault, FaultDuration, Ms, ScheduledFault, Targets};
 
@@ -90,9 +92,9 @@ impl Checker<'_> {
         }
         let duration = self.duration_in_range(raw.duration.as_ref(), Ms::secs(1), MAX_DURATION);
         let every = self.duration_in_range(raw.every.as_ref(), Ms(50), MAX_DURATION);
-        let lasts = self.duration_range(raw.r#for.as_ref(), "for", (Ms(100), Ms::secs(3600)), DEFAULT_DURATION);
-        let latency = self.duration_range(raw.latency.as_ref(), "latency", (Ms(1), Ms::secs(60)), DEFAULT_LATENCY);
-        let percent = self.percent_range(raw.percent.as_ref());
+        let lasts = self.range(raw.r#for.as_ref(), (Ms(100), Ms::secs(3600)), DEFAULT_DURATION);
+        let latency = self.range(raw.latency.as_ref(), (Ms(1), Ms::secs(60)), DEFAULT_LATENCY);
+        let percent = self.range(raw.percent.as_ref(), (1, 90), DEFAULT_PERCENT);
         let margin = self.duration_or(&raw.margin, Ms(0)..=Ms::secs(600), DEFAULT_MARGIN);
         let kinds = self.weighted_kinds(raw);
         let budget = self.budget(raw, chaos.allow_halt);
@@ -115,19 +117,19 @@ impl Checker<'_> {
         Some(chaos::generate_schedule(&self.plan, self.plan.network.consensus, &draw))
     }
 
-    /// Validates a `[min, max]` pair of durations.
-    fn duration_range(
+    /// Validates a `[min, max]` pair within `limits`. Returns `default` if it is absent.
+    fn range<T: Copy + PartialOrd + Display>(
         &mut self,
-        range: Option<&At<Vec<At<Ms>>>>,
-        name: &str,
-        limits: (Ms, Ms),
-        default: (Ms, Ms),
-    ) -> Option<(Ms, Ms)> {
+        range: Option<&At<Vec<At<T>>>>,
+        limits: (T, T),
+        default: (T, T),
+    ) -> Option<(T, T)> {
         let Some(range) = range else { return Some(default) };
+        let name = self.text(&range.key);
         let [least, most] = range.as_slice() else {
-            let message = format!("expected two durations in `{name}`, found {}", range.len());
+            let message = format!("expected two values in `{name}`, found {}", range.len());
             let help = format!(
-                "give the minimum and the maximum: `{name} = [\"{}\", \"{}\"]`",
+                "list the minimum and the maximum; the defaults are {} and {}",
                 default.0, default.1
             );
             return self.reject_chaos(&range.at, &message, &help);
@@ -136,25 +138,9 @@ impl Checker<'_> {
         let max = self.in_range(most, name, limits.0, limits.1)?;
         if min > max {
             let message = format!("the minimum {min} is greater than the maximum {max}");
-            return self.reject_chaos(&range.at, &message, "put the shorter duration first");
+            return self.reject_chaos(&range.at, &message, "put the smaller value first");
         }
         Some((min, max))
-    }
-
-    /// Validates the `[min, max]` range of packet loss.
-    fn percent_range(&mut self, range: Option<&At<Vec<At<u64>>>>) -> Option<(u64, u64)> {
-        let Some(range) = range else {
-            return Some(DEFAULT_PERCENT);
-        };
-        match range.as_slice() {
-            [least, most] if 1 <= least.value && least.value <= most.value && most.value <= 90 => {
-                Some((least.value, most.value))
-            }
-            _ => {
-                let message = "`percent` must be a minimum and a maximum, each between 1 and 90";
-                self.reject_chaos(&range.at, message, "for example `percent = [5, 20]`")
-            }
-        }
     }
 
     /// Returns the enabled fault kinds with their weights.

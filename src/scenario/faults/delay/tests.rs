@@ -3,19 +3,7 @@ use std::fmt::Write as _;
 use proptest::prelude::*;
 
 use super::*;
-use crate::{Options, load_text};
-
-fn load(text: &str) -> Result<Plan, crate::Diagnostics> {
-    let options = Options {
-        seed: Some(1),
-        backend: BackendKind::Local,
-        capabilities: &trialnet_model::spec::Capabilities {
-            backend: "local",
-            unsupported: [].into(),
-        },
-    };
-    load_text("regions.toml", text, &options)
-}
+use crate::validate::tests::load;
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
