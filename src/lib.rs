@@ -69,9 +69,6 @@ pub use trialnet_scenario::{Diagnostics, LoadedScenario};
 /// starts `mychaind`, which serves CometBFT's RPC:
 ///
 /// ```no_run
-/// use std::collections::BTreeMap;
-///
-/// use trialnet::Plan;
 /// use trialnet::chain::*;
 ///
 /// struct MyChain;
@@ -80,6 +77,17 @@ pub use trialnet_scenario::{Diagnostics, LoadedScenario};
 ///     consensus: ConsensusModel::Bft,
 ///     ..ChainInfo::new("mychain", "My chain.", "1.0.0")
 /// };
+///
+/// const DEFINITION: &str = r#"
+/// [[components]]
+/// name = "node"
+/// executable.program = "mychaind"
+/// args = """
+/// --home {{ node.home }} --p2p {{ node.ip }}:{{ node.ports.p2p }} --rpc {{ node.ip }}:{{ node.ports.rpc }}
+/// {% for peer in peers %} --peer {{ peer.dial.p2p }} {% endfor %}
+/// """
+/// ports = { p2p.number = 26656, rpc.number = 26657 }
+/// "#;
 ///
 /// impl Chain for MyChain {
 ///     fn info(&self) -> &ChainInfo {
@@ -91,30 +99,8 @@ pub use trialnet_scenario::{Diagnostics, LoadedScenario};
 ///         Some(Version { binary, ..Version::default() })
 ///     }
 ///
-///     fn layout(&self, _network: &Network) -> NodeLayout {
-///         NodeLayout::single("node", vec![Port::new(P2P, 26656), Port::new(RPC, 26657)])
-///     }
-///
-///     fn render(
-///         &self,
-///         plan: &Plan,
-///         addresses: &Addresses,
-///         _outputs: &BTreeMap<String, JobOutput>,
-///     ) -> Result<Rendered, ChainError> {
-///         let mut rendered = Rendered::default();
-///         for (index, node) in plan.network.nodes.iter().enumerate() {
-///             let reserved = addresses_of(addresses, node)?;
-///             let mut args = vec![
-///                 format!("--home={}", home(node, reserved)?),
-///                 format!("--p2p={}", listen_address(node, reserved, P2P)?),
-///                 format!("--rpc={}", listen_address(node, reserved, RPC)?),
-///             ];
-///             let peers = dialed_peers(plan, addresses, index)?;
-///             args.extend(peers.iter().map(|(_, address)| format!("--peer={address}")));
-///             let program = resolve_program(self, plan, node, "mychaind", |_| Vec::new())?;
-///             rendered.nodes.push(single_component_spec(node, "node", program, args, Vec::new()));
-///         }
-///         Ok(rendered)
+///     fn definition(&self, _network: &Network) -> Definition {
+///         parse_definition(DEFINITION)
 ///     }
 ///
 ///     fn client(&self, connection: Connection, _queries: Option<&Queries>) -> Box<dyn NodeClient> {
@@ -132,19 +118,19 @@ pub mod chain {
         AppState, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS, Misbehavior, NodeClient, Peers,
         Rpc, RpcError, Status, Validator, ValidatorSet,
     };
+    pub use trialnet_chain::template::PLACEHOLDER;
     pub use trialnet_chain::{
-        Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem,
-        Configuration, Contracts, GenesisReports, Governance, HOME, Jailing, MembershipMethod, NodeLayout, P2P,
-        PathError, PowerTransactions, ProposalStatus, Queries, RPC, Registry, Rendered, RpcFuture, SetupJobs,
-        StateSync, Transactions, TrustOptions, ValidatorKey, ValidatorVotes, addresses_of, chain_id, dialed_peers,
-        home, listen_address, resolve_program, single_component_spec,
+        Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables,
+        ConfigProblem, Configuration, Contracts, GenesisReports, Governance, HOME, Jailing, JobOutputs,
+        MembershipMethod, P2P, PathError, PowerTransactions, ProposalStatus, Queries, RPC, Registry, RpcFuture,
+        StateSync, Transactions, TrustOptions, ValidatorKey, ValidatorVotes, chain_id, parse_definition,
     };
+    pub use trialnet_model::command::CommandLine;
+    pub use trialnet_model::definition::{Component, Definition, Executable, Handshake, Job, Port};
     pub use trialnet_model::membership::PowerChange;
     pub use trialnet_model::quorum::ConsensusModel;
     pub use trialnet_model::record::{Header, RpcFailure};
-    pub use trialnet_model::spec::{
-        Addresses, Component, File, Job, JobOutput, NodeAddresses, NodeSpec, Port, Program, WritePolicy,
-    };
+    pub use trialnet_model::spec::{Addresses, JobOutput, NodeAddresses, NodeSpec};
     pub use trialnet_model::upgrade::Proposal;
     pub use trialnet_model::{Load, Ms, Network, Node, Role, Version};
 }

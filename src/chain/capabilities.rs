@@ -2,20 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_model::spec::{Addresses, Job, JobOutput, NodeSpec};
+use trialnet_model::spec::NodeSpec;
 use trialnet_model::upgrade::Proposal;
 use trialnet_model::{Load, Ms, Network, Plan};
 
 use crate::rpc::Rpc;
-use crate::{ChainError, ConfigProblem, MembershipMethod, PathError, RpcFuture, ValidatorKey};
+use crate::{ConfigProblem, MembershipMethod, PathError, RpcFuture, ValidatorKey};
 
 /// The optional capabilities of a chain.
 #[derive(Clone, Copy, Default)]
 pub struct ChainCapabilities {
     /// Derives a node's consensus key from the seed and the node name.
     pub derive_key: Option<fn(u64, &str) -> ValidatorKey>,
-    /// Jobs that must run before the nodes' files are generated, for example to create keys.
-    pub setup: Option<&'static dyn SetupJobs>,
     /// Builds the transactions of `tx` and `load` steps.
     pub transactions: Option<&'static dyn Transactions>,
     /// Builds the transactions that deploy and call contracts.
@@ -121,24 +119,6 @@ impl Configuration for NoConfiguration {
         let message = format!("unknown key `{key}`: this chain has no settings");
         Err(ConfigProblem::of_key(message))
     }
-}
-
-/// Commands that run before the nodes start, and whose output [`Chain::render`](crate::Chain::render) needs.
-pub trait SetupJobs: Send + Sync {
-    /// Returns the next round of jobs, which run concurrently. `outputs` holds the finished jobs by name, and a job that
-    /// is among them does not run again. The engine calls this until it returns no new job.
-    ///
-    /// # Errors
-    /// If a job cannot be built from the plan and the outputs.
-    fn next_jobs(
-        &self,
-        plan: &Plan,
-        addresses: &Addresses,
-        outputs: &BTreeMap<String, JobOutput>,
-    ) -> Result<Vec<Job>, ChainError>;
-
-    /// Returns placeholder output for the setup jobs, so that a plan can be rendered without running them.
-    fn placeholder_outputs(&self, plan: &Plan) -> BTreeMap<String, JobOutput>;
 }
 
 /// The transactions of `tx` and `load` steps.

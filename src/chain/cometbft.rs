@@ -12,46 +12,32 @@
 //! the pong). Its reconnect attempts back off exponentially only after about 8 minutes.
 
 pub(crate) mod config;
-mod peers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use trialnet_model::definition::{Definition, Port};
 use trialnet_model::membership::PowerChange;
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::spec::{Addresses, Component, File, Job, JobOutput, NodeSpec, Port, Program, SOCKETS, WritePolicy};
+use trialnet_model::spec::Addresses;
 use trialnet_model::{App, Keys, Ms, Network, Node, Plan, Role, Version};
 
-use super::definition::{render_component, to_program};
-use super::keys::{Key, Purpose, ed25519};
+use super::keys::ed25519;
 use super::membership::kvstore_tx;
 use super::prometheus::METRICS;
-use super::render::{
-    GENESIS_TIME, NodeContext, file, genesis_validators, json_file, named_by_version, render_nodes, secret_file,
-    toml_table, user, volume_path,
-};
+use super::render::{GENESIS_TIME, genesis_validators, json_file, node_settings};
 use super::rpc::{CometClient, Connection, NodeClient};
-use super::template::NetworkVariables;
+use super::template::PLACEHOLDER;
 use super::tx::Kvstore;
 use super::{
-    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, ExternalKeys, HOME,
-    MembershipMethod, NodeLayout, P2P, PathError, PowerTransactions, Queries, RPC, Rendered, SetupJobs, ValidatorKey,
-    addresses_of, chain_id, genesis, home, resolve_program,
+    Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem, Configuration, ExternalKeys,
+    JobOutputs, MembershipMethod, P2P, PathError, PowerTransactions, Queries, ValidatorKey, chain_id, genesis,
+    parse_definition,
 };
-
-/// The scenario table of the external application, as error messages name it.
-const APP_TABLE: &str = "`[network.app]`";
 
 /// The [`Chain`] implementation that configures and queries CometBFT nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Cometbft;
-
-/// The name of a node's only process if the ABCI application is built into CometBFT.
-const SINGLE_COMPONENT: &str = "cometbft";
-/// The file name of the ABCI application's Unix socket, in the volume [`SOCKETS`].
-const SOCKET: &str = "app.sock";
-/// The timeout of a job that generates or prints a key. It includes the time to start a pod.
-const KEY_JOB_TIMEOUT: Ms = Ms::secs(60);
 
 /// The version to use if the scenario names none.
 const DEFAULT_VERSION: &str = "0.38.17";
@@ -93,16 +79,6 @@ pub(crate) const METRICS_KEY: &str = "instrumentation.prometheus";
 /// The configuration key that makes a node wait for a remote signer on the port [`SIGNER`].
 const SIGNER_KEY: &str = "priv_validator_laddr";
 const SIGNER: &str = "signer";
-
-/// Returns a node's ports, including those of the metrics and the signer if the network or any node sets their key.
-pub(crate) fn ports(network: &Network) -> Vec<Port> {
-    let configs = || network.nodes.iter().map(|node| &node.config).chain([&network.config]);
-    let is_set = |key| configs().any(|config| config.contains_key(key));
-    let mut ports = super::comet_ports();
-    ports.extend(is_set(METRICS_KEY).then(|| Port::new(METRICS, 26660)));
-    ports.extend(is_set(SIGNER_KEY).then(|| Port::new(SIGNER, 26659)));
-    ports
-}
 
 /// The file in which a validator records what it last signed.
 pub(crate) const SIGNING_STATE_FILE: &str = "data/priv_validator_state.json";
@@ -150,49 +126,45 @@ impl Chain for Cometbft {
         })
     }
 
-    fn layout(&self, network: &Network) -> NodeLayout {
-        match network.app {
-            Some(_) => NodeLayout {
-                ports: ports(network),
-                volumes: vec![HOME.to_owned(), SOCKETS.to_owned()],
-                components: vec![App::COMPONENT.to_owned(), App::CORE.to_owned()],
-            },
-            None => NodeLayout::single(SINGLE_COMPONENT, ports(network)),
+    fn definition(&self, network: &Network) -> Definition {
+        let mut definition = core_definition(network);
+        definition.jobs.retain(|_| network.keys == Keys::InPlace);
+        if let Some(app) = &network.app {
+            definition.components[0].name = App::CORE.into();
+            definition.components.insert(0, app.component());
+            definition.jobs.iter_mut().for_each(|job| job.component = 1);
         }
+        definition
+    }
+
+    fn variables(
+        &self,
+        plan: &Plan,
+        addresses: &Addresses,
+        outputs: &JobOutputs,
+    ) -> Result<ChainVariables, ChainError> {
+        let (mut keys, mut nodes) = (ExternalKeys::new(), Vec::new());
+        for (index, node) in plan.network.nodes.iter().enumerate() {
+            if has_own_key(plan, node) {
+                keys.insert(node.name.clone(), generated_key(plan, node, outputs)?);
+            }
+            let family = family_of(plan, &node.version);
+            nodes.push(core_variables(plan, addresses, index, family, |key| {
+                self.is_shared(key)
+            })?);
+        }
+        let (document, errors) = genesis_document(plan, &keys);
+        if let Some(error) = errors.into_iter().next() {
+            return Err(error.into());
+        }
+        let network = json!({ "genesis": json_file(&document) });
+        Ok(ChainVariables { network, nodes, keys })
     }
 
     fn default_invariants(&self, network: &Network) -> (Ms, u64) {
         let [propose, propose_delta, vote, vote_delta, ..] = consensus_timeouts(network).map(|(_, ms)| ms);
         // A round whose proposer is down takes the propose timeout plus the precommit timeout.
         super::bft_invariants(network, |round| propose + vote + round * (propose_delta + vote_delta))
-    }
-
-    fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
-        let mut programs = vec![named_by_version(node, program(plan, node)?)];
-        if let Some(app) = &plan.network.app {
-            let executable = app.component().at_version(plan, &node.version).executable;
-            programs.push(("application".to_owned(), to_program(&executable, APP_TABLE.into())));
-        }
-        Ok(programs)
-    }
-
-    fn render(
-        &self,
-        plan: &Plan,
-        addresses: &Addresses,
-        outputs: &BTreeMap<String, JobOutput>,
-    ) -> Result<Rendered, ChainError> {
-        let mut keys = ExternalKeys::new();
-        for node in validators_in_place(plan) {
-            keys.insert(node.name.clone(), generated_key(node, outputs)?);
-        }
-        let (document, errors) = genesis_document(plan, &keys);
-        if let Some(error) = errors.into_iter().next() {
-            return Err(error.into());
-        }
-        let genesis = json_file(&document);
-        let rendered = render_nodes(plan, addresses, |context| node_spec(context, &genesis))?;
-        Ok(Rendered { keys, ..rendered })
     }
 
     fn client(&self, connection: Connection, _queries: Option<&Queries>) -> Box<dyn NodeClient> {
@@ -206,7 +178,6 @@ impl Chain for Cometbft {
     fn capabilities(&self) -> ChainCapabilities {
         ChainCapabilities {
             derive_key: Some(ed25519),
-            setup: Some(&Self),
             transactions: Some(&Kvstore),
             membership: Some(MembershipMethod::Transaction(&Self)),
             ..ChainCapabilities::default()
@@ -240,52 +211,6 @@ impl Configuration for Cometbft {
     }
 }
 
-impl SetupJobs for Cometbft {
-    /// Returns the jobs for `keys = "in-place"`. For each validator, they create a consensus key in its home directory
-    /// if there is none, and print the public key.
-    fn next_jobs(
-        &self,
-        plan: &Plan,
-        addresses: &Addresses,
-        _: &BTreeMap<String, JobOutput>,
-    ) -> Result<Vec<Job>, ChainError> {
-        let job = |node: &Node| {
-            let (program, home) = (program(plan, node)?, home(node, addresses_of(addresses, node)?)?);
-            let commands = ["init", "show-validator"].map(|command| program.command(&[command, "--home", &home]));
-            Ok(Job {
-                name: key_job(node),
-                program,
-                commands: commands.into(),
-                files: Vec::new(),
-                outputs: Vec::new(),
-                env: BTreeMap::new(),
-                user: user(plan, node),
-                timeout: KEY_JOB_TIMEOUT,
-                node: Some(node.name.clone()),
-                volumes: self.layout(&plan.network).volumes,
-            })
-        };
-        validators_in_place(plan).map(job).collect()
-    }
-
-    /// Returns keys derived from the seed, as stand-ins for the public keys that the setup jobs would print.
-    fn placeholder_outputs(&self, plan: &Plan) -> BTreeMap<String, JobOutput> {
-        let output = |node: &Node| {
-            let stdout = public_key_json(&ed25519(plan.seed, &node.name))
-                .to_string()
-                .into_bytes();
-            (
-                key_job(node),
-                JobOutput {
-                    stdout,
-                    ..JobOutput::default()
-                },
-            )
-        };
-        validators_in_place(plan).map(output).collect()
-    }
-}
-
 impl PowerTransactions for Cometbft {
     /// Encodes a voting power change for the key-value application. The transaction starts with `val:` in CometBFT 0.37
     /// and with `val=ed25519!` in later versions.
@@ -295,25 +220,21 @@ impl PowerTransactions for Cometbft {
     }
 }
 
-/// Returns the validators that generate their own keys (`keys = "in-place"`), including those that join later.
-fn validators_in_place(plan: &Plan) -> impl Iterator<Item = &Node> {
-    let in_place = plan.network.keys == Keys::InPlace;
-    let nodes = plan.network.nodes.iter();
-    nodes.filter(move |node| in_place && node.role == Role::Validator)
-}
-
-/// Returns the name of the job that prints a node's public key.
-fn key_job(node: &Node) -> String {
-    format!("key/{}", node.name)
+/// Returns whether a node generates its own consensus key (`keys = "in-place"`).
+fn has_own_key(plan: &Plan, node: &Node) -> bool {
+    plan.network.keys == Keys::InPlace && node.role == Role::Validator
 }
 
 /// Parses the public key from a job's output. CometBFT's `show-validator` prints
 /// `{"type":"tendermint/PubKeyEd25519","value":"…"}`.
-fn generated_key(node: &Node, outputs: &BTreeMap<String, JobOutput>) -> Result<ValidatorKey, ChainError> {
+fn generated_key(plan: &Plan, node: &Node, outputs: &JobOutputs) -> Result<ValidatorKey, ChainError> {
     let failed = |reason: &str| ChainError::new(format!("the key of {}", node.name), reason);
-    let output = outputs.get(&key_job(node));
+    let output = outputs.get(&format!("key/{}", node.name));
     let output = output.ok_or_else(|| failed("the setup job that generates the key has not run"))?;
     let text = String::from_utf8_lossy(&output.stdout);
+    if text == PLACEHOLDER {
+        return Ok(ed25519(plan.seed, &node.name));
+    }
     let shown: Value = serde_json::from_str(text.trim()).unwrap_or_default();
     let public = match (shown["type"].as_str(), shown["value"].as_str()) {
         (Some("tendermint/PubKeyEd25519"), Some(public)) => ValidatorKey::from_base64(public),
@@ -353,87 +274,68 @@ fn consensus_timeouts(network: &Network) -> [(&'static str, u64); 7] {
     ]
 }
 
-fn node_spec(context: &NodeContext<'_>, genesis: &[u8]) -> Result<NodeSpec, ChainError> {
-    let NodeContext { plan, node, home, .. } = context;
-    let settings = context.settings().filter(|(key, _)| !Cometbft.is_shared(key));
-    let config = core_config(context, family_of(plan, &node.version), settings)?;
-    let mut files = vec![config, file("config/genesis.json", genesis)];
-    files.extend(key_files(plan, node));
-    let mut spec = context.spec(
-        SINGLE_COMPONENT,
-        program(plan, node)?,
-        &["start", "--home", home],
-        files,
-    );
-    if let Some(app) = &plan.network.app {
-        spec.components[0].name = App::CORE.into();
-        spec.components.insert(0, app_component(context, app)?);
-        spec.volumes.push(SOCKETS.into());
+/// Returns the definition of a CometBFT process, with the ports of the metrics and the signer if the network or any
+/// node sets their key.
+pub(super) fn core_definition(network: &Network) -> Definition {
+    let mut definition = parse_definition(include_str!("cometbft/definition.toml"));
+    for (key, name, number) in [(METRICS_KEY, METRICS, 26660), (SIGNER_KEY, SIGNER, 26659)] {
+        let mut configs = network.nodes.iter().map(|node| &node.config).chain([&network.config]);
+        if configs.any(|config| config.contains_key(key)) {
+            let port = Port {
+                number,
+                ..Port::default()
+            };
+            definition.components[0].ports.insert(name.to_owned(), port);
+        }
     }
-    Ok(spec)
+    definition
 }
 
-/// Returns a node's identity key, consensus key and signing state files.
-pub(super) fn key_files(plan: &Plan, node: &Node) -> Vec<File> {
-    let key = Key::derive(plan.seed, Purpose::Validator, node.key_owner());
-    let public = key.validator();
-    let validator_key = json!({
-        "address": public.address,
-        "pub_key": public_key_json(&public),
-        "priv_key": private_key_json(&key),
-    });
-    let node_key = json!({ "priv_key": private_key_json(&Key::derive(plan.seed, Purpose::Node, &node.name)) });
-    let state = json!({ "height": "0", "round": 0, "step": 0 });
-    let mut files = vec![
-        secret_file("config/node_key.json", json_file(&node_key)),
-        // Resetting this file would allow double-signing.
-        File {
-            write: WritePolicy::Once,
-            ..file(SIGNING_STATE_FILE, json_file(&state))
-        },
-    ];
-    if plan.network.keys == Keys::Seed || node.role != Role::Validator {
-        files.push(secret_file("config/priv_validator_key.json", json_file(&validator_key)));
+/// Returns the variables of [`core_definition`] for the node with this index, except for `genesis`. `is_foreign`
+/// selects the configuration keys that do not belong in `config.toml`.
+pub(super) fn core_variables(
+    plan: &Plan,
+    addresses: &Addresses,
+    index: usize,
+    family: Family,
+    is_foreign: impl Fn(&str) -> bool,
+) -> Result<Value, ChainError> {
+    let (network, node) = (&plan.network, &plan.network.nodes[index]);
+    let mut settings = node_settings(plan, node, |key, value| {
+        let checked = (!is_foreign(key)).then(|| config::check(Some(family), key, value));
+        checked.transpose()
+    })?;
+    // The template sets these keys to addresses.
+    settings.retain(|key, _| *key != SIGNER_KEY && (*key != "proxy_app" || network.app.is_none()));
+    for (key, ms) in consensus_timeouts(network) {
+        settings.entry(key).or_insert_with(|| format!("{ms}ms").into());
     }
-    files
-}
 
-/// Builds the spec of the process that runs a node's external ABCI application. The application's socket file is
-/// deleted before each start, because it cannot listen on a file that a killed process left behind.
-fn app_component(context: &NodeContext<'_>, app: &App) -> Result<Component, ChainError> {
-    let NodeContext { plan, node, .. } = context;
-    let variables = NetworkVariables::new(plan, context.addresses, &BTreeMap::new()).of_node(context.index);
-    let variables = variables.with("socket", &socket(context)?.into());
-    let component = app.component().at_version(plan, &node.version);
-    let rendered = render_component(&component, APP_TABLE.into(), &node.resources, &variables);
-    Ok(Component {
-        files: vec![File {
-            volume: SOCKETS.into(),
-            write: WritePolicy::Absent,
-            ..file(SOCKET, "")
-        }],
-        ..rendered.map_err(|error| error.of(&node.name))?
-    })
-}
-
-/// Returns the path of the Unix socket on which CometBFT connects to the external ABCI application.
-fn socket(context: &NodeContext<'_>) -> Result<String, ChainError> {
-    let directory = volume_path(context.node, context.reserved, SOCKETS)?;
-    Ok(directory.join(SOCKET).display().to_string())
-}
-
-fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
-    // `CMTHOME` (set by the official image) and `TMHOME` override `--home`; `CMT_SECTION_KEY` overrides `config.toml`.
-    let overriding_env = |_: &str| vec!["CMT".into(), "TMHOME".into()];
-    resolve_program(&Cometbft, plan, node, "cometbft", overriding_env)
-}
-
-fn public_key_json(key: &ValidatorKey) -> Value {
-    json!({ "type": "tendermint/PubKeyEd25519", "value": key.public })
-}
-
-fn private_key_json(key: &Key) -> Value {
-    json!({ "type": "tendermint/PrivKeyEd25519", "value": key.private_base64() })
+    let dialed_by_node =
+        |links: &BTreeSet<(usize, usize)>| Vec::from_iter(links.range((index, 0)..(index + 1, 0)).map(|(_, to)| *to));
+    let seeds = dialed_by_node(&network.discovery.seeds);
+    // These peers are not persistent. A seed node disconnects the nodes that dial it, so only the seed node keeps
+    // their connection open.
+    let mut discovered = network.discovery.seed_nodes();
+    let is_seed = discovered.contains(&index);
+    if !is_seed {
+        discovered.extend(dialed_by_node(&network.discovery.links));
+    }
+    let needs_pex = is_seed || !seeds.is_empty();
+    let pex = settings.entry(PEX).or_insert(needs_pex.into()).as_bool() == Some(true);
+    if needs_pex && !pex {
+        let reason = "`seeds` requires peer exchange; remove `\"p2p.pex\" = false`";
+        return Err(ChainError::of_config(node, reason));
+    }
+    if pex && (addresses.nodes.get(&node.name)).is_some_and(|own| !own.advertised.contains_key(P2P)) {
+        return Err(ChainError::of_config(
+            node,
+            "peer exchange requires Linux or Kubernetes",
+        ));
+    }
+    settings.insert("p2p.seed_mode", is_seed.into());
+    let has_own_key = has_own_key(plan, node);
+    Ok(json!({ "settings": settings, "seeds": seeds, "discovered": discovered, "has_own_key": has_own_key }))
 }
 
 /// Builds CometBFT's `genesis.json` and applies the scenario's `genesis.*` keys. Returns the document and an error for
@@ -445,7 +347,7 @@ fn genesis_document(plan: &Plan, keys: &ExternalKeys) -> (Value, Vec<PathError>)
             let key = keys.get(&node.name).cloned().unwrap_or_else(own);
             json!({
                 "address": key.address,
-                "pub_key": public_key_json(&key),
+                "pub_key": { "type": "tendermint/PubKeyEd25519", "value": key.public },
                 "power": node.power.to_string(),
                 "name": node.name,
             })
@@ -476,50 +378,6 @@ fn genesis_document(plan: &Plan, keys: &ExternalKeys) -> (Value, Vec<PathError>)
     genesis::merge_file(&mut document, genesis::scenario_file(&plan.network));
     let errors = genesis::apply(&mut document, &Value::Null, &plan.network.config);
     (document, errors)
-}
-
-/// Renders a node's CometBFT `config.toml`: trialnet's settings, overridden by the scenario's keys in `given`. All
-/// other keys keep CometBFT's defaults.
-pub(super) fn core_config<'a>(
-    context: &NodeContext<'_>,
-    family: Family,
-    given: impl Iterator<Item = (&'a String, &'a Value)>,
-) -> Result<File, ChainError> {
-    let NodeContext { plan, node, .. } = context;
-    let many = toml::Value::from(1_000);
-    let mut settings: BTreeMap<&str, toml::Value> = BTreeMap::from([
-        ("moniker", node.name.as_str().into()),
-        ("proxy_app", "persistent_kvstore".into()),
-        ("db_backend", "goleveldb".into()),
-        ("rpc.laddr", format!("tcp://{}", context.listen_address(RPC)?).into()),
-        ("p2p.laddr", format!("tcp://{}", context.listen_address(P2P)?).into()),
-        ("p2p.addr_book_strict", false.into()),
-        ("p2p.allow_duplicate_ip", true.into()),
-        ("p2p.max_num_inbound_peers", many.clone()),
-        ("p2p.max_num_outbound_peers", many),
-        // The default since 1.0. The earlier default of 100 ms can delay every consensus message by that long.
-        ("p2p.flush_throttle_timeout", "10ms".into()),
-        ("consensus.peer_gossip_sleep_duration", "20ms".into()),
-    ]);
-    settings.extend(consensus_timeouts(&plan.network).map(|(key, ms)| (key, toml::Value::from(format!("{ms}ms")))));
-    if let Ok(address) = context.listen_address(METRICS) {
-        settings.insert("instrumentation.prometheus_listen_addr", address.to_string().into());
-        // Steps scrape concurrently, and the default limit is three requests.
-        settings.insert("instrumentation.max_open_connections", 0.into());
-    }
-    for (key, value) in given {
-        let value =
-            config::check(Some(family), key, value).map_err(|problem| context.invalid_setting(key, &problem))?;
-        settings.insert(key, value);
-    }
-    if let Some(value) = settings.get_mut(SIGNER_KEY) {
-        *value = format!("tcp://{}", context.listen_address(SIGNER)?).into();
-    }
-    peers::configure(context, &mut settings)?;
-    if plan.network.app.is_some() {
-        settings.insert("proxy_app", format!("unix://{}", socket(context)?).into());
-    }
-    context.toml_file("config/config.toml", &toml_table(settings))
 }
 
 #[cfg(test)]

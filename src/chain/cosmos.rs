@@ -18,11 +18,12 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use serde_json::{Value, json};
+use trialnet_model::definition::Definition;
 use trialnet_model::membership::{ChangeMethod, PowerChange};
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::spec::{Addresses, Job, JobOutput, NodeSpec, Program};
+use trialnet_model::spec::Addresses;
 use trialnet_model::upgrade::KeyMove;
-use trialnet_model::{Action, Load, Ms, Network, Node, Plan, Step, SyncMode, Version};
+use trialnet_model::{Action, Load, Ms, Network, Plan, Step, SyncMode, Version};
 pub(crate) use tx::bech32_address;
 use tx::{Account, Candidate, STAKE, SignerData, restake, send, signed_tx, unjail};
 
@@ -33,28 +34,21 @@ use super::genesis::PREFIX as GENESIS;
 use super::keys::ed25519;
 use super::membership::has_action_id;
 use super::path::{self, PathError};
-use super::render::{
-    NodeContext, file, genesis_validators, insert, json_file, named_by_version, render_nodes, toml_table, user,
-};
+use super::render::{genesis_validators, json_file};
 use super::rpc::{CometClient, Connection, NodeClient, Rpc, RpcError};
 use super::tx::{sender, senders};
 use super::{
-    Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration,
-    Jailing, MembershipMethod, NodeLayout, PowerTransactions, Queries, Rendered, RpcFuture, SENDERS, SetupJobs,
-    Transactions, TrustOptions, ValidatorKey, chain_id, resolve_program,
+    Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem,
+    Configuration, Jailing, JobOutputs, MembershipMethod, PowerTransactions, Queries, RpcFuture, SENDERS, Transactions,
+    TrustOptions, ValidatorKey, chain_id, parse_definition,
 };
 
 /// The [`Chain`] implementation that configures and queries Cosmos SDK nodes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CosmosSdk;
 
-/// The name of a node's only process.
-const COMPONENT: &str = "node";
 /// The version to use if the scenario names none.
 const DEFAULT_VERSION: &str = "0.46.16";
-/// The name of the job that gets the default genesis from the binary, and of the directory that it creates.
-const INIT: &str = "genesis";
-const INIT_TIMEOUT: Ms = Ms::secs(60);
 
 /// The prefix of `app.toml` keys in a scenario.
 const APP: &str = "app.";
@@ -105,28 +99,48 @@ impl Chain for CosmosSdk {
         })
     }
 
-    fn layout(&self, network: &Network) -> NodeLayout {
-        NodeLayout::single(COMPONENT, cometbft::ports(network))
+    fn definition(&self, network: &Network) -> Definition {
+        let mut definition = parse_definition(include_str!("cosmos/definition.toml"));
+        let mut core = cometbft::core_definition(network);
+        definition.components[0].ports = core.components.remove(0).ports;
+        definition.files.extend(core.files);
+        definition
+    }
+
+    fn variables(
+        &self,
+        plan: &Plan,
+        addresses: &Addresses,
+        outputs: &JobOutputs,
+    ) -> Result<ChainVariables, ChainError> {
+        let (network, version) = (&plan.network, &plan.network.version);
+        if network.nodes.iter().all(|node| node.version != *version) {
+            let reason =
+                format!("no node runs the network's version {version}, whose binary must generate the genesis");
+            return Err(genesis::error(&reason));
+        }
+        let missing = || genesis::error("the `init` job that generates the genesis has not run");
+        let document = genesis::document(plan, outputs.get("genesis").ok_or_else(missing)?)?;
+        let mut nodes = Vec::new();
+        for (index, node) in network.nodes.iter().enumerate() {
+            let mut app = app_defaults(plan, addresses.nodes.get(&node.name).map(|reserved| reserved.ip));
+            for (key, value) in network.config.iter().chain(&node.config) {
+                set_app_key(&mut app, key, value)?;
+            }
+            let app = toml::to_string(&app).map_err(|error| ChainError::of_config(node, error))?;
+            let mut variables = cometbft::core_variables(plan, addresses, index, Family::V0_37, is_sdk_key)?;
+            variables["app"] = app.into();
+            nodes.push(variables);
+        }
+        Ok(ChainVariables {
+            network: json!({ "genesis": json_file(&document) }),
+            nodes,
+            ..ChainVariables::default()
+        })
     }
 
     fn default_invariants(&self, network: &Network) -> (Ms, u64) {
         Cometbft.default_invariants(network)
-    }
-
-    fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
-        Ok(vec![named_by_version(node, program(plan, node)?)])
-    }
-
-    fn render(
-        &self,
-        plan: &Plan,
-        addresses: &Addresses,
-        outputs: &BTreeMap<String, JobOutput>,
-    ) -> Result<Rendered, ChainError> {
-        let missing = || genesis::error("the `init` job that generates the genesis has not run");
-        let printed = outputs.get(INIT).ok_or_else(missing)?;
-        let genesis = json_file(&genesis::document(plan, printed)?);
-        render_nodes(plan, addresses, |context| node_spec(context, &genesis))
     }
 
     fn client(&self, connection: Connection, _queries: Option<&Queries>) -> Box<dyn NodeClient> {
@@ -140,7 +154,6 @@ impl Chain for CosmosSdk {
     fn capabilities(&self) -> ChainCapabilities {
         ChainCapabilities {
             derive_key: Some(ed25519),
-            setup: Some(&Self),
             transactions: Some(&Self),
             membership: Some(MembershipMethod::Transaction(&Self)),
             jailing: Some(&Self),
@@ -168,7 +181,7 @@ impl Configuration for CosmosSdk {
 
     fn check_paths(&self, plan: &Plan, own: &BTreeMap<String, Value>) -> Vec<PathError> {
         let mut errors = genesis::check_paths(plan);
-        let mut app = app_defaults(plan, Ipv4Addr::LOCALHOST.into());
+        let mut app = app_defaults(plan, None);
         let keys = plan.network.config.iter().chain(own);
         errors.extend(keys.filter_map(|(key, value)| set_app_key(&mut app, key, value).err()));
         errors
@@ -196,47 +209,6 @@ impl Accounts for CosmosSdk {
 
     fn address(&self, plan: &Plan, name: &str) -> String {
         account(plan, &key_name(name)).address()
-    }
-}
-
-impl SetupJobs for CosmosSdk {
-    /// Returns the job that runs the chain binary's `init` command, which prints the initial state of each SDK module.
-    fn next_jobs(&self, plan: &Plan, _: &Addresses, _: &BTreeMap<String, JobOutput>) -> Result<Vec<Job>, ChainError> {
-        let version = &plan.network.version;
-        let missing = || {
-            genesis::error(&format!(
-                "no node runs the network's version {version}, whose binary must generate the genesis"
-            ))
-        };
-        let node = plan.network.nodes.iter().find(|node| node.version == *version);
-        let node = node.ok_or_else(missing)?;
-        let init = ["init", "trialnet", "--chain-id", &chain_id(plan), "--home", INIT];
-        let program = program(plan, node)?;
-        Ok(vec![Job {
-            name: INIT.into(),
-            commands: vec![program.command(&init)],
-            program,
-            files: Vec::new(),
-            outputs: Vec::new(),
-            env: BTreeMap::new(),
-            user: user(plan, node),
-            timeout: INIT_TIMEOUT,
-            node: None,
-            volumes: Vec::new(),
-        }])
-    }
-
-    /// Returns a stand-in for the output of `init`, with only the modules that every Cosmos SDK chain has.
-    fn placeholder_outputs(&self, _plan: &Plan) -> BTreeMap<String, JobOutput> {
-        let printed = json!({ "app_message": genesis::placeholder_state() });
-        let stdout = printed.to_string().into_bytes();
-        BTreeMap::from([(
-            INIT.to_owned(),
-            JobOutput {
-                stdout,
-                ..JobOutput::default()
-            },
-        )])
     }
 }
 
@@ -318,40 +290,21 @@ fn accounts(plan: &Plan) -> Vec<String> {
     names
 }
 
-fn node_spec(context: &NodeContext<'_>, genesis: &[u8]) -> Result<NodeSpec, ChainError> {
-    let NodeContext { plan, node, home, .. } = context;
-    let core = context.settings().filter(|(key, _)| !is_sdk_key(key));
-    let mut app = app_defaults(plan, context.reserved.ip);
-    for (key, value) in context.settings() {
-        set_app_key(&mut app, key, value)?;
-    }
-    let mut files = vec![
-        cometbft::core_config(context, Family::V0_37, core)?,
-        context.toml_file("config/app.toml", &app)?,
-        file("config/genesis.json", genesis),
-    ];
-    files.extend(cometbft::key_files(plan, node));
-    Ok(context.spec(COMPONENT, program(plan, node)?, &["start", "--home", home], files))
-}
-
-/// Returns the `app.toml` settings that trialnet needs. All other keys keep the binary's defaults.
-fn app_defaults(plan: &Plan, ip: IpAddr) -> Value {
-    let mut document = toml_table([
-        ("minimum-gas-prices", format!("0{STAKE}").into()),
-        ("api.enable", false.into()),
-        ("api.address", format!("tcp://{ip}:1317").into()),
-        ("grpc.enable", false.into()),
-        ("grpc.address", format!("{ip}:9090").into()),
-        ("grpc-web.enable", false.into()),
-        ("grpc-web.address", format!("{ip}:9091").into()),
-    ]);
+/// Returns the `app.toml` settings that trialnet needs for a node at `ip`. All other keys keep the binary's defaults.
+fn app_defaults(plan: &Plan, ip: Option<IpAddr>) -> Value {
+    let ip = ip.unwrap_or(Ipv4Addr::LOCALHOST.into());
+    let mut document = json!({
+        "minimum-gas-prices": format!("0{STAKE}"),
+        "api": { "enable": false, "address": format!("tcp://{ip}:1317") },
+        "grpc": { "enable": false, "address": format!("{ip}:9090") },
+        "grpc-web": { "enable": false, "address": format!("{ip}:9091") },
+    });
     if plan.network.nodes.iter().any(|node| node.sync == SyncMode::State) {
         // SDK 0.45 refuses to snapshot a height that it will prune. A `snapshot-keep-recent` of 0 keeps all snapshots.
-        insert(&mut document, "pruning", "nothing".into());
-        insert(&mut document, "state-sync.snapshot-interval", SNAPSHOT_INTERVAL.into());
-        insert(&mut document, "state-sync.snapshot-keep-recent", 0.into());
+        document["pruning"] = "nothing".into();
+        document["state-sync"] = json!({ "snapshot-interval": SNAPSHOT_INTERVAL, "snapshot-keep-recent": 0 });
     }
-    json!(document)
+    document
 }
 
 /// Sets a key that starts with `app.` in `document`, the content of `app.toml`. Ignores all other keys.
@@ -362,12 +315,6 @@ fn set_app_key(document: &mut Value, key: &str, value: &Value) -> Result<(), Pat
         *path::entry(document, APP, key)? = value.clone();
     }
     Ok(())
-}
-
-fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
-    // Variables named after the binary, such as `SIMD_HOME`, override `config.toml` and `app.toml`.
-    let overriding_env = |binary: &str| vec![format!("{}_", binary.to_uppercase().replace(['.', '-'], "_"))];
-    resolve_program(&CosmosSdk, plan, node, "simd", overriding_env)
 }
 
 /// Sends the transaction that `make` builds for the account sequence number (nonce) `sequence`. If the node rejects it
@@ -469,11 +416,12 @@ fn owner_of_key<'a>(plan: &'a Plan, node: &'a str, step: usize) -> &'a str {
 #[cfg(test)]
 mod tests {
     use trialnet_model::membership::Membership;
+    use trialnet_model::spec::{JobOutput, NodeSpec};
     use trialnet_model::upgrade::{Gate, OnFailure, Settings, Strategy, Upgrade};
     use trialnet_model::{Tx, TxBody};
 
     use super::*;
-    use crate::sample::{addresses, plan, set_tx_steps};
+    use crate::sample::{plan, render, set_tx_steps};
     use crate::{ExternalKeys, tx_bytes};
 
     fn text<'a>(spec: &'a NodeSpec, path: &str) -> &'a str {
@@ -493,9 +441,7 @@ mod tests {
             assert_eq!(CosmosSdk.check_config("0.46.16", key, &value), Ok(()));
             plan.network.config.insert(key.into(), value);
         }
-        let rendered = CosmosSdk
-            .render(&plan, &addresses(&plan), &CosmosSdk.placeholder_outputs(&plan))
-            .unwrap();
+        let rendered = render(&plan).unwrap();
         let spec = &rendered.nodes[1];
         let app: toml::Table = text(spec, "config/app.toml").parse().unwrap();
         assert_eq!(app["api"]["enable"].as_bool(), Some(true));
@@ -592,9 +538,7 @@ mod tests {
             power("again", "full-0", 3_000_000),
         ];
         set_tx_steps(&mut plan, &all);
-        let rendered = CosmosSdk
-            .render(&plan, &addresses(&plan), &CosmosSdk.placeholder_outputs(&plan))
-            .unwrap();
+        let rendered = render(&plan).unwrap();
         let genesis: Value = serde_json::from_str(text(&rendered.nodes[0], "config/genesis.json")).unwrap();
         let balances = genesis["app_state"]["bank"]["balances"].as_array().unwrap();
         let amount = |balance: &Value| balance["coins"][0]["amount"].as_str().unwrap().parse::<u128>().unwrap();

@@ -1,27 +1,28 @@
-//! The chain that a [`Definition`] describes: renders its templates into node specs and setup jobs.
-//!
-//! Two peers each open a connection to the other, so that a restarted node reconnects at once.
+//! Renders the [`Definition`] of any chain into node specs and setup jobs.
 
 mod jobs;
+mod program;
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
-use trialnet_model::definition::{self, Definition, Executable, Handshake};
-use trialnet_model::spec::{Addresses, Component, File, JobOutput, NodeSpec, Port, Program};
+use serde_json::{Value, json};
+use trialnet_model::definition::{self, Definition, Handshake};
+use trialnet_model::spec::{Addresses, Component, File, NodeSpec, Program, SOCKETS, WritePolicy};
 use trialnet_model::{Network, Node, Plan, Resources, Start, Version};
 
-pub use self::jobs::{job_variables, placeholder_outputs};
-use crate::render::{file, last_segment, version_table};
+pub use self::jobs::{job_variables, next_jobs, placeholder_outputs};
+use self::program::resolve_component;
+pub(crate) use self::program::to_program;
 use crate::rpc::{Connection, NodeClient, QueryClient};
-use crate::template::{NetworkVariables, TemplateError, Variables};
+use crate::service::render_initial;
+use crate::template::{NetworkVariables, OMIT, PLACEHOLDER, TemplateError, Variables};
 use crate::tx::Kvstore;
 use crate::{
-    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, HOME, NodeLayout, Queries, Rendered,
-    ethereum,
+    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, HOME, JobOutputs, NodeLayout,
+    Queries, Rendered, ethereum, overrides,
 };
 
-/// The [`Chain`] implementation for all chain definitions.
+/// The [`Chain`] implementation for the definitions that scenarios supply.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Defined;
 
@@ -45,76 +46,8 @@ impl Chain for Defined {
         None
     }
 
-    fn genesis_file(&self, network: &Network) -> Option<String> {
-        network.definition.as_ref()?.genesis.clone()
-    }
-
-    fn layout(&self, network: &Network) -> NodeLayout {
-        let ports = network.definition.iter().flat_map(Definition::ports);
-        let components = network.definition.iter().flat_map(|definition| &definition.components);
-        NodeLayout {
-            ports: ports.map(|(name, port)| Port::new(name.clone(), port.number)).collect(),
-            volumes: vec![HOME.to_owned()],
-            components: components.map(|component| component.name.clone()).collect(),
-        }
-    }
-
-    fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
-        let definition = definition_of(plan)?;
-        let of_components = definition.components.iter().map(|component| {
-            let (component, table) = resolve_component(plan, node, component);
-            let name = format!("{} {}", component.name, component.version);
-            (name, to_program(&component.executable, table))
-        });
-        let own = definition.jobs.iter().filter(|job| job.executable.is_set());
-        let of_jobs = own.map(|job| {
-            (
-                format!("job {}", job.name),
-                jobs::resolve_program(plan, definition, job, node).0,
-            )
-        });
-        Ok(of_components.chain(of_jobs).collect())
-    }
-
-    fn render(
-        &self,
-        plan: &Plan,
-        addresses: &Addresses,
-        outputs: &BTreeMap<String, JobOutput>,
-    ) -> Result<Rendered, ChainError> {
-        let (definition, described) = (definition_of(plan)?, NetworkVariables::new(plan, addresses, outputs));
-        let mut rendered = Rendered::default();
-        for (index, node) in plan.network.nodes.iter().enumerate() {
-            let variables = described.of_node(index);
-            let failed = |error: TemplateError| error.of(&node.name);
-            let components = definition.components.iter().map(|component| {
-                let (component, table) = resolve_component(plan, node, component);
-                render_component(&component, table, &node.resources, &variables)
-            });
-            let mut components: Vec<Component> = components.collect::<Result<_, _>>().map_err(failed)?;
-            let mut files = render_files(&definition.files, &variables).map_err(failed)?;
-            let from_jobs = jobs::node_files(definition, node, &variables, outputs)?.into_iter();
-            files.extend(from_jobs.filter(|file| !definition.files.contains_key(&*file.path.to_string_lossy())));
-            if let Some(first) = components.first_mut() {
-                first.files = files;
-            }
-            rendered.nodes.push(NodeSpec {
-                name: node.name.clone(),
-                components,
-                volumes: vec![HOME.to_owned()],
-                started: node.start == Start::Auto,
-            });
-            for (name, port) in definition.ports() {
-                let payload = match &port.handshake {
-                    Some(Handshake::Rlpx) => ethereum::handshake_payload(plan.seed, &node.name),
-                    Some(Handshake::Bytes(bytes)) if !bytes.is_empty() => bytes.clone(),
-                    _ => continue,
-                };
-                let handshakes = rendered.handshakes.entry(node.name.clone()).or_default();
-                handshakes.insert(name.clone(), payload);
-            }
-        }
-        Ok(rendered)
+    fn definition(&self, network: &Network) -> Definition {
+        network.definition.clone().unwrap_or_default()
     }
 
     fn client(&self, connection: Connection, queries: Option<&Queries>) -> Box<dyn NodeClient> {
@@ -127,7 +60,6 @@ impl Chain for Defined {
 
     fn capabilities(&self) -> ChainCapabilities {
         ChainCapabilities {
-            setup: Some(&Self),
             transactions: Some(&Kvstore),
             ..ChainCapabilities::default()
         }
@@ -145,55 +77,149 @@ impl Configuration for Defined {
     }
 }
 
-fn definition_of(plan: &Plan) -> Result<&Definition, ChainError> {
-    let missing = || ChainError::new("the network", "the plan has no chain definition");
-    plan.network.definition.as_ref().ok_or_else(missing)
-}
+impl dyn Chain + '_ {
+    /// Returns the ports, volumes and components (processes) that each node has.
+    #[must_use]
+    pub fn layout(&self, network: &Network) -> NodeLayout {
+        NodeLayout::of(&self.definition(network).components)
+    }
 
-/// Returns a component as `node` runs it, and the name of the table that sets its program.
-fn resolve_component(plan: &Plan, node: &Node, component: &definition::Component) -> (definition::Component, String) {
-    let resolved = component.at_version(plan, &node.version);
-    let table = if resolved.version == component.version {
-        format!("`[components.{}]` of the chain definition", component.name)
-    } else {
-        version_table(&resolved.version)
-    };
-    (resolved, table)
-}
-
-/// Converts an executable to a [`Program`]. `table` names the TOML table that sets it, for error messages.
-#[must_use]
-pub fn to_program(executable: &Executable, table: String) -> Program {
-    let file_name = executable.binary.as_deref().map(|path| last_segment(path).to_owned());
-    Program::Chain {
-        binary: executable.binary.clone(),
-        image: executable.image.clone(),
-        program: executable.program.clone().or(file_name).unwrap_or_default(),
-        hint: format!("set `binary` in {table} to a name on PATH or to a path"),
-        table,
-        unset_env: Vec::new(),
+    /// Returns stand-ins for the outputs of all setup jobs, so that a plan can be rendered without running them.
+    #[must_use]
+    pub fn placeholder_outputs(&self, plan: &Plan) -> JobOutputs {
+        let jobs = self.definition(&plan.network).jobs;
+        jobs.iter().flat_map(|job| placeholder_outputs(plan, job)).collect()
     }
 }
 
-/// Renders the command line and the environment of a component. The result has no files. `table` is as for
-/// [`to_program`].
+/// Parses the definition of a chain that is written in Rust. The keys of the TOML `text` are the fields of
+/// [`Definition`].
+///
+/// # Panics
+/// If `text` is not such a document.
+#[must_use]
+pub fn parse_definition(text: &str) -> Definition {
+    toml::from_str(text).unwrap_or_else(|error| panic!("invalid chain definition: {error}"))
+}
+
+/// Generates the command line and files of each node from the chain's definition, and applies the scenario's `env`,
+/// `args`, `files` and `genesis`. The specs of the services follow those of the nodes.
 ///
 /// # Errors
-/// If a template cannot be rendered.
-pub fn render_component(
+/// If the chain cannot compute its variables, a version has no program, or a template or genesis field is invalid.
+pub fn render_network(
+    chain: &dyn Chain,
+    plan: &Plan,
+    addresses: &Addresses,
+    outputs: &JobOutputs,
+) -> Result<Rendered, ChainError> {
+    let (definition, described) = (
+        chain.definition(&plan.network),
+        NetworkVariables::new(plan, addresses, outputs),
+    );
+    let computed = chain.variables(plan, addresses, outputs)?;
+    let described = described.with_all(&computed.network);
+    let socket = (definition.components.iter()).find_map(|component| component.socket.as_ref());
+    // `trialnet render` runs no jobs, so it has no genesis to edit.
+    let has_run = outputs.values().all(|output| output.stdout != PLACEHOLDER.as_bytes());
+    let mut rendered = Rendered {
+        keys: computed.keys,
+        ..Rendered::default()
+    };
+    for (index, node) in plan.network.nodes.iter().enumerate() {
+        let unreserved = || ChainError::new(&node.name, "the backend allocated no address for this node");
+        let reserved = addresses.nodes.get(&node.name).ok_or_else(unreserved)?;
+        let mut variables = (described.of_node(index)).with_all(computed.nodes.get(index).unwrap_or(&Value::Null));
+        if let Some((directory, name)) = reserved.volumes.get(SOCKETS).zip(socket) {
+            variables = variables.with("socket", &json!(directory.join(name).to_string_lossy()));
+        }
+        let mut spec = render_node(chain, plan, &definition, node, &variables, outputs)?;
+        for component in &mut spec.components {
+            // The `config` of an upgrade cannot add a port to a running network.
+            component.ports.retain(|port| reserved.ports.contains_key(port));
+        }
+        for settings in plan.network.overrides.settings_of(node) {
+            overrides::apply_settings(&mut spec, settings, &variables).map_err(|error| error.of(&node.name))?;
+        }
+        if let Some(path) = definition.genesis.as_ref().filter(|_| has_run) {
+            overrides::apply_genesis(&mut spec, path, plan, &variables)?;
+        }
+        rendered.nodes.push(spec);
+        for (name, port) in definition.ports() {
+            let payload = match &port.handshake {
+                Some(Handshake::Rlpx) => ethereum::handshake_payload(plan.seed, &node.name),
+                Some(Handshake::Bytes(bytes)) if !bytes.is_empty() => bytes.clone(),
+                _ => continue,
+            };
+            let handshakes = rendered.handshakes.entry(node.name.clone()).or_default();
+            handshakes.insert(name.clone(), payload);
+        }
+    }
+    for service in &plan.services {
+        rendered.nodes.push(render_initial(service, &described.shared)?);
+    }
+    Ok(rendered)
+}
+
+/// Renders the components and files of one node. The files belong to the component that runs the node's version, so
+/// that they are replaced with it, or else to the component that starts first.
+fn render_node(
+    chain: &dyn Chain,
+    plan: &Plan,
+    definition: &Definition,
+    node: &Node,
+    variables: &Variables,
+    outputs: &JobOutputs,
+) -> Result<NodeSpec, ChainError> {
+    let failed = |error: TemplateError| error.of(&node.name);
+    let mut components = Vec::new();
+    for component in &definition.components {
+        let (component, program) = resolve_component(chain, plan, node, component, None)?;
+        components.push(render_component(&component, program, &node.resources, variables).map_err(failed)?);
+    }
+    let mut files = render_files(&definition.files, variables).map_err(failed)?;
+    let signing_state = chain.info().signing_state_files.unwrap_or_default();
+    for file in &mut files {
+        // Resetting such a file would allow double-signing.
+        if signing_state.iter().any(|path| file.path.as_os_str() == *path) {
+            file.write = WritePolicy::Once;
+        }
+    }
+    let mut from_jobs = jobs::node_files(definition, node, variables, outputs)?;
+    from_jobs.retain(|file| files.iter().all(|other| other.path != file.path));
+    let owner = (definition.components.iter()).position(definition::Component::runs_node_version);
+    if let Some(owner) = components.get_mut(owner.unwrap_or(0)) {
+        owner.files.extend(files.into_iter().chain(from_jobs));
+    }
+    Ok(NodeSpec {
+        name: node.name.clone(),
+        components,
+        volumes: NodeLayout::of(&definition.components).volumes,
+        started: node.start == Start::Auto,
+    })
+}
+
+/// Renders the command line and the environment of a component that runs `program`.
+pub(crate) fn render_component(
     component: &definition::Component,
-    table: String,
+    program: Program,
     resources: &Resources,
     variables: &Variables,
 ) -> Result<Component, TemplateError> {
+    // A process cannot listen on a socket file that a killed process left behind.
+    let socket = component.socket.iter().map(|name| File {
+        volume: SOCKETS.into(),
+        write: WritePolicy::Absent,
+        ..file(name, "")
+    });
     Ok(Component {
         name: component.name.clone(),
-        program: to_program(&component.executable, table),
+        program,
         version: component.version.clone(),
         args: variables.render_args(&component.args)?,
         env: render_env(&component.env, variables)?,
         ports: component.ports.keys().cloned().collect(),
-        files: Vec::new(),
+        files: socket.collect(),
         user: component.executable.user,
         resources: resources.clone(),
     })
@@ -207,22 +233,35 @@ fn render_env(
     templates.iter().map(render).collect()
 }
 
+/// Describes a file in a node's home directory that the backend overwrites with `content` each time the node starts.
+fn file(path: &str, content: impl Into<Vec<u8>>) -> File {
+    File {
+        volume: HOME.into(),
+        path: path.into(),
+        content: content.into(),
+        secret: false,
+        write: WritePolicy::Always,
+    }
+}
+
 /// The words that mark a file as secret if its path contains one.
 const SECRET_NAMES: [&str; 5] = ["key", "secret", "jwt", "mnemonic", "password"];
 
 /// Renders templates, given by path, as files in the home directory. A file is secret if its template mentions
-/// `private`, or its path suggests a secret.
-///
-/// # Errors
-/// If a template cannot be rendered.
-pub fn render_files(templates: &BTreeMap<String, String>, variables: &Variables) -> Result<Vec<File>, TemplateError> {
-    let render = |(path, template): (&String, &String)| {
-        Ok(File {
+/// `private`, or its path suggests a secret. It is left out if its template renders as `omit`.
+pub(crate) fn render_files(
+    templates: &BTreeMap<String, String>,
+    variables: &Variables,
+) -> Result<Vec<File>, TemplateError> {
+    let mut files = Vec::new();
+    for (path, template) in templates {
+        let content = variables.render(template)?;
+        files.extend((content.trim() != OMIT).then(|| File {
             secret: template.contains("private") || SECRET_NAMES.iter().any(|word| path.contains(word)),
-            ..file(path, variables.render(template)?)
-        })
-    };
-    templates.iter().map(render).collect()
+            ..file(path, content)
+        }));
+    }
+    Ok(files)
 }
 
 #[cfg(test)]

@@ -3,37 +3,31 @@
 //! Each peer connection is opened from one side only: by the node that comes later in the plan's node list. That node
 //! reconnects within a second, so connecting from both sides would gain nothing.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use trialnet_model::definition::Definition;
 use trialnet_model::membership::PowerChange;
 use trialnet_model::misbehave::Spec;
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::spec::{Addresses, JobOutput, NodeSpec, Program};
-use trialnet_model::{BackendKind, Ms, Network, Node, Plan, Version};
+use trialnet_model::spec::Addresses;
+use trialnet_model::{Ms, Network, Node, Plan, Version};
 
 use super::config::ValueKind::{self, AtLeast, Managed, Matching, Text};
 use super::config::{BLOCK_TIME, LISTENS, NODE_NAME, PEERS};
 use super::keys::{Key, Purpose, ed25519};
 use super::membership::kvstore_tx;
-use super::render::{
-    GENESIS_TIME, NodeContext, file, genesis_validators, json_file, named_by_version, render_nodes, secret_file,
-    version_table,
-};
+use super::render::{GENESIS_TIME, genesis_validators, json_file, node_settings};
 use super::rpc::{CometClient, Connection, NodeClient};
 use super::tx::Kvstore;
 use super::{
-    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, MembershipMethod, NodeLayout, P2P,
-    PowerTransactions, Queries, RPC, Rendered, ValidatorKey, chain_id, comet_ports, topology,
+    Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem, Configuration, JobOutputs,
+    MembershipMethod, PowerTransactions, Queries, ValidatorKey, chain_id, parse_definition, topology,
 };
 
 /// The [`Chain`] implementation that configures and queries trialnet's built-in nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Devnode;
-
-/// The name of a devnode's only process.
-const COMPONENT: &str = "devnode";
 
 const MISBEHAVE: &str = "misbehave";
 /// The configuration key for the block height at which a node exits.
@@ -93,8 +87,17 @@ impl Chain for Devnode {
         })
     }
 
-    fn layout(&self, _network: &Network) -> NodeLayout {
-        NodeLayout::single(COMPONENT, comet_ports())
+    fn definition(&self, _network: &Network) -> Definition {
+        parse_definition(include_str!("devnode/definition.toml"))
+    }
+
+    fn variables(&self, plan: &Plan, _: &Addresses, _: &JobOutputs) -> Result<ChainVariables, ChainError> {
+        let nodes = plan.network.nodes.iter().map(|node| node_variables(plan, node));
+        Ok(ChainVariables {
+            network: json!({ "genesis": json_file(&genesis(plan)) }),
+            nodes: nodes.collect::<Result<_, _>>()?,
+            ..ChainVariables::default()
+        })
     }
 
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
@@ -112,20 +115,6 @@ impl Chain for Devnode {
         let propose = time("timeout_propose", (2 * block + 200).max(400));
         let vote = time("timeout_precommit", block.max(200));
         super::bft_invariants(network, |round| (propose + vote) * (2 + round) / 2)
-    }
-
-    fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
-        Ok(vec![named_by_version(node, program(plan, node))])
-    }
-
-    fn render(
-        &self,
-        plan: &Plan,
-        addresses: &Addresses,
-        _outputs: &BTreeMap<String, JobOutput>,
-    ) -> Result<Rendered, ChainError> {
-        let genesis = json_file(&genesis(plan));
-        render_nodes(plan, addresses, |context| node_spec(context, &genesis))
     }
 
     fn client(&self, connection: Connection, _queries: Option<&Queries>) -> Box<dyn NodeClient> {
@@ -158,68 +147,25 @@ impl PowerTransactions for Devnode {
     }
 }
 
-fn node_spec(context: &NodeContext<'_>, genesis: &[u8]) -> Result<NodeSpec, ChainError> {
-    let NodeContext { plan, node, home, .. } = context;
-    let key = Key::derive(plan.seed, Purpose::Validator, &node.name);
-    let files = vec![
-        file("config.json", json_file(&config(context)?)),
-        file("genesis.json", genesis),
-        secret_file("key.json", json_file(&json!({ "private_key": key.seed_base64() }))),
-    ];
-    Ok(context.spec(COMPONENT, program(plan, node), &["devnode", "--home", home], files))
-}
-
-/// Returns the trialnet binary that the scenario sets for the node's version, or else trialnet's own executable.
-fn program(plan: &Plan, node: &Node) -> Program {
-    match plan.versions.get(&node.version) {
-        Some(Version {
-            binary, image, program, ..
-        }) if binary.is_some() || (image.is_some() && plan.backend == BackendKind::Kubernetes) => Program::Chain {
-            binary: binary.clone(),
-            image: image.clone(),
-            program: program.clone().unwrap_or_else(|| "trialnet".into()),
-            hint: "a devnode's `binary` must be a build of trialnet; omit it to use the running trialnet".into(),
-            table: version_table(&node.version),
-            unset_env: Vec::new(),
-        },
-        _ => Program::Trialnet,
-    }
-}
-
-/// Builds the node's `config.json`.
-fn config(context: &NodeContext<'_>) -> Result<Value, ChainError> {
-    let NodeContext { plan, node, .. } = context;
-    let peers = context.peers.iter().map(|(peer, address)| {
-        let key = ed25519(plan.seed, &peer.name);
-        json!({ "name": peer.name, "public_key": key.public, "address": address.to_string() })
-    });
+fn node_variables(plan: &Plan, node: &Node) -> Result<Value, ChainError> {
+    let settings = node_settings(plan, node, |key, value| {
+        check(key, value)?;
+        if key != MISBEHAVE {
+            return Ok(Some(value.clone()));
+        }
+        let mut peers = misbehaviors(value)?.into_iter().flat_map(|spec| spec.peers);
+        match peers.find(|peer| plan.node_index(peer).is_none()) {
+            Some(unknown) => Err(ConfigProblem::of_value(format!("it names the unknown node {unknown}"))),
+            None => Ok(Some(json!(list(value)))),
+        }
+    })?;
     let version = plan.versions.get(&node.version);
     let reported = version.and_then(|version| version.reported_version.as_ref());
-    let mut config = json!({
-        "name": node.name,
-        "chain_id": chain_id(plan),
-        "p2p_listen": context.listen_address(P2P)?.to_string(),
-        "rpc_listen": context.listen_address(RPC)?.to_string(),
-        "peers": Value::from_iter(peers),
-        "block_time": format!("{}ms", plan.network.block_time.0),
-        "version": reported.unwrap_or(&node.version),
-    });
-    for (key, value) in context.settings() {
-        let invalid = |problem| context.invalid_setting(key, &problem);
-        check(key, value).map_err(invalid)?;
-        config[key] = value.clone();
-        if key == MISBEHAVE {
-            let mut peers = misbehaviors(value)
-                .map_err(invalid)?
-                .into_iter()
-                .flat_map(|spec| spec.peers);
-            if let Some(unknown) = peers.find(|peer| plan.node_index(peer).is_none()) {
-                return Err(context.config_error(format!("`{key}` names the unknown node {unknown}")));
-            }
-            config[key] = list(value).into();
-        }
-    }
-    Ok(config)
+    Ok(json!({
+        "key_seed": Key::derive(plan.seed, Purpose::Validator, &node.name).seed_base64(),
+        "reported_version": reported.unwrap_or(&node.version),
+        "settings": settings,
+    }))
 }
 
 fn genesis(plan: &Plan) -> Value {
@@ -270,9 +216,10 @@ fn duration(text: &str) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_model::spec::{NodeSpec, Program};
 
     use super::*;
-    use crate::sample::{addresses, plan};
+    use crate::sample::{plan, render};
     use crate::{ExternalKeys, validator_key};
 
     fn parsed(spec: &NodeSpec, path: &str) -> Value {
@@ -288,7 +235,7 @@ mod tests {
         plan.network.nodes[2]
             .config
             .insert("misbehave".into(), json!("crash@15"));
-        let rendered = Devnode.render(&plan, &addresses(&plan), &BTreeMap::new()).unwrap();
+        let rendered = render(&plan).unwrap();
         let spec = &rendered.nodes[2];
         assert_eq!(spec.components[0].program, Program::Trialnet);
         assert_eq!(spec.components[0].args, ["devnode", "--home", "homes/validator-2/home"]);
@@ -315,7 +262,7 @@ mod tests {
         let mut plan = plan("devnode", 1, 0);
         plan.network.nodes[0].version = "0.2.0".into();
         let report = |plan: &Plan| {
-            let rendered = Devnode.render(plan, &addresses(plan), &BTreeMap::new()).unwrap();
+            let rendered = render(plan).unwrap();
             parsed(&rendered.nodes[0], "config.json")["version"].clone()
         };
         assert_eq!(report(&plan), "0.2.0");

@@ -30,44 +30,33 @@ pub(super) use handshake::auth as handshake_payload;
 use keys::Key;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use trialnet_model::definition::Definition;
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::spec::{Addresses, JobOutput, NodeSpec, Port, Program};
+use trialnet_model::spec::{Addresses, NodeSpec};
 use trialnet_model::{Call, Load, Ms, Network, Node, Plan, Role, Version};
 use tx::Transaction;
 
 use super::keys::Purpose;
-use super::render::{
-    NodeContext, genesis_validators, insert, json_file, named_by_version, render_nodes, secret_file, toml_table,
-};
+use super::render::{genesis_validators, json_file, node_settings};
 use super::rpc::{Connection, EthClient, NodeClient, Rpc, RpcError};
 use super::tx::{sender, senders};
 use super::{
-    BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Contracts,
-    GenesisReports, MembershipMethod, NodeLayout, P2P, Queries, RPC, Rendered, RpcFuture, Transactions, ValidatorKey,
-    ValidatorVotes, chain_id, resolve_program,
+    BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem,
+    Configuration, Contracts, GenesisReports, JobOutputs, MembershipMethod, Queries, RpcFuture, Transactions,
+    ValidatorKey, ValidatorVotes, chain_id, parse_definition,
 };
 
 /// The [`Chain`] implementation that configures and queries geth nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Ethereum;
 
-/// The name of a node's only process.
-const COMPONENT: &str = "geth";
 /// The path of the configuration file, relative to the node's home.
 const CONFIG: &str = "config.toml";
 /// The geth version to use if the scenario names none: the last release that supports Clique.
 const DEFAULT_VERSION: &str = "1.13.15";
 
-/// The genesis timestamp: 2025-01-01 in Unix seconds, as for the other chains. Clique only requires it to be at least
-/// one block period before the first block.
-const GENESIS_TIME: i64 = 1_735_689_600;
-/// The block gas limit.
-const GAS_LIMIT: i64 = 30_000_000;
 /// The balance of each genesis account in wei: a million ether.
 const BALANCE: u128 = 1_000_000 * 10_u128.pow(18);
-/// Clique's epoch length: the number of blocks between checkpoint blocks, which list all validators. EIP-225 suggests
-/// this value.
-const EPOCH: i64 = 30_000;
 
 /// The milliseconds per sealer of Clique's random delay (`wiggleTime` in `consensus/clique/clique.go`). Before it signs
 /// a block out of turn, a sealer waits for up to this time multiplied by the number of sealers that form a majority.
@@ -121,8 +110,32 @@ impl Chain for Ethereum {
         })
     }
 
-    fn layout(&self, _network: &Network) -> NodeLayout {
-        NodeLayout::single(COMPONENT, vec![Port::new(P2P, 30303), Port::new(RPC, 8545)])
+    fn definition(&self, _network: &Network) -> Definition {
+        parse_definition(include_str!("ethereum/definition.toml"))
+    }
+
+    fn variables(&self, plan: &Plan, _: &Addresses, _: &JobOutputs) -> Result<ChainVariables, ChainError> {
+        let sealers = sealers(plan);
+        // 32 vanity bytes, the sealers, and 65 bytes for a signature, which the genesis block leaves empty.
+        let extra_data = [vec![0; 32], sealers.concat(), vec![0; 65]].concat();
+        let funded = funded(plan).into_iter().map(|account| (account, BALANCE));
+        let balances = funded.chain(genesis::account_balances(plan));
+        let balances: BTreeMap<_, _> = balances.map(|(account, wei)| (account, format!("{wei:#x}"))).collect();
+        let nodes = plan
+            .network
+            .nodes
+            .iter()
+            .map(|node| node_variables(plan, node, &sealers));
+        Ok(ChainVariables {
+            network: json!({
+                "network_id": network_id(plan),
+                "extra_data": json!(extra_data).to_string(),
+                "balances": balances,
+                "password": keys::PASSWORD,
+            }),
+            nodes: nodes.collect::<Result<_, _>>()?,
+            ..ChainVariables::default()
+        })
     }
 
     /// Returns defaults for (`max_stall`, `max_lag`). Both allow ten seconds for geth to notice that its peers are
@@ -134,27 +147,6 @@ impl Chain for Ethereum {
         let block = network.block_time.0;
         let stall = FORCE_SYNC_MS + 3 * block + 2 * majority * WIGGLE + 5_000;
         (Ms(stall), 3 + (FORCE_SYNC_MS + 2_000).div_ceil(block.max(1)))
-    }
-
-    fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
-        Ok(vec![named_by_version(node, program(plan, node)?)])
-    }
-
-    fn render(
-        &self,
-        plan: &Plan,
-        addresses: &Addresses,
-        _outputs: &BTreeMap<String, JobOutput>,
-    ) -> Result<Rendered, ChainError> {
-        let genesis = genesis(plan);
-        let handshake = |node: &Node| {
-            let payload = handshake_payload(plan.seed, &node.name);
-            (node.name.clone(), BTreeMap::from([(P2P.to_owned(), payload)]))
-        };
-        Ok(Rendered {
-            handshakes: plan.network.nodes.iter().map(handshake).collect(),
-            ..render_nodes(plan, addresses, |context| node_spec(context, &genesis))?
-        })
     }
 
     fn client(&self, connection: Connection, _queries: Option<&Queries>) -> Box<dyn NodeClient> {
@@ -375,115 +367,19 @@ fn sealers(plan: &Plan) -> Vec<[u8; 20]> {
     sealers
 }
 
-/// Returns whether `key` belongs to the validator whose turn it is to sign block 1; `false` if there is only one.
-fn seals_first_block(plan: &Plan, key: &Key) -> bool {
-    let sealers = sealers(plan);
-    sealers.len() > 1 && sealers[1] == key.account()
-}
-
-/// Returns the `Eth.Genesis.*` settings that all nodes share. Fork heights are omitted because they can differ by node.
-fn genesis(plan: &Plan) -> Vec<(String, toml::Value)> {
-    // 32 vanity bytes, the sealers in address order, and 65 bytes for a signature, which the genesis block leaves
-    // empty.
-    let extra = [vec![0; 32], sealers(plan).concat(), vec![0; 65]].concat();
-    let extra: Vec<toml::Value> = extra.into_iter().map(|byte| i64::from(byte).into()).collect();
-    let period = i64::try_from(plan.network.block_time.0 / 1_000).unwrap_or(1);
-    let id = i64::try_from(network_id(plan)).unwrap_or(1);
-    let mut keys: Vec<(String, toml::Value)> = [
-        ("Timestamp", GENESIS_TIME.into()),
-        ("Difficulty", "0x1".into()),
-        ("GasLimit", GAS_LIMIT.into()),
-        ("ExtraData", extra.into()),
-        ("Config.ChainID", id.into()),
-        ("Config.Clique.Period", period.into()),
-        ("Config.Clique.Epoch", EPOCH.into()),
-    ]
-    .map(|(key, value): (&str, toml::Value)| (format!("Eth.Genesis.{key}"), value))
-    .into();
-    let funded = funded(plan).into_iter().map(|account| (account, BALANCE));
-    let balance = |(account, wei): (String, u128)| {
-        let key = format!("{}0x{account}.Balance", genesis::ALLOC);
-        (key, format!("{wei:#x}").into())
-    };
-    keys.extend(funded.chain(genesis::account_balances(plan)).map(balance));
-    keys
-}
-
-fn node_spec(context: &NodeContext<'_>, genesis: &[(String, toml::Value)]) -> Result<NodeSpec, ChainError> {
-    let NodeContext { plan, node, home, .. } = context;
-    let mut files = vec![
-        context.toml_file(CONFIG, &config_table(context, genesis)?)?,
-        secret_file("nodekey", node_key(plan.seed, &node.name).0),
-    ];
-    let [config, node_key, password] = [CONFIG, "nodekey", "password"].map(|name| format!("{home}/{name}"));
-    let network = network_id(plan).to_string();
-    let verbosity = context.setting(config::VERBOSITY).and_then(Value::as_u64);
-    let verbosity = verbosity.unwrap_or(3).to_string();
-    let mut args = vec!["--config", &config, "--nodekey", &node_key, "--networkid", &network];
-    args.extend(["--cache", "64", "--nat", "none", "--nodiscover", "--ipcdisable"]);
-    args.extend(["--verbosity", &verbosity]);
+/// Returns the template variables of one node. `sealers` are those of the genesis, in turn order.
+fn node_variables(plan: &Plan, node: &Node, sealers: &[[u8; 20]]) -> Result<Value, ChainError> {
+    let mut settings = node_settings(plan, node, |key, value| {
+        let value = config::check(key, value)?;
+        Ok((key != config::VERBOSITY && !forks::is_scheduled(key)).then_some(value))
+    })?;
+    let forks = forks::keys(&plan.network.config, &node.config);
+    settings.extend(forks.iter().map(|(key, height)| (key.as_str(), height.clone())));
     let key = Key::derive(plan.seed, Purpose::Validator, node.key_owner());
-    let account = key.address();
+    let seals_first_block = sealers.get(1) == Some(&key.account());
     // A future sealer has its key from the start. Other nodes reject its blocks until it is voted in.
-    if plan.ever_validates(node) {
-        let keystore = key.keystore_file(seals_first_block(plan, &key));
-        files.push(secret_file("keystore/sealer.json", json_file(&keystore)));
-        files.push(secret_file("password", keys::PASSWORD));
-        args.extend(["--mine", "--unlock", &account, "--password", &password]);
-    }
-    Ok(context.spec(COMPONENT, program(plan, node)?, &args, files))
-}
-
-fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
-    // Since geth 1.13, variables such as `GETH_DATADIR` override the config file.
-    resolve_program(&Ethereum, plan, node, "geth", |_| vec!["GETH_".into()])
-}
-
-fn config_table(context: &NodeContext<'_>, genesis: &[(String, toml::Value)]) -> Result<toml::Table, ChainError> {
-    let NodeContext { plan, node, home, .. } = context;
-    let enode = |peer: &Node| Key::derive(plan.seed, Purpose::Node, &peer.name).public();
-    let peers = context.peers.iter();
-    let peers = Vec::from_iter(peers.map(|(peer, address)| format!("enode://{}@{address}", enode(peer))));
-    let max_peers = i64::try_from(peers.len().max(1)).unwrap_or(1);
-    let (rpc, p2p) = (context.listen_address(RPC)?, context.listen_address(P2P)?);
-    let account = Key::derive(plan.seed, Purpose::Validator, node.key_owner()).address();
-    let id = i64::try_from(network_id(plan)).unwrap_or(1);
-    let modules = ["admin", "clique", "eth", "net", "txpool", "web3"];
-    let mut document = toml_table([
-        ("Eth.NetworkId", id.into()),
-        ("Eth.SyncMode", "full".into()),
-        // Write every state to disk at once. Otherwise a killed node would restart many blocks behind.
-        ("Eth.NoPruning", true.into()),
-        ("Eth.Miner.Etherbase", format!("0x{account}").into()),
-        ("Node.DataDir", home.as_str().into()),
-        ("Node.UserIdent", node.name.as_str().into()),
-        ("Node.IPCPath", "".into()),
-        ("Node.InsecureUnlockAllowed", true.into()),
-        ("Node.HTTPHost", rpc.ip().to_string().into()),
-        ("Node.HTTPPort", i64::from(rpc.port()).into()),
-        ("Node.HTTPVirtualHosts", vec!["*"].into()),
-        ("Node.HTTPModules", modules.to_vec().into()),
-        // The Engine API is unused but cannot be disabled.
-        ("Node.AuthAddr", "127.0.0.1".into()),
-        ("Node.AuthPort", 0.into()),
-        ("Node.P2P.ListenAddr", p2p.to_string().into()),
-        ("Node.P2P.NoDiscovery", true.into()),
-        ("Node.P2P.MaxPeers", max_peers.into()),
-        // Allow all peer slots to be used for outbound connections.
-        ("Node.P2P.DialRatio", 1.into()),
-        ("Node.P2P.StaticNodes", peers.clone().into()),
-        ("Node.P2P.TrustedNodes", peers.into()),
-    ]);
-    for (key, value) in genesis.iter().chain(&forks::keys(&plan.network.config, &node.config)) {
-        insert(&mut document, key, value.clone());
-    }
-    for (key, value) in context.settings() {
-        let value = config::check(key, value).map_err(|problem| context.invalid_setting(key, &problem))?;
-        if key != config::VERBOSITY && !forks::is_scheduled(key) {
-            insert(&mut document, key, value);
-        }
-    }
-    Ok(document)
+    let keystore = (plan.ever_validates(node)).then(|| json_file(&key.keystore_file(seals_first_block)));
+    Ok(json!({ "settings": settings, "account": key.address(), "keystore": keystore }))
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The chains that trialnet can run. Each implements [`Chain`] to define its nodes' components and files, its RPC
-//! client and its consensus model, independently of the backend that runs the nodes.
+//! The chains that trialnet can run. Each implements [`Chain`] to supply its definition, its RPC client and its
+//! consensus model, independently of the backend that runs the nodes.
 
 mod accounts;
 mod capabilities;
@@ -34,31 +34,27 @@ use std::fmt;
 pub use accounts::describe_accounts;
 pub use capabilities::{
     Accounts, BalanceQueries, Balances, ChainCapabilities, Configuration, Contracts, GenesisReports, Governance,
-    Jailing, ProposalStatus, SetupJobs, StateSync, Transactions, TrustOptions,
+    Jailing, ProposalStatus, StateSync, Transactions, TrustOptions,
 };
 pub use config::ConfigProblem;
+pub use definition::{next_jobs, parse_definition, render_network};
 use futures::future::BoxFuture;
 pub use genesis::parse as parse_genesis;
 pub use keys::{ValidatorKey, validator_key};
 pub use membership::{MembershipMethod, PowerTransactions, ValidatorVotes, power_tx};
-pub use overrides::{add_job_env, render_network};
 pub use path::PathError;
 pub use registry::{Registry, chain_by_name};
-pub use render::{
-    ChainError, HOME, addresses_of, chain_id, dialed_peers, home, listen_address, resolve_program,
-    single_component_spec,
-};
+pub use render::{ChainError, HOME, chain_id};
 use rpc::{Connection, NodeClient, RpcError};
 pub use trialnet_model::link::Handshakes;
 pub use trialnet_model::query::{BuiltinClient, Queries};
 
+use trialnet_model::definition::{Component, Definition};
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::spec::{Addresses, JobOutput, NodeSpec, Port, Program};
+use trialnet_model::spec::{Addresses, JobOutput, NodeSpec, Port, SOCKETS};
 use trialnet_model::{Ms, Network, Node, NodeName, Plan, Role, Version};
 pub use tx::{SENDERS, load_tx, tx_bytes};
 
-/// The name under which the [`Registry`] has the chain that renders chain definitions.
-pub const CUSTOM: &str = trialnet_model::definition::Definition::CHAIN;
 /// The name of the node's port that serves RPC requests.
 pub const RPC: &str = "rpc";
 /// The name of the node's port that its peers connect to.
@@ -66,6 +62,9 @@ pub const P2P: &str = "p2p";
 
 /// The future result of an RPC call to a node.
 pub type RpcFuture<'a, T> = BoxFuture<'a, Result<T, RpcError>>;
+
+/// The output of the finished setup jobs, by name: `JOB`, or `JOB/NODE` if the job ran for each node.
+pub type JobOutputs = BTreeMap<String, JobOutput>;
 
 /// A chain: how its nodes are configured, started and queried. Add an implementation to the [`Registry`] to use it in
 /// scenarios.
@@ -76,8 +75,27 @@ pub trait Chain: Send + Sync {
     /// Returns the built-in binary and image for a version, or `None` if the scenario must define the version.
     fn version(&self, name: &str) -> Option<Version>;
 
-    /// Returns the ports, volumes and components (processes) that each node has.
-    fn layout(&self, network: &Network) -> NodeLayout;
+    /// Returns the components, ports, setup jobs and file templates of the network's nodes. Peers connect to the port
+    /// [`P2P`]. The definition's `name`, `queries`, `fatal_log_patterns` and `blocks_need_txs` apply only to a
+    /// scenario's own definition; [`Self::info`] and [`Self::client`] take their place.
+    ///
+    /// If the definition names no `genesis` file, the chain's [`Configuration`] receives a scenario's `genesis`.
+    fn definition(&self, network: &Network) -> Definition;
+
+    /// Computes further variables for the templates of the definition's components and files, after its jobs have run.
+    /// Equal arguments must give equal values, so derive keys from the plan's seed. If no job was run, as in
+    /// `trialnet render`, each output is [`template::PLACEHOLDER`].
+    ///
+    /// # Errors
+    /// If a node's configuration or the genesis cannot be generated.
+    fn variables(
+        &self,
+        _plan: &Plan,
+        _addresses: &Addresses,
+        _outputs: &JobOutputs,
+    ) -> Result<ChainVariables, ChainError> {
+        Ok(ChainVariables::default())
+    }
 
     /// Returns the peer connections as pairs of indices into `nodes`: (node that connects, node that accepts).
     ///
@@ -98,34 +116,8 @@ pub trait Chain: Send + Sync {
         )
     }
 
-    /// Returns the binaries that a node runs, each with a display name such as `version 0.38.17`.
-    ///
-    /// # Errors
-    /// If the plan names no binary or image for the node's version.
-    fn programs(&self, _plan: &Plan, _node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
-        Ok(Vec::new())
-    }
-
-    /// Generates the command line and files of each node. `outputs` holds the output of each [`SetupJobs::next_jobs`]
-    /// job, by job name. Equal arguments must give equal bytes, so derive keys from the plan's seed.
-    ///
-    /// # Errors
-    /// If a node or the genesis cannot be rendered.
-    fn render(
-        &self,
-        plan: &Plan,
-        addresses: &Addresses,
-        outputs: &BTreeMap<String, JobOutput>,
-    ) -> Result<Rendered, ChainError>;
-
-    /// Creates the RPC client for one node. `queries` is `None` unless the chain is a chain definition.
+    /// Creates the RPC client for one node. `queries` is `None` unless the scenario supplies the definition.
     fn client(&self, connection: Connection, queries: Option<&Queries>) -> Box<dyn NodeClient>;
-
-    /// Returns the path, relative to a node's home, of a JSON file to which trialnet applies a scenario's `genesis`
-    /// after [`Self::render`]. With the default of `None`, the chain's [`Configuration`] receives those settings.
-    fn genesis_file(&self, _network: &Network) -> Option<String> {
-        None
-    }
 
     /// Returns the validation rules for a scenario's `config` keys. The default rejects every key.
     fn configuration(&self) -> &dyn Configuration {
@@ -219,6 +211,17 @@ impl ChainInfo {
     }
 }
 
+/// The template variables that a chain computes in Rust.
+#[derive(Clone, Debug, Default)]
+pub struct ChainVariables {
+    /// The variables of all nodes, as a JSON object.
+    pub network: serde_json::Value,
+    /// The variables of each node in plan order, as JSON objects. May be empty.
+    pub nodes: Vec<serde_json::Value>,
+    /// The public consensus keys that setup jobs generated.
+    pub keys: ExternalKeys,
+}
+
 /// The resources that a backend reserves for each node.
 #[derive(Clone, Debug)]
 pub struct NodeLayout {
@@ -231,21 +234,23 @@ pub struct NodeLayout {
 }
 
 impl NodeLayout {
-    /// Returns the layout of a node with one component and only the [`HOME`] volume.
-    #[must_use]
-    pub fn single(component: &str, ports: Vec<Port>) -> Self {
+    /// Returns the layout of a node or a service that has these components.
+    fn of(components: &[Component]) -> Self {
+        let ports = components.iter().flat_map(|component| &component.ports);
+        let sockets = components.iter().any(|component| component.socket.is_some());
+        let volumes = std::iter::once(HOME).chain(sockets.then_some(SOCKETS));
         Self {
-            ports,
-            volumes: vec![HOME.to_owned()],
-            components: vec![component.to_owned()],
+            ports: ports.map(|(name, port)| Port::new(name.clone(), port.number)).collect(),
+            volumes: volumes.map(str::to_owned).collect(),
+            components: components.iter().map(|component| component.name.clone()).collect(),
         }
     }
 }
 
-/// The output of [`Chain::render`]: everything that is needed to start and probe the nodes.
+/// The output of [`render_network`]: everything that is needed to start and probe the nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rendered {
-    /// The command lines and files of each node, in plan order.
+    /// The command lines and files of each node in plan order, and then of each service.
     pub nodes: Vec<NodeSpec>,
     /// The public consensus keys that validators generated themselves (`keys = "in-place"`).
     pub keys: ExternalKeys,
@@ -255,11 +260,6 @@ pub struct Rendered {
 
 /// The public consensus keys that nodes generated themselves instead of deriving them from the seed, by node name.
 pub type ExternalKeys = BTreeMap<NodeName, ValidatorKey>;
-
-/// Returns CometBFT's default P2P and RPC ports.
-fn comet_ports() -> Vec<Port> {
-    vec![Port::new(P2P, 26656), Port::new(RPC, 26657)]
-}
 
 /// Returns [`Chain::default_invariants`] for a Tendermint-style chain. `failed_round_ms` maps a round number to the
 /// milliseconds that the round takes if its proposer is down.

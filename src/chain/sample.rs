@@ -101,6 +101,15 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
     }
 }
 
+/// Renders a plan with [`addresses`] and placeholders for the outputs of its jobs.
+///
+/// # Errors
+/// As [`render_network`].
+pub fn render(plan: &Plan) -> Result<Rendered, ChainError> {
+    let chain = chain_by_name(&plan.network.chain);
+    render_network(chain, plan, &addresses(plan), &chain.placeholder_outputs(plan))
+}
+
 /// Returns addresses like those that the local backend reserves, without proxies.
 #[must_use]
 pub fn addresses(plan: &Plan) -> Addresses {

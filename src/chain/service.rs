@@ -2,7 +2,7 @@
 
 use trialnet_model::command::CommandLine;
 use trialnet_model::service::{Service, ServiceStart};
-use trialnet_model::spec::{NodeSpec, Port, Program};
+use trialnet_model::spec::{NodeSpec, Program};
 
 use crate::definition::{render_component, render_files, to_program};
 use crate::template::{TemplateError, Variables};
@@ -11,19 +11,13 @@ use crate::{ChainError, HOME, NodeLayout};
 /// Returns the ports, the volume and the component of a service.
 #[must_use]
 pub fn service_layout(service: &Service) -> NodeLayout {
-    let ports = service.component.ports.iter();
-    let ports = ports.map(|(name, port)| Port::new(name.clone(), port.number));
-    NodeLayout::single(Service::COMPONENT, ports.collect())
+    NodeLayout::of(std::slice::from_ref(&service.component))
 }
 
 /// Returns the binary or image that a service runs.
 #[must_use]
 pub fn service_program(service: &Service) -> Program {
-    to_program(&service.component.executable, table_name(service))
-}
-
-fn table_name(service: &Service) -> String {
-    format!("`[services.{}]`", service.name)
+    to_program(&service.component.executable, format!("`[services.{}]`", service.name))
 }
 
 /// Renders the command line and the files of a service. `variables` are those of the network.
@@ -32,7 +26,12 @@ fn table_name(service: &Service) -> String {
 /// If a template cannot be rendered, for example because it uses a value that does not exist yet.
 pub fn render_service(service: &Service, variables: &Variables) -> Result<NodeSpec, TemplateError> {
     let variables = variables.clone().with_service(&service.name);
-    let mut component = render_component(&service.component, table_name(service), &service.resources, &variables)?;
+    let mut component = render_component(
+        &service.component,
+        service_program(service),
+        &service.resources,
+        &variables,
+    )?;
     component.files = render_files(&service.files, &variables)?;
     Ok(NodeSpec {
         name: service.name.clone(),

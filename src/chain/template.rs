@@ -20,6 +20,9 @@ pub use self::network::{NetworkVariables, placeholder_addresses};
 /// reads it cannot be checked completely before the run.
 pub const PLACEHOLDER: &str = "<output>";
 
+/// The value of the variable `omit`. A file whose template renders as this text is not written.
+pub(crate) const OMIT: &str = "<omit>";
+
 /// The characters that are special on a command line. Inside the output of an expression, each is replaced with a
 /// character from Unicode's private use area until the line has been split, so that a value stays in one argument.
 const SPECIAL: &str = " \t\r\n'\"\\#";
@@ -71,6 +74,12 @@ impl Variables {
     pub fn with(mut self, name: &str, value: &Json) -> Self {
         self.0.insert(name.to_owned(), from_json(value));
         self
+    }
+
+    /// Returns these variables with one more for each key of the JSON object `table`.
+    pub(crate) fn with_all(self, table: &Json) -> Self {
+        let entries = table.as_object().into_iter().flatten();
+        entries.fold(self, |variables, (name, value)| variables.with(name, value))
     }
 
     /// Returns these variables with the table `networks`, which holds the variables of each network by name. Adds
@@ -220,7 +229,29 @@ fn environment(escape: fn(String) -> String) -> Environment<'static> {
         let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds.into());
         humantime::format_rfc3339_seconds(time).to_string()
     });
+    environment.add_filter("set_toml", move |text: &str, settings: Value| {
+        set_toml(text, &settings).map_err(|error| invalid(&error))
+    });
+    environment.add_global("omit", OMIT);
     environment
+}
+
+/// Returns the TOML document `text` with the values of `settings`, a table whose keys are dotted paths.
+fn set_toml(text: &str, settings: &Value) -> Result<String, Box<dyn std::error::Error>> {
+    let mut document: toml::Table = text.parse()?;
+    let settings: BTreeMap<String, toml::Value> = serde_json::from_value(serde_json::to_value(settings)?)?;
+    for (path, value) in settings {
+        let mut sections = path.split('.');
+        let (key, mut table) = (sections.next_back().unwrap_or_default(), &mut document);
+        for section in sections {
+            let inner = table.entry(section).or_insert_with(|| toml::Table::new().into());
+            table = inner
+                .as_table_mut()
+                .ok_or_else(|| format!("`{section}` in `{path}` is not a table"))?;
+        }
+        table.insert(key.to_owned(), value);
+    }
+    Ok(toml::to_string(&document)?)
 }
 
 fn replacements() -> impl Iterator<Item = (char, char)> {
@@ -366,6 +397,18 @@ mod tests {
         let template = json!(["{{ height }}", "{{ height | hex }}", { "at": "{{ height }}{{ 1 > 0 }}" }, false]);
         let rendered = variables().render_json(&template).unwrap();
         assert_eq!(rendered, json!([16, "0x10", { "at": "16true" }, false]));
+    }
+
+    #[test]
+    fn set_toml_replaces_and_adds_dotted_keys() {
+        let render = |settings: Json| {
+            let template = "{% filter set_toml(config) %}a.b = 1\na.c = {{ height }}{% endfilter %}";
+            variables().with("config", &settings).render(template)
+        };
+        let rendered = render(json!({ "a.b": 0.0, "d": ["x"] })).unwrap();
+        assert_eq!(rendered, "d = [\"x\"]\n\n[a]\nb = 0.0\nc = 16\n");
+        let error = render(json!({ "a.b.c": 1 })).unwrap_err();
+        assert!(error.message.contains("`b` in `a.b.c` is not a table"), "{error}");
     }
 
     #[test]

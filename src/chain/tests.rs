@@ -1,32 +1,19 @@
 //! Shared helpers for the chain tests, and tests that apply to all chains.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::*;
-use crate::sample::{addresses, plan};
+use crate::sample::{addresses, plan, render};
 
 #[test]
 fn rendering_is_deterministic_and_depends_on_the_seed() {
     for chain in ["devnode", "cometbft", "ethereum"] {
         let mut plan = plan(chain, 4, 1);
-        let addresses = addresses(&plan);
-        let one = chain_by_name(chain)
-            .render(&plan, &addresses, &BTreeMap::new())
-            .unwrap();
-        assert_eq!(
-            one,
-            chain_by_name(chain)
-                .render(&plan, &addresses, &BTreeMap::new())
-                .unwrap()
-        );
+        let one = render(&plan).unwrap();
+        assert_eq!(one, render(&plan).unwrap());
         assert_eq!(one.nodes.len(), 5);
         plan.seed += 1;
-        assert_ne!(
-            one,
-            chain_by_name(chain)
-                .render(&plan, &addresses, &BTreeMap::new())
-                .unwrap()
-        );
+        assert_ne!(one, render(&plan).unwrap());
     }
 }
 
@@ -34,9 +21,7 @@ fn rendering_is_deterministic_and_depends_on_the_seed() {
 fn all_nodes_have_the_same_genesis() {
     for chain in ["devnode", "cometbft"] {
         let plan = plan(chain, 4, 1);
-        let rendered = chain_by_name(chain)
-            .render(&plan, &addresses(&plan), &BTreeMap::new())
-            .unwrap();
+        let rendered = render(&plan).unwrap();
         let geneses: BTreeSet<&[u8]> = rendered
             .nodes
             .iter()
@@ -52,9 +37,7 @@ fn all_nodes_have_the_same_genesis() {
 fn keys_are_secret_files() {
     for chain in ["devnode", "cometbft"] {
         let plan = plan(chain, 1, 0);
-        let rendered = chain_by_name(chain)
-            .render(&plan, &addresses(&plan), &BTreeMap::new())
-            .unwrap();
+        let rendered = render(&plan).unwrap();
         for file in &rendered.nodes[0].components[0].files {
             let key = file.path.to_str().unwrap().ends_with("key.json");
             assert_eq!(file.secret, key, "{}", file.path.display());
@@ -67,17 +50,13 @@ fn error_names_the_missing_address() {
     for chain in ["devnode", "cometbft", "ethereum"] {
         let plan = plan(chain, 2, 0);
         let mut short = addresses(&plan);
-        short.nodes.remove("validator-1");
-        let error = chain_by_name(chain)
-            .render(&plan, &short, &BTreeMap::new())
-            .unwrap_err();
-        assert_eq!(error.subject, "validator-1");
+        short.nodes.remove("validator-0");
+        let error = render_network(chain_by_name(chain), &plan, &short, &JobOutputs::new()).unwrap_err();
+        assert_eq!(error.subject, "validator-0");
         let mut short = addresses(&plan);
         short.links.clear();
-        let error = chain_by_name(chain)
-            .render(&plan, &short, &BTreeMap::new())
-            .unwrap_err();
-        assert!(error.reason.contains("the connection to validator-"), "{error}");
+        let error = render_network(chain_by_name(chain), &plan, &short, &JobOutputs::new()).unwrap_err();
+        assert!(error.reason.contains("peer.dial.p2p"), "{error}");
     }
 }
 

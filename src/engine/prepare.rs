@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use trialnet_chain::observe::pod::Settings as ObserverSettings;
 use trialnet_chain::service::service_layout;
 use trialnet_chain::{
-    Chain, ChainError, ExternalKeys, NodeLayout, RPC, Rendered, add_job_env, observe, render_network, validator_key,
+    Chain, ChainError, ExternalKeys, NodeLayout, RPC, Rendered, next_jobs, observe, render_network, validator_key,
 };
 use trialnet_model::command::CommandLine;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
@@ -108,18 +108,15 @@ async fn run_jobs(
     addresses: &Addresses,
 ) -> Result<BTreeMap<String, JobOutput>, InfraError> {
     let mut outputs = BTreeMap::new();
-    while let Some(setup) = chain.capabilities().setup {
-        let jobs = setup.next_jobs(plan, addresses, &outputs);
-        let mut jobs = jobs.context(InfraCode::Render, "cannot generate a setup job")?;
-        jobs.retain(|job| !outputs.contains_key(&job.name));
+    loop {
+        let jobs =
+            next_jobs(chain, plan, addresses, &outputs).context(InfraCode::Render, "cannot generate a setup job")?;
         if jobs.is_empty() {
-            break;
+            return Ok(outputs);
         }
-        add_job_env(&mut jobs, plan, addresses, &outputs);
         let finished = try_join_all(jobs.iter().map(|job| deployer.run_job(job))).await?;
         outputs.extend(jobs.into_iter().map(|job| job.name).zip(finished));
     }
-    Ok(outputs)
 }
 
 /// Builds placeholder specs for existing pods that the run attaches to. The specs contain only the RPC port.

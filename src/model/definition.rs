@@ -1,4 +1,4 @@
-//! Chain definitions: how to set up, start and query the nodes of a chain that has no adapter in Rust.
+//! Chain definitions: how to set up, start and query the nodes of a chain.
 //!
 //! Strings described as templates are rendered with the variables that `docs/templates.md` lists.
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::CommandLine;
 use crate::query::Queries;
-use crate::{Ms, Plan};
+use crate::{Ms, Plan, Role};
 
 /// A validated chain definition, with the contents of the files that it refers to.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ pub struct Definition {
 }
 
 impl Definition {
-    /// The value of [`Network::chain`](crate::Network::chain) if a definition describes the chain.
+    /// The value of [`Network::chain`](crate::Network::chain) if the scenario supplies the definition.
     pub const CHAIN: &str = "custom";
 
     /// Returns the name of the version that nodes run by default: that of the component with the port `rpc`.
@@ -91,12 +91,13 @@ impl Executable {
 
 /// One process of a node, with its own log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Component {
     /// The component's name, unique in the node.
     pub name: String,
     /// The program to run, unless a version of the scenario replaces it.
     pub executable: Executable,
-    /// The name of the version that `executable` has.
+    /// The name of the version that `executable` has; see also [`Self::runs_node_version`].
     pub version: String,
     /// The template of the program's arguments.
     pub args: CommandLine,
@@ -104,9 +105,24 @@ pub struct Component {
     pub env: BTreeMap<String, String>,
     /// The ports that the process listens on, by a name that is unique in the node.
     pub ports: BTreeMap<String, Port>,
+    /// The file name of a Unix socket that the process listens on, which is deleted before each start. The template
+    /// variable `socket` is its path.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub socket: Option<String>,
+    /// Templates of the prefixes of environment variables that would override the program's flags and files. They are
+    /// removed from an image's environment. The only template variable is `program`, the program's file name.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unset_env: Vec<String>,
 }
 
 impl Component {
+    /// Returns whether the component runs the binary or image of its node's version, because it has neither a version
+    /// nor a binary or image of its own.
+    #[must_use]
+    pub const fn runs_node_version(&self) -> bool {
+        self.version.is_empty() && !self.executable.is_set()
+    }
+
     /// Returns this component with the program that it runs on a node that has `version`. The program comes from that
     /// version, or else from the network's version, or else from the component itself.
     #[must_use]
@@ -132,6 +148,7 @@ impl Component {
 
 /// A TCP port of a component.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Port {
     /// The default number; the backend may assign another.
     pub number: u16,
@@ -153,11 +170,15 @@ pub enum Handshake {
 
 /// Commands that run to completion before the nodes start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Job {
     /// The job's name, unique in the definition.
     pub name: String,
     /// Whether the job runs in the home of each node, or once in an empty directory.
     pub per_node: bool,
+    /// The role of the nodes for which a `per_node` job runs; `None` for all nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub role: Option<Role>,
     /// The template of the commands, one per line.
     pub run: CommandLine,
     /// The index of the component whose program runs the job, unless `executable` is set.

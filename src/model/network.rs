@@ -24,7 +24,7 @@ pub struct Network {
     /// Whether the chain jails validators automatically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub jails: bool,
-    /// The definition of a chain that has no adapter of its own.
+    /// The scenario's chain definition; `None` for a chain that is written in Rust, which supplies its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition: Option<Definition>,
     /// The default version of the nodes; a key of [`Plan::versions`](crate::Plan::versions).
@@ -165,7 +165,8 @@ impl App {
             version: source.rsplit('/').next().unwrap_or_default().to_owned(),
             args: self.args.clone(),
             env: self.env.clone(),
-            ports: BTreeMap::new(),
+            socket: Some("app.sock".to_owned()),
+            ..Component::default()
         }
     }
 }

@@ -96,13 +96,6 @@ impl Program {
         let names = paths.into_iter().filter_map(|path| path.rsplit('/').next());
         names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
     }
-
-    /// Returns the command that runs this program with `args`, for a [`Job`].
-    #[must_use]
-    pub fn command(&self, args: &[&str]) -> Vec<String> {
-        let name = self.aliases().into_iter().take(1);
-        name.chain(args.iter().map(|&arg| arg.to_owned())).collect()
-    }
 }
 
 /// A file that a component needs.

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use trialnet_chain::clock::Clock;
 use trialnet_chain::observe::{Config, Target, observe};
 use trialnet_chain::rpc::{Client, ClientFactory, Rpc, Status};
-use trialnet_chain::{chain_by_name, validator_key};
+use trialnet_chain::{chain_by_name, render_network, validator_key};
 use trialnet_model::link::LinkId;
 use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, NodeAddresses, NodeSpec, Program};
@@ -104,8 +104,7 @@ impl Net {
                 .links
                 .insert(link, via(SocketAddr::new(IpAddr::V4(ip(*to)), 26656)));
         }
-        let specs = chain_by_name(&plan.network.chain)
-            .render(&plan, &addresses, &BTreeMap::new())
+        let specs = render_network(chain_by_name(&plan.network.chain), &plan, &addresses, &BTreeMap::new())
             .unwrap()
             .nodes;
         for spec in &specs {

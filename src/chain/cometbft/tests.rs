@@ -1,5 +1,9 @@
+use trialnet_model::spec::{File, JobOutput, NodeSpec, Program, SOCKETS, WritePolicy};
+
 use super::*;
-use crate::sample::{addresses, plan};
+use crate::keys::{Key, Purpose};
+use crate::sample::{addresses, plan, render};
+use crate::{next_jobs, render_network};
 
 fn file<'a>(spec: &'a NodeSpec, path: &str) -> &'a File {
     let files = &spec.components[0].files;
@@ -35,7 +39,7 @@ fn recognizes_supported_versions() {
 #[test]
 fn renders_node_files() {
     let plan = plan("cometbft", 4, 1);
-    let rendered = Cometbft.render(&plan, &addresses(&plan), &BTreeMap::new()).unwrap();
+    let rendered = render(&plan).unwrap();
     let spec = &rendered.nodes[1];
     assert_eq!(spec.name, "validator-1");
     let component = &spec.components[0];
@@ -73,14 +77,14 @@ fn node_config_overrides_network_config_and_defaults() {
         ("mempool.size".to_owned(), json!(7)),
     ]);
     plan.network.nodes[1].config = BTreeMap::from([("mempool.size".to_owned(), json!(8))]);
-    let rendered = Cometbft.render(&plan, &addresses(&plan), &BTreeMap::new()).unwrap();
+    let rendered = render(&plan).unwrap();
     let (one, other) = (config(&rendered.nodes[0]), config(&rendered.nodes[1]));
     assert_eq!(one["consensus"]["timeout_propose"].as_str(), Some("700ms"));
     assert_eq!(one["consensus"]["timeout_precommit"].as_str(), Some("500ms"));
     assert_eq!(one["mempool"]["size"].as_integer(), Some(7));
     assert_eq!(other["mempool"]["size"].as_integer(), Some(8));
     plan.network.config.insert("p2p.seed_mode".into(), json!(true));
-    let error = Cometbft.render(&plan, &addresses(&plan), &BTreeMap::new()).unwrap_err();
+    let error = render(&plan).unwrap_err();
     assert!(error.reason.contains("p2p.seed_mode"), "{error}");
 }
 
@@ -99,7 +103,7 @@ fn renders_keys_in_nested_sections() {
             },
         );
         plan.network.config = BTreeMap::from([("storage.pruning.interval".to_owned(), json!("20s"))]);
-        let rendered = Cometbft.render(&plan, &addresses(&plan), &BTreeMap::new()).unwrap();
+        let rendered = render(&plan).unwrap();
         assert_eq!(
             config(&rendered.nodes[0])["storage"]["pruning"]["interval"].as_str(),
             Some("20s")
@@ -108,7 +112,7 @@ fn renders_keys_in_nested_sections() {
         assert!(genesis["consensus_params"]["feature"].is_object());
     }
     plan.versions.clear();
-    let error = Cometbft.render(&plan, &addresses(&plan), &BTreeMap::new()).unwrap_err();
+    let error = render(&plan).unwrap_err();
     assert!(
         error.to_string().contains("storage.pruning.interval") || error.reason.contains("[versions"),
         "{error}"
@@ -157,7 +161,7 @@ fn genesis_keys_go_into_the_genesis() {
         ("genesis.app_state.owner".to_owned(), json!("me")),
     ]);
     assert_eq!(Cometbft.initial_height(&plan.network), Some(1000));
-    let rendered = Cometbft.render(&plan, &addresses(&plan), &BTreeMap::new()).unwrap();
+    let rendered = render(&plan).unwrap();
     let genesis = parsed(&rendered.nodes[0], "config/genesis.json");
     assert_eq!(genesis["initial_height"], "1000");
     assert_eq!(
@@ -173,7 +177,7 @@ fn peer_exchange_uses_advertised_addresses_and_seeds_replace_persistent_peers() 
     let mut plan = plan("cometbft", 2, 1);
     plan.network.discovery.seeds = [(0, 2)].into();
     plan.network.discovery.links = [(0, 1), (1, 0)].into();
-    let rendered = Cometbft.render(&plan, &addresses(&plan), &BTreeMap::new()).unwrap();
+    let rendered = render(&plan).unwrap();
     let p2p = |node: usize, key: &str| config(&rendered.nodes[node])["p2p"][key].clone();
     let entry = |name| format!("{}@127.77.0.1:36656", Key::derive(plan.seed, Purpose::Node, name).id());
     assert_eq!(
@@ -186,4 +190,50 @@ fn peer_exchange_uses_advertised_addresses_and_seeds_replace_persistent_peers() 
     assert_eq!(p2p(2, "seed_mode"), true.into());
     let both = format!("{},{}", entry("validator-0"), entry("validator-1"));
     assert_eq!(p2p(2, "persistent_peers"), both.into());
+}
+
+#[test]
+fn validators_generate_their_keys_with_the_core_binary_next_to_an_external_application() {
+    let mut plan = plan("cometbft", 1, 1);
+    plan.network.keys = Keys::InPlace;
+    plan.network.app = Some(App {
+        binary: Some("/opt/appd".into()),
+        args: trialnet_model::command::CommandLine::Text("--listen {{ socket }}".into()),
+        ..App::default()
+    });
+    let mut addresses = addresses(&plan);
+    for reserved in addresses.nodes.values_mut() {
+        reserved.volumes.insert(SOCKETS.into(), "../socks".into());
+    }
+    let [job] = next_jobs(&Cometbft, &plan, &addresses, &JobOutputs::new())
+        .unwrap()
+        .try_into()
+        .unwrap();
+    assert_eq!(
+        job.commands[1],
+        ["cometbft", "show-validator", "--home", "homes/validator-0/home"]
+    );
+
+    let key = ed25519(1, "another");
+    let output = JobOutput {
+        stdout: json!({ "type": "tendermint/PubKeyEd25519", "value": key.public })
+            .to_string()
+            .into(),
+        ..JobOutput::default()
+    };
+    let outputs = JobOutputs::from([(job.name, output)]);
+    assert_eq!(next_jobs(&Cometbft, &plan, &addresses, &outputs).unwrap(), []);
+    let mut rendered = render_network(&Cometbft, &plan, &addresses, &outputs).unwrap();
+    assert_eq!(rendered.keys["validator-0"], key);
+    for (spec, has_key) in rendered.nodes.iter_mut().zip([false, true]) {
+        let app = spec.components.remove(0);
+        assert_eq!(app.args, ["--listen", "../socks/app.sock"]);
+        assert_eq!(app.files[0].write, WritePolicy::Absent);
+        assert_eq!(config(spec)["proxy_app"].as_str(), Some("unix://../socks/app.sock"));
+        let mut files = spec.components[0].files.iter();
+        assert_eq!(
+            files.any(|file| file.path.ends_with("priv_validator_key.json")),
+            has_key
+        );
+    }
 }

@@ -13,6 +13,7 @@ use super::{GENESIS, account, accounts, import, operator};
 use crate::accounts::key_name;
 use crate::keys::ed25519;
 use crate::render::{GENESIS_TIME, genesis_validators};
+use crate::template::PLACEHOLDER;
 use crate::{ChainError, PathError, chain_id, genesis, path};
 
 /// The genesis path of the number of recent blocks over which missed signatures count toward jailing.
@@ -27,6 +28,7 @@ pub(super) fn document(plan: &Plan, printed: &JobOutput) -> Result<Value, ChainE
     let missing = || error("the output of the binary's `init` command has no `app_message`");
     // Which of the two streams has the state depends on the SDK version.
     let state = app_state(&printed.stdout).or_else(|| app_state(&printed.stderr));
+    let state = state.or_else(|| (printed.stdout == PLACEHOLDER.as_bytes()).then(placeholder_state));
     let mut state = imported_state(plan).or(state).ok_or_else(missing)?;
     let placeholder = state == placeholder_state();
     add_accounts_and_validators(plan, &mut state)?;

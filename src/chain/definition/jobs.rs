@@ -4,63 +4,66 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use trialnet_model::definition::{self, Definition};
-use trialnet_model::spec::{Addresses, File, Job, JobOutput, Program, WritePolicy};
+use trialnet_model::spec::{Addresses, File, Job, JobOutput, WritePolicy};
 use trialnet_model::{Node, Plan};
 
-use super::{Defined, definition_of, render_env, render_files, resolve_component, to_program};
-use crate::render::{file, secret_file};
+use super::program::{resolve_job, with_program};
+use super::{file, render_env, render_files};
 use crate::template::{NetworkVariables, PLACEHOLDER, TemplateError, Variables};
-use crate::{ChainError, HOME, SetupJobs};
+use crate::{Chain, ChainError, HOME, JobOutputs};
 
-type Outputs = BTreeMap<String, JobOutput>;
 /// File contents by relative path.
 type Contents = BTreeMap<String, Vec<u8>>;
 
-impl SetupJobs for Defined {
-    fn next_jobs(&self, plan: &Plan, addresses: &Addresses, outputs: &Outputs) -> Result<Vec<Job>, ChainError> {
-        let definition = definition_of(plan)?;
+/// Returns the next round of the chain's setup jobs, which run concurrently; empty once `outputs` has all of them.
+///
+/// # Errors
+/// If a job has no program, or one of its templates or inputs is invalid.
+pub fn next_jobs(
+    chain: &dyn Chain,
+    plan: &Plan,
+    addresses: &Addresses,
+    outputs: &JobOutputs,
+) -> Result<Vec<Job>, ChainError> {
+    let definition = chain.definition(&plan.network);
+    let build = |job: &definition::Job| -> Result<Vec<Job>, ChainError> {
         let described = NetworkVariables::new(plan, addresses, outputs);
-        let is_pending = |job: &&definition::Job| instances(plan, job).any(|(name, _)| !outputs.contains_key(&name));
-        let build = |job: &definition::Job| -> Result<Vec<Job>, ChainError> {
-            let built = instances(plan, job).map(|instance| build_job(plan, job, instance, &described, outputs));
-            built.collect()
-        };
-        if let Some(job) = definition.jobs.iter().find(is_pending) {
-            return build(job);
-        }
-        // A node never overwrites a file with an input, because it may hold state. A last job without commands
-        // therefore replaces the files that earlier jobs left at the same paths.
-        let Some(last) = definition.jobs.iter().rfind(|job| job.per_node) else {
-            return Ok(Vec::new());
-        };
-        let mut jobs = build(&definition::Job {
-            name: "copy_inputs".to_owned(),
-            per_node: true,
-            inputs: definition.inputs.clone(),
-            timeout: last.timeout,
-            ..definition::Job::default()
-        })?;
-        let is_genesis = |file: &File| definition.genesis.as_deref().map(Path::new) == Some(file.path.as_path());
-        jobs.retain(|job| !job.files.iter().all(is_genesis));
-        Ok(jobs)
+        let pending = instances(plan, job).filter(|(name, _)| !outputs.contains_key(name));
+        let built = pending.map(|instance| build_job(chain, plan, &definition, job, instance, &described, outputs));
+        built.collect()
+    };
+    let is_pending = |job: &&definition::Job| instances(plan, job).any(|(name, _)| !outputs.contains_key(&name));
+    if let Some(job) = definition.jobs.iter().find(is_pending) {
+        return build(job);
     }
-
-    fn placeholder_outputs(&self, plan: &Plan) -> Outputs {
-        let jobs = plan.network.definition.iter().flat_map(|definition| &definition.jobs);
-        jobs.flat_map(|job| placeholder_outputs(plan, job)).collect()
-    }
+    // A node never overwrites a file with an input, because it may hold state. A last job without commands therefore
+    // replaces the files that earlier jobs left at the same paths.
+    let Some(last) = definition.jobs.iter().rfind(|job| job.per_node) else {
+        return Ok(Vec::new());
+    };
+    let mut jobs = build(&definition::Job {
+        name: "copy_inputs".to_owned(),
+        per_node: true,
+        inputs: definition.inputs.clone(),
+        timeout: last.timeout,
+        ..definition::Job::default()
+    })?;
+    let is_genesis = |file: &File| definition.genesis.as_deref().map(Path::new) == Some(file.path.as_path());
+    jobs.retain(|job| !job.files.iter().all(is_genesis));
+    Ok(jobs)
 }
 
 /// Returns the name of each run of a job, with the index of its node.
 fn instances(plan: &Plan, job: &definition::Job) -> impl Iterator<Item = (String, Option<usize>)> {
-    let nodes = plan.network.nodes.iter().enumerate().filter(|_| job.per_node);
+    let nodes = plan.network.nodes.iter().enumerate();
+    let nodes = nodes.filter(|(_, node)| job.per_node && job.role.is_none_or(|role| role == node.role));
     let per_node = nodes.map(|(index, node)| (format!("{}/{}", job.name, node.name), Some(index)));
     per_node.chain((!job.per_node).then(|| (job.name.clone(), None)))
 }
 
 /// Returns stand-ins for the outputs of a job, with one file for each of its patterns.
 #[must_use]
-pub fn placeholder_outputs(plan: &Plan, job: &definition::Job) -> BTreeMap<String, JobOutput> {
+pub fn placeholder_outputs(plan: &Plan, job: &definition::Job) -> JobOutputs {
     let files = job.outputs.iter().map(|pattern| (pattern.clone(), PLACEHOLDER.into()));
     let output = JobOutput {
         stdout: PLACEHOLDER.into(),
@@ -76,36 +79,22 @@ pub fn job_variables(network: &NetworkVariables<'_>, node: Option<usize>) -> Var
     node.map_or_else(|| network.shared.clone(), |index| network.of_node(index))
 }
 
-/// Returns the program that runs a job at the version of `node`, and its user ID.
-pub(super) fn resolve_program(
+fn build_job(
+    chain: &dyn Chain,
     plan: &Plan,
     definition: &Definition,
     job: &definition::Job,
-    node: &Node,
-) -> (Program, Option<u32>) {
-    let (executable, table) = match definition.components.get(job.component) {
-        Some(component) if !job.executable.is_set() => {
-            let (component, table) = resolve_component(plan, node, component);
-            (job.executable.clone().or(&component.executable), table)
-        }
-        _ => (job.executable.clone(), format!("the job `{}`", job.name)),
-    };
-    (to_program(&executable, table), executable.user)
-}
-
-fn build_job(
-    plan: &Plan,
-    job: &definition::Job,
     (name, index): (String, Option<usize>),
     network: &NetworkVariables<'_>,
-    outputs: &Outputs,
+    outputs: &JobOutputs,
 ) -> Result<Job, ChainError> {
     let (nodes, subject) = (&plan.network.nodes, format!("job {name}"));
     // A job for the whole network runs at the network's version, if a node has that.
     let typical = nodes.iter().position(|node| node.version == plan.network.version);
-    let node = &nodes[index.or(typical).unwrap_or(0)];
-    let (program, user) = resolve_program(plan, definition_of(plan)?, job, node);
-    let variables = job_variables(network, index);
+    let node_index = index.or(typical).unwrap_or(0);
+    let node = &nodes[node_index];
+    let (program, user) = resolve_job(chain, plan, node, definition, job)?;
+    let variables = with_program(job_variables(network, index), &program);
     let failed = |error: TemplateError| error.of(&subject);
     let mut inputs = collect_inputs(&job.inputs, &variables, outputs, &subject)?;
     inputs.retain(|path, _| !job.files.contains_key(path));
@@ -113,13 +102,23 @@ fn build_job(
     files.extend(inputs.into_iter().map(|(path, content)| secret_file(&path, content)));
     let mut commands = variables.render_commands(&job.run).map_err(failed)?;
     commands.retain(|command| !command.is_empty());
+    // The job runs the node's binary, so it gets the scenario's `env` too, except for the variables that use the output
+    // of a later job.
+    let of_node = network.of_node(node_index);
+    let templates = plan
+        .network
+        .overrides
+        .settings_of(node)
+        .flat_map(|settings| &settings.env);
+    let env = templates.filter_map(|(name, template)| Some((name.clone(), of_node.render(template).ok()?)));
+    let env = env.chain(render_env(&job.env, &variables).map_err(failed)?).collect();
     Ok(Job {
         name,
         program,
         commands,
         files,
         outputs: job.outputs.clone(),
-        env: render_env(&job.env, &variables).map_err(failed)?,
+        env,
         user,
         timeout: job.timeout,
         node: index.map(|_| node.name.clone()),
@@ -127,11 +126,19 @@ fn build_job(
     })
 }
 
+/// Returns a file that is never displayed, because the output of a job may contain a private key.
+fn secret_file(path: &str, content: Vec<u8>) -> File {
+    File {
+        secret: true,
+        ..file(path, content)
+    }
+}
+
 /// Returns the files that `inputs` select. A job that ran for each node contributes the files of all nodes.
 fn collect_inputs(
     inputs: &[String],
     variables: &Variables,
-    outputs: &Outputs,
+    outputs: &JobOutputs,
     subject: &str,
 ) -> Result<Contents, ChainError> {
     let mut contents = Contents::new();
@@ -168,7 +175,7 @@ pub(super) fn node_files(
     definition: &Definition,
     node: &Node,
     variables: &Variables,
-    outputs: &Outputs,
+    outputs: &JobOutputs,
 ) -> Result<Vec<File>, ChainError> {
     let own = (definition.jobs.iter()).filter_map(|job| outputs.get(&format!("{}/{}", job.name, node.name)));
     let mut contents: Contents = own.flat_map(|output| output.files.clone()).collect();

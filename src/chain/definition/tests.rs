@@ -1,11 +1,10 @@
 use trialnet_model::command::CommandLine;
-use trialnet_model::spec::{Job, WritePolicy};
+use trialnet_model::definition::Executable;
+use trialnet_model::spec::{Job, JobOutput};
 
 use super::*;
 use crate::sample::{addresses, plan};
-use crate::{P2P, RPC, SetupJobs as _};
-
-type Outputs = BTreeMap<String, JobOutput>;
+use crate::{P2P, RPC};
 
 fn component(name: &str, port: &str, args: &str) -> definition::Component {
     definition::Component {
@@ -57,12 +56,12 @@ fn output(files: &[(&str, &str)]) -> JobOutput {
     }
 }
 
-fn render(plan: &Plan, outputs: &Outputs) -> Result<Rendered, ChainError> {
-    Defined.render(plan, &addresses(plan), outputs)
+fn render(plan: &Plan, outputs: &JobOutputs) -> Result<Rendered, ChainError> {
+    render_network(&Defined, plan, &addresses(plan), outputs)
 }
 
-fn next_jobs(plan: &Plan, outputs: &Outputs) -> Vec<Job> {
-    Defined.next_jobs(plan, &addresses(plan), outputs).unwrap()
+fn next_jobs(plan: &Plan, outputs: &JobOutputs) -> Vec<Job> {
+    super::next_jobs(&Defined, plan, &addresses(plan), outputs).unwrap()
 }
 
 fn paths(files: &[File]) -> Vec<&str> {
@@ -71,7 +70,7 @@ fn paths(files: &[File]) -> Vec<&str> {
 
 #[test]
 fn each_component_has_its_own_arguments_and_ports() {
-    let rendered = render(&network(|_| {}), &Outputs::new()).unwrap();
+    let rendered = render(&network(|_| {}), &JobOutputs::new()).unwrap();
     let [chain, gossip] = &rendered.nodes[1].components[..] else {
         panic!("{rendered:?}");
     };
@@ -92,7 +91,7 @@ fn files_use_the_config_of_their_node_and_hide_private_keys() {
     });
     plan.network.config = [("fork".into(), 1000.into())].into();
     plan.network.nodes[1].config = [("fork".into(), 20.into())].into();
-    let nodes = render(&plan, &Outputs::new()).unwrap().nodes;
+    let nodes = render(&plan, &JobOutputs::new()).unwrap().nodes;
     let (first, second) = (&nodes[0].components[0].files, &nodes[1].components[0].files);
     assert_eq!(
         (&first[0].content[..], &second[0].content[..]),
@@ -106,7 +105,7 @@ fn a_handshake_is_rlpx_or_fixed_bytes() {
     let payload = |handshake| {
         let plan =
             network(|definition| definition.components[1].ports.get_mut(P2P).unwrap().handshake = Some(handshake));
-        render(&plan, &Outputs::new()).unwrap().handshakes["validator-0"][P2P].clone()
+        render(&plan, &JobOutputs::new()).unwrap().handshakes["validator-0"][P2P].clone()
     };
     assert!(payload(Handshake::Rlpx).len() > 100);
     assert_eq!(payload(Handshake::Bytes(vec![0, 255])), [0, 255]);
@@ -123,7 +122,7 @@ fn jobs_run_in_order_and_pass_on_their_output() {
         definition.inputs = vec!["genesis".into()];
         definition.genesis = Some("genesis.json".into());
     });
-    let mut outputs = Outputs::new();
+    let mut outputs = JobOutputs::new();
     let round = next_jobs(&plan, &outputs);
     assert_eq!(round[1].commands, [["chaind", "init", "validator-1"]]);
     for (job, name) in round.iter().zip(["a", "b"]) {
@@ -170,7 +169,7 @@ fn a_placeholder_stands_for_each_file_that_a_job_may_output() {
             definition.jobs[0].outputs = vec!["keys".into(), "gentx/*.json".into()];
             definition.files = [("copy".into(), format!("{{{{ jobs.init.files['{path}'] }}}}"))].into();
         });
-        render(&plan, &Defined.placeholder_outputs(&plan)).is_ok()
+        crate::sample::render(&plan).is_ok()
     };
     assert!(renders("keys/own") && renders("gentx/a.json"));
     assert!(!renders("keystore"));

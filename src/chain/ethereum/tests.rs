@@ -1,12 +1,10 @@
-use std::collections::BTreeMap;
-
 use serde_json::json;
 use trialnet_model::spec::Component;
 use trialnet_model::{Action, Step, Tx, TxBody};
 
 use super::*;
 use crate::rpc::Client;
-use crate::sample::{addresses, plan, set_tx_steps};
+use crate::sample::{plan, render, set_tx_steps};
 use crate::{ExternalKeys, tx_bytes, validator_key};
 
 fn network() -> Plan {
@@ -18,7 +16,7 @@ fn network() -> Plan {
 }
 
 fn rendered(plan: &Plan) -> Vec<Component> {
-    let rendered = Ethereum.render(plan, &addresses(plan), &BTreeMap::new()).unwrap();
+    let rendered = render(plan).unwrap();
     rendered
         .nodes
         .into_iter()
@@ -266,10 +264,7 @@ fn unset_fork_activates_with_the_previous_one() {
     nodes[2]
         .config
         .insert("Eth.Genesis.Config.LondonBlock".into(), json!(9));
-    let nodes = Ethereum
-        .render(&plan, &addresses(&plan), &BTreeMap::new())
-        .unwrap()
-        .nodes;
+    let nodes = render(&plan).unwrap().nodes;
     let given = |node: usize| Ethereum.configured_genesis(&nodes[node]).unwrap();
     assert_eq!(given(0), "Berlin at height 5, London at height 5");
     assert_eq!(given(3), "no Berlin, no London");

@@ -3,13 +3,11 @@ use trialnet_model::command::CommandLine;
 use trialnet_model::spec::Component;
 
 use super::*;
-use crate::sample::{addresses, plan};
-use crate::{chain_by_name, describe_accounts};
+use crate::sample::{addresses, plan, render};
+use crate::{JobOutputs, chain_by_name, describe_accounts, next_jobs};
 
 fn components(plan: &Plan) -> Vec<Component> {
-    let chain = chain_by_name(&plan.network.chain);
-    let outputs = chain.capabilities().setup.map(|setup| setup.placeholder_outputs(plan));
-    let rendered = render_network(chain, plan, &addresses(plan), &outputs.unwrap_or_default()).unwrap();
+    let rendered = render(plan).unwrap();
     rendered.nodes.into_iter().flat_map(|spec| spec.components).collect()
 }
 
@@ -63,10 +61,15 @@ fn a_group_overrides_its_version_and_the_network() {
 fn setup_jobs_get_the_environment() {
     let mut plan = plan("cosmos-sdk", 1, 0);
     (plan.network.overrides.versions).insert(plan.network.version.clone(), settings("version"));
-    let (addresses, outputs) = (addresses(&plan), BTreeMap::new());
-    let setup = chain_by_name("cosmos-sdk").capabilities().setup.unwrap();
-    let mut jobs = setup.next_jobs(&plan, &addresses, &outputs).unwrap();
-    add_job_env(&mut jobs, &plan, &addresses, &outputs);
+    let jobs = next_jobs(
+        chain_by_name("cosmos-sdk"),
+        &plan,
+        &addresses(&plan),
+        &JobOutputs::new(),
+    )
+    .unwrap();
+    assert_eq!(jobs[0].commands[0][..2], ["simd", "init"]);
+    assert_eq!(jobs[0].program.launch_settings().1, ["SIMD_"]);
     assert_eq!(jobs[0].env["LEVEL"], "version of validator-0");
 }
 
@@ -139,11 +142,7 @@ fn a_geth_genesis_supplies_accounts_and_forks() {
 #[test]
 fn a_generated_genesis_is_replaced_and_edited() {
     let mut plan = plan("devnode", 1, 0);
-    let mut spec = chain_by_name("devnode")
-        .render(&plan, &addresses(&plan), &BTreeMap::new())
-        .unwrap()
-        .nodes
-        .remove(0);
+    let mut spec = render(&plan).unwrap().nodes.remove(0);
     plan.network.overrides.genesis_file = Some(r#"{ "id": "{{ id }}", "limit": "1" }"#.into());
     (plan.network.overrides.genesis_fields).insert("limit".into(), json!(2));
     let variables = Variables::default().with("id", &json!("x"));

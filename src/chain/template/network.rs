@@ -23,6 +23,8 @@ pub struct NetworkVariables<'a> {
     pub shared: Variables,
     /// The elements of the variable `nodes`, in plan order.
     nodes: Vec<Value>,
+    /// For each node, the indices of the nodes that it dials.
+    dialed: Vec<Vec<usize>>,
 }
 
 impl<'a> NetworkVariables<'a> {
@@ -46,11 +48,12 @@ impl<'a> NetworkVariables<'a> {
             from_json(&table)
         });
         let nodes: Vec<Value> = nodes.collect();
-        let delay = plan
-            .network
-            .definition
-            .as_ref()
-            .map_or(0, |chain| chain.genesis_delay.0);
+        let mut dialed = vec![Vec::new(); nodes.len()];
+        for (from, to) in &plan.network.links {
+            dialed[*from].push(*to);
+        }
+        let chain = chain_by_name(&plan.network.chain);
+        let delay = chain.definition(&plan.network).genesis_delay.0;
         let services = plan.services.iter().map(|Service { name, .. }| {
             let mut table = json!({ "name": name });
             add_addresses(&mut table, addresses.nodes.get(name));
@@ -71,15 +74,21 @@ impl<'a> NetworkVariables<'a> {
             addresses,
             shared,
             nodes,
+            dialed,
         }
+    }
+
+    /// Adds each key of the JSON object `table` to the shared variables.
+    pub(crate) fn with_all(mut self, table: &Json) -> Self {
+        self.shared = self.shared.with_all(table);
+        self
     }
 
     /// Returns the shared variables plus `node` and `peers` for the node with this index, and with its own `config`.
     #[must_use]
     pub fn of_node(&self, index: usize) -> Variables {
         let (network, node) = (&self.plan.network, &self.plan.network.nodes[index]);
-        let dialed = network.links.iter().filter(|(from, _)| *from == index);
-        let peers = dialed.filter_map(|(_, to)| {
+        let peers = self.dialed[index].iter().filter_map(|to| {
             let first = LinkId {
                 from: node.name.clone(),
                 to: network.nodes[*to].name.clone(),

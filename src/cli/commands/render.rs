@@ -100,10 +100,9 @@ pub fn objects_with_images(
     let links = trialnet_engine::all_links(plan);
     let addresses = objects::addresses(&trialnet_engine::node_requests(plan, chain), &links)?;
     // Job outputs exist only in a real run, so use placeholders.
-    let setup = chain.capabilities().setup;
     let render = |plan: &Plan| {
-        let outputs = setup.map(|setup| setup.placeholder_outputs(plan));
-        trialnet_chain::render_network(chain, plan, &addresses, &outputs.unwrap_or_default())
+        let outputs = chain.placeholder_outputs(plan);
+        trialnet_chain::render_network(chain, plan, &addresses, &outputs)
     };
     let failure = "cannot render the network";
     let rendered = render(plan).context(InfraCode::Render, failure)?;

@@ -188,7 +188,8 @@ impl Chain {
     }
 
     fn adapters() -> impl Iterator<Item = &'static dyn trialnet_chain::Chain> {
-        (Registry::current().chains()).filter(|chain| chain.info().name != trialnet_chain::CUSTOM)
+        (Registry::current().chains())
+            .filter(|chain| chain.info().name != trialnet_model::definition::Definition::CHAIN)
     }
 }
 
@@ -204,7 +205,7 @@ impl Read for Chain {
         if Self::is_path(&name) {
             return Some(Self::File(name));
         }
-        out.push(if name == trialnet_chain::CUSTOM {
+        out.push(if name == trialnet_model::definition::Definition::CHAIN {
             let message = "`chain = \"custom\"` was replaced by chain definitions";
             let help = "remove this key, rename `[network.custom]` to `[network.chain]`, and move `binary`, `args`, \
                         `env` and `ports` to `[network.chain.components.node]`; `trialnet explain scenario/definition` \

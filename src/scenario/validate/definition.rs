@@ -6,7 +6,7 @@ use std::rc::Rc;
 use toml::de::DeValue;
 use trialnet_chain::definition::{job_variables, placeholder_outputs};
 use trialnet_chain::template::{NetworkVariables, Variables, placeholder_addresses};
-use trialnet_chain::{CUSTOM, RPC, chain_by_name};
+use trialnet_chain::{RPC, chain_by_name};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::{Component, Definition, Job};
 use trialnet_model::query::{BuiltinClient, Queries};
@@ -35,7 +35,7 @@ impl Checker<'_> {
             return None;
         }
         let components = self.components(keys.components.as_ref()?);
-        self.set_chain(chain_by_name(CUSTOM));
+        self.set_chain(chain_by_name(Definition::CHAIN));
         let definition = self.definition(&keys, components);
         definition.version().clone_into(&mut self.plan.network.version);
         self.plan.versions.entry(definition.version().to_owned()).or_default();
@@ -84,7 +84,7 @@ impl Checker<'_> {
         }
         let delay = self.duration_in_range(&keys.genesis_delay, Ms(0), Ms::secs(3600));
         Definition {
-            name: keys.name.value().unwrap_or_else(|| CUSTOM.to_owned()),
+            name: keys.name.value().unwrap_or_else(|| Definition::CHAIN.to_owned()),
             components,
             jobs,
             inputs: raw::values(keys.inputs.as_ref()),
@@ -173,6 +173,7 @@ impl Checker<'_> {
         Job {
             name: job.name.value().unwrap_or_default(),
             per_node: job.per.value() != Some(raw::JobScope::Network),
+            role: None,
             run: job.run.value().unwrap_or_default(),
             component: component.unwrap_or(0),
             executable,
@@ -290,7 +291,7 @@ impl Checker<'_> {
             ),
         };
         let variables = NetworkVariables::new(&plan, &addresses, &outputs).of_node(0);
-        let layout = chain_by_name(CUSTOM).layout(network);
+        let layout = chain_by_name(Definition::CHAIN).layout(network);
         let scope = RequestScope::new(&variables, &layout);
         let Some(queries) = self.queries(keys.client.as_ref(), keys.queries.as_ref(), at, scope) else {
             return;

@@ -28,7 +28,7 @@ impl Checker<'_> {
             self.accounts(chain, accounts);
         }
         let Some(genesis) = &network.genesis else { return };
-        let is_generic = chain.genesis_file(&self.plan.network).is_some();
+        let is_generic = chain.definition(&self.plan.network).genesis.is_some();
         if self.plan.network.definition.is_some() && !is_generic {
             let help = "add `genesis = \"PATH\"` to the chain definition, with the file's path in a node's home";
             self.reject_on_chain::<()>(&genesis.key, "the chain definition names no genesis file", help);
@@ -135,7 +135,7 @@ impl Checker<'_> {
             self.plan.network.overrides.groups.extend(settings);
         }
         let from = network.genesis.as_ref().and_then(|genesis| genesis.from.as_ref());
-        let is_template = (self.chain).is_some_and(|chain| chain.genesis_file(&self.plan.network).is_some());
+        let is_template = (self.chain).is_some_and(|chain| chain.definition(&self.plan.network).genesis.is_some());
         if let Some((from, text)) = from.zip(self.plan.network.overrides.genesis_file.clone())
             && is_template
         {
@@ -175,9 +175,9 @@ impl Checker<'_> {
         let (Some(chain), plan) = (self.chain.filter(|_| self.nodes_known), &self.plan) else {
             return Vec::new();
         };
-        let outputs = chain.capabilities().setup.map(|setup| setup.placeholder_outputs(plan));
+        let outputs = chain.placeholder_outputs(plan);
         let addresses = placeholder_addresses(plan);
-        let variables = NetworkVariables::new(plan, &addresses, &outputs.unwrap_or_default());
+        let variables = NetworkVariables::new(plan, &addresses, &outputs);
         let mut nodes: Vec<_> = plan.network.nodes.iter().enumerate().collect();
         nodes.retain(|(_, node)| applies(node));
         nodes.dedup_by_key(|(_, node)| node.group.clone());

@@ -36,8 +36,7 @@ impl Checker<'_> {
     /// network is invalid.
     pub(super) fn placeholder_variables(&self, node: Option<usize>) -> Option<Variables> {
         let (plan, chain) = (&self.plan, self.chain.filter(|_| self.nodes_known)?);
-        let setup = chain.capabilities().setup;
-        let outputs = setup.map(|setup| setup.placeholder_outputs(plan)).unwrap_or_default();
+        let outputs = chain.placeholder_outputs(plan);
         let addresses = placeholder_addresses(plan);
         let network = NetworkVariables::new(plan, &addresses, &outputs);
         Some(node.map_or_else(|| network.shared.clone(), |node| network.of_node(node)))

@@ -2,11 +2,10 @@
 
 use trialnet_chain::rpc::{CometClient, Connection, NodeClient, Rpc};
 use trialnet_chain::{
-    Chain, ChainCapabilities, ChainError, ChainInfo, GenesisReports, NodeLayout, Queries, RPC, Rendered, RpcFuture,
-    Transactions,
+    Chain, ChainCapabilities, ChainInfo, GenesisReports, Queries, RpcFuture, Transactions, parse_definition,
 };
-use trialnet_model::link::LinkId;
-use trialnet_model::spec::{Addresses, Component, File, JobOutput, NodeSpec, Port, Program, WritePolicy};
+use trialnet_model::definition::Definition;
+use trialnet_model::spec::NodeSpec;
 
 use super::*;
 
@@ -16,8 +15,18 @@ struct Toy;
 static INFO: ChainInfo = ChainInfo {
     consensus: ConsensusModel::Bft,
     default_block_time: Ms(100),
+    needs_binary: false,
     ..ChainInfo::new("toy", "A ring of nodes.", "wooden")
 };
+
+const DEFINITION: &str = r#"
+files.next = "{{ peers[0].dial.p2p }}"
+
+[[components]]
+name = "toy"
+args = "play"
+ports = { p2p.number = 7001, rpc.number = 7002 }
+"#;
 
 impl Chain for Toy {
     fn info(&self) -> &ChainInfo {
@@ -28,60 +37,14 @@ impl Chain for Toy {
         (name == "wooden").then(Version::default)
     }
 
-    fn layout(&self, _network: &Network) -> NodeLayout {
-        NodeLayout {
-            ports: vec![Port::new("p2p", 7001), Port::new(RPC, 7002)],
-            volumes: vec!["box".to_owned()],
-            components: vec!["toy".to_owned()],
-        }
+    fn definition(&self, _network: &Network) -> Definition {
+        parse_definition(DEFINITION)
     }
 
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
         (0..nodes.len())
             .map(|index| (index, (index + 1) % nodes.len()))
             .collect()
-    }
-
-    fn render(
-        &self,
-        plan: &Plan,
-        addresses: &Addresses,
-        _outputs: &BTreeMap<String, JobOutput>,
-    ) -> Result<Rendered, ChainError> {
-        let nodes = &plan.network.nodes;
-        let spec = |(from, to): &(usize, usize)| {
-            let link = LinkId {
-                from: nodes[*from].name.clone(),
-                to: nodes[*to].name.clone(),
-                port: "p2p".to_owned(),
-            };
-            NodeSpec {
-                name: nodes[*from].name.clone(),
-                components: vec![Component {
-                    name: "toy".to_owned(),
-                    program: Program::Trialnet,
-                    version: nodes[*from].version.clone(),
-                    args: vec!["play".to_owned()],
-                    env: BTreeMap::new(),
-                    ports: vec!["p2p".to_owned(), RPC.to_owned()],
-                    files: vec![File {
-                        volume: "box".to_owned(),
-                        path: "next".into(),
-                        content: addresses.links[&link].to_string().into_bytes(),
-                        secret: false,
-                        write: WritePolicy::Always,
-                    }],
-                    user: None,
-                    resources: Resources::default(),
-                }],
-                volumes: self.layout(&plan.network).volumes,
-                started: true,
-            }
-        };
-        Ok(Rendered {
-            nodes: plan.network.links.iter().map(spec).collect(),
-            ..Rendered::default()
-        })
     }
 
     fn client(&self, connection: Connection, _queries: Option<&Queries>) -> Box<dyn NodeClient> {

@@ -1,0 +1,137 @@
+//! Resolves the binary or image that a component or a job runs at a node's version.
+
+use trialnet_model::definition::{Component, Definition, Executable, Job};
+use trialnet_model::spec::Program;
+use trialnet_model::{BackendKind, Node, Plan};
+
+use crate::template::Variables;
+use crate::{Chain, ChainError};
+
+impl dyn Chain + '_ {
+    /// Returns the binaries that a node and its jobs run, each with a display name such as `version 0.38.17`.
+    ///
+    /// # Errors
+    /// If the plan names no binary or image for the node's version.
+    pub fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
+        let (definition, mut programs) = (self.definition(&plan.network), Vec::new());
+        for component in &definition.components {
+            let (resolved, program) = resolve_component(self, plan, node, component, None)?;
+            let name = if component.runs_node_version() {
+                "version"
+            } else {
+                &component.name
+            };
+            programs.push((format!("{name} {}", resolved.version), program));
+        }
+        for job in definition.jobs.iter().filter(|job| job.executable.is_set()) {
+            programs.push((
+                format!("job {}", job.name),
+                resolve_job(self, plan, node, &definition, job)?.0,
+            ));
+        }
+        Ok(programs)
+    }
+}
+
+/// Returns a component as `node` runs it, and its program. The `program` and `user` of a `job` replace the component's.
+pub(super) fn resolve_component(
+    chain: &dyn Chain,
+    plan: &Plan,
+    node: &Node,
+    component: &Component,
+    job: Option<&Job>,
+) -> Result<(Component, Program), ChainError> {
+    let mut resolved = component.at_version(plan, &node.version);
+    let is_node_version = resolved.runs_node_version();
+    if is_node_version {
+        // If the plan defines the version, its omitted fields are intentional and get no defaults.
+        let defined = plan.versions.get(&node.version).cloned();
+        let version = defined.or_else(|| chain.version(&node.version)).unwrap_or_default();
+        resolved.executable = version.executable().or(&component.executable);
+        resolved.version.clone_from(&node.version);
+    }
+    if let Some(job) = job {
+        resolved.executable = job.executable.clone().or(&resolved.executable);
+    }
+    let table = if plan.network.app.is_some() && !is_node_version {
+        "`[network.app]`".to_owned()
+    } else if resolved.version == component.version {
+        format!("`[components.{}]` of the chain definition", component.name)
+    } else {
+        format!("`[versions.\"{}\"]`", resolved.version)
+    };
+    let has_image = resolved.executable.image.is_some() && plan.backend == BackendKind::Kubernetes;
+    if is_node_version && !chain.info().needs_binary && resolved.executable.binary.is_none() && !has_image {
+        return Ok((resolved, Program::Trialnet));
+    }
+    let mut program = to_program(&resolved.executable, table);
+    let variables = with_program(Variables::default(), &program);
+    if let Program::Chain { hint, unset_env, .. } = &mut program {
+        if is_node_version {
+            *hint = describe_installation(chain, node, &resolved.executable)?;
+        }
+        for prefix in &component.unset_env {
+            unset_env.push(variables.render(prefix).map_err(|error| error.of(&node.name))?);
+        }
+    }
+    Ok((resolved, program))
+}
+
+/// Returns the program that runs a job at the version of `node`, and its user ID.
+pub(super) fn resolve_job(
+    chain: &dyn Chain,
+    plan: &Plan,
+    node: &Node,
+    definition: &Definition,
+    job: &Job,
+) -> Result<(Program, Option<u32>), ChainError> {
+    let Some(component) = (definition.components.get(job.component)).filter(|_| !job.executable.is_set()) else {
+        let table = format!("the job `{}`", job.name);
+        return Ok((to_program(&job.executable, table), job.executable.user));
+    };
+    let (component, program) = resolve_component(chain, plan, node, component, Some(job))?;
+    Ok((program, component.executable.user))
+}
+
+/// Adds the variable `program`: the name that stands for `program` in a command.
+pub(super) fn with_program(variables: Variables, program: &Program) -> Variables {
+    variables.with("program", &program.aliases().into_iter().next().into())
+}
+
+/// Explains how to get the `executable` of a node's version. Fails if it has neither a binary nor an image.
+fn describe_installation(chain: &dyn Chain, node: &Node, executable: &Executable) -> Result<String, ChainError> {
+    let (info, version) = (chain.info(), &node.version);
+    let set_binary = format!("set `[versions.\"{version}\"] binary = \"/path/to/it\"`");
+    if !executable.is_set() {
+        let reason = format!("version {version} has no binary or image; {set_binary}");
+        return Err(ChainError::new(&node.name, reason));
+    }
+    if !info.needs_binary {
+        let name = info.name;
+        return Ok(format!(
+            "a {name}'s `binary` must be a build of trialnet; omit it to use the running trialnet"
+        ));
+    }
+    let binary = executable
+        .binary
+        .as_deref()
+        .or(executable.program.as_deref())
+        .unwrap_or_default();
+    let hint = info.install_hint.filter(|_| chain.version(version).is_some());
+    let install = hint.map(|hint| hint.replace("{version}", version).replace("{binary}", binary) + ". Or ");
+    let install = install.unwrap_or_default();
+    Ok(format!("{install}{set_binary} in the scenario to use another binary"))
+}
+
+/// Converts an executable to a [`Program`]. `table` names the TOML table that sets it, for error messages.
+pub(crate) fn to_program(executable: &Executable, table: String) -> Program {
+    let file_name = || Some(executable.binary.as_deref()?.rsplit('/').next()?.to_owned());
+    Program::Chain {
+        binary: executable.binary.clone(),
+        image: executable.image.clone(),
+        program: executable.program.clone().or_else(file_name).unwrap_or_default(),
+        hint: format!("set `binary` in {table} to a name on PATH or to a path"),
+        table,
+        unset_env: Vec::new(),
+    }
+}
