@@ -1,3 +1,4 @@
+use trialnet_model::definition::Executable;
 use trialnet_model::spec::{File, JobOutput, NodeSpec, Program, SOCKETS, WritePolicy};
 
 use super::*;
@@ -197,7 +198,10 @@ fn validators_generate_their_keys_with_the_core_binary_next_to_an_external_appli
     let mut plan = plan("cometbft", 1, 1);
     plan.network.keys = Keys::InPlace;
     plan.network.app = Some(App {
-        binary: Some("/opt/appd".into()),
+        executable: Executable {
+            binary: Some("/opt/appd".into()),
+            ..Executable::default()
+        },
         args: trialnet_model::command::CommandLine::Text("--listen {{ socket }}".into()),
         ..App::default()
     });
