@@ -1,8 +1,8 @@
-//! Writes a node's files, and installs trialnet's own files in a container.
+//! Locates and writes a node's files, and installs trialnet's own files in a container.
 
 use std::io;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 
 use fs_err::os::unix::fs::OpenOptionsExt;
 use trialnet_model::spec::WritePolicy;
@@ -32,6 +32,25 @@ pub fn write<C: AsRef<[u8]>>(
             write_atomically(to, content.as_ref(), if secret { 0o600 } else { 0o644 })
         }
     }
+}
+
+/// Returns the file in the run directory that receives a component's standard output and standard error.
+#[must_use]
+pub fn log_path(run_dir: &Path, node: &str, component: &str) -> PathBuf {
+    run_dir.join(format!("logs/{node}.{component}.log"))
+}
+
+/// Joins the relative `path` to `directory`.
+///
+/// # Errors
+/// If `path` is absolute or contains `..`, so that the result could be outside `directory`.
+pub fn join_inside(directory: &Path, path: impl AsRef<Path>) -> io::Result<PathBuf> {
+    let path = path.as_ref();
+    if (path.components()).all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
+        return Ok(directory.join(path));
+    }
+    let message = format!("{} is outside {}", path.display(), directory.display());
+    Err(io::Error::other(message))
 }
 
 /// Tries to lock a directory for up to a second, because a node's database may hold the lock for as long as it runs.

@@ -264,13 +264,6 @@ impl RpcError {
         Self::failed(RpcFailure::NotSent, json::truncate(detail.to_string()))
     }
 
-    /// Adds a response and its `source`, such as `HTTP 200 OK for /status`, to the error about that response.
-    fn quoting(self, source: &str, body: &[u8]) -> Self {
-        let Self::Failed { detail, .. } = self else { return self };
-        let (detail, body) = (json::truncate(detail), json::quote(body));
-        Self::invalid_response(format!("{source}: {detail}; received {body}"))
-    }
-
     pub(super) fn invalid_response(detail: impl fmt::Display) -> Self {
         Self::failed(RpcFailure::InvalidResponse, detail)
     }

@@ -79,11 +79,13 @@ impl Network {
             }
         }
         // A node's own error is the most informative one.
-        errors.sort_by_key(|error| matches!(error, RpcError::Failed { .. }));
-        let error = errors
-            .into_iter()
-            .min_by_key(|error| error.to_failure().0.is_infrastructure());
-        error.map(Err)
+        let rank = |error: &RpcError| {
+            (
+                error.to_failure().0.is_infrastructure(),
+                matches!(error, RpcError::Failed { .. }),
+            )
+        };
+        errors.into_iter().min_by_key(rank).map(Err)
     }
 }
 

@@ -77,9 +77,8 @@ impl Network {
         let addresses = inputs.map(RenderInputs::addresses).unwrap_or_default();
         let outputs = inputs.map(|inputs| inputs.outputs.clone()).unwrap_or_default();
         let variables = (plan.network.queries()).map(|_| NetworkVariables::new(&plan, &addresses, &outputs));
-        for node in plan.network.nodes.iter().map(|node| node.name.clone()) {
-            let of_node = variables.as_ref().zip(plan.node_index(&node));
-            let of_node = of_node.map(|(variables, index)| variables.of_node(index));
+        for (index, node) in plan.network.nodes.iter().map(|node| node.name.clone()).enumerate() {
+            let of_node = variables.as_ref().map(|variables| variables.of_node(index));
             let base = ops.nodes.endpoint(&node, RPC)?;
             let endpoint = access::endpoint(&ops.nodes, &node, base, of_node.unwrap_or_default());
             let client = factory.clone();

@@ -7,7 +7,7 @@ use trialnet_model::{Action, Invariant, Ms};
 
 use crate::effects::holds_quorum;
 use crate::findings::DraftFinding;
-use crate::nodes::{FailureStreak, NodeTrack, Reported, describe_cause, is_forward_failure};
+use crate::nodes::{FailureStreak, NodeTrack, Reported, describe_cause};
 use crate::{Judge, format_duration};
 
 /// A node is reported as lagging once it exceeds `max_lag` in this many consecutive polls.
@@ -113,7 +113,7 @@ impl Judge {
             return;
         }
         // Node failures, a lost port-forward and a slowly opening port-forward are timed separately.
-        let forward_failure = |cause| is_forward_failure(cause).then_some(cause);
+        let forward_failure = |cause: RpcFailure| cause.is_infrastructure().then_some(cause);
         let streak = match &mut node.rpc_failure {
             Some(streak) if forward_failure(streak.cause) == forward_failure(cause) => streak,
             other => other.insert(FailureStreak {

@@ -161,7 +161,7 @@ impl NodeTrack {
     /// Whether trialnet's port-forward to the node is down, so that the node's state is unknown.
     pub(crate) fn is_disconnected(&self) -> bool {
         let streak = self.rpc_failure.as_ref();
-        streak.is_some_and(|streak| is_forward_failure(streak.cause))
+        streak.is_some_and(|streak| streak.cause.is_infrastructure())
     }
 
     /// Describes the node for a message: its name, and its height or why it does not respond.
@@ -175,11 +175,6 @@ impl NodeTrack {
             (None, None) => format!("{} not observed", self.name),
         }
     }
-}
-
-/// Whether a request failed in trialnet's port-forward, and not on the node.
-pub(crate) const fn is_forward_failure(cause: RpcFailure) -> bool {
-    cause.is_infrastructure()
 }
 
 /// Returns a short phrase for the cause of an RPC failure, such as "connection refused".

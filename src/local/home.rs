@@ -1,8 +1,7 @@
 //! Prepares a local node's binary, environment and files.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::path::{Component as Part, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use trialnet_agent::binary::{find_binary, is_executable};
 use trialnet_agent::{NODE_VARIABLE, RUN_VARIABLE, files};
@@ -74,7 +73,7 @@ pub(super) fn write(home: &Path, spec: &NodeSpec) -> Result<(), InfraError> {
     create_volumes(home, &spec.volumes)?;
     for file in spec.components.iter().flat_map(|component| &component.files) {
         let path = Path::new(&file.volume).join(&file.path);
-        join_inside(home, &path)
+        files::join_inside(home, &path)
             .and_then(|to| files::write(&to, file.write, file.secret, || Ok(&file.content)))
             .context(InfraCode::Home, format!("cannot write {}", home.join(&path).display()))?;
     }
@@ -84,19 +83,10 @@ pub(super) fn write(home: &Path, spec: &NodeSpec) -> Result<(), InfraError> {
 /// Creates a node's home and its volume directories, if they are missing.
 pub(super) fn create_volumes(home: &Path, volumes: &[String]) -> Result<(), InfraError> {
     for dir in std::iter::once("").chain(volumes.iter().map(String::as_str)) {
-        let created = join_inside(home, Path::new(dir)).and_then(std::fs::create_dir_all);
+        let created = files::join_inside(home, dir).and_then(std::fs::create_dir_all);
         created.context(InfraCode::Home, format!("cannot create {}", home.join(dir).display()))?;
     }
     Ok(())
-}
-
-/// Joins `path` to `home`. Fails if the result would be outside `home`.
-fn join_inside(home: &Path, path: &Path) -> io::Result<PathBuf> {
-    let stays_inside = |part| matches!(part, Part::Normal(_) | Part::CurDir);
-    match path.components().all(stays_inside) {
-        true => Ok(home.join(path)),
-        false => Err(io::Error::other("the path is outside the node's home directory")),
-    }
 }
 
 /// Returns the working directory of jobs and commands: as in a pod, the first of the node's volumes.

@@ -7,9 +7,9 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use trialnet_agent::proxy::LinkRateLimit;
 use trialnet_agent::runner::{self, Task};
-use trialnet_agent::supervise::local::protocol::{LocalRequest, log_path};
+use trialnet_agent::supervise::local::protocol::LocalRequest;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
-use trialnet_agent::{corrupt, snapshots};
+use trialnet_agent::{corrupt, files, snapshots};
 use trialnet_chain::endpoint::Endpoint;
 use trialnet_engine::backend::{
     LinkState, Links, Nodes, ProcessOp, Volumes, async_trait, unknown_component, unsupported,
@@ -109,14 +109,12 @@ impl Nodes for Local {
     }
 
     fn log(&self, node: &str, component: &str) -> PathBuf {
-        log_path(&self.shared.options.run_dir, node, component)
+        files::log_path(&self.shared.options.run_dir, node, component)
     }
 
     async fn exec(&self, node: &str, component: &str, exec: &Exec) -> Result<ExecOutput, InfraError> {
-        let (options, spec) = (
-            &self.shared.options,
-            self.with_node(node, |tracked| tracked.spec.clone())?,
-        );
+        let options = &self.shared.options;
+        let spec = self.with_node(node, |tracked| tracked.spec.clone())?;
         let found = spec.components.iter().find(|known| known.name == component);
         let component = found.ok_or_else(|| unknown_component(node, component))?;
         let home = options.homes().join(node);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Component, Path};
+use std::path::Path;
 
 use trialnet_model::command::Exit;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
@@ -60,16 +60,10 @@ impl TaskOutput {
     }
 }
 
-fn check_inside(path: &str) -> io::Result<()> {
-    let is_inside = (Path::new(path).components()).all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
-    let outside = || io::Error::other(format!("{path} is outside the job's directory"));
-    is_inside.then_some(()).ok_or_else(outside)
-}
-
 pub(super) fn write_files(task: &Task) -> io::Result<()> {
     task.files.iter().try_for_each(|(path, content)| {
-        check_inside(path)?;
-        files::write(&task.directory.join(path), WritePolicy::Always, true, || Ok(content))
+        let to = files::join_inside(&task.directory, path)?;
+        files::write(&to, WritePolicy::Always, true, || Ok(content))
     })
 }
 
@@ -79,8 +73,8 @@ pub(super) fn read_outputs(task: &Task) -> io::Result<BTreeMap<String, Vec<u8>>>
     let (mut found, mut size) = (BTreeMap::new(), 0);
     let root = glob::Pattern::escape(&task.directory.to_string_lossy());
     for pattern in &task.outputs {
-        check_inside(pattern)?;
-        if !pattern.contains(['*', '?', '[']) && !task.directory.join(pattern).exists() {
+        let plain = files::join_inside(&task.directory, pattern)?;
+        if !pattern.contains(['*', '?', '[']) && !plain.exists() {
             return Err(io::Error::other(format!("the commands did not create {pattern}")));
         }
         let expand = |suffix| glob::glob(&format!("{root}/{}{suffix}", pattern.trim_end_matches('/')));
@@ -118,7 +112,7 @@ mod tests {
         let found = read_outputs(&task).unwrap();
         assert_eq!(Vec::from_iter(found.keys()), ["config/a.json", "keys/deep/.key"]);
         assert_eq!(found["config/a.json"], b"config/a.json");
-        for (pattern, error) in [("gone", "did not create gone"), ("../*", "outside the job's directory")] {
+        for (pattern, error) in [("gone", "did not create gone"), ("../*", "../* is outside")] {
             task.outputs = vec![pattern.to_owned()];
             assert!(read_outputs(&task).unwrap_err().to_string().contains(error));
         }

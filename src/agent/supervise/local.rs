@@ -23,7 +23,7 @@ use trialnet_model::crash::ExitLog;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::record::NodeEvent;
 
-use self::protocol::{ComponentProcess, LocalRequest, Setup, log_path};
+use self::protocol::{ComponentProcess, LocalRequest, Setup};
 use super::node::{Exit, KILL_TIMEOUT, Process};
 use super::protocol::{ComponentDef, Event, NodeDef};
 use super::supervisor::{Platform, Supervisor, Wakeup};
@@ -249,7 +249,7 @@ struct Host {
 
 impl Platform for Host {
     fn spawn(&mut self, node: &NodeDef, component: &ComponentDef, marker: String) -> Result<u32, InfraError> {
-        let path = log_path(&self.setup.run_dir, &node.name, &component.name);
+        let path = files::log_path(&self.setup.run_dir, &node.name, &component.name);
         let spawn = || {
             let (log, start) = open_log(&path, &marker)?;
             self.log_starts.insert(path, start);
@@ -285,7 +285,7 @@ impl Platform for Host {
     }
 
     async fn exit_log(&mut self, node: &str, component: &str, _: Exit) -> ExitLog {
-        let path = log_path(&self.setup.run_dir, node, component);
+        let path = files::log_path(&self.setup.run_dir, node, component);
         // Report the exit even if the log is unreadable.
         ExitLog::from_file(&path, self.log_starts.get(&path).copied().unwrap_or(0)).unwrap_or_default()
     }

@@ -74,26 +74,25 @@ impl CometClient {
         Ok(Some(self.get::<Abci<Info>>("abci_info", &[]).await?.response.version))
     }
 
-    fn url(&self, path: &str, query: &[(&str, String)]) -> reqwest::Url {
+    async fn get<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)]) -> Result<T, RpcError> {
         let mut url = self.connection.base.clone();
         url.set_path(path);
         if !query.is_empty() {
             url.query_pairs_mut().extend_pairs(query);
         }
-        url
-    }
-
-    async fn get<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)]) -> Result<T, RpcError> {
-        let request = self.connection.get(self.url(path, query));
-        self.connection.exchange(request, MAX_BODY, parse).await
+        let max_bytes = if path == "status" { MAX_STATUS } else { MAX_BODY };
+        let (.., received) = self
+            .connection
+            .fetch(self.connection.http().get(url), max_bytes)
+            .await?;
+        received.decode(parse)
     }
 }
 
 impl NodeClient for CometClient {
     fn status(&self) -> RpcFuture<'_, Status> {
         Box::pin(async {
-            let request = self.connection.get(self.url("status", &[]));
-            let status = self.connection.exchange(request, MAX_STATUS, parse::<StatusResult>);
+            let status = self.get::<StatusResult>("status", &[]);
             let (StatusResult { node_info, sync_info }, app_version) = tokio::try_join!(status, self.app_version())?;
             Ok(Status {
                 finalized: None,
@@ -192,8 +191,7 @@ impl NodeClient for CometClient {
     fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> RpcFuture<'a, String> {
         Box::pin(async move {
             let body = request(1, "broadcast_tx_sync", &json!({ "tx": BASE64.encode(bytes) }));
-            let request = self.connection.post(&body);
-            let Broadcast { code, log, hash } = self.connection.exchange(request, MAX_BODY, parse).await?;
+            let Broadcast { code, log, hash } = self.connection.post_json(&body).await?.decode(parse)?;
             match code.0 {
                 0 => normalize_hex(hash),
                 code if log.is_empty() => Err(RpcError::refused(code, "no reason given".into())),

@@ -18,7 +18,7 @@ use trialnet_model::query::Request;
 use trialnet_model::record::RpcFailure;
 
 use super::grpc::Channel;
-use super::json::{from_json, truncate};
+use super::json::{from_json, quote, truncate};
 use super::{ClientFactory, Rpc, RpcError};
 use crate::endpoint::{Endpoint, NodeAccess, PortForwardStatus};
 
@@ -98,15 +98,28 @@ fn base_url(address: SocketAddr, tls: bool) -> Url {
     url.expect("a socket address is a valid URL host")
 }
 
-/// A complete HTTP response.
+/// The body of an HTTP or gRPC response, or the output of a command.
 pub(super) struct Received {
-    pub(super) status: StatusCode,
-    /// The path of the request.
-    pub(super) path: String,
-    /// The headers and the trailers.
-    pub(super) headers: HeaderMap,
+    /// Where the body came from, for error messages, such as `HTTP 200 OK for /status`.
+    pub(super) source: String,
     pub(super) body: Vec<u8>,
 }
+
+impl Received {
+    /// Applies `decode` to the body. If the body is invalid, the error quotes it.
+    pub(super) fn decode<T>(&self, decode: impl FnOnce(&[u8]) -> Result<T, RpcError>) -> Result<T, RpcError> {
+        decode(&self.body).map_err(|error| match error {
+            RpcError::Failed { detail, .. } => {
+                let (source, detail, body) = (&self.source, truncate(detail), quote(&self.body));
+                RpcError::invalid_response(format!("{source}: {detail}; received {body}"))
+            }
+            RpcError::Refused { .. } => error,
+        })
+    }
+}
+
+/// An HTTP response: its status, its headers and trailers, and its body.
+type Fetched = (StatusCode, HeaderMap, Received);
 
 /// The maximum size of a response body, in bytes.
 pub const MAX_BODY: usize = 8 * 1024 * 1024;
@@ -137,8 +150,13 @@ impl Connection {
     /// # Errors
     /// If the node does not respond in time, or the response is too large or not a `T`.
     pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, RpcError> {
-        self.exchange(self.http().get(self.url(path)), MAX_BODY, from_json)
-            .await
+        let (.., received) = self.fetch(self.http().get(self.url(path)), MAX_BODY).await?;
+        received.decode(from_json)
+    }
+
+    /// Sends a JSON-RPC call, or a batch of calls, to the root path.
+    pub(super) async fn post_json(&self, body: &Value) -> Result<Received, RpcError> {
+        Ok(self.fetch(self.http().post(self.url("")).json(body), MAX_BODY).await?.2)
     }
 
     pub(super) fn url(&self, path: &str) -> String {
@@ -170,28 +188,8 @@ impl Connection {
         copy
     }
 
-    pub(super) fn get(&self, url: Url) -> RequestBuilder {
-        self.client.pooled.get(url)
-    }
-
-    pub(super) fn post(&self, body: &Value) -> RequestBuilder {
-        self.client.pooled.post(self.base.clone()).json(body)
-    }
-
-    /// Sends a request and decodes the body of its response, which may have at most `max_bytes` bytes. If the response
-    /// is invalid, the error quotes it.
-    pub(super) async fn exchange<T>(
-        &self,
-        request: RequestBuilder,
-        max_bytes: usize,
-        decode: impl FnOnce(&[u8]) -> Result<T, RpcError>,
-    ) -> Result<T, RpcError> {
-        let Received { status, path, body, .. } = self.fetch(request, max_bytes).await?;
-        decode(&body).map_err(|error| error.quoting(&format!("HTTP {status} for {path}"), &body))
-    }
-
     /// Sends a request and returns its response, whose body may have at most `max_bytes` bytes.
-    pub(super) async fn fetch(&self, request: RequestBuilder, max_bytes: usize) -> Result<Received, RpcError> {
+    pub(super) async fn fetch(&self, request: RequestBuilder, max_bytes: usize) -> Result<Fetched, RpcError> {
         let fetched = self.with_timeout(fetch(request, max_bytes)).await;
         fetched.map_err(|error| self.attribute_error(error))
     }
@@ -220,15 +218,15 @@ impl Connection {
 
 /// Sends a request and returns the response and its body. An HTTP error status is not a failure, because CometBFT sends
 /// its JSON-RPC errors with status 500.
-async fn fetch(request: RequestBuilder, max_bytes: usize) -> Result<Received, RpcError> {
+async fn fetch(request: RequestBuilder, max_bytes: usize) -> Result<Fetched, RpcError> {
     let response = request.send().await.map_err(|error| transport_error(&error))?;
     let status = response.status();
     if status.is_redirection() {
-        return Err(RpcError::invalid_response(format!(
-            "the response is a redirect ({status})"
-        )));
+        let detail = format!("the response is a redirect ({status})");
+        return Err(RpcError::invalid_response(detail));
     }
-    let (path, mut headers) = (response.url().path().to_owned(), response.headers().clone());
+    let source = format!("HTTP {status} for {}", response.url().path());
+    let mut headers = response.headers().clone();
     let (mut frames, mut body) = (reqwest::Body::from(response), Vec::new());
     while let Some(frame) = frames.frame().await {
         let chunk = match frame.map_err(|error| transport_error(&error))?.into_data() {
@@ -243,12 +241,7 @@ async fn fetch(request: RequestBuilder, max_bytes: usize) -> Result<Received, Rp
         }
         body.extend_from_slice(&chunk);
     }
-    Ok(Received {
-        status,
-        path,
-        headers,
-        body,
-    })
+    Ok((status, headers, Received { source, body }))
 }
 
 fn transport_error(error: &reqwest::Error) -> RpcError {

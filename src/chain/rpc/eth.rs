@@ -13,9 +13,7 @@ use trialnet_model::record::Header;
 use super::json::{
     MAX_NUMBER, Response, check_height, from_json, normalize_hex, parse_result, quote, request, truncate,
 };
-use super::{
-    Committed, Connection, Leader, MAX_BODY, MAX_HEADERS, NodeClient, Peers, RpcError, Status, Validator, ValidatorSet,
-};
+use super::{Committed, Connection, Leader, MAX_HEADERS, NodeClient, Peers, RpcError, Status, Validator, ValidatorSet};
 use crate::RpcFuture;
 
 /// The maximum number of calls per batch, which keeps responses small.
@@ -82,20 +80,16 @@ impl EthClient {
 
     /// Sends one JSON-RPC call and decodes its result.
     pub(crate) async fn call<T: DeserializeOwned>(&self, method: &str, params: Value) -> Result<T, RpcError> {
-        let request = self.connection.post(&request(0, method, &params));
-        decode_result(&self.connection.exchange(request, MAX_BODY, parse_result).await?)
+        let received = self.connection.post_json(&request(0, method, &params)).await?;
+        decode_result(&received.decode(parse_result)?)
     }
 
     /// Sends several calls at once. `T` is a tuple or a vector of their results, in call order.
     async fn batch<T: DeserializeOwned>(&self, calls: Vec<(&str, Value)>) -> Result<T, RpcError> {
         let numbered = calls.iter().enumerate();
-        let body = numbered
-            .map(|(id, (method, params))| request(id, method, params))
-            .collect();
-        let (request, parse) = (self.connection.post(&body), |body: &[u8]| {
-            parse_batch(body, calls.len())
-        });
-        decode_result(&self.connection.exchange(request, MAX_BODY, parse).await?)
+        let body: Value = numbered.map(|(id, call)| request(id, call.0, &call.1)).collect();
+        let received = self.connection.post_json(&body).await?;
+        decode_result(&received.decode(|body| parse_batch(body, calls.len()))?)
     }
 
     /// Returns the latest height and the addresses of the Clique sealers at that height.

@@ -9,7 +9,7 @@ use prost_reflect::prost_types::{FileDescriptorProto, FileDescriptorSet};
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, SerializeOptions};
 use reqwest::header::HeaderMap;
 use serde_json::Value;
-use trialnet_model::query::{Operation, Request};
+use trialnet_model::query::Request;
 use trialnet_model::sync::lock;
 
 use super::connection::{Received, http_client};
@@ -90,21 +90,18 @@ fn encode(method: &MethodDescriptor, body: &Value) -> Result<Vec<u8>, String> {
 }
 
 impl Connection {
-    /// Calls the method of a gRPC request with the message `body`, and returns the response as JSON.
+    /// Calls `method` with the message `body` on the channel of `request`, and returns the response as JSON. Without
+    /// `descriptors`, the message types come from server reflection.
     pub(super) async fn call_grpc(
         &self,
         request: &Request,
+        method: &str,
+        descriptors: Option<&str>,
         headers: HeaderMap,
         body: &Value,
     ) -> Result<Value, RpcError> {
-        let Operation::Grpc {
-            method, descriptors, ..
-        } = &request.operation
-        else {
-            return Err(RpcError::not_sent(format!("`{request}` is not a gRPC request")));
-        };
         let known = lock(&self.channels).get(request).cloned();
-        let channel = known.map_or_else(|| open_channel(descriptors.as_deref()), Ok)?;
+        let channel = known.map_or_else(|| open_channel(descriptors), Ok)?;
         let mut call = Call {
             connection: self,
             channel,
@@ -224,9 +221,7 @@ impl Call<'_> {
             .header("te", "trailers")
             .headers(self.headers.clone())
             .body([&[0_u8][..], &length.to_be_bytes()[..], message].concat());
-        let Received {
-            status, headers, body, ..
-        } = self.connection.fetch(request, MAX_BODY).await?;
+        let (_, headers, Received { source, body }) = self.connection.fetch(request, MAX_BODY).await?;
         let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let code = header("grpc-status").and_then(|code| code.parse::<i64>().ok());
         if let Some(code @ 1..) = code {
@@ -238,10 +233,8 @@ impl Call<'_> {
             (Some(0), Some((&[0, a, b, c, d], rest))) => rest.get(..u32::from_be_bytes([a, b, c, d]) as usize),
             _ => None,
         };
-        message.map(<[u8]>::to_vec).ok_or_else(|| {
-            let body = quote(&body);
-            RpcError::invalid_response(format!("HTTP {status} for {method}: no gRPC message; received {body}"))
-        })
+        let invalid = || RpcError::invalid_response(format!("{source}: no gRPC message; received {}", quote(&body)));
+        message.map(<[u8]>::to_vec).ok_or_else(invalid)
     }
 }
 
@@ -254,6 +247,7 @@ mod tests {
         DescriptorProto, FieldDescriptorProto, MethodDescriptorProto, ServiceDescriptorProto,
     };
     use serde_json::json;
+    use trialnet_model::query::Operation;
     use trialnet_testutil::HANG_GUARD;
 
     use super::*;

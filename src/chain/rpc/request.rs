@@ -7,7 +7,7 @@ use trialnet_model::query::{Operation, Request};
 use trialnet_model::record::RpcFailure;
 
 use super::connection::Received;
-use super::json::{self, parse_result, quote, truncate};
+use super::json::{self, parse_result, quote};
 use super::{Connection, MAX_BODY, RpcError};
 use crate::template::{TemplateError, Variables};
 
@@ -47,16 +47,12 @@ impl RenderedRequest {
             }
         };
         let header = |(name, value): (&String, &String)| Ok((name.clone(), variables.render(value)?));
-        let headers = request
-            .headers
-            .iter()
-            .map(header)
-            .collect::<Result<_, TemplateError>>()?;
+        let headers: Result<_, TemplateError> = request.headers.iter().map(header).collect();
         Ok(Self {
             path,
             body,
             args,
-            headers,
+            headers: headers?,
         })
     }
 
@@ -73,13 +69,6 @@ impl RenderedRequest {
         }
         Ok(map)
     }
-}
-
-/// A successful response.
-struct Response {
-    /// Where the response came from, for error messages, such as `HTTP 200 OK for /status`.
-    source: String,
-    body: Vec<u8>,
 }
 
 impl Connection {
@@ -109,16 +98,14 @@ impl Connection {
         variables: &Variables,
         decode: impl FnOnce(&Value) -> Result<T, RpcError>,
     ) -> Result<T, RpcError> {
-        let Response { source, body } = self.receive(request, variables).await?;
-        let value = match request.operation {
-            Operation::JsonRpc { .. } => parse_result(&body),
-            _ => Ok(parse_text(&body)),
-        };
-        let decoded = value.and_then(|value| decode(&value));
-        decoded.map_err(|error| error.quoting(&source, &body))
+        let received = self.receive(request, variables).await?;
+        received.decode(|body| match request.operation {
+            Operation::JsonRpc { .. } => decode(&parse_result(body)?),
+            _ => decode(&parse_text(body)),
+        })
     }
 
-    async fn receive(&self, request: &Request, variables: &Variables) -> Result<Response, RpcError> {
+    async fn receive(&self, request: &Request, variables: &Variables) -> Result<Received, RpcError> {
         let not_sent = |reason: String| RpcError::not_sent(format!("cannot send `{request}`: {reason}"));
         let rendered = RenderedRequest::new(request, variables).map_err(|error| not_sent(error.to_string()))?;
         if let Operation::Command { component, .. } = &request.operation {
@@ -126,10 +113,13 @@ impl Connection {
         }
         let mut headers = (rendered.header_map()).map_err(|name| not_sent(format!("invalid header `{name}`")))?;
         let port = self.to_port(&request.port, request.tls)?;
-        if let Operation::Grpc { method, .. } = &request.operation {
-            let message = Box::pin(port.call_grpc(request, headers, &rendered.body)).await?;
-            let (source, body) = (method.clone(), message.to_string().into_bytes());
-            return Ok(Response { source, body });
+        if let Operation::Grpc {
+            method, descriptors, ..
+        } = &request.operation
+        {
+            let call = port.call_grpc(request, method, descriptors.as_deref(), headers, &rendered.body);
+            let (source, body) = (method.clone(), Box::pin(call).await?.to_string().into_bytes());
+            return Ok(Received { source, body });
         }
         let url = port.url(&rendered.path);
         let sent = match rendered.body {
@@ -141,19 +131,18 @@ impl Connection {
                 port.http().post(url).body(body.to_string())
             }
         };
-        let Received { status, path, body, .. } = port.fetch(sent.headers(headers), MAX_BODY).await?;
-        let source = format!("HTTP {status} for {path}");
+        let (status, _, received) = port.fetch(sent.headers(headers), MAX_BODY).await?;
         // Some servers send their JSON-RPC errors with an HTTP error status.
         let is_call = matches!(request.operation, Operation::JsonRpc { .. });
-        if status.is_success() || (is_call && matches!(parse_result(&body), Err(RpcError::Refused { .. }))) {
-            return Ok(Response { source, body });
+        if status.is_success() || (is_call && matches!(parse_result(&received.body), Err(RpcError::Refused { .. }))) {
+            return Ok(received);
         }
-        let message = format!("{source}; received {}", quote(&body));
+        let message = format!("{}; received {}", received.source, quote(&received.body));
         Err(RpcError::refused(status.as_u16(), message))
     }
 
-    async fn run_command(&self, component: &str, args: Vec<String>) -> Result<Response, RpcError> {
-        let source = format!("`{}`", args.iter().take(3).cloned().collect::<Vec<_>>().join(" "));
+    async fn run_command(&self, component: &str, args: Vec<String>) -> Result<Received, RpcError> {
+        let source = format!("`{}`", args[..args.len().min(3)].join(" "));
         let exec = Exec {
             args,
             env: std::collections::BTreeMap::new(),
@@ -166,7 +155,7 @@ impl Connection {
         let code = match output.exit {
             Exit::Code(0) => {
                 let body = output.stdout.into_bytes();
-                return Ok(Response { source, body });
+                return Ok(Received { source, body });
             }
             Exit::Code(code) => code,
             Exit::Signal => -1,
@@ -177,7 +166,7 @@ impl Connection {
         };
         let printed = [output.stderr.trim(), output.stdout.trim()].join("\n");
         let message = format!("{source} failed and printed {}", quote(printed.as_bytes()));
-        Err(RpcError::refused(code, truncate(message)))
+        Err(RpcError::refused(code, message))
     }
 }
 

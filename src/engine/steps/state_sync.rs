@@ -53,12 +53,7 @@ impl Network {
         let addresses = inputs.addresses();
         let server = |node: &NodeName| {
             let reserved = addresses.nodes.get(node)?;
-            // In a cluster each node has a Service of its name.
-            let host = match reserved.ip {
-                ip if ip.is_unspecified() => node.clone(),
-                ip => ip.to_string(),
-            };
-            Some(format!("{host}:{}", reserved.ports.get(RPC)?))
+            Some(format!("{}:{}", reserved.host, reserved.ports.get(RPC)?))
         };
         // If only one server is available, it is listed twice.
         let trusted = TrustOptions {

@@ -26,6 +26,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use trialnet_agent::files::log_path;
 use trialnet_model::crash::ExitLog;
 use trialnet_model::error::InfraError;
 use trialnet_model::sync::lock;
@@ -102,11 +103,6 @@ impl Logs {
         let gaps = timeout(limit, task).await.ok().and_then(Result::ok);
         gaps.unwrap_or_else(|| vec![LogGap::Stopped])
     }
-}
-
-/// Returns the path of a container's log file in the run directory `dir`.
-pub(crate) fn log_path(dir: &Path, node: &str, container: &str) -> PathBuf {
-    dir.join("logs").join(format!("{node}.{container}.log"))
 }
 
 /// Converts a [`PodError`] into an [`InfraError`]. If a container crashed, appends the cause found in its log.

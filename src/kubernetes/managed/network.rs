@@ -97,11 +97,7 @@ impl Node {
         let (targets, others): (Vec<_>, Vec<_>) =
             (self.supervisors.iter()).partition(|one| one.component.name == component);
         let [target] = targets[..] else {
-            let message = format!(
-                "the node has no component {component}; its components are {}",
-                self.component_names().join(", ")
-            );
-            return Err(InfraError::new(InfraCode::Io, message).on_node(&self.spec.name));
+            return Err(unknown_component(&self.spec.name, component));
         };
         let warnings = others.into_iter().map(|one| one.set(SupervisorRequest::SiblingDown));
         try_join_all(warnings).await?;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use trialnet_agent::files::log_path;
 use trialnet_agent::runner::{Task, run_on_host};
 use trialnet_chain::endpoint::Endpoint;
 use trialnet_model::command::{Exec, ExecOutput};
@@ -151,7 +152,7 @@ impl RunPods {
     }
 
     pub(crate) fn log(&self, node: &str, container: &str) -> PathBuf {
-        logs::log_path(&self.run_dir, node, container)
+        log_path(&self.run_dir, node, container)
     }
 
     /// Waits until a node's log files contain everything that its containers have written so far.

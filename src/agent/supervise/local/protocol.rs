@@ -1,6 +1,6 @@
 //! The requests to the local supervisor, on its standard input or, in a session, on the run's Unix socket.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use trialnet_model::link::LinkShape;
@@ -12,12 +12,6 @@ use crate::supervise::protocol::{NodeDef, SupervisorRequest};
 
 /// The subcommand that starts the local supervisor.
 pub const SUBCOMMAND: &str = "supervise-local";
-
-/// Returns the file that receives a component's standard output and standard error.
-#[must_use]
-pub fn log_path(run_dir: &Path, node: &str, component: &str) -> PathBuf {
-    run_dir.join(format!("logs/{node}.{component}.log"))
-}
 
 /// A request to the local supervisor, the process that starts and controls the nodes of a run on this host.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
