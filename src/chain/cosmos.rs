@@ -427,7 +427,7 @@ mod tests {
     fn text<'a>(spec: &'a NodeSpec, path: &str) -> &'a str {
         let files = &spec.components[0].files;
         let file = files.iter().find(|file| file.path.to_str() == Some(path)).unwrap();
-        std::str::from_utf8(&file.content).unwrap()
+        std::str::from_utf8(file.content.inline_bytes()).unwrap()
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use trialnet_model::definition::{self, Definition, Handshake};
-use trialnet_model::spec::{Addresses, Component, File, NodeSpec, Program, SOCKETS, WritePolicy};
+use trialnet_model::spec::{Addresses, Component, Content, File, NodeSpec, Program, SOCKETS, WritePolicy};
 use trialnet_model::{Network, Node, Plan, Resources, Start, Version};
 
 pub use self::jobs::{job_variables, next_jobs, placeholder_outputs};
@@ -234,7 +234,7 @@ fn render_env(
 }
 
 /// Describes a file in a node's home directory that the backend overwrites with `content` each time the node starts.
-fn file(path: &str, content: impl Into<Vec<u8>>) -> File {
+fn file(path: &str, content: impl Into<Content>) -> File {
     File {
         volume: HOME.into(),
         path: path.into(),

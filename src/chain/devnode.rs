@@ -225,7 +225,7 @@ mod tests {
     fn parsed(spec: &NodeSpec, path: &str) -> Value {
         let files = &spec.components[0].files;
         let file = files.iter().find(|file| file.path.to_str() == Some(path)).unwrap();
-        serde_json::from_slice(&file.content).unwrap()
+        serde_json::from_slice(file.content.inline_bytes()).unwrap()
     }
 
     #[test]

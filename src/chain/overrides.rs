@@ -62,7 +62,7 @@ pub(crate) fn apply_genesis(
     if overrides.genesis_fields.is_empty() {
         return Ok(());
     }
-    let document = genesis::parse(&genesis.content);
+    let document = genesis::parse(genesis.content.inline_bytes());
     let mut document: Value = document.map_err(|reason| failed(format!("{path}: {reason}")))?;
     for (at, value) in &overrides.genesis_fields {
         genesis::set_field(&mut document, at, value).map_err(|error| failed(error.to_string()))?;

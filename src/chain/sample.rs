@@ -137,5 +137,6 @@ pub fn addresses(plan: &Plan) -> Addresses {
         nodes: reserved.collect(),
         links: links.collect(),
         time: 1_800_000_000,
+        scratch: None,
     }
 }

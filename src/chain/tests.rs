@@ -27,7 +27,7 @@ fn all_nodes_have_the_same_genesis() {
             .iter()
             .flat_map(|node| &node.components[0].files)
             .filter(|file| file.path.ends_with("genesis.json"))
-            .map(|file| file.content.as_slice())
+            .map(|file| file.content.inline_bytes())
             .collect();
         assert_eq!(geneses.len(), 1);
     }

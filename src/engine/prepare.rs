@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
@@ -45,6 +46,8 @@ pub struct RenderInputs {
     links: Vec<(LinkId, SocketAddr)>,
     #[serde(default)]
     time: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    scratch: Option<PathBuf>,
     /// The output of each of the chain's setup jobs, by job name.
     pub(crate) outputs: BTreeMap<String, JobOutput>,
 }
@@ -57,6 +60,7 @@ impl RenderInputs {
             nodes: self.nodes.clone(),
             links: self.links.iter().cloned().collect(),
             time: self.time,
+            scratch: self.scratch.clone(),
         }
     }
 
@@ -89,6 +93,7 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     deployer.prepare_replacements(&replacements).await?;
     let inputs = Some(RenderInputs {
         time: addresses.time,
+        scratch: addresses.scratch,
         nodes: addresses.nodes,
         links: addresses.links.into_iter().collect(),
         outputs,

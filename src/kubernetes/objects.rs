@@ -196,7 +196,11 @@ pub fn addresses(node_requests: &[NodeRequest], links: &[LinkId]) -> Result<Addr
         Ok((link.clone(), address))
     });
     let links = reserved.collect::<Result<_, InfraError>>()?;
-    Ok(Addresses { nodes, links, time: 0 })
+    Ok(Addresses {
+        nodes,
+        links,
+        ..Addresses::default()
+    })
 }
 
 /// Returns the loopback address at which the proxy for `link` listens, in the pod of the node that opens the

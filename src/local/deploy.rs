@@ -14,7 +14,7 @@ use trialnet_agent::wire::Helper;
 use trialnet_engine::backend::{Deployer, NodeOps, Teardown, async_trait};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::LinkId;
-use trialnet_model::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec};
+use trialnet_model::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec, SCRATCH};
 use trialnet_model::sync::lock;
 
 use super::{Local, SLOW_REQUEST_TIMEOUT, address, blocking, home, traffic};
@@ -84,7 +84,7 @@ impl Local {
 #[async_trait]
 impl Deployer for Local {
     async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
-        let addresses = address::choose(self, requests, links).await?;
+        let mut addresses = address::choose(self, requests, links).await?;
         let define = |link: &LinkId| {
             let listen = addresses.links[link];
             Ok(LinkDef {
@@ -99,6 +99,8 @@ impl Deployer for Local {
         let defs = links.iter().map(define).collect::<Result<_, InfraError>>()?;
         let baseline = blocking(traffic::Baseline::read).await?;
         self.command(LocalRequest::OpenLinks(defs)).await?;
+        self.write_home(SCRATCH, |dir| home::create_volumes(dir, &[])).await?;
+        addresses.scratch = Some(self.shared.options.homes().join(SCRATCH));
         self.shared.network.get_or_init(|| (addresses.clone(), baseline));
         Ok(addresses)
     }

@@ -74,7 +74,7 @@ pub(super) fn write(home: &Path, spec: &NodeSpec) -> Result<(), InfraError> {
     for file in spec.components.iter().flat_map(|component| &component.files) {
         let path = Path::new(&file.volume).join(&file.path);
         files::join_inside(home, &path)
-            .and_then(|to| files::write(&to, file.write, file.secret, || Ok(&file.content)))
+            .and_then(|to| files::write(&to, file.write, file.secret, || Ok(file.content.inline_bytes())))
             .context(InfraCode::Home, format!("cannot write {}", home.join(&path).display()))?;
     }
     Ok(())

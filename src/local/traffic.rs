@@ -152,7 +152,7 @@ mod tests {
         let addresses = Addresses {
             nodes: BTreeMap::from([("a".to_owned(), node(1)), ("b".to_owned(), node(2))]),
             links: BTreeMap::from([(link, PROXY.parse().unwrap())]),
-            time: 0,
+            ..Addresses::default()
         };
         let by_node = BTreeMap::from([(holder.to_owned(), sockets.to_vec())]);
         classify(&addresses, sockets, &by_node)

@@ -20,6 +20,7 @@ pub mod misbehave;
 pub mod networks;
 pub mod overrides;
 pub mod process;
+pub mod progress;
 pub mod query;
 pub mod quorum;
 pub mod reading;

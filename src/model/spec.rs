@@ -106,11 +106,52 @@ pub struct File {
     /// The path in the volume.
     pub path: PathBuf,
     /// The file's content.
-    pub content: Vec<u8>,
+    pub content: Content,
     /// Whether the file holds a private key: it then has mode 0600 and is never displayed.
     pub secret: bool,
     /// When the backend writes the file.
     pub write: WritePolicy,
+}
+
+/// The content of a [`File`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Content {
+    /// The bytes themselves.
+    Bytes(Vec<u8>),
+    /// A file on the host, which backends copy without reading it into memory. It must not change during the run. A
+    /// chain that generates such a file writes it into [`Addresses::scratch`].
+    Path {
+        /// The file's absolute path.
+        path: PathBuf,
+        /// The file's size in bytes.
+        size: u64,
+    },
+}
+
+impl Content {
+    /// Returns the size in bytes.
+    #[must_use]
+    pub const fn size(&self) -> u64 {
+        match self {
+            Self::Bytes(bytes) => bytes.len() as u64,
+            Self::Path { size, .. } => *size,
+        }
+    }
+
+    /// Returns the content if it is in memory, and an empty slice for a file on the host.
+    #[must_use]
+    pub fn inline_bytes(&self) -> &[u8] {
+        match self {
+            Self::Bytes(bytes) => bytes,
+            Self::Path { .. } => &[],
+        }
+    }
+}
+
+impl<T: Into<Vec<u8>>> From<T> for Content {
+    fn from(bytes: T) -> Self {
+        Self::Bytes(bytes.into())
+    }
 }
 
 /// When a file is written.
@@ -136,7 +177,7 @@ pub struct Job {
     /// The commands, each a program and its arguments. They run in order until one fails. One of the
     /// [aliases](Program::aliases) of `program` stands for that binary; any other program is searched on PATH.
     pub commands: Vec<Vec<String>>,
-    /// The files to write into the working directory first. Only their `path` and `content` are used.
+    /// The files to write into the working directory first. Only their `path` and their inline `content` are used.
     pub files: Vec<File>,
     /// Glob patterns for the files in the working directory to return. A directory stands for all files in it. The job
     /// fails if a path without wildcards does not exist.
@@ -194,6 +235,9 @@ pub mod base64_files {
 /// directory gives this volume a relative path.
 pub const SOCKETS: &str = "socks";
 
+/// The name of [`Addresses::scratch`] in the directory of the nodes' homes. Node names do not start with a dot.
+pub const SCRATCH: &str = ".scratch";
+
 /// The ports and volumes to reserve for a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRequest {
@@ -234,6 +278,10 @@ pub struct Addresses {
     pub links: BTreeMap<LinkId, SocketAddr>,
     /// When the addresses were reserved, in seconds since the Unix epoch. Set by the engine, not by the backend.
     pub time: u64,
+    /// An existing directory on the host for the large files that a chain generates. It is removed with the network,
+    /// even if trialnet is killed. `None` if no node will start, as in `trialnet render`. A network is rendered again
+    /// for each upgrade and each command of a session, so a chain must reuse a file that it has already written.
+    pub scratch: Option<PathBuf>,
 }
 
 /// The reserved addresses of one node.

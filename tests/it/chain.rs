@@ -111,7 +111,7 @@ impl Net {
             for file in &spec.components[0].files {
                 let path = dir.path().join(&spec.name).join(&file.path);
                 std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-                std::fs::write(path, &file.content).unwrap();
+                std::fs::write(path, file.content.inline_bytes()).unwrap();
             }
         }
         Self {

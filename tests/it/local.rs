@@ -383,7 +383,7 @@ async fn deploy_two_components(net: &Net) {
     let file = |path: &str, write| File {
         volume: "data".to_owned(),
         path: path.into(),
-        content: b"fresh".to_vec(),
+        content: "fresh".into(),
         secret: false,
         write,
     };

@@ -72,7 +72,11 @@ impl Deployer for Memory {
             .iter()
             .map(|link| (link.clone(), SocketAddr::new(ip, 1)))
             .collect();
-        Ok(Addresses { nodes, links, time: 0 })
+        Ok(Addresses {
+            nodes,
+            links,
+            ..Addresses::default()
+        })
     }
 
     async fn run_job(&self, _job: &Job) -> Result<JobOutput, InfraError> {
@@ -643,7 +647,7 @@ fn version(spec: &NodeSpec) -> String {
 fn last_height(spec: &NodeSpec) -> Option<u64> {
     let mut files = spec.components.first()?.files.iter();
     let config = files.find(|file| file.path.ends_with("config.json"))?;
-    let config: serde_json::Value = serde_json::from_slice(&config.content).ok()?;
+    let config: serde_json::Value = serde_json::from_slice(config.content.inline_bytes()).ok()?;
     config.get("halt_height")?.as_u64()
 }
 

@@ -19,7 +19,12 @@ impl Task {
     #[must_use]
     pub fn from_job(job: &Job, binary: &Path, directory: &Path) -> Self {
         let (table, unset_env) = job.program.launch_settings();
-        let file = |file: &File| (file.path.to_string_lossy().into_owned(), file.content.clone());
+        let file = |file: &File| {
+            (
+                file.path.to_string_lossy().into_owned(),
+                file.content.inline_bytes().to_vec(),
+            )
+        };
         Self {
             commands: job.commands.clone(),
             binary: binary.to_owned(),

@@ -12,11 +12,11 @@ fn file<'a>(spec: &'a NodeSpec, path: &str) -> &'a File {
 }
 
 fn parsed(spec: &NodeSpec, path: &str) -> Value {
-    serde_json::from_slice(&file(spec, path).content).unwrap()
+    serde_json::from_slice(file(spec, path).content.inline_bytes()).unwrap()
 }
 
 fn config(spec: &NodeSpec) -> toml::Table {
-    let text = String::from_utf8(file(spec, "config/config.toml").content.clone()).unwrap();
+    let text = String::from_utf8(file(spec, "config/config.toml").content.inline_bytes().to_vec()).unwrap();
     text.parse().unwrap()
 }
 

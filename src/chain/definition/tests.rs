@@ -94,7 +94,7 @@ fn files_use_the_config_of_their_node_and_hide_private_keys() {
     let nodes = render(&plan, &JobOutputs::new()).unwrap().nodes;
     let (first, second) = (&nodes[0].components[0].files, &nodes[1].components[0].files);
     assert_eq!(
-        (&first[0].content[..], &second[0].content[..]),
+        (first[0].content.inline_bytes(), second[0].content.inline_bytes()),
         (&b"1000"[..], &b"20"[..])
     );
     assert!(!first[0].secret && first[1].secret);

@@ -87,7 +87,7 @@ pub(super) fn is_scheduled(name: &str) -> bool {
 pub(super) fn describe_configured(spec: &NodeSpec) -> Option<String> {
     let mut files = spec.components.iter().flat_map(|component| &component.files);
     let file = files.find(|file| file.path.as_os_str() == super::CONFIG)?;
-    let document: toml::Table = toml::from_slice(&file.content).ok()?;
+    let document: toml::Table = toml::from_slice(file.content.inline_bytes()).ok()?;
     let config = document.get("Eth")?.get("Genesis")?.get("Config")?;
     Some(describe(|fork| config.get(format!("{fork}Block"))?.as_integer()))
 }

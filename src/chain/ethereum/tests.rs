@@ -26,7 +26,7 @@ fn rendered(plan: &Plan) -> Vec<Component> {
 
 fn text(component: &Component, path: &str) -> Option<String> {
     let file = component.files.iter().find(|file| file.path.to_str() == Some(path))?;
-    Some(String::from_utf8(file.content.clone()).unwrap())
+    Some(String::from_utf8(file.content.inline_bytes().to_vec()).unwrap())
 }
 
 fn config(component: &Component) -> toml::Table {

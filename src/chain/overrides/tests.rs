@@ -15,7 +15,7 @@ fn text(component: &Component, path: &str) -> String {
     let mut files = component.files.iter().filter(|file| file.path == Path::new(path));
     let (file, duplicate) = (files.next().unwrap(), files.next());
     assert_eq!(duplicate, None);
-    String::from_utf8(file.content.clone()).unwrap()
+    String::from_utf8(file.content.inline_bytes().to_vec()).unwrap()
 }
 
 fn genesis_of(plan: &Plan) -> Value {

@@ -111,7 +111,7 @@ impl MountedFiles {
                 (&mut self.files, pod::FILES)
             };
             let from = Path::new(dir).join(&key);
-            kept.insert(key, file.content.clone());
+            kept.insert(key, file.content.inline_bytes().to_vec());
             Ok(SpecFile {
                 from,
                 to: pod::volume_path(&file.volume).join(&file.path),
