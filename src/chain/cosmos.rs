@@ -8,6 +8,8 @@
 //! that sends transactions.
 
 mod bank;
+mod detect;
+mod fee;
 mod genesis;
 mod governance;
 mod import;
@@ -17,11 +19,13 @@ mod tx;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
+use detect::{BECH32_PREFIX, BOND_DENOM, DENOM, GAS_PRICE, GOV_VERSION, MINIMUM_GAS_PRICES};
+use fee::{GasPrices, is_denom};
 use serde_json::{Value, json};
 use trialnet_model::definition::Definition;
 use trialnet_model::membership::{ChangeMethod, PowerChange};
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::spec::Addresses;
+use trialnet_model::spec::{Addresses, JobOutput};
 use trialnet_model::upgrade::KeyMove;
 use trialnet_model::{Action, Load, Ms, Network, Plan, Step, SyncMode, Version};
 pub(crate) use tx::bech32_address;
@@ -54,9 +58,6 @@ const DEFAULT_VERSION: &str = "0.46.16";
 const APP: &str = "app.";
 /// The snapshot interval in blocks, used if any node state-syncs.
 const SNAPSHOT_INTERVAL: i64 = 5;
-/// The configuration key for the prefix of account addresses, such as `cosmos`.
-const BECH32_PREFIX_KEY: &str = "bech32_prefix";
-
 static INFO: ChainInfo = ChainInfo {
     consensus: ConsensusModel::Bft,
     install_hint: Some(
@@ -71,6 +72,7 @@ static INFO: ChainInfo = ChainInfo {
         "failed to load latest version",
     ],
     peer_exchange_key: Some(cometbft::PEX),
+    detected_keys: &detect::KEYS,
     halt_key: Some("app.halt-height"),
     metrics_key: Some(cometbft::METRICS_KEY),
     signing_state_files: Some(&[cometbft::SIGNING_STATE_FILE]),
@@ -107,20 +109,23 @@ impl Chain for CosmosSdk {
         definition
     }
 
-    fn variables(
-        &self,
-        plan: &Plan,
-        addresses: &Addresses,
-        outputs: &JobOutputs,
-    ) -> Result<ChainVariables, ChainError> {
+    fn detect(&self, plan: &Plan, outputs: &JobOutputs) -> Result<BTreeMap<String, Value>, ChainError> {
         let (network, version) = (&plan.network, &plan.network.version);
         if network.nodes.iter().all(|node| node.version != *version) {
             let reason =
                 format!("no node runs the network's version {version}, whose binary must generate the genesis");
             return Err(genesis::error(&reason));
         }
-        let missing = || genesis::error("the `init` job that generates the genesis has not run");
-        let document = genesis::document(plan, outputs.get("genesis").ok_or_else(missing)?)?;
+        detect::detect(plan, setup_output(outputs)?)
+    }
+
+    fn variables(
+        &self,
+        plan: &Plan,
+        addresses: &Addresses,
+        outputs: &JobOutputs,
+    ) -> Result<ChainVariables, ChainError> {
+        let (network, document) = (&plan.network, genesis::document(plan, setup_output(outputs)?)?);
         let mut nodes = Vec::new();
         for (index, node) in network.nodes.iter().enumerate() {
             let mut app = app_defaults(plan, addresses.nodes.get(&node.name).map(|reserved| reserved.ip));
@@ -172,8 +177,15 @@ impl Configuration for CosmosSdk {
         let prefix = ValueKind::Matching("up to 76 lower-case letters such as \"cosmos\"", |text| {
             (1..=76).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_lowercase())
         });
+        let denom = ValueKind::Matching("a denomination such as \"uatom\"", is_denom);
+        let prices = ValueKind::Matching("a price such as \"0.025stake\"", |text| {
+            GasPrices::parse(text).is_some()
+        });
         match key {
-            BECH32_PREFIX_KEY => prefix.check(key, value).map(drop),
+            BECH32_PREFIX => prefix.check(key, value).map(drop),
+            DENOM | BOND_DENOM => denom.check(key, value).map(drop),
+            GOV_VERSION => ValueKind::OneOf(&["v1", "v1beta1"]).check(key, value).map(drop),
+            GAS_PRICE | MINIMUM_GAS_PRICES => prices.check(key, value).map(drop),
             _ if is_sdk_key(key) => Ok(()),
             _ => cometbft::config::check(None, key, value).map(drop),
         }
@@ -192,12 +204,12 @@ impl Configuration for CosmosSdk {
     }
 
     fn is_shared(&self, key: &str) -> bool {
-        key == BECH32_PREFIX_KEY || key.starts_with(GENESIS)
+        detect::KEYS.contains(&key) || key.starts_with(GENESIS)
     }
 
     fn import_genesis(&self, file: &Value, network: &mut Network) -> Result<(), String> {
         super::genesis::import(file, network);
-        import::check(file)
+        import::adopt_denom(file, network)
     }
 }
 
@@ -246,8 +258,8 @@ impl BalanceQueries for CosmosSdk {
         !version.starts_with("0.45.")
     }
 
-    fn balances<'a>(&'a self, _plan: &'a Plan, rpc: &'a Rpc, height: u64) -> RpcFuture<'a, Balances> {
-        Box::pin(bank::balances(rpc, height))
+    fn balances<'a>(&'a self, plan: &'a Plan, rpc: &'a Rpc, height: u64) -> RpcFuture<'a, Balances> {
+        Box::pin(bank::balances(rpc, denom(plan), height))
     }
 }
 
@@ -266,13 +278,24 @@ fn state_sync_settings(trusted: &TrustOptions) -> BTreeMap<String, Value> {
 
 /// Returns whether a configuration key belongs to the SDK rather than to CometBFT.
 fn is_sdk_key(key: &str) -> bool {
-    key == BECH32_PREFIX_KEY || key.starts_with(APP) || key.starts_with(GENESIS)
+    CosmosSdk.is_shared(key) || key.starts_with(APP)
 }
 
 /// Derives an account from the plan's seed and a `name` that is used only within trialnet, such as a step ID.
 fn account(plan: &Plan, name: &str) -> Account {
-    let prefix = plan.network.config.get(BECH32_PREFIX_KEY).and_then(Value::as_str);
-    Account::derive(plan.seed, name, prefix.unwrap_or("cosmos"))
+    let prefix = plan.network.config.get(BECH32_PREFIX).and_then(Value::as_str);
+    Account::derive(plan.seed, name, prefix.unwrap_or("cosmos")).with_denom(denom(plan))
+}
+
+/// Returns the denomination of the staking token. Until it has been detected, that is the SDK's default.
+fn denom(plan: &Plan) -> &str {
+    let given = [DENOM, BOND_DENOM].map(|key| plan.network.config.get(key).and_then(Value::as_str));
+    given[0].or(given[1]).unwrap_or(STAKE)
+}
+
+/// Returns the output of the definition's only job.
+fn setup_output(outputs: &JobOutputs) -> Result<&JobOutput, ChainError> {
+    (outputs.get("genesis")).ok_or_else(|| genesis::error("the `init` job that generates the genesis has not run"))
 }
 
 /// Returns the name from which a node's operator account, the account that holds the node's stake, is derived.
@@ -294,7 +317,7 @@ fn accounts(plan: &Plan) -> Vec<String> {
 fn app_defaults(plan: &Plan, ip: Option<IpAddr>) -> Value {
     let ip = ip.unwrap_or(Ipv4Addr::LOCALHOST.into());
     let mut document = json!({
-        "minimum-gas-prices": format!("0{STAKE}"),
+        "minimum-gas-prices": format!("0{}", denom(plan)),
         "api": { "enable": false, "address": format!("tcp://{ip}:1317") },
         "grpc": { "enable": false, "address": format!("{ip}:9090") },
         "grpc-web": { "enable": false, "address": format!("{ip}:9091") },
@@ -342,12 +365,14 @@ fn transfer(plan: &Plan, from: &str, sequence: u64, memo: &str) -> Vec<u8> {
     sign(plan, from, &sender, sequence, &send(&sender, &receiver), memo)
 }
 
+/// Builds a transaction with one message that the account derived from `name` signs, and whose fee it pays.
 fn sign(plan: &Plan, name: &str, account: &Account, sequence: u64, message: &proto::Any, memo: &str) -> Vec<u8> {
     let number = accounts(plan).iter().position(|other| other == name);
     let of = SignerData {
         chain_id: &chain_id(plan),
         number: number.unwrap_or_default() as u64,
         sequence,
+        prices: GasPrices::of(plan),
     };
     signed_tx(message, memo, account, &of)
 }
@@ -416,7 +441,7 @@ fn owner_of_key<'a>(plan: &'a Plan, node: &'a str, step: usize) -> &'a str {
 #[cfg(test)]
 mod tests {
     use trialnet_model::membership::Membership;
-    use trialnet_model::spec::{JobOutput, NodeSpec};
+    use trialnet_model::spec::NodeSpec;
     use trialnet_model::upgrade::{Gate, OnFailure, Settings, Strategy, Upgrade};
     use trialnet_model::{Tx, TxBody};
 
@@ -469,11 +494,11 @@ mod tests {
         }
         let mut state = genesis::placeholder_state();
         state["gov"] = json!({ "deposit_params": { "min_deposit": [] } });
-        let stdout = json!({ "app_message": state }).to_string().into_bytes();
+        let file = json!({ "app_state": state }).to_string().into_bytes();
         genesis::document(
             &plan,
             &JobOutput {
-                stdout,
+                files: [("genesis/config/genesis.json".to_owned(), file)].into(),
                 ..JobOutput::default()
             },
         )
@@ -487,9 +512,9 @@ mod tests {
         for key in [
             "app_state.gov.deposit_params.min_deposit.1.amount",
             "app_state.gov.deposit_params.max_deposit.0",
-            "app_state.gouv.params",
             "chain_id.0",
             "consensus_params.block.max_gaz",
+            "consensus.params.block.max_gaz",
         ] {
             let error = genesis_with(&[(key, json!("7"))]).unwrap_err();
             assert!(error.reason.contains(&format!("`genesis.{key}`")), "{error}");

@@ -82,6 +82,16 @@ pub trait Chain: Send + Sync {
     /// If the definition names no `genesis` file, the chain's [`Configuration`] receives a scenario's `genesis`.
     fn definition(&self, network: &Network) -> Definition;
 
+    /// Returns the configuration keys that follow from the output of the setup jobs, such as an address prefix. The
+    /// engine calls it once, and sets them in the network's `config` for everything that follows: the nodes' files, the
+    /// steps, the templates and a session's commands. A value that the scenario sets must be returned unchanged.
+    ///
+    /// # Errors
+    /// If an output is unusable, or shows that a key of the scenario would have no effect.
+    fn detect(&self, _plan: &Plan, _outputs: &JobOutputs) -> Result<BTreeMap<String, serde_json::Value>, ChainError> {
+        Ok(BTreeMap::new())
+    }
+
     /// Computes further variables for the templates of the definition's components and files, after its jobs have run.
     /// Equal arguments must give equal values, so derive keys from the plan's seed. If no job was run, as in
     /// `trialnet render`, each output is [`template::PLACEHOLDER`].
@@ -181,6 +191,9 @@ pub struct ChainInfo {
     /// The configuration key that turns peer exchange on or off; `None` if nodes cannot find their peers through seed
     /// nodes, as [`Network::discovery`] describes.
     pub peer_exchange_key: Option<&'static str>,
+    /// The configuration keys that [`Chain::detect`] always returns, so that templates can use them. They describe the
+    /// chain instead of configuring a node, so they are also valid for attached pods.
+    pub detected_keys: &'static [&'static str],
 }
 
 impl ChainInfo {
@@ -207,6 +220,7 @@ impl ChainInfo {
             can_generate_keys: false,
             can_misbehave: false,
             peer_exchange_key: None,
+            detected_keys: &[],
         }
     }
 }

@@ -74,6 +74,7 @@ impl Network {
         let factory = ClientFactory::for_chain(chain, plan.network.queries().cloned());
         let (mut rpc, mut targets) = (BTreeMap::new(), Vec::new());
         let inputs = prepared.inputs.as_ref();
+        let plan = inputs.map_or_else(|| Arc::clone(&plan), |inputs| inputs.complete_plan(&plan).into());
         let addresses = inputs.map(RenderInputs::addresses).unwrap_or_default();
         let outputs = inputs.map(|inputs| inputs.outputs.clone()).unwrap_or_default();
         let variables = (plan.network.queries()).map(|_| NetworkVariables::new(&plan, &addresses, &outputs));

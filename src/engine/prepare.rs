@@ -50,6 +50,9 @@ pub struct RenderInputs {
     scratch: Option<PathBuf>,
     /// The output of each of the chain's setup jobs, by job name.
     pub(crate) outputs: BTreeMap<String, JobOutput>,
+    /// The configuration keys that the chain detected from `outputs`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    detected: BTreeMap<String, serde_json::Value>,
 }
 
 impl RenderInputs {
@@ -64,12 +67,20 @@ impl RenderInputs {
         }
     }
 
+    /// Returns `plan` with the configuration keys that the chain detected.
+    pub(crate) fn complete_plan(&self, plan: &Plan) -> Plan {
+        let mut plan = plan.clone();
+        plan.network.config.extend(self.detected.clone());
+        plan
+    }
+
     /// Regenerates the nodes' specs (files and command lines) exactly as they were deployed.
     ///
     /// # Errors
     /// Rendering fails, for example because another version of trialnet created the plan.
     pub fn render(&self, plan: &Plan, chain: &dyn Chain) -> Result<Rendered, InfraError> {
-        render_network(chain, plan, &self.addresses(), &self.outputs).context(InfraCode::Render, RENDER_FAILED)
+        let plan = self.complete_plan(plan);
+        render_network(chain, &plan, &self.addresses(), &self.outputs).context(InfraCode::Render, RENDER_FAILED)
     }
 }
 
@@ -81,7 +92,16 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     let mut addresses = deployer.reserve(&node_requests(plan, chain), &all_links(plan)).await?;
     addresses.time = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let outputs = run_jobs(plan, chain, deployer, &addresses).await?;
-    let render = |plan: &Plan| render_network(chain, plan, &addresses, &outputs);
+    let inputs = RenderInputs {
+        time: addresses.time,
+        scratch: addresses.scratch.clone(),
+        nodes: addresses.nodes.clone(),
+        links: addresses.links.clone().into_iter().collect(),
+        detected: chain.detect(plan, &outputs).context(InfraCode::Render, RENDER_FAILED)?,
+        outputs,
+    };
+    let plan = &inputs.complete_plan(plan);
+    let render = |plan: &Plan| render_network(chain, plan, &addresses, &inputs.outputs);
     let rendered = render(plan).context(InfraCode::Render, RENDER_FAILED)?;
     let upgrade_specs =
         render_upgrades(plan, &rendered, chain.info().halt_key, render).context(InfraCode::Render, RENDER_FAILED)?;
@@ -91,16 +111,9 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     let later = state_sync.chain(&rendered.nodes[plan.network.nodes.len()..]);
     let replacements: Vec<NodeSpec> = upgrade_specs.values().chain(later).cloned().collect();
     deployer.prepare_replacements(&replacements).await?;
-    let inputs = Some(RenderInputs {
-        time: addresses.time,
-        scratch: addresses.scratch,
-        nodes: addresses.nodes,
-        links: addresses.links.into_iter().collect(),
-        outputs,
-    });
     Ok(Prepared {
         rendered,
-        inputs,
+        inputs: Some(inputs),
         upgrade_specs,
     })
 }

@@ -3,7 +3,6 @@
 use prost::Message as _;
 
 use super::proto;
-use super::tx::STAKE;
 use crate::Balances;
 use crate::rpc::{CometClient, Rpc, RpcError};
 
@@ -11,9 +10,9 @@ use crate::rpc::{CometClient, Rpc, RpcError};
 const PAGE: u64 = 500;
 
 /// Returns the sum of all balances, including module accounts, and the bank's supply after the block at `height`.
-pub(crate) async fn balances(rpc: &Rpc, height: u64) -> Result<Balances, RpcError> {
+pub(crate) async fn balances(rpc: &Rpc, denom: &str, height: u64) -> Result<Balances, RpcError> {
     let client = CometClient::new(rpc.connection());
-    let denom = || STAKE.to_owned();
+    let denom = || denom.to_owned();
     let request = proto::QuerySupplyOfRequest { denom: denom() };
     let path = "/cosmos.bank.v1beta1.Query/SupplyOf";
     let response = client.query(path, &request.encode_to_vec(), Some(height)).await?;
@@ -67,7 +66,7 @@ mod tests {
     use trialnet_testutil::HANG_GUARD;
 
     use super::*;
-    use crate::cosmos::tx::coins;
+    use crate::cosmos::tx::tests::account;
     use crate::rpc::Client;
 
     /// Encodes a length-delimited field of less than 128 bytes.
@@ -76,7 +75,7 @@ mod tests {
     }
 
     fn holders(amounts: &[u128]) -> Vec<u8> {
-        let holder = |amount: u128| [field(1, b"holder"), field(2, &coins(amount).encode_to_vec())].concat();
+        let holder = |amount: u128| [field(1, b"holder"), field(2, &account().coins(amount).encode_to_vec())].concat();
         amounts.iter().flat_map(|amount| field(1, &holder(*amount))).collect()
     }
 
@@ -89,7 +88,7 @@ mod tests {
             let has_data = |data: &[u8]| request.contains(&hex::encode(data));
             let value = if request.contains("SupplyOf") {
                 assert!(has_data(b"\x0a\x05stake"), "{request}");
-                field(1, &coins(supply).encode_to_vec())
+                field(1, &account().coins(supply).encode_to_vec())
             } else if has_data(b"\x0a\x05stake\x12\x09\x0a\x04next\x18\xf4\x03") {
                 [holders(pages[1]), field(2, b"\x10\x09")].concat()
             } else {
@@ -107,9 +106,9 @@ mod tests {
 
     #[tokio::test]
     async fn all_holders_are_added_up() {
-        let result = balances(&bank(70, [&[10, 20], &[40]]).await, 7).await;
+        let result = balances(&bank(70, [&[10, 20], &[40]]).await, "stake", 7).await;
         assert_eq!(result, Ok(Balances { sum: 70, supply: 70 }));
-        let result = balances(&bank(70, [&[10, 20], &[41]]).await, 7).await;
+        let result = balances(&bank(70, [&[10, 20], &[41]]).await, "stake", 7).await;
         assert_eq!(result, Ok(Balances { sum: 71, supply: 70 }));
     }
 

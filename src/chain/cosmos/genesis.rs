@@ -7,9 +7,10 @@ use serde_json::{Value, json};
 use trialnet_model::Plan;
 use trialnet_model::spec::JobOutput;
 
+use super::fee::{GasPrices, is_denom};
 use super::governance::VOTING_PERIOD;
-use super::tx::{Candidate, STAKE, TOKENS_PER_POWER};
-use super::{GENESIS, account, accounts, import, operator};
+use super::tx::{Candidate, GAS, STAKE, TOKENS_PER_POWER};
+use super::{BOND_DENOM, account, accounts, denom, import, operator};
 use crate::accounts::key_name;
 use crate::keys::ed25519;
 use crate::render::{GENESIS_TIME, genesis_validators};
@@ -21,16 +22,20 @@ pub(super) const SIGNED_WINDOW: &str = "app_state.slashing.params.signed_blocks_
 
 /// The balance of each account in addition to its current and future stakes.
 const BALANCE: u128 = 1_000_000_000_000;
+/// The number of transactions whose fees each account can pay.
+const FUNDED_TXS: u128 = 10_000_000;
+
+/// The keys of the consensus parameters in the genesis since SDK 0.50, and before it.
+const NEW_LAYOUT: &str = "genesis.consensus.params.";
+const OLD_LAYOUT: &str = "genesis.consensus_params.";
 
 /// Builds the `genesis.json` of a plan from the scenario's genesis file, or else from the output of the binary's `init`
 /// command.
-pub(super) fn document(plan: &Plan, printed: &JobOutput) -> Result<Value, ChainError> {
-    let missing = || error("the output of the binary's `init` command has no `app_message`");
-    // Which of the two streams has the state depends on the SDK version.
-    let state = app_state(&printed.stdout).or_else(|| app_state(&printed.stderr));
-    let state = state.or_else(|| (printed.stdout == PLACEHOLDER.as_bytes()).then(placeholder_state));
-    let mut state = imported_state(plan).or(state).ok_or_else(missing)?;
+pub(super) fn document(plan: &Plan, job: &JobOutput) -> Result<Value, ChainError> {
+    let mut state = default_document(job)?["app_state"].take();
     let placeholder = state == placeholder_state();
+    rename_denom(&mut state, denom(plan));
+    let mut state = imported_state(plan).unwrap_or(state);
     add_accounts_and_validators(plan, &mut state)?;
     let (document, errors) = assemble(plan, state, placeholder);
     errors.first().map_or(Ok(document), |error| Err(error.clone().into()))
@@ -49,9 +54,8 @@ pub(super) fn parse_coins(text: &str) -> Option<Value> {
     for coin in text.split(',').map(str::trim) {
         let (amount, denom) = coin.split_at(coin.find(|char: char| char.is_ascii_alphabetic())?);
         let amount = amount.parse::<u128>().ok().filter(|amount| *amount > 0)?;
-        let is_denom = denom.len() >= 3 && denom.bytes().all(|byte| byte.is_ascii_graphic());
         let coin = json!({ "denom": denom, "amount": amount.to_string() });
-        (is_denom && coins.insert(denom, coin).is_none()).then_some(())?;
+        (is_denom(denom) && coins.insert(denom, coin).is_none()).then_some(())?;
     }
     Some(coins.into_values().collect())
 }
@@ -74,15 +78,6 @@ pub(super) fn check_paths(plan: &Plan) -> Vec<PathError> {
 /// set. `placeholder` means that `state` is an incomplete stand-in, so missing modules and lists are not errors.
 fn assemble(plan: &Plan, state: Value, placeholder: bool) -> (Value, Vec<PathError>) {
     let mut errors = Vec::new();
-    for key in plan.network.config.keys().filter(|_| !placeholder) {
-        // The SDK ignores the state of a module that it does not have.
-        let module = key
-            .strip_prefix(GENESIS)
-            .and_then(|at| at.strip_prefix("app_state.")?.split('.').next());
-        if let Some(module) = module.filter(|module| state.get(module).is_none()) {
-            errors.push(PathError::invalid(key, format!("the chain has no module `{module}`")));
-        }
-    }
     let mut document = json!({
         "genesis_time": GENESIS_TIME,
         "chain_id": chain_id(plan),
@@ -112,19 +107,60 @@ fn assemble(plan: &Plan, state: Value, placeholder: bool) -> (Value, Vec<PathErr
         "synchrony": { "precision": "0", "message_delay": "0" },
         "feature": { "vote_extensions_enable_height": "0", "pbts_enable_height": "0" },
     } });
-    errors.extend(genesis::apply(&mut document, &optional, &plan.network.config));
+    let config = normalize_keys(plan, &mut errors);
+    errors.extend(genesis::apply(&mut document, &optional, &config));
+    for error in errors
+        .iter_mut()
+        .filter(|error| !plan.network.config.contains_key(&error.key))
+    {
+        error.key = error.key.replacen(OLD_LAYOUT, NEW_LAYOUT, 1);
+    }
     errors.retain(|error| !(placeholder && error.missing));
     (document, errors)
 }
 
-/// Extracts the initial application state from the output of `init`, ignoring any surrounding text.
-fn app_state(printed: &[u8]) -> Option<Value> {
-    let starts = (0..printed.len()).filter(|at| printed[*at] == b'{' && (*at == 0 || printed[at - 1] == b'\n'));
-    starts.into_iter().find_map(|at| {
-        let mut values = serde_json::Deserializer::from_slice(&printed[at..]).into_iter::<Value>();
-        let mut value = values.next()?.ok()?;
-        value.get_mut("app_message").map(Value::take).filter(Value::is_object)
-    })
+/// Returns the genesis that the binary's `init` command wrote in the setup job.
+pub(super) fn default_document(job: &JobOutput) -> Result<Value, ChainError> {
+    let file = job.files.get("genesis/config/genesis.json");
+    match file.map(Vec::as_slice).unwrap_or_default() {
+        file if file == PLACEHOLDER.as_bytes() => Ok(json!({ "app_state": placeholder_state() })),
+        file => genesis::parse(file).map_err(|reason| error(&format!("`init` wrote an unusable genesis: {reason}"))),
+    }
+}
+
+/// Returns the staking token of the modules' `state`.
+pub(super) fn bond_denom(state: &Value) -> &str {
+    state["staking"]["params"]["bond_denom"].as_str().unwrap_or(STAKE)
+}
+
+/// Replaces the staking token with `denom` in every module of the default `state`.
+pub(super) fn rename_denom(state: &mut Value, denom: &str) {
+    let (old, mut pending) = (bond_denom(state).to_owned(), vec![state]);
+    while let Some(value) = pending.pop() {
+        match value {
+            Value::Object(table) => pending.extend(table.values_mut()),
+            Value::Array(list) => pending.extend(list),
+            Value::String(text) if *text == old => denom.clone_into(text),
+            _ => {}
+        }
+    }
+}
+
+/// Returns the plan's configuration keys with those of the genesis in the layout that trialnet writes and every SDK
+/// version reads: `consensus_params` instead of `consensus.params`. Also reports keys that contradict each other.
+fn normalize_keys(plan: &Plan, errors: &mut Vec<PathError>) -> BTreeMap<String, Value> {
+    let mut config = BTreeMap::new();
+    for (key, value) in &plan.network.config {
+        if (config.insert(key.replacen(NEW_LAYOUT, OLD_LAYOUT, 1), value.clone())).is_some() {
+            errors.push(PathError::invalid(key, "`consensus.params` sets the same field"));
+        } else if key == BOND_DENOM && value != denom(plan) {
+            errors.push(PathError::invalid(
+                key,
+                "`denom` names another token; remove one of the keys",
+            ));
+        }
+    }
+    config
 }
 
 /// Adds the plan's accounts, balances and validators to `state`, the `app_state` of the genesis.
@@ -146,10 +182,9 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
             "account_number": number.to_string(),
             "sequence": "0",
         }));
-        let amount = (BALANCE + (stake(name) + later) * TOKENS_PER_POWER).to_string();
         let own = (plan.network.overrides.accounts.iter()).find(|(own, _)| key_name(own) == *name);
         let coins = own.and_then(|(_, balance)| parse_coins(balance));
-        let coins = coins.unwrap_or_else(|| json!([{ "denom": STAKE, "amount": amount }]));
+        let coins = coins.unwrap_or_else(|| initial_coins(plan, stake(name) + later));
         balances.push(json!({ "address": address, "coins": coins }));
     }
     let chain = chain_id(plan);
@@ -188,11 +223,21 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
     Ok(())
 }
 
+/// Returns the balance of one of trialnet's accounts, which stakes tokens for a voting power of `power` and pays fees.
+fn initial_coins(plan: &Plan, power: u128) -> Value {
+    let prices = GasPrices::of(plan);
+    let fees = prices.fee(GAS).map(|(denom, fee)| (denom, fee * FUNDED_TXS));
+    let mut coins = BTreeMap::from_iter(fees);
+    *coins.entry(denom(plan).to_owned()).or_default() += BALANCE + power * TOKENS_PER_POWER;
+    let coin = |(denom, amount): (String, u128)| json!({ "denom": denom, "amount": amount.to_string() });
+    coins.into_iter().map(coin).collect()
+}
+
 /// Returns the genesis paths and values that replace SDK defaults which are unsuitable for a short test.
 fn test_network_overrides(plan: &Plan) -> Vec<(&'static str, Value)> {
     let validators = plan.network.nodes.len().max(100);
     let zero = || json!("0.000000000000000000");
-    let deposit = || json!([{ "denom": STAKE, "amount": "1" }]);
+    let deposit = || json!([{ "denom": denom(plan), "amount": "1" }]);
     let period = || json!(VOTING_PERIOD.to_string());
     vec![
         ("app_state.staking.params.max_validators", validators.into()),
@@ -217,20 +262,4 @@ fn test_network_overrides(plan: &Plan) -> Vec<(&'static str, Value)> {
         // Load transactions are padded to their size with the memo.
         ("app_state.auth.params.max_memo_characters", "70000".into()),
     ]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn extracts_app_state_from_mixed_output() {
-        let printed = b"I[2026-01-01|00:00:00] starting\n{\"app_message\":{\"bank\":{}},\"chain_id\":\"x\"}\nbye {\n";
-        assert_eq!(app_state(printed), Some(json!({ "bank": {} })));
-        assert_eq!(
-            app_state(b"{\n \"app_message\": {\n  \"a\": 1\n }\n}\n"),
-            Some(json!({ "a": 1 }))
-        );
-        assert_eq!(app_state(b"error: no\n{\"a\":1}\n"), None);
-    }
 }

@@ -7,7 +7,7 @@ use trialnet_model::upgrade::Proposal;
 use trialnet_model::{Ms, Network, Plan};
 
 use super::proto::{self, Any, any};
-use super::tx::{Account, coins};
+use super::tx::Account;
 use super::{GENESIS, account, operator, send_with_sequence, sign};
 use crate::rpc::{CometClient, Rpc};
 use crate::{Governance, ProposalStatus, RpcFuture};
@@ -83,7 +83,7 @@ fn build_submission(proposer: &Account, name: &str, height: u64) -> Any {
     };
     let submit = proto::MsgSubmitProposal {
         content: any("/cosmos.upgrade.v1beta1.SoftwareUpgradeProposal", &content),
-        initial_deposit: vec![coins(DEPOSIT)],
+        initial_deposit: vec![proposer.coins(DEPOSIT)],
         proposer: proposer.address(),
     };
     any("/cosmos.gov.v1beta1.MsgSubmitProposal", &submit)

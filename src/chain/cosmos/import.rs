@@ -1,26 +1,29 @@
 //! Prepares the application state of a scenario's genesis file, such as an export, for trialnet's validators.
 
 use serde_json::{Value, json};
+use trialnet_model::Network;
 
-use super::tx::STAKE;
+use super::{BOND_DENOM, DENOM};
 
 /// The modules whose lists describe the validators of the original chain, whose keys trialnet does not have.
 const VALIDATOR_MODULES: [&str; 4] = ["staking", "distribution", "slashing", "evidence"];
 /// The module accounts that hold the stakes and rewards of those validators.
 const POOLS: [&str; 3] = ["bonded_tokens_pool", "not_bonded_tokens_pool", "distribution"];
 
-/// Returns an error if trialnet cannot add its validators to the genesis `file`.
-pub(super) fn check(file: &Value) -> Result<(), String> {
-    match file
-        .pointer("/app_state/staking/params/bond_denom")
-        .and_then(Value::as_str)
-    {
-        Some(STAKE) => Ok(()),
-        Some(denom) => Err(format!(
-            "its `bond_denom` is `{denom}`, but trialnet's validators stake `{STAKE}`"
-        )),
-        None => Err("it has no `app_state.staking.params.bond_denom`".into()),
+/// Sets the network's `denom` to the staking token of the genesis `file`. Fails if the scenario names another one.
+pub(super) fn adopt_denom(file: &Value, network: &mut Network) -> Result<(), String> {
+    let denom = file.pointer("/app_state/staking/params/bond_denom");
+    let denom = denom.ok_or("it has no `app_state.staking.params.bond_denom`")?;
+    let mut given = [DENOM, BOND_DENOM]
+        .into_iter()
+        .filter_map(|key| network.config.get(key));
+    if let Some(other) = given.find(|given| *given != denom) {
+        return Err(format!(
+            "its `bond_denom` is {denom}, which cannot be changed to {other}"
+        ));
     }
+    network.config.insert(DENOM.to_owned(), denom.clone());
+    Ok(())
 }
 
 /// Removes the validators from `state`, with their delegations and rewards, and raises each account number by

@@ -37,7 +37,7 @@ messages! {
     }
     ModeInfo { single: Single = (message required, 1) }
     Single { mode: i32 = (int32, 1) }
-    Fee { gas_limit: u64 = (uint64, 2) }
+    Fee { amount: Vec<Coin> = (message repeated, 1), gas_limit: u64 = (uint64, 2) }
     SignDoc {
         body: Vec<u8> = (bytes, 1),
         auth_info: Vec<u8> = (bytes, 2),

@@ -8,6 +8,7 @@ use ripemd::Ripemd160;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use super::fee::GasPrices;
 use super::proto::{self, Any, Coin, any};
 use crate::ethereum::keys::Key;
 use crate::keys::Purpose;
@@ -18,15 +19,16 @@ pub(super) const STAKE: &str = "stake";
 pub(super) const TOKENS_PER_POWER: u128 = 1_000_000;
 
 /// The gas limit of a transaction without a memo.
-const GAS: u64 = 500_000;
+pub(super) const GAS: u64 = 500_000;
 const GAS_PER_BYTE: u64 = 10;
 /// The protobuf value of `SIGN_MODE_DIRECT`, in which a signature covers the transaction's protobuf bytes.
 const DIRECT: i32 = 1;
 
-/// A Cosmos SDK account: its signing key and the chain's address prefix.
+/// A Cosmos SDK account: its signing key, and the chain's address prefix and staking token.
 pub(super) struct Account {
     key: Key,
     prefix: String,
+    denom: String,
 }
 
 impl Account {
@@ -35,7 +37,19 @@ impl Account {
         Self {
             key: Key::derive(seed, Purpose::Account, name),
             prefix: prefix.to_owned(),
+            denom: STAKE.to_owned(),
         }
+    }
+
+    /// Returns this account on a chain whose staking token is `denom`.
+    pub(super) fn with_denom(self, denom: &str) -> Self {
+        let denom = denom.to_owned();
+        Self { denom, ..self }
+    }
+
+    /// Returns an amount of the staking token.
+    pub(super) fn coins(&self, amount: u128) -> Coin {
+        coin((self.denom.clone(), amount))
     }
 
     /// Returns the account's Bech32 address, such as `cosmos1…`.
@@ -49,7 +63,7 @@ impl Account {
     }
 
     /// Returns the account's address in Bech32 (BIP-173) with the given prefix.
-    fn bech32(&self, prefix: &str) -> String {
+    pub(super) fn bech32(&self, prefix: &str) -> String {
         bech32_address(&self.key.compressed_point(), prefix)
     }
 }
@@ -69,6 +83,8 @@ pub(super) struct SignerData<'a> {
     pub(super) number: u64,
     /// The number of transactions that the account has already sent.
     pub(super) sequence: u64,
+    /// The prices from which the fee is computed.
+    pub(super) prices: GasPrices,
 }
 
 /// Builds a signed transaction with one message.
@@ -88,7 +104,10 @@ fn build_tx(message: &Any, memo: &str, account: &Account, signer_data: &SignerDa
             mode_info: proto::ModeInfo { single },
             sequence: signer_data.sequence,
         }],
-        fee: proto::Fee { gas_limit: gas(memo) },
+        fee: proto::Fee {
+            amount: signer_data.prices.fee(gas(memo)).map(coin).collect(),
+            gas_limit: gas(memo),
+        },
     };
     let document = proto::SignDoc {
         body: body.encode_to_vec(),
@@ -108,11 +127,9 @@ fn gas(memo: &str) -> u64 {
     GAS + GAS_PER_BYTE * memo.len() as u64
 }
 
-pub(super) fn coins(amount: u128) -> Coin {
-    Coin {
-        denom: STAKE.to_owned(),
-        amount: amount.to_string(),
-    }
+fn coin((denom, amount): (String, u128)) -> Coin {
+    let amount = amount.to_string();
+    Coin { denom, amount }
 }
 
 /// Builds a message that transfers one token.
@@ -120,7 +137,7 @@ pub(super) fn send(from: &Account, to: &Account) -> Any {
     let send = proto::MsgSend {
         from: from.address(),
         to: to.address(),
-        amount: vec![coins(1)],
+        amount: vec![from.coins(1)],
     };
     any("/cosmos.bank.v1beta1.MsgSend", &send)
 }
@@ -153,7 +170,7 @@ impl Candidate<'_> {
             delegator: account.address(),
             validator: account.operator(),
             pubkey: any("/cosmos.crypto.ed25519.PubKey", &proto::PubKey { key }),
-            value: coins(stake_of(self.power)),
+            value: account.coins(stake_of(self.power)),
         };
         any("/cosmos.staking.v1beta1.MsgCreateValidator", &create)
     }
@@ -165,6 +182,7 @@ impl Candidate<'_> {
             chain_id,
             number,
             sequence: 0,
+            prices: GasPrices::default(),
         };
         let tx = build_tx(&self.message(account), "", account, &signer_data);
         let [rate, max_rate, change] = Self::RATES;
@@ -181,7 +199,7 @@ impl Candidate<'_> {
                     "delegator_address": account.address(),
                     "validator_address": account.operator(),
                     "pubkey": { "@type": "/cosmos.crypto.ed25519.PubKey", "key": self.key },
-                    "value": { "denom": STAKE, "amount": stake_of(self.power).to_string() },
+                    "value": { "denom": account.denom, "amount": stake_of(self.power).to_string() },
                 }],
                 "memo": "",
                 "timeout_height": "0",
@@ -213,7 +231,7 @@ pub(super) fn restake(account: &Account, before: u64, after: u64) -> Any {
     let stake = proto::MsgDelegate {
         delegator: account.address(),
         validator: account.operator(),
-        amount: coins(stake_of(before).abs_diff(stake_of(after))),
+        amount: account.coins(stake_of(before).abs_diff(stake_of(after))),
     };
     any(&format!("/cosmos.staking.v1beta1.{name}"), &stake)
 }
@@ -238,6 +256,7 @@ pub(super) mod tests {
             chain_id: "a-chain",
             number,
             sequence: number,
+            prices: GasPrices::default(),
         };
         hex::encode(Sha256::digest(signed_tx(message, memo, &account(), &signer_data)))
     }
@@ -277,7 +296,7 @@ pub(super) mod tests {
         let key = "91bba8805845210665d7a9c5aff63ef69f7604fbeddb485706d31f04458f572c";
         let account = Account {
             key: crate::ethereum::keys::from_private(hex::decode(key).unwrap().try_into().unwrap()),
-            prefix: "cosmos".to_owned(),
+            ..account()
         };
         assert_eq!(
             hex::encode(account.key.compressed_point()),
@@ -303,6 +322,7 @@ pub(super) mod tests {
             chain_id: "a-chain",
             number: 0,
             sequence: 0,
+            prices: GasPrices::default(),
         };
         let sent = signed_tx(&candidate.message(&account), "", &account, &signer_data);
         let signature = BASE64.decode(genesis["signatures"][0].as_str().unwrap()).unwrap();
@@ -311,7 +331,7 @@ pub(super) mod tests {
         assert_eq!(genesis["body"]["messages"][0]["value"]["amount"], "10000000");
         let other = SignerData {
             sequence: 1,
-            ..signer_data
+            ..signer_data.clone()
         };
         assert_ne!(sent, signed_tx(&candidate.message(&account), "", &account, &other));
     }

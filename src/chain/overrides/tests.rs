@@ -110,7 +110,7 @@ fn an_export_loses_its_validators_and_gains_the_accounts() {
     assert_eq!(state["staking"]["validators"], json!([]));
     assert_eq!(state["genutil"]["gen_txs"].as_array().unwrap().len(), 1);
     file["app_state"]["staking"]["params"]["bond_denom"] = json!("uatom");
-    assert!(import(&mut plan, &file).unwrap_err().contains("`uatom`"));
+    assert!(import(&mut plan, &file).unwrap_err().contains("\"uatom\""));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use trialnet_model::service::Service;
 use trialnet_model::spec::{Addresses, JobOutput, NodeAddresses};
 use trialnet_model::{Node, Plan};
 
-use super::{List, Table, Variables, from_json};
+use super::{List, PLACEHOLDER, Table, Variables, from_json};
 use crate::keys::{Key, Purpose};
 use crate::{HOME, RPC, chain_by_name, chain_id, ethereum};
 
@@ -66,7 +66,7 @@ impl<'a> NetworkVariables<'a> {
             .with("seed", &plan.seed.into())
             .with("genesis_time", &(addresses.time + delay.div_ceil(1000)).into())
             .with("block_time_ms", &plan.network.block_time.0.into())
-            .with("config", &json!(plan.network.config))
+            .with("config", &describe_config(plan, &BTreeMap::new()))
             .with("jobs", &jobs_of(""));
         shared.0.insert("nodes".into(), Value::from_object(List(nodes.clone())));
         Self {
@@ -101,12 +101,26 @@ impl<'a> NetworkVariables<'a> {
             peer.0.insert("dial".into(), from_json(&Json::Object(dial.collect())));
             Some(Value::from_object(peer))
         });
-        let config: BTreeMap<_, _> = network.config.iter().chain(&node.config).collect();
-        let mut variables = self.shared.clone().with("config", &json!(config));
+        let mut variables = self
+            .shared
+            .clone()
+            .with("config", &describe_config(self.plan, &node.config));
         variables.0.insert("node".into(), self.nodes[index].clone());
         (variables.0).insert("peers".into(), Value::from_object(List(peers.collect())));
         variables
     }
+}
+
+/// Returns the variable `config` of a node with these keys of its `own`. Keys that are yet to be detected have a
+/// placeholder.
+fn describe_config(plan: &Plan, own: &BTreeMap<String, Json>) -> Json {
+    let detected = chain_by_name(&plan.network.chain).info().detected_keys.iter();
+    let detected = detected.filter(|_| plan.network.attach.is_none());
+    let placeholders = detected.map(|key| ((*key).to_owned(), Json::from(PLACEHOLDER)));
+    placeholders
+        .chain(plan.network.config.clone())
+        .chain(own.clone())
+        .collect()
 }
 
 fn describe_node(plan: &Plan, node: &Node, reserved: Option<&NodeAddresses>) -> Json {
