@@ -34,18 +34,27 @@ pub(crate) fn read(volume: &Path, file: &str) -> Result<String, InfraError> {
     text.context(InfraCode::Home, format!("cannot read {file}"))
 }
 
-/// Removes the node's data from a volume. Keeps the snapshots and the volume itself, which may be a mount point.
-pub fn wipe(volume: &Path) -> Result<(), InfraError> {
-    let wiped = fs_err::create_dir_all(volume).and_then(|()| wipe_data(volume));
+/// Removes the node's data from a volume. Keeps the relative paths in `keep`, the snapshots, and the volume itself,
+/// which may be a mount point.
+pub fn wipe(volume: &Path, keep: &[String]) -> Result<(), InfraError> {
+    let keep: Vec<PathBuf> = keep.iter().map(|path| volume.join(path)).collect();
+    let wiped = fs_err::create_dir_all(volume).and_then(|()| wipe_data(volume, &keep));
     wiped.context(InfraCode::Home, format!("cannot wipe {}", volume.display()))
 }
 
-fn wipe_data(volume: &Path) -> io::Result<()> {
-    for entry in data_entries(volume)? {
-        if entry.file_type()?.is_dir() {
-            fs_err::remove_dir_all(entry.path())?;
+/// Removes everything in `directory` except the paths in `keep`.
+fn wipe_data(directory: &Path, keep: &[PathBuf]) -> io::Result<()> {
+    for entry in data_entries(directory)? {
+        let path = entry.path();
+        if keep.contains(&path) {
+            continue;
+        }
+        if !entry.file_type()?.is_dir() {
+            fs_err::remove_file(path)?;
+        } else if keep.iter().any(|kept| kept.starts_with(&path)) {
+            wipe_data(&path, keep)?;
         } else {
-            fs_err::remove_file(entry.path())?;
+            fs_err::remove_dir_all(path)?;
         }
     }
     Ok(())
@@ -55,25 +64,23 @@ fn create_snapshot(volume: &Path, name: &str) -> io::Result<()> {
     let to = snapshot_dir(volume, name);
     fs_err::remove_dir_all(&to).or_else(ignore_not_found)?;
     fs_err::create_dir_all(&to)?;
-    data_entries(volume)?.iter().try_for_each(|entry| copy_all(entry, &to))
+    data_entries(volume)?
+        .iter()
+        .try_for_each(|entry| copy_all(entry, &to, &[]))
 }
 
 fn restore_snapshot(volume: &Path, name: &str, signed: &[String]) -> io::Result<()> {
     let from = snapshot_dir(volume, name);
     // Fail before removing anything if the snapshot does not exist.
-    data_entries(&from)?;
-    // Save the signing state into the snapshot first, so that it survives an interrupted restore.
-    for file in signed {
-        let (now, then) = (volume.join(file), from.join(file));
-        if now.try_exists()? {
-            fs_err::create_dir_all(then.parent().unwrap_or(&from))?;
-            fs_err::copy(now, then)?;
-        }
-    }
-    wipe_data(volume)?;
-    data_entries(&from)?
+    let entries = data_entries(&from)?;
+    // The signing state stays in place, so that it also survives an interrupted restore.
+    let keep: Vec<PathBuf> = signed
         .iter()
-        .try_for_each(|entry| copy_all(entry, volume))
+        .map(|path| volume.join(path))
+        .filter(|path| path.exists())
+        .collect();
+    wipe_data(volume, &keep)?;
+    entries.iter().try_for_each(|entry| copy_all(entry, volume, &keep))
 }
 
 /// Replaces the content of `file`, a path relative to `volume`, atomically.
@@ -105,14 +112,17 @@ fn data_entries(volume: &Path) -> io::Result<Vec<fs_err::DirEntry>> {
     Ok(entries)
 }
 
-/// Copies a file or a directory tree into the directory `into`. Skips special files such as sockets, which the node
-/// recreates.
-fn copy_all(entry: &fs_err::DirEntry, into: &Path) -> io::Result<()> {
+/// Copies a file or a directory tree into the directory `into`. Skips the destinations in `keep`, and special files
+/// such as sockets, which the node recreates.
+fn copy_all(entry: &fs_err::DirEntry, into: &Path, keep: &[PathBuf]) -> io::Result<()> {
     let (kind, to) = (entry.file_type()?, into.join(entry.file_name()));
+    if keep.contains(&to) {
+        return Ok(());
+    }
     if kind.is_dir() {
         fs_err::create_dir_all(&to)?;
         for below in fs_err::read_dir(entry.path())? {
-            copy_all(&below?, &to)?;
+            copy_all(&below?, &to, keep)?;
         }
     } else if kind.is_file() {
         fs_err::copy(entry.path(), to)?;
@@ -133,13 +143,33 @@ mod tests {
         std::fs::write(volume.join("a/b/c"), "").unwrap();
         std::fs::write(volume.join("d"), "").unwrap();
         std::os::unix::fs::symlink("/", volume.join("root")).unwrap();
-        wipe(&volume).unwrap();
+        wipe(&volume, &[]).unwrap();
         let left: Vec<_> = std::fs::read_dir(&volume)
             .unwrap()
             .map(|entry| entry.unwrap().file_name())
             .collect();
         assert_eq!(left, ["lost+found"]);
         assert!(std::fs::metadata("/").is_ok());
+    }
+
+    #[test]
+    fn a_signing_state_directory_survives_unless_it_is_reset() {
+        let dir = tempfile::tempdir().unwrap();
+        let volume = dir.path();
+        let exists = |files: [&str; 3]| files.map(|file| volume.join(file).exists());
+        let files = ["validator/log", "validator/db/old", "validator/db/new"];
+        fs_err::create_dir_all(volume.join("validator/db")).unwrap();
+        fs_err::write(volume.join(files[0]), "").unwrap();
+        fs_err::write(volume.join(files[1]), "").unwrap();
+        create_snapshot(volume, "one").unwrap();
+        fs_err::rename(volume.join(files[1]), volume.join(files[2])).unwrap();
+        let keep = ["validator/db".to_owned()];
+        wipe(volume, &keep).unwrap();
+        assert_eq!(exists(files), [false, false, true]);
+        restore_snapshot(volume, "one", &keep).unwrap();
+        assert_eq!(exists(files), [true, false, true], "two databases must not be mixed");
+        restore_snapshot(volume, "one", &[]).unwrap();
+        assert_eq!(exists(files), [true, true, false]);
     }
 
     #[test]
@@ -174,7 +204,7 @@ mod tests {
             assert_eq!(read("data/more"), None);
         }
         // Wiping the data keeps the snapshots.
-        wipe_data(volume).unwrap();
+        wipe(volume, &["data/signed".into()]).unwrap();
         assert_eq!(read("data/blocks"), None);
         copy(volume, &back).unwrap();
         assert_eq!(read("data/signed").as_deref(), Some("3"));

@@ -27,7 +27,7 @@ pub fn describe_accounts(plan: &Plan) -> Value {
         json!({
             "name": name,
             "balance": balance,
-            "address": format.unwrap_or(&ethereum::Ethereum).address(plan, name),
+            "address": format.unwrap_or(&ethereum::Signer).address(plan, name),
             "private_key": key.private(),
             "public_key": hex::encode(key.compressed_point()),
         })

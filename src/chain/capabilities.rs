@@ -42,6 +42,14 @@ pub trait Configuration: Send + Sync {
     /// If the key or the value is invalid.
     fn check_config(&self, version: &str, key: &str, value: &serde_json::Value) -> Result<(), ConfigProblem>;
 
+    /// Checks the name or the reported version of a version that nodes will run.
+    ///
+    /// # Errors
+    /// The reason why no build of that version can run the chain, and what to use instead.
+    fn check_version(&self, _version: &str) -> Result<(), &'static str> {
+        Ok(())
+    }
+
     /// Checks that the network's configuration is consistent once a node's overrides (`own`) are applied.
     ///
     /// # Errors

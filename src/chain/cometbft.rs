@@ -97,7 +97,6 @@ static INFO: ChainInfo = ChainInfo {
         "failed to create node",
     ],
     metrics_key: Some(METRICS_KEY),
-    signing_state_files: Some(&[SIGNING_STATE_FILE]),
     files_moved_with_key: Some(&[SIGNING_STATE_FILE]),
     supports_external_app: true,
     can_generate_keys: true,

@@ -75,7 +75,6 @@ static INFO: ChainInfo = ChainInfo {
     detected_keys: &detect::KEYS,
     halt_key: Some("app.halt-height"),
     metrics_key: Some(cometbft::METRICS_KEY),
-    signing_state_files: Some(&[cometbft::SIGNING_STATE_FILE]),
     files_moved_with_key: Some(&[cometbft::SIGNING_STATE_FILE]),
     template: Some(include_str!("starter/cosmos-sdk.toml")),
     ..ChainInfo::new(

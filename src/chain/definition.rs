@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use trialnet_model::definition::{self, Definition, Handshake};
 use trialnet_model::spec::{Addresses, Component, Content, File, NodeSpec, Program, SOCKETS, WritePolicy};
-use trialnet_model::{Network, Node, Plan, Resources, Start, Version};
+use trialnet_model::{Load, Network, Node, Plan, Resources, Start, Version};
 
 pub use self::jobs::{job_variables, next_jobs, placeholder_outputs};
 use self::program::resolve_component;
 pub(crate) use self::program::to_program;
-use crate::rpc::{Connection, NodeClient, QueryClient};
+use crate::rpc::{Connection, NodeClient, QueryClient, Rpc};
 use crate::service::render_initial;
 use crate::template::{NetworkVariables, OMIT, PLACEHOLDER, TemplateError, Variables};
 use crate::tx::Kvstore;
 use crate::{
     Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, HOME, JobOutputs, NodeLayout,
-    Queries, Rendered, ethereum, overrides,
+    Queries, Rendered, RpcFuture, Transactions, ethereum, overrides,
 };
 
 /// The [`Chain`] implementation for the definitions that scenarios supply.
@@ -60,9 +60,31 @@ impl Chain for Defined {
 
     fn capabilities(&self) -> ChainCapabilities {
         ChainCapabilities {
-            transactions: Some(&Kvstore),
+            transactions: Some(&Self),
+            contracts: Some(&ethereum::Signer),
             ..ChainCapabilities::default()
         }
+    }
+}
+
+impl Defined {
+    /// Returns the transactions that suit the client of a definition.
+    fn transactions(plan: &Plan) -> &'static dyn Transactions {
+        if plan.network.queries().is_some_and(Queries::signs_ethereum_txs) {
+            &ethereum::Signer
+        } else {
+            &Kvstore
+        }
+    }
+}
+
+impl Transactions for Defined {
+    fn text_tx(&self, plan: &Plan, id: &str, text: &str) -> Vec<u8> {
+        Self::transactions(plan).text_tx(plan, id, text)
+    }
+
+    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String> {
+        Self::transactions(plan).send_load(plan, load, rpc, n)
     }
 }
 
@@ -178,10 +200,9 @@ fn render_node(
         components.push(render_component(&component, program, &node.resources, variables).map_err(failed)?);
     }
     let mut files = render_files(&definition.files, variables).map_err(failed)?;
-    let signing_state = chain.info().signing_state_files.unwrap_or_default();
     for file in &mut files {
         // Resetting such a file would allow double-signing.
-        if signing_state.iter().any(|path| file.path.as_os_str() == *path) {
+        if definition.signing_state.iter().any(|path| file.path.starts_with(path)) {
             file.write = WritePolicy::Once;
         }
     }

@@ -57,6 +57,8 @@ pub use tx::{SENDERS, load_tx, tx_bytes};
 
 /// The name of the node's port that serves RPC requests.
 pub const RPC: &str = "rpc";
+/// The name of the node's port that serves Ethereum's Beacon API.
+pub const BEACON: &str = "beacon";
 /// The name of the node's port that its peers connect to.
 pub const P2P: &str = "p2p";
 
@@ -172,13 +174,14 @@ pub struct ChainInfo {
     pub template: Option<&'static str>,
     /// The substrings that mark a fatal error in a node's log.
     pub fatal_log_patterns: &'static [&'static str],
+    /// Pairs of a text in the output of a node that has exited, and an explanation to show with it.
+    pub exit_hints: &'static [(&'static str, &'static str)],
+    /// A name that the chain had before another chain took it. Used only to explain the errors of old scenarios.
+    pub former_name: Option<&'static str>,
     /// The configuration key that sets a block height at which a node exits with code 0; `None` if the chain has none.
     pub halt_key: Option<&'static str>,
     /// The boolean configuration key that turns on the port [`prometheus::METRICS`]. An `expect.metric` sets it.
     pub metrics_key: Option<&'static str>,
-    /// The files, relative to the node's home, that record what a validator has signed. `None` if the chain has no
-    /// separate files for this, so a validator that is restored from older data may double-sign.
-    pub signing_state_files: Option<&'static [&'static str]>,
     /// The files that must be moved too when a consensus key moves to another node. `None` if the chain does not
     /// support moving keys, because the validator could then double-sign.
     pub files_moved_with_key: Option<&'static [&'static str]>,
@@ -212,9 +215,10 @@ impl ChainInfo {
             install_hint: None,
             template: None,
             fatal_log_patterns: &[],
+            exit_hints: &[],
+            former_name: None,
             halt_key: None,
             metrics_key: None,
-            signing_state_files: None,
             files_moved_with_key: None,
             supports_external_app: false,
             can_generate_keys: false,

@@ -1,9 +1,10 @@
 //! The [`NodeClient`] trait and its built-in implementations: CometBFT's RPC (also used by the devnode), Ethereum's
-//! JSON-RPC, and queries that a scenario defines.
+//! JSON-RPC and Beacon API, and queries that a scenario defines.
 //!
 //! A malformed or hostile response causes at most an [`RpcError`]: body sizes are limited, redirects are not followed,
 //! and every request has a timeout.
 
+mod beacon;
 mod comet;
 mod connection;
 mod eth;

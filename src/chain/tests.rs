@@ -7,7 +7,7 @@ use crate::sample::{addresses, plan, render};
 
 #[test]
 fn rendering_is_deterministic_and_depends_on_the_seed() {
-    for chain in ["devnode", "cometbft", "ethereum"] {
+    for chain in ["devnode", "cometbft", "ethereum-clique"] {
         let mut plan = plan(chain, 4, 1);
         let one = render(&plan).unwrap();
         assert_eq!(one, render(&plan).unwrap());
@@ -47,7 +47,7 @@ fn keys_are_secret_files() {
 
 #[test]
 fn error_names_the_missing_address() {
-    for chain in ["devnode", "cometbft", "ethereum"] {
+    for chain in ["devnode", "cometbft", "ethereum-clique"] {
         let plan = plan(chain, 2, 0);
         let mut short = addresses(&plan);
         short.nodes.remove("validator-0");

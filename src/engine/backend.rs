@@ -254,9 +254,9 @@ pub struct LinkState {
 /// while the node is down.
 #[async_trait]
 pub trait Volumes: Send + Sync {
-    /// Empties the node's volumes. Files that are normally written only at the first start, such as the initial signing
-    /// state, are written again at the node's next start.
-    async fn wipe(&self, node: &str) -> Result<(), InfraError>;
+    /// Empties the node's volumes, except for the files and directories in `keep`. Missing files that are normally
+    /// written only at the first start, such as the initial signing state, are written again at the node's next start.
+    async fn wipe(&self, node: &str, keep: &[String]) -> Result<(), InfraError>;
 
     /// Corrupts files by inverting bytes. Idempotent: a file is skipped if its digest differs from the original digest,
     /// which its [`Damage`] holds.

@@ -147,8 +147,13 @@ async fn prepare_attached(
     let mut requests = node_requests(plan, chain);
     for request in &mut requests {
         request.volumes.clear();
-        for port in request.ports.iter_mut().filter(|port| port.name == RPC) {
-            port.number = attach.rpc_port.unwrap_or(port.number);
+        for port in &mut request.ports {
+            let given = attach.ports.get(&*port.name).copied();
+            port.number = attach
+                .rpc_port
+                .filter(|_| port.name == RPC)
+                .or(given)
+                .unwrap_or(port.number);
         }
     }
     deployer.reserve(&requests, &[]).await?;

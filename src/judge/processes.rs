@@ -72,7 +72,12 @@ impl Judge {
             }
             _ => "no unexpected exit",
         };
-        self.report_process_event(i, code, expected, exit);
+        let mut hints = self.plan.network.exit_hints.iter();
+        let expected = match hints.find(|(text, _)| exit.contains(text.as_str())) {
+            Some((_, hint)) => format!("{expected} ({hint})"),
+            None => expected.to_owned(),
+        };
+        self.report_process_event(i, code, &expected, exit);
     }
 
     fn on_process_started(&mut self, i: usize, generation: u32) {

@@ -170,7 +170,7 @@ impl Judge {
                 format!("{name} of {} is blocked", nodes.join(", "))
             }
             Action::CorruptFiles(corrupt) => format!("corrupt {} of {}", corrupt.file, list(&corrupt.nodes)),
-            Action::Snapshot(Snapshot { id, nodes, restore }) => {
+            Action::Snapshot(Snapshot { id, nodes, restore, .. }) => {
                 let name = if *restore { "restore snapshot" } else { "snapshot" };
                 format!("{name} {id} of {}", list(nodes))
             }

@@ -275,6 +275,7 @@ mod tests {
             namespace: "chain".to_owned(),
             selector: String::new(),
             rpc_port: None,
+            ports: [].into(),
             parts,
         };
         let (client, _) = crate::mock::server(|request| panic!("unexpected request for {}", request.path));

@@ -182,16 +182,17 @@ impl Links for Local {
 #[async_trait]
 impl Volumes for Local {
     /// Deletes a node's data in trialnet's own process. In the local supervisor, this would block other requests.
-    async fn wipe(&self, node: &str) -> Result<(), InfraError> {
+    async fn wipe(&self, node: &str, keep: &[String]) -> Result<(), InfraError> {
         if self.with_node(node, |tracked| tracked.live_processes().next().is_some())? {
             let message = "the node is running; stop it before wiping its data";
             return Err(InfraError::new(InfraCode::NodeRunning, message).on_node(node));
         }
         let volumes = self.with_node(node, |tracked| tracked.spec.volumes.clone())?;
+        let keep = keep.to_vec();
         self.write_home(node, move |home| {
             volumes
                 .iter()
-                .try_for_each(|volume| snapshots::wipe(&home.join(volume)))
+                .try_for_each(|volume| snapshots::wipe(&home.join(volume), &keep))
         })
         .await
     }

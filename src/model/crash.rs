@@ -56,6 +56,7 @@ use Message::{Line, LineAndNext, NextUnindented};
 const PATTERNS: &[(&str, Kind, Message)] = &[
     // Go
     (r"^(panic|fatal error): |^SIG[A-Z]+: ", Crash, Line),
+    (r"^flag provided but not defined: ", Error, Line),
     // Rust
     (r"[Tt]hread '.* panicked at .*:$", Crash, LineAndNext),
     (r"[Tt]hread '.* (panicked at|has overflowed its stack)", Crash, Line),

@@ -28,6 +28,10 @@ pub struct Definition {
     pub genesis: Option<String>,
     /// The time from the start of the setup to the template variable `genesis_time`.
     pub genesis_delay: Ms,
+    /// The files and directories, relative to a node's home, that record what a validator has signed. A wipe and a
+    /// restore keep them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub signing_state: Vec<String>,
     /// The substrings that mark a fatal error in a node's log.
     pub fatal_log_patterns: Vec<String>,
     /// How trialnet reads the nodes.
@@ -45,6 +49,12 @@ impl Definition {
     pub fn version(&self) -> &str {
         let main = (self.components.iter()).find(|component| component.ports.contains_key("rpc"));
         main.map_or("", |component| &component.version)
+    }
+
+    /// Returns whether any template of the definition mentions the variable `name`.
+    #[must_use]
+    pub fn mentions(&self, name: &str) -> bool {
+        serde_json::json!(self).to_string().contains(name)
     }
 
     /// Returns the ports of all components, each with its name.

@@ -38,6 +38,9 @@ pub struct Fault {
     /// Whether the fault also deletes the targets' data (`wipe = true`).
     #[serde(default)]
     pub wipe: bool,
+    /// The paths in the targets' home that a wipe keeps: the chain's signing state.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keep: Vec<String>,
     /// Whether the fault continues or ends for a target whose pod or container is replaced.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub on_restart: OnRestart,
@@ -67,6 +70,7 @@ impl Fault {
             duration,
             component: None,
             wipe: false,
+            keep: Vec::new(),
             on_restart: OnRestart::Reapply,
             settings: BTreeMap::new(),
         }

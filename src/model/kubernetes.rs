@@ -150,6 +150,9 @@ pub struct Attach {
     pub selector: String,
     /// The RPC port; `None` for the chain's default.
     pub rpc_port: Option<u16>,
+    /// The numbers of the pods' other ports, by name, where they differ from the chain's.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ports: BTreeMap<String, u16>,
     /// The label selector of each node group; empty if pods are assigned to nodes only by the order of their names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub parts: Vec<AttachGroup>,

@@ -24,6 +24,9 @@ pub struct Network {
     /// Whether the chain jails validators automatically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub jails: bool,
+    /// Explanations for the exit of a node, by a text that its last output contains.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub exit_hints: BTreeMap<String, String>,
     /// The scenario's chain definition; `None` for a chain that is written in Rust, which supplies its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition: Option<Definition>,
@@ -295,6 +298,19 @@ pub struct Version {
 }
 
 impl Version {
+    /// Returns whether the version string that a node has `reported` is the `expected` one.
+    ///
+    /// A node with several programs reports a list, such as `execution 1.17.10, beacon 1.4.2`. `expected` may then name
+    /// any of its entries, with or without the label.
+    #[must_use]
+    pub fn matches(reported: &str, expected: &str) -> bool {
+        let is_listed = |wanted: &str| {
+            let mut entries = reported.split(", ");
+            entries.any(|entry| entry == wanted || entry.split_once(' ').is_some_and(|(_, number)| number == wanted))
+        };
+        reported == expected || reported.contains(", ") && expected.split(", ").all(is_listed)
+    }
+
     /// Returns the version's own binary and image.
     #[must_use]
     pub fn executable(&self) -> Executable {

@@ -114,6 +114,8 @@ crate::keywords! {
         Cometbft = "cometbft",
         /// Ethereum's JSON-RPC.
         Ethereum = "ethereum",
+        /// Ethereum with proof of stake: JSON-RPC on the port `rpc`, and the Beacon API on the port `beacon`.
+        EthereumPos = "ethereum-pos",
     }
 }
 
@@ -190,8 +192,20 @@ pub struct TxQuery {
 
 impl From<BuiltinClient> for Queries {
     fn from(client: BuiltinClient) -> Self {
+        let finalized = (client == BuiltinClient::EthereumPos).then(|| {
+            let operation = Operation::JsonRpc {
+                path: "/".to_owned(),
+                method: "eth_getBlockByNumber".to_owned(),
+                params: serde_json::json!(["finalized", false]),
+            };
+            Query {
+                request: Request::new("rpc", operation),
+                pointer: "/number".to_owned(),
+            }
+        });
         Self {
             client: Some(client),
+            finalized,
             ..Self::default()
         }
     }
@@ -233,7 +247,13 @@ impl Queries {
         all.into_iter().filter_map(|(name, query)| Some((name, query?)))
     }
 
-    /// Returns whether trialnet can submit transactions: with `send_tx`, or as plain text to a CometBFT application.
+    /// Returns whether trialnet signs Ethereum transactions itself: with an Ethereum client and without `send_tx`.
+    #[must_use]
+    pub const fn signs_ethereum_txs(&self) -> bool {
+        self.send_tx.is_none() && matches!(self.client, Some(BuiltinClient::Ethereum | BuiltinClient::EthereumPos))
+    }
+
+    /// Returns whether trialnet can submit text as a transaction: with `send_tx`, or to a CometBFT application.
     #[must_use]
     pub fn can_send_tx(&self) -> bool {
         self.send_tx.is_some() || self.client == Some(BuiltinClient::Cometbft)

@@ -200,4 +200,7 @@ pub struct Snapshot {
     pub nodes: Vec<NodeName>,
     /// Whether the step restores snapshots instead of saving them. A restore may lower the nodes' heights.
     pub restore: bool,
+    /// Whether a restore also returns the nodes' signing state to that of the snapshot, so that they may double-sign.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub resets_signing_state: bool,
 }

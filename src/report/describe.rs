@@ -267,7 +267,7 @@ pub fn describe_action(action: &Action) -> String {
             let (bytes, nodes) = (count(corrupt.bytes, "byte"), format_node_names(&corrupt.nodes));
             format!("corrupt {bytes} of {} on {nodes}", corrupt.file)
         }
-        Action::Snapshot(Snapshot { id, nodes, restore }) => match restore {
+        Action::Snapshot(Snapshot { id, nodes, restore, .. }) => match restore {
             true => format!("restore the data of {} from {id}", format_node_names(nodes)),
             false => format!("snapshot the data of {}", format_node_names(nodes)),
         },

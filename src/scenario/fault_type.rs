@@ -134,7 +134,8 @@ tables! {
         /// Deletes the targets' data. Required with `persistence = "ephemeral"`, and with `persistence = "memory"` if
         /// the fault removes the pod. Wiping a validator also requires `unsafe_double_sign`.
         wipe: bool,
-        /// Allows `wipe` on a validator, which loses its signing state and may double-sign.
+        /// Makes `wipe` also delete the signing state, so that a validator may double-sign. Required to wipe a
+        /// validator whose signing state cannot be kept.
         unsafe_double_sign: bool,
         /// Expects the PodDisruptionBudget to block every eviction, so that no pod is removed. Only for faults that
         /// evict pods.

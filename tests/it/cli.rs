@@ -171,7 +171,7 @@ fn init_writes_a_valid_scenario_and_never_overwrites() {
     let dir = tempfile::tempdir().unwrap();
     insta::assert_snapshot!("init", transcript(&call(dir.path(), &["init"])));
     insta::assert_snapshot!("init-again", transcript(&call(dir.path(), &["init"])));
-    for chain in ["cometbft", "ethereum"] {
+    for chain in ["cometbft", "ethereum-clique"] {
         let file = format!("{chain}.toml");
         assert_eq!(
             call(dir.path(), &["init", &file, "--chain", chain]).status.code(),

@@ -509,7 +509,7 @@ fn a_missing_binary_is_an_infrastructure_error_with_an_install_hint() {
 /// Returns a scenario that sends transfers to three sealers running the binary `geth`.
 fn transfer_scenario(geth: &Path) -> String {
     format!(
-        "format = 2\nname = \"turned\"\n[network]\nchain = \"ethereum\"\nversion = \"given\"\nblock_time = \"1s\"\n\
+        "format = 2\nname = \"turned\"\n[network]\nchain = \"ethereum-clique\"\nversion = \"given\"\nblock_time = \"1s\"\n\
          [versions.given]\nbinary = {geth:?}\n[network.groups.sealer]\nrole = \"validator\"\ncount = 3\n\
          [[steps]]\nload = {{ rate = 10, for = \"3s\" }}\n[[steps]]\nexpect.balances = {{ within = \"60s\" }}\n"
     )

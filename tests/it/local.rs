@@ -416,14 +416,20 @@ async fn a_wipe_empties_the_volumes_of_a_node_that_is_down() {
     std::fs::write(data.join("once"), "changed").unwrap();
     std::fs::write(data.join("blocks"), "many").unwrap();
     assert_eq!(
-        ops.volumes().unwrap().wipe("two").await.unwrap_err().code().as_str(),
+        ops.volumes()
+            .unwrap()
+            .wipe("two", &[])
+            .await
+            .unwrap_err()
+            .code()
+            .as_str(),
         "infra/node-running"
     );
     ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
     ops.nodes.control("two", ProcessOp::Start).await.unwrap();
     assert_eq!(std::fs::read_to_string(data.join("once")).unwrap(), "changed");
     ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
-    ops.volumes().unwrap().wipe("two").await.unwrap();
+    ops.volumes().unwrap().wipe("two", &[]).await.unwrap();
     assert_eq!(std::fs::read_dir(&data).unwrap().count(), 0);
     ops.nodes.control("two", ProcessOp::Start).await.unwrap();
     assert_eq!(std::fs::read_to_string(data.join("once")).unwrap(), "fresh");

@@ -47,7 +47,7 @@ fn cometbft_is_upgraded_under_load() {
 #[ignore = "needs chain binaries"]
 fn geth_commits_transfers_over_slow_links() {
     require_binary("geth-1.13.15");
-    assert_passes(include_str!("../../scenarios/ethereum/transfers.toml"));
+    assert_passes(include_str!("../../scenarios/ethereum-clique/transfers.toml"));
 }
 
 #[test]

@@ -345,7 +345,10 @@ async fn a_process_is_started_killed_paused_and_stopped() {
     assert_eq!((number, generation), (1, 1));
     assert_eq!(client.state().await, (Some(pid), 1, RunState::Running));
     assert_eq!(client.error_code(SupervisorRequest::Start).await, "infra/node-running");
-    assert_eq!(client.error_code(SupervisorRequest::Wipe).await, "infra/node-running");
+    assert_eq!(
+        client.error_code(SupervisorRequest::Wipe(Vec::new())).await,
+        "infra/node-running"
+    );
     let is_reachable = async || TcpStream::connect(address).await.is_ok();
     wait_until("the node listens", is_reachable).await;
 

@@ -400,7 +400,7 @@ impl Links for Memory {
 
 #[async_trait]
 impl Volumes for Memory {
-    async fn wipe(&self, node: &str) -> Result<(), InfraError> {
+    async fn wipe(&self, node: &str, _keep: &[String]) -> Result<(), InfraError> {
         if self.lock().tamper == Tamper::WipeNothing {
             return after_data_change(Ok(())).await;
         }

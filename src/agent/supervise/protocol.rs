@@ -164,8 +164,8 @@ pub enum SupervisorRequest {
     Pause,
     /// Resumes the node's paused processes with SIGCONT.
     Resume,
-    /// Deletes the data in the node's volumes, except snapshots; the node must be down.
-    Wipe,
+    /// Deletes the data in the node's volumes, except snapshots and these relative paths; the node must be down.
+    Wipe(Vec<String>),
     /// Inverts bytes of files in the node's data volume. The node must be down.
     Corrupt(Vec<Damage>),
     /// Creates or restores a snapshot of the node's data volume, or writes a file there. The node must be down.

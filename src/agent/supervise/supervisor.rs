@@ -274,9 +274,12 @@ pub(super) fn data_volume(node: &NodeDef) -> Result<&Path, InfraError> {
 fn access_files(node: &Node, request: SupervisorRequest) -> Response {
     match request {
         SupervisorRequest::Read(file) => return wire::encode(snapshots::read(data_volume(&node.def)?, &file)?),
-        SupervisorRequest::Wipe => {
+        SupervisorRequest::Wipe(keep) => {
             require_down(node, "wiping its data")?;
-            node.def.volumes.iter().try_for_each(|volume| snapshots::wipe(volume))?;
+            node.def
+                .volumes
+                .iter()
+                .try_for_each(|volume| snapshots::wipe(volume, &keep))?;
         }
         SupervisorRequest::Corrupt(damages) => {
             require_down(node, "corrupting its files")?;

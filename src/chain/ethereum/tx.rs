@@ -3,11 +3,18 @@
 use super::keys::{Key, keccak};
 use super::rlp::{big_number, bytes, list, number};
 
-/// The gas price in wei. It is 100 times the first block's base fee (EIP-1559), to leave room for that fee to rise.
+/// The gas price of a legacy transaction in wei: 100 times the first block's base fee, which may rise.
 const GAS_PRICE: u64 = 100_000_000_000;
+/// The type of a transaction with dynamic fees (EIP-1559).
+const DYNAMIC_FEE_TYPE: u8 = 2;
+/// The priority fee per gas in wei, which such a transaction pays on top of its block's base fee.
+const PRIORITY_FEE: u64 = 2_000_000_000;
+/// The most that such a transaction offers in total, in wei. By default, nodes refuse offers above one ether.
+const MAX_TOTAL_FEE: u64 = 900_000_000_000_000_000;
 /// The gas that a transfer without data uses.
 const TRANSFER_GAS: u64 = 21_000;
-const GAS_PER_BYTE: u64 = 16;
+/// The gas per byte of a transfer's data since Prague (EIP-7623). Earlier forks charge less.
+const GAS_PER_BYTE: u64 = 40;
 /// The gas limit of a contract deployment or call. It suffices to deploy a contract of the maximum size, and keeps the
 /// fee below geth's cap per transaction.
 const CONTRACT_GAS: u64 = 9_000_000;
@@ -21,29 +28,58 @@ pub(super) struct Transaction<'a> {
     /// The contract code to deploy, the input of a call, or the payload of a transfer.
     pub(super) data: &'a [u8],
     pub(super) chain_id: u64,
+    /// Whether the transaction has a fixed gas price (EIP-155) instead of dynamic fees (EIP-1559).
+    pub(super) is_legacy: bool,
 }
 
 impl Transaction<'_> {
-    /// Signs the transaction as a transfer of one wei, according to EIP-155.
+    /// Signs the transaction as a transfer of one wei.
     pub(super) fn sign_transfer(&self, key: &Key) -> Vec<u8> {
-        self.sign_with(key, GAS_PRICE, TRANSFER_GAS + GAS_PER_BYTE * self.data.len() as u64, 1)
+        self.sign(key, TRANSFER_GAS + GAS_PER_BYTE * self.data.len() as u64, 1)
     }
 
     /// Signs the transaction as a deployment or call with no value.
     pub(super) fn sign_contract_tx(&self, key: &Key) -> Vec<u8> {
-        self.sign_with(key, GAS_PRICE, CONTRACT_GAS, 0)
+        self.sign(key, CONTRACT_GAS, 0)
     }
 
-    fn sign_with(&self, key: &Key, price: u64, gas: u64, value: u64) -> Vec<u8> {
-        let head = [
+    /// Signs the transaction with a gas limit and a value in wei.
+    ///
+    /// With dynamic fees, the sender pays its block's base fee, whatever the offer. The highest offer that nodes accept
+    /// therefore follows the base fee as far as possible, without a query.
+    fn sign(&self, key: &Key, gas: u64, value: u64) -> Vec<u8> {
+        if self.is_legacy {
+            return self.sign_legacy(key, GAS_PRICE, gas, value);
+        }
+        let (fees, access_list) = ([PRIORITY_FEE, MAX_TOTAL_FEE / gas], list(&[]));
+        let unsigned = [
+            number(self.chain_id),
+            self.encode_fields(&fees, gas, value),
+            access_list,
+        ]
+        .concat();
+        let typed = |fields: &[u8]| [vec![DYNAMIC_FEE_TYPE], list(fields)].concat();
+        let (r, s, odd) = key.sign(&keccak(&typed(&unsigned)));
+        typed(&[unsigned, number(odd.into()), big_number(&r), big_number(&s)].concat())
+    }
+
+    /// Encodes the fields that both types of transaction have, from the nonce to the data.
+    fn encode_fields(&self, fees: &[u64], gas: u64, value: u64) -> Vec<u8> {
+        let fees = fees.iter().copied().flat_map(number).collect();
+        let to = bytes(self.to.as_ref().map_or(&[][..], |to| &to[..]));
+        [
             number(self.nonce),
-            number(price),
+            fees,
             number(gas),
-            bytes(self.to.as_ref().map_or(&[][..], |to| &to[..])),
+            to,
             number(value),
             bytes(self.data),
         ]
-        .concat();
+        .concat()
+    }
+
+    fn sign_legacy(&self, key: &Key, price: u64, gas: u64, value: u64) -> Vec<u8> {
+        let head = self.encode_fields(&[price], gas, value);
         let unsigned = [head.clone(), number(self.chain_id), number(0), number(0)].concat();
         let (r, s, odd) = key.sign(&keccak(&list(&unsigned)));
         let v = 2 * self.chain_id + 35 + u64::from(odd);
@@ -70,6 +106,26 @@ mod tests {
         assert_eq!(hex::encode(contract), "cd234a471b72ba2f1ccf0a70fcaba648a5eecd8d");
     }
 
+    #[test]
+    fn dynamic_fees_are_encoded_as_in_eip_1559() {
+        let transfer = Transaction {
+            nonce: 9,
+            to: Some([0x35; 20]),
+            data: &[],
+            chain_id: 1,
+            is_legacy: false,
+        };
+        let signed = transfer.sign_transfer(&keys::from_private([0x46; 32]));
+        // The chain ID, nonce, priority fee, maximum fee, gas, recipient, value, data and access list.
+        let fields = format!(
+            "0109847735940086{:012x}82520894{}0180c0",
+            MAX_TOTAL_FEE / 21_000,
+            "35".repeat(20)
+        );
+        assert_eq!(signed[..2], [2, 0xf8]);
+        assert!(hex::encode(&signed[3..]).starts_with(&fields), "{signed:x?}");
+    }
+
     /// The example in EIP-155.
     #[test]
     fn signature_matches_eip_155_example() {
@@ -78,9 +134,10 @@ mod tests {
             to: Some([0x35; 20]),
             data: &[],
             chain_id: 1,
+            is_legacy: true,
         };
         let key = keys::from_private([0x46; 32]);
-        let signed = transfer.sign_with(&key, 20_000_000_000, 21_000, 1_000_000_000_000_000_000);
+        let signed = transfer.sign_legacy(&key, 20_000_000_000, 21_000, 1_000_000_000_000_000_000);
         assert_eq!(
             hex::encode(signed),
             "f86c098504a817c800825208943535353535353535353535353535353535353535880de0b6b3a76400008025a028ef61340bd939bc2195fe537567866003e1a15d3c71ff63e1590620aa636276a067cbe9d8997f761aecb703304b3800ccf555c9f3dc64214b297fb1966a3b6d83"

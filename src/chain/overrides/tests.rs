@@ -115,7 +115,7 @@ fn an_export_loses_its_validators_and_gains_the_accounts() {
 
 #[test]
 fn a_geth_genesis_supplies_accounts_and_forks() {
-    let mut plan = plan("ethereum", 1, 0);
+    let mut plan = plan("ethereum-clique", 1, 0);
     (plan.network.overrides.accounts).insert("alice".into(), "2gwei".into());
     let account = json!({ "balance": "16", "code": "0x6001", "storage": { "0x1": "0x2" } });
     let file = json!({ "config": { "chainId": 77, "berlinBlock": 0 }, "alloc": { "AB".repeat(20): account } });

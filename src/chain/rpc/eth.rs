@@ -1,4 +1,4 @@
-//! The client for Ethereum's JSON-RPC, as geth serves it with Clique. Related calls are sent in one batch.
+//! The client for Ethereum's JSON-RPC, as execution clients serve it. Related calls are sent in one batch.
 //!
 //! Hashes and addresses are in upper-case hex without `0x`, as everywhere else in trialnet.
 

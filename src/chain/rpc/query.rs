@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use trialnet_model::query::{BlockQuery, BuiltinClient, Queries, Query, TxQuery, ValidatorsQuery};
 use trialnet_model::record::{Header, RpcFailure};
 
+use super::beacon::BeaconClient;
 use super::json::{QUOTED_BYTES, normalize_hex, number, quote, truncate};
 use super::{
     AppState, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS, METHOD_NOT_FOUND, NodeClient, Peers,
@@ -33,6 +34,7 @@ impl QueryClient {
             match client {
                 BuiltinClient::Cometbft => Box::new(CometClient::new(connection.clone())),
                 BuiltinClient::Ethereum => Box::new(EthClient::new(connection.clone())),
+                BuiltinClient::EthereumPos => Box::new(BeaconClient::new(connection.clone())),
             }
         });
         let variables = connection.node.as_ref().map(|node| node.variables());
@@ -92,6 +94,18 @@ impl QueryClient {
         height
     }
 
+    /// Sends the `finalized` query, if there is one, to a node whose latest height is `height`.
+    async fn query_finalized(&self, height: u64) -> Result<Option<u64>, RpcError> {
+        let Some(query) = &self.queries.finalized else {
+            return Ok(None);
+        };
+        match self.look_up(query, ("height", height.into()), number).await {
+            // Ethereum's execution clients return an error until the first block is finalized.
+            Err(error) if is_not_found(&error) => Ok(Some(0)),
+            found => Ok(Some(found?.unwrap_or_default().min(height))),
+        }
+    }
+
     /// Queries the transaction with the hash `id`.
     async fn find_tx(&self, tx: &TxQuery, id: &str) -> Result<Option<Committed>, RpcError> {
         let decode = |found: &Value| {
@@ -116,7 +130,8 @@ impl QueryClient {
 /// Returns whether a node reports that it lacks the requested item, as opposed to the requested JSON-RPC method.
 fn is_not_found(error: &RpcError) -> bool {
     matches!(error, RpcError::Refused { code, message }
-        if *code != METHOD_NOT_FOUND && message.to_lowercase().contains("not found"))
+        if *code != METHOD_NOT_FOUND && 
+            ["not found", "unknown block"].iter().any(|text| message.to_lowercase().contains(text)))
 }
 
 impl NodeClient for QueryClient {
@@ -139,14 +154,7 @@ impl NodeClient for QueryClient {
             )?;
             status.version = version.unwrap_or(status.version);
             status.catching_up = syncing.unwrap_or(status.catching_up);
-            if let Some(finalized) = &queries.finalized {
-                let found = self.look_up(finalized, ("height", status.height.into()), number).await;
-                status.finalized = Some(match found {
-                    // geth returns an error until the first block is finalized.
-                    Err(error) if is_not_found(&error) => 0,
-                    found => found?.unwrap_or_default().min(status.height),
-                });
-            }
+            status.finalized = self.query_finalized(status.height).await?;
             if queries.block.is_some() {
                 // The built-in client's hash need not be the one that the block query returns.
                 status.hash.clear();
@@ -260,8 +268,9 @@ impl NodeClient for QueryClient {
                 Some(tx) => self.find_tx(tx, id).await?,
                 None => self.builtin("tx")?.tx(&hash(&id.into())?).await?,
             };
-            if let Some(tx) = found.as_ref().filter(|_| self.queries.finalized.is_some())
-                && self.status().await?.finalized < Some(tx.height)
+            if let Some(tx) = &found
+                && let Some(finalized) = self.query_finalized(tx.height + tx.confirmations).await?
+                && finalized < tx.height
             {
                 return Err(RpcError::refused(0, format!("block {} is not final yet", tx.height)));
             }

@@ -52,8 +52,8 @@ impl<'a> NetworkVariables<'a> {
         for (from, to) in &plan.network.links {
             dialed[*from].push(*to);
         }
-        let chain = chain_by_name(&plan.network.chain);
-        let delay = chain.definition(&plan.network).genesis_delay.0;
+        let definition = chain_by_name(&plan.network.chain).definition(&plan.network);
+        let delay = definition.genesis_delay.0;
         let services = plan.services.iter().map(|Service { name, .. }| {
             let mut table = json!({ "name": name });
             add_addresses(&mut table, addresses.nodes.get(name));
@@ -62,12 +62,17 @@ impl<'a> NetworkVariables<'a> {
         let mut shared = Variables::default()
             .with("services", &services.collect())
             .with("chain_id", &chain_id(plan).into())
+            .with(ethereum::NETWORK_ID, &ethereum::network_id(plan).into())
             .with("accounts", &crate::describe_accounts(plan))
             .with("seed", &plan.seed.into())
             .with("genesis_time", &(addresses.time + delay.div_ceil(1000)).into())
             .with("block_time_ms", &plan.network.block_time.0.into())
             .with("config", &describe_config(plan, &BTreeMap::new()))
             .with("jobs", &jobs_of(""));
+        // Only on demand, because a load has many senders whose keys must be derived.
+        if definition.mentions(ethereum::GENESIS_ALLOC) {
+            shared = shared.with(ethereum::GENESIS_ALLOC, &ethereum::genesis_alloc(plan));
+        }
         shared.0.insert("nodes".into(), Value::from_object(List(nodes.clone())));
         Self {
             plan,

@@ -195,18 +195,20 @@ impl FaultController {
         }))
     }
 
-    /// Wipes the targets' volumes if the fault has `wipe` set, and verifies that no files are left. A fault that
-    /// removes pods needs no wipe, because the data is deleted with the pod.
+    /// Wipes the targets' volumes if the fault has `wipe` set, and verifies that only kept files are left. A fault
+    /// that removes pods needs no wipe, because the data is deleted with the pod.
     async fn wipe(&self, fault: &ActiveFault) -> Result<(), InfraError> {
         if !fault.fault.wipe {
             return Ok(());
         }
         if !fault.impact.removes_pods {
-            let volumes = self.prober.ops.volumes()?;
+            let (volumes, keep) = (self.prober.ops.volumes()?, &fault.fault.keep);
             for_each(&fault.targets, |node| async move {
-                volumes.wipe(node).await?;
+                let is_kept = |file: &str| keep.iter().any(|path| std::path::Path::new(file).starts_with(path));
+                volumes.wipe(node, keep).await?;
                 for pattern in LEFTOVER_PATTERNS {
-                    if let Some(left) = volumes.digests(node, pattern).await?.first() {
+                    let files = volumes.digests(node, pattern).await?;
+                    if let Some(left) = files.iter().find(|left| !is_kept(&left.file)) {
                         let message = format!("{} still exists ({} bytes) in the wiped volume", left.file, left.size);
                         return Err(InfraError::new(InfraCode::FaultNoEffect, message).on_node(node));
                     }

@@ -35,6 +35,10 @@ const TRACKED: (f64, u16) = (2.0, 256);
 /// How long to poll for the commit of a load's transaction. Until the load's first commit, there is no time limit.
 const TRACK_TIMEOUT: Ms = Ms::secs(60);
 
+/// The number of block times that are added to [`TRACK_TIMEOUT`] if blocks are finalized later. Ethereum's mainnet
+/// takes up to 96.
+const FINALITY_BLOCKS: u64 = 128;
+
 /// The state of polling for the commits of one load's transactions.
 #[derive(Clone)]
 pub(crate) struct LoadTracker {
@@ -115,10 +119,25 @@ impl Network {
         tx.confirmations >= effects::finality_depth(&self.plan)
     }
 
+    /// Returns whether the nodes report a finalized height, which then decides when a transaction is final.
+    fn reports_finalized(&self) -> bool {
+        self.plan
+            .network
+            .queries()
+            .is_some_and(|queries| queries.finalized.is_some())
+    }
+
+    /// Returns whether a node that no longer finds the transaction `hash` of the block at `height` has lost it. A
+    /// node's finalized height may go back after a crash, so the node first has to finalize that height again.
+    async fn is_lost(&self, rpc: &Rpc, hash: &str, height: u64) -> bool {
+        !self.reports_finalized()
+            || rpc.status().await.is_ok_and(|status| status.finalized >= Some(height)) && rpc.tx(hash).await == Ok(None)
+    }
+
     /// Polls a node until it reports the transaction as final, and then keeps checking that the node has not lost it.
     async fn track_tx(self: Arc<Self>, id: String, hash: String, node: NodeName, rpc: Rpc) {
         let has_own_lookup = self.plan.network.queries().is_some_and(|queries| queries.tx.is_some());
-        let (mut committed, mut unusable_since) = (false, None);
+        let (mut committed, mut unusable_since) = (None, None);
         loop {
             let node = node.clone();
             let found = rpc.tx(&hash).await;
@@ -136,18 +155,22 @@ impl Network {
                 return self.engine.record(failure.on_node(node).with_help(help));
             }
             match found {
-                Ok(Some(tx @ Committed { height, code, .. })) if !committed && self.is_final(&tx) => {
-                    committed = true;
+                Ok(Some(tx @ Committed { height, code, .. })) if committed.is_none() && self.is_final(&tx) => {
+                    committed = Some(height);
                     self.record_tx(&id, TxEvent::Committed { node, height, code });
                 }
                 // A node that was wiped or has not caught up does not know it either, so only one that had it counts.
-                Ok(None) if committed => {
-                    committed = false;
-                    self.record_tx(&id, TxEvent::Lost { node });
+                Ok(None) => {
+                    if let Some(height) = committed
+                        && self.is_lost(&rpc, &hash, height).await
+                    {
+                        committed = None;
+                        self.record_tx(&id, TxEvent::Lost { node });
+                    }
                 }
                 _ => {}
             }
-            let wait = if committed { RECHECK_INTERVAL } else { POLL_INTERVAL };
+            let wait = committed.map_or(POLL_INTERVAL, |_| RECHECK_INTERVAL);
             tokio::time::sleep(wait.duration()).await;
         }
     }
@@ -293,8 +316,10 @@ impl Network {
     /// Polls the node that accepted a load transaction until the commit is final, and records the time since `begun`.
     async fn track_load_tx(&self, tracker: &LoadTracker, hash: &str, rpc: &Rpc, begun: Instant) {
         let (id, mut counted) = (tracker.load.id.clone(), false);
+        let blocks = if self.reports_finalized() { FINALITY_BLOCKS } else { 0 };
+        let timeout = TRACK_TIMEOUT + Ms(blocks * self.plan.network.block_time.0);
         // A load may be sent into a halt of any length.
-        while begun.elapsed() < TRACK_TIMEOUT.duration() || counted && !tracker.first_commit.is_cancelled() {
+        while begun.elapsed() < timeout.duration() || counted && !tracker.first_commit.is_cancelled() {
             let response = rpc.tx(hash).await;
             // Tracking is impossible on a node without a transaction index.
             if response.is_ok() && !counted {

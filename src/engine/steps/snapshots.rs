@@ -11,25 +11,40 @@ use crate::network::Network;
 
 impl Network {
     /// Runs a snapshot step: saves a copy of each listed node's data or, with `restore`, restores that copy.
-    pub(super) async fn snapshot(&self, Snapshot { id, nodes, restore, .. }: &Snapshot) -> Result<(), StepFailure> {
+    pub(super) async fn snapshot(&self, step: &Snapshot) -> Result<(), StepFailure> {
+        let Snapshot { id, nodes, restore, .. } = step;
         for node in nodes {
-            let copied = self.save_or_restore(node, id, *restore).await;
+            let copied = self
+                .save_or_restore(node, id, *restore, !step.resets_signing_state)
+                .await;
             let expected = format!("the snapshot {id} of the data of {node} is saved or restored");
             copied.map_err(|error| StepFailure::infra(InfraCode::FaultFailed, expected, error))?;
         }
         Ok(())
     }
 
-    /// Saves a snapshot, replacing any older one of the same name. With `restore`, restores it instead, and verifies
-    /// that the node's signing state files are unchanged.
-    pub(super) async fn save_or_restore(&self, node: &str, name: &str, restore: bool) -> Result<(), InfraError> {
+    /// Saves a snapshot, replacing any older one of the same name. With `restore`, restores it instead. If that
+    /// is to `keep_signing_state`, verifies that the signing state is unchanged.
+    pub(super) async fn save_or_restore(
+        &self,
+        node: &str,
+        name: &str,
+        restore: bool,
+        keep_signing_state: bool,
+    ) -> Result<(), InfraError> {
         let (volumes, name) = (self.ops.volumes()?, name.to_owned());
         if !restore {
             return volumes.copy(node, &SnapshotOp::Save { name }).await;
         }
-        let files = self.chain.info().signing_state_files.unwrap_or_default();
-        let signed: Vec<String> = files.iter().map(ToString::to_string).collect();
-        let read_digests = || try_join_all(files.iter().map(|file| volumes.digests(node, file)));
+        let mut files = self.chain.definition(&self.plan.network).signing_state;
+        files.retain(|_| keep_signing_state);
+        // A path is either a file or a directory.
+        let patterns: Vec<String> = files
+            .iter()
+            .flat_map(|path| [path.clone(), format!("{path}/*")])
+            .collect();
+        let read_digests = || try_join_all(patterns.iter().map(|pattern| volumes.digests(node, pattern)));
+        let signed = files.clone();
         let before = read_digests().await?.concat();
         volumes.copy(node, &SnapshotOp::Restore { name, signed }).await?;
         if !before.is_empty() && before != read_digests().await?.concat() {

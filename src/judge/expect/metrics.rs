@@ -152,8 +152,8 @@ impl<'a> Comparison<'a> {
             (Predicate::InRange(bounds), Value::Number(number)) => in_bounds(*bounds, number),
             (Predicate::IsVersion(name), Value::Text(reported)) => {
                 let version = judge.plan.versions.get(*name);
-                *name == reported
-                    || version.is_some_and(|version| version.reported_version.as_deref() == Some(reported))
+                let alias = version.and_then(|version| version.reported_version.as_deref());
+                (alias.into_iter().chain([*name])).any(|expected| trialnet_model::Version::matches(reported, expected))
             }
             (Predicate::HasValidators(count, powers), Value::Validators((_, set))) => {
                 let members = set.values().filter(|power| **power > 0).count() as u64;

@@ -11,6 +11,7 @@ fn attached_plan() -> (Plan, usize) {
         namespace: "theirs".to_owned(),
         selector: "app=node".to_owned(),
         rpc_port: None,
+        ports: [].into(),
         parts: Vec::new(),
     });
     let split = plan.with_split("split", &[&[0, 1, 2], &[3]]);

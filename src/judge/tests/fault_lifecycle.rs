@@ -604,6 +604,7 @@ fn a_pause_may_fail_an_attached_pods_liveness_probe() {
                 namespace: "theirs".to_owned(),
                 selector: String::new(),
                 rpc_port: None,
+                ports: [].into(),
                 parts: Vec::new(),
             });
             let step = plan.with_fault("f", kind.clone(), &[target], FaultDuration::UntilHealed);

@@ -342,7 +342,7 @@ proptest! {
     ) {
         let mut plan = any_plan();
         if !final_at_once {
-            plan.network.chain = "ethereum".to_owned();
+            plan.network.chain = "ethereum-clique".to_owned();
         }
         let mut judge = Judge::new(&plan);
         for (kind, node, numbers, at) in records {

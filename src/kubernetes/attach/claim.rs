@@ -101,6 +101,7 @@ mod tests {
             namespace: namespace.to_owned(),
             selector: selector.to_owned(),
             rpc_port: None,
+            ports: [].into(),
             parts: parts.iter().map(part).collect(),
         }
     }

@@ -22,8 +22,10 @@ const REMOUNT_DELAY: Duration = Duration::from_secs(1);
 
 #[async_trait]
 impl Volumes for Network {
-    async fn wipe(&self, node: &str) -> Result<(), InfraError> {
-        self.node(node)?.request_all(SupervisorRequest::Wipe).await
+    async fn wipe(&self, node: &str, keep: &[String]) -> Result<(), InfraError> {
+        self.node(node)?
+            .request_all(SupervisorRequest::Wipe(keep.to_vec()))
+            .await
     }
 
     async fn corrupt(&self, node: &str, damages: &[Damage]) -> Result<(), InfraError> {

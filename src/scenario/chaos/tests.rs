@@ -55,6 +55,7 @@ fn kills_of_attached_pods_rely_on_the_kubelet_and_are_limited() {
         namespace: "chain".to_owned(),
         selector: String::new(),
         rpc_port: None,
+        ports: [].into(),
         parts: Vec::new(),
     });
     let settings = ScheduleParams {

@@ -44,6 +44,9 @@ tables! {
         consensus: Consensus,
         /// Number of confirmations after which a block counts as final. Only with `consensus = "longest-chain"`.
         depth: u64,
+        /// Files and directories in the node's home that record what a validator has signed, such as a slashing
+        /// protection database. `wipe` and `restore` keep them, unless the step sets `unsafe_double_sign`.
+        signing_state: Vec<At<String>>,
         /// Texts that mark a fatal error in a node's log. An upgrade fails if a node logs one.
         fatal_log_patterns: Vec<At<String>>,
         /// A built-in client, which provides the data that has no query.

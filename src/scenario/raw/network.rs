@@ -60,6 +60,8 @@ tables! {
         selector: String,
         /// RPC port of the pods. Default: the chain's standard port.
         rpc_port: u64,
+        /// Numbers of the pods' other ports by name, such as `{ beacon = 5052 }`. Default: the chain's standard ports.
+        ports: Named<u64>,
     }
 
     /// A group of identical nodes.

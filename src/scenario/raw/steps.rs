@@ -269,7 +269,8 @@ tables! {
     Restore "`restore`" {
         /// ID of the `snapshot` step. An earlier `kill` or `stop` must be keeping its nodes down.
         of: String = required,
-        /// Allows restoring a validator on a chain where that also resets its signing state, so it may double-sign.
+        /// Also restores the signing state, so that a validator may double-sign. Required to restore a validator on a
+        /// chain that does not keep its signing state in separate files.
         unsafe_double_sign: bool,
     }
 

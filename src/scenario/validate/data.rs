@@ -25,11 +25,15 @@ impl Checker<'_> {
             let help = "use `persistence = \"volume\"`, or remove `persistence`";
             return self.reject(code::SNAPSHOT, &ctx.key, message, "requires a persistent volume", help);
         }
-        self.require_single_component(&ctx.key)?;
+        // The components of a chain definition share the node's home.
+        if self.plan.network.definition.is_none() {
+            self.require_single_component(&ctx.key)?;
+        }
         Some(Action::Snapshot(Snapshot {
             id: ctx.id.clone(),
             nodes: self.names(&nodes),
             restore: false,
+            resets_signing_state: false,
         }))
     }
 
@@ -42,6 +46,11 @@ impl Checker<'_> {
             return self.reject(code::SNAPSHOT, at, message, "more than one component", help);
         }
         Some(())
+    }
+
+    /// Returns the paths that record what a validator has signed; `None` if the chain is unknown.
+    pub(super) fn signing_state(&self) -> Option<Vec<String>> {
+        Some(self.chain?.definition(&self.plan.network).signing_state)
     }
 
     pub(super) fn restore(&mut self, restore: &At<raw::Restore>) -> Option<Action> {
@@ -60,7 +69,7 @@ impl Checker<'_> {
         }
         let voting: Nodes = nodes.into_iter().filter(|node| self.powers[*node] > 0).collect();
         let allowed = restore.unsafe_double_sign.as_ref().is_some_and(|allowed| allowed.value);
-        if self.chain?.info().signing_state_files.is_none() && !voting.is_empty() && !allowed {
+        if self.signing_state()?.is_empty() && !voting.is_empty() && !allowed {
             let names = self.list(&voting);
             let message = format!("restoring a validator resets its signing state, so it may double-sign: {names}");
             let help = "snapshot only non-validators, or add `unsafe_double_sign = true` to test this deliberately";
@@ -68,6 +77,7 @@ impl Checker<'_> {
         }
         Some(Action::Snapshot(Snapshot {
             restore: true,
+            resets_signing_state: allowed,
             ..snapshot
         }))
     }

@@ -69,8 +69,8 @@ impl Checker<'_> {
         if let Some(name) = &keys.name {
             self.check_name("chain name", name, 40);
         }
-        if let Some(genesis) = &keys.genesis {
-            self.check_home_path(genesis);
+        for path in (keys.genesis.iter()).chain(keys.signing_state.iter().flat_map(|paths| &paths.value)) {
+            self.check_home_path(path);
         }
         if let Some(time) = self.duration_in_range(&keys.block_time, Ms(50), Ms::secs(60)) {
             self.plan.network.block_time = time;
@@ -91,6 +91,7 @@ impl Checker<'_> {
             files: self.file_templates(keys.files.as_ref()),
             genesis: keys.genesis.value(),
             blocks_need_txs: keys.empty_blocks.value() == Some(false),
+            signing_state: raw::values(keys.signing_state.as_ref()),
             genesis_delay: delay.unwrap_or_default(),
             // Replaced when the nodes are known. If that fails, this client avoids follow-on errors about missing queries.
             queries: BuiltinClient::Cometbft.into(),
@@ -187,11 +188,13 @@ impl Checker<'_> {
 
     /// Reports the keys of a scenario's `config` table for which the definition has no default.
     pub(super) fn require_config_defaults(&mut self, config: Option<&At<Config>>) {
-        for (key, _) in config.into_iter().flat_map(|config| &config.value.0) {
+        for (key, value) in config.into_iter().flat_map(|config| &config.value.0) {
             let network = &self.plan.network;
             if network.definition.is_some() && !network.config.contains_key(&key.value) {
                 let message = format!("the chain definition's `config` has no key `{key}`");
                 let help = did_you_mean(key, network.config.keys().map(String::as_str));
+                let help =
+                    self.explain_rename(|chain| chain.configuration().check_config("", key, value).is_ok(), help);
                 self.report(code::CONFIG, &key.at, message, "unknown key", help);
             }
         }
@@ -414,6 +417,9 @@ impl Checker<'_> {
 
     /// Rejects the key at `at` if trialnet cannot build transactions for the scenario's chain.
     pub(super) fn require_transactions(&mut self, at: &Span) -> Option<()> {
+        if self.plan.network.queries().is_some_and(Queries::signs_ethereum_txs) {
+            return self.require_funded_senders(at);
+        }
         if !self.plan.network.queries().is_none_or(Queries::can_send_tx) {
             return self.reject_missing_query("send_tx", at);
         }

@@ -59,7 +59,7 @@ impl Checker<'_> {
             self.require_schedulable(ctx, fault.targets.nodes());
         }
         if impact.one_shot || impact.removes_pods {
-            fault.wipe = self.check_data_loss(step, &fault)?;
+            (fault.wipe, fault.keep) = self.check_data_loss(step, &fault)?;
         }
         parsed.table.check(self, step, &fault);
         let interval = self.check_repetition(step, &fault)?;
@@ -296,8 +296,9 @@ impl Checker<'_> {
         Some(Action::Evict { nodes, drain })
     }
 
-    /// Returns whether the fault deletes its targets' data. Rejects a data loss without `wipe`, or an unsafe `wipe`.
-    fn check_data_loss(&mut self, step: &FaultStep<'_>, fault: &Fault) -> Option<bool> {
+    /// Returns whether the fault deletes its targets' data, and the paths that it keeps. Rejects a data loss without
+    /// `wipe`, or an unsafe `wipe`.
+    fn check_data_loss(&mut self, step: &FaultStep<'_>, fault: &Fault) -> Option<(bool, Vec<String>)> {
         let network = &self.plan.network;
         let wipe = step.shared.wipe.as_ref().filter(|wipe| wipe.value);
         let mut validators: Nodes = self.plan.node_indices(fault.targets.nodes());
@@ -307,6 +308,8 @@ impl Checker<'_> {
         let removed = fault.impact().removes_pods;
         let kubelet_restarts = !removed && fault.duration == FaultDuration::UntilKubeletRestart;
         let ephemeral = network.persistence.is_lost(removed);
+        let can_keep = wipe.is_some() && !allowed && !ephemeral;
+        let keep = self.signing_state().filter(|_| can_keep).unwrap_or_default();
         let (message, help) = match wipe {
             _ if kubelet_restarts && (ephemeral || wipe.is_some()) => (
                 "cannot wipe data with `restart = \"kubelet\"`: trialnet does not control the restart".to_owned(),
@@ -333,7 +336,7 @@ impl Checker<'_> {
                 format!("`wipe` would delete the only copy of a validator key: {voting}"),
                 "exclude validators, or use `keys = \"seed\"`",
             ),
-            Some(_) if !validators.is_empty() && !allowed => (
+            Some(_) if !validators.is_empty() && !allowed && keep.is_empty() => (
                 format!("a wiped validator loses its signing state and may double-sign: {voting}"),
                 "target only non-validators, or add `unsafe_double_sign = true` to test this deliberately",
             ),
@@ -341,7 +344,7 @@ impl Checker<'_> {
                 "`unsafe_double_sign` has no effect without `wipe`".to_owned(),
                 "remove `unsafe_double_sign`, or add `wipe = true`",
             ),
-            Some(_) | None => return Some(wipe.is_some()),
+            Some(_) | None => return Some((wipe.is_some(), keep)),
         };
         if self.step_has_parse_error {
             return None;

@@ -198,12 +198,27 @@ impl Checker<'_> {
             Some(port) => Some(u16::try_from(self.number_in_range(port, "rpc_port", 1, 65_535)?).ok()?),
             None => None,
         };
+        let mut ports = std::collections::BTreeMap::new();
+        for (name, number) in attach.ports.iter().flat_map(|ports| &ports.0) {
+            let number = self.number_in_range(number, name, 1, 65_535)?;
+            ports.insert(name.value.clone(), u16::try_from(number).ok()?);
+        }
         Some(Attach {
+            ports,
             namespace: attach.namespace.value()?,
             selector: attach.selector.value().unwrap_or_default(),
             rpc_port,
             parts: Vec::new(),
         })
+    }
+
+    /// Checks that the chain has the ports that `attach.ports` names.
+    pub(super) fn check_attached_ports(&mut self, attach: Option<&At<raw::Attach>>) -> Option<()> {
+        let (ports, layout) = (attach?.ports.as_ref()?, self.chain?.layout(&self.plan.network));
+        ports
+            .0
+            .iter()
+            .try_for_each(|(name, _)| self.find_port(name, &layout).map(drop))
     }
 
     fn label_selector(&mut self, text: &At<String>) {

@@ -23,6 +23,8 @@ impl Checker<'_> {
         chain.info().name.clone_into(&mut self.plan.network.chain);
         self.plan.network.consensus = chain.info().consensus;
         self.plan.network.jails = chain.capabilities().jailing.is_some();
+        let hints = chain.info().exit_hints.iter();
+        self.plan.network.exit_hints = hints.map(|(text, hint)| ((*text).into(), (*hint).into())).collect();
         self.plan.network.block_time = chain.info().default_block_time;
         chain.info().default_version.clone_into(&mut self.plan.network.version);
     }
@@ -51,6 +53,7 @@ impl Checker<'_> {
         self.require_config_defaults(config);
         let settings = self.check_config(config, &version);
         self.plan.network.config.extend(settings);
+        self.check_attached_ports(attach.as_ref());
         self.genesis_settings(network);
         let created = self.chain.filter(|_| attach.is_none());
         self.plan.network.initial_height =

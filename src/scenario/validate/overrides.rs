@@ -1,7 +1,7 @@
 //! Validates a scenario's additions to its network: chain ID, accounts, genesis, and `env`, `args` and `files`.
 
 use trialnet_chain::template::{NetworkVariables, Variables, placeholder_addresses};
-use trialnet_chain::{Chain, describe_accounts, parse_genesis};
+use trialnet_chain::{Chain, describe_accounts, ethereum, parse_genesis};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::overrides::ProcessSettings;
 use trialnet_model::{BackendKind, Node};
@@ -17,8 +17,13 @@ impl Checker<'_> {
     pub(super) fn genesis_settings(&mut self, network: &raw::Network) {
         let Some(chain) = self.chain else { return };
         if let Some(id) = &network.chain_id {
-            self.require_variable("chain_id", id);
-            if let Err(help) = chain.configuration().check_chain_id(id) {
+            let checked = if self.uses_variable(ethereum::NETWORK_ID) {
+                ethereum::check_chain_id(id)
+            } else {
+                self.require_variable("chain_id", id);
+                chain.configuration().check_chain_id(id)
+            };
+            if let Err(help) = checked {
                 let message = format!("invalid chain ID \"{id}\"");
                 self.report(code::BAD_NAME, &id.at, message, "invalid on this chain", help);
             }
@@ -44,10 +49,14 @@ impl Checker<'_> {
         self.check_combined_config(fields.flatten().as_ref(), &[[].into()]);
     }
 
+    /// Returns whether the scenario has a chain definition, and a template of it mentions the variable `name`.
+    fn uses_variable(&self, name: &str) -> bool {
+        (self.plan.network.definition.as_ref()).is_some_and(|definition| definition.mentions(name))
+    }
+
     /// Rejects a key that a chain definition would ignore, because no template of it mentions the variable `name`.
     fn require_variable<T>(&mut self, name: &str, key: &At<T>) {
-        let definition = self.plan.network.definition.as_ref();
-        if definition.is_some_and(|definition| !serde_json::json!(definition).to_string().contains(name)) {
+        if self.plan.network.definition.is_some() && !self.uses_variable(name) {
             let message = format!("no template of the chain definition uses `{name}`");
             let help = "use the variable in the definition, or remove this key";
             self.report(code::NO_EFFECT, &key.key, message, "no effect", help);
@@ -55,8 +64,12 @@ impl Checker<'_> {
     }
 
     fn accounts(&mut self, chain: &dyn Chain, accounts: &At<Named<String>>) {
-        let funding = chain.capabilities().accounts;
-        self.require_variable("accounts", accounts);
+        let mut funding = chain.capabilities().accounts;
+        if self.uses_variable(ethereum::GENESIS_ALLOC) {
+            funding = Some(&ethereum::Signer);
+        } else {
+            self.require_variable("accounts", accounts);
+        }
         if funding.is_none() && self.plan.network.definition.is_none() {
             self.reject_on_chain::<()>(&accounts.key, "this chain has no account balances", "remove `accounts`");
         }

@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 use trialnet_chain::rpc::{RenderedRequest, select_descriptors};
 use trialnet_chain::template::{PLACEHOLDER, Variables};
-use trialnet_chain::{NodeLayout, RPC};
+use trialnet_chain::{BEACON, NodeLayout, RPC};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::query::{
     BlockQuery, BuiltinClient, Operation, Queries, Query, Request, SendTxQuery, TxQuery, ValidatorsQuery,
@@ -58,6 +58,13 @@ impl Checker<'_> {
             let help = "add `client = \"cometbft\"` or \"ethereum\", or `queries.height = \"/status#/height\"`";
             self.report(code::QUERY, at, message, "missing `height` query", help);
         }
+        if let Some(client) = client.filter(|client| client.value == BuiltinClient::EthereumPos)
+            && !scope.layout.ports.iter().any(|port| port.name == BEACON)
+        {
+            let message = "no component has a port named `beacon`";
+            let help = "add the port of the Beacon API to the beacon node, for example `ports = { beacon = 5052 }`";
+            self.report(code::DEFINITION, &client.at, message, "needs the Beacon API", help);
+        }
         let scope = RequestScope {
             defaults: Some(&raw.defaults),
             ..scope
@@ -69,7 +76,7 @@ impl Checker<'_> {
         let queries = Queries {
             client: client.map(|client| client.value),
             height: plain(&raw.height),
-            finalized: plain(&raw.finalized),
+            finalized: plain(&raw.finalized).or_else(|| Queries::from(client?.value).finalized),
             peers: plain(&raw.peers),
             syncing: plain(&raw.syncing),
             version: plain(&raw.version),

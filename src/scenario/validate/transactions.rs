@@ -1,5 +1,7 @@
 //! Validates transactions: `tx` steps, load, and Ethereum contract deployments and calls.
 
+use trialnet_chain::Queries;
+use trialnet_chain::ethereum::{GENESIS_ALLOC, NETWORK_ID};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{Action, Call, Condition, Load, Step, Tx, TxBody};
 
@@ -254,8 +256,27 @@ impl Checker<'_> {
         self.reject(code::TX, &input.key, message, "no effect", help)
     }
 
+    /// Rejects the Ethereum transactions at `at`, unless the chain definition's genesis funds their senders and has the
+    /// chain ID for which trialnet signs them.
+    pub(super) fn require_funded_senders(&mut self, at: &Span) -> Option<()> {
+        let message = "the genesis of attached pods does not fund the senders of trialnet's transactions";
+        self.forbid_attached(at, message, "send transactions with your own tool in a `run` step")?;
+        let definition = self.plan.network.definition.as_ref()?;
+        let Some(name) = [GENESIS_ALLOC, NETWORK_ID]
+            .into_iter()
+            .find(|name| !definition.mentions(name))
+        else {
+            return Some(());
+        };
+        let message = format!("no template of the chain definition uses `{name}`, so nodes would refuse transactions");
+        let help = "in the genesis, set `alloc` to `{{ genesis_alloc | tojson }}` and `chainId` to `{{ network_id }}`; \
+                    or add `send_tx` to `[queries]`";
+        self.reject(code::UNSUPPORTED, at, message, "needs funded senders", help)
+    }
+
     fn require_contracts(&mut self, at: &At<String>) -> Option<()> {
-        if self.chain?.capabilities().contracts.is_some() {
+        let can_sign = self.plan.network.queries().is_none_or(Queries::signs_ethereum_txs);
+        if self.chain?.capabilities().contracts.is_some() && can_sign {
             return Some(());
         }
         let message = "contracts are only supported on Ethereum";

@@ -306,9 +306,7 @@ impl Checker<'_> {
             }
             Some(policy) if policy.value == OnFailure::Restore => {
                 self.require_single_component(&policy.at)?;
-                if self.chain?.info().signing_state_files.is_none()
-                    && upgraded.iter().any(|node| self.powers[*node] > 0)
-                {
+                if self.signing_state()?.is_empty() && upgraded.iter().any(|node| self.powers[*node] > 0) {
                     let message = "restoring a validator on this chain resets its signing state, so it may double-sign";
                     let help = "use `on_failure = \"rollback\"`, which keeps the current data";
                     return self.reject(code::UPGRADE, &policy.at, message, "risks double-signing", help);

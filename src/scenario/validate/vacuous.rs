@@ -113,7 +113,9 @@ impl Checker<'_> {
     }
 
     fn impossible_version(&self, is: &str, queried: Option<&[NodeName]>) -> Option<(String, String)> {
-        if self.may_misbehave() {
+        // Nodes with a beacon node report two versions, of which the scenario may declare only one.
+        let client = self.plan.network.queries().and_then(|queries| queries.client);
+        if self.may_misbehave() || client == Some(trialnet_chain::BuiltinClient::EthereumPos) {
             return None;
         }
         let version = self.plan.versions.get(is);

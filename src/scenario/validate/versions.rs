@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_chain::PathError;
+use trialnet_chain::{Chain, PathError, Registry};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{BackendKind, Version};
 
@@ -63,6 +63,13 @@ impl Checker<'_> {
     /// Validates a version that nodes will run, and adds it to the plan.
     pub(super) fn check_version(&mut self, name: &At<String>) {
         let Some(chain) = self.chain else { return };
+        let declared = self.plan.versions.get(&name.value);
+        let reported = declared.and_then(|version| version.reported_version.as_ref());
+        if let Err(help) = chain.configuration().check_version(reported.unwrap_or(&name.value)) {
+            let message = format!("version \"{name}\" cannot run the chain `{}`", chain.info().name);
+            self.report(code::UNKNOWN_VERSION, &name.at, message, "unsupported version", help);
+            return;
+        }
         if !self.plan.versions.contains_key(&name.value) {
             let Some(version) = chain.version(name) else {
                 let mut known: Vec<&str> = self.plan.versions.keys().map(String::as_str).collect();
@@ -73,6 +80,7 @@ impl Checker<'_> {
                     near.unwrap_or_default(),
                     list(&known, 24)
                 );
+                let help = self.explain_rename(|chain| chain.version(name).is_some(), help);
                 let message = format!("unknown {} version \"{name}\"", self.plan.network.chain_name());
                 self.report(code::UNKNOWN_VERSION, &name.at, message, "unknown version", help);
                 return;
@@ -97,6 +105,19 @@ impl Checker<'_> {
                 format!("add `image = \"…\"` to [versions.\"{name}\"], or `binary = \"…\"` to build an image from it");
             let label = "the Kubernetes backend requires an image";
             self.report(code::UNKNOWN_VERSION, &name.at, message, label, help);
+        }
+    }
+
+    /// Extends the `help` for a rejected value, if a chain that once had the name of the scenario's chain `accepts` it.
+    pub(super) fn explain_rename(&self, accepts: impl Fn(&dyn Chain) -> bool, help: String) -> String {
+        let name = self.plan.network.chain_name();
+        let mut chains = Registry::current().chains();
+        match chains.find(|chain| chain.info().former_name == Some(name) && accepts(*chain)) {
+            Some(chain) => format!(
+                "if this scenario is for the chain that used to be called `{name}`, write `chain = \"{}\"`\n{help}",
+                chain.info().name
+            ),
+            None => help,
         }
     }
 

@@ -39,7 +39,7 @@ fn tx() -> Tx {
 }
 
 fn sealers(version: &str, slot: u8) -> Net {
-    let mut plan = plan("ethereum", version, 3, 0, Ms::secs(1));
+    let mut plan = plan("ethereum-clique", version, 3, 0, Ms::secs(1));
     plan.steps = vec![step(0, Action::Tx(tx())), step(1, Action::Load(load()))];
     Net::new(plan, slot)
 }
@@ -122,7 +122,7 @@ async fn sealers_produce_blocks_and_commit_transfers() {
         let mut hashes = vec![hash];
         for n in 0..70 {
             hashes.push(
-                trialnet_chain::chain_by_name("ethereum")
+                trialnet_chain::chain_by_name("ethereum-clique")
                     .capabilities()
                     .transactions
                     .unwrap()

@@ -124,7 +124,7 @@ async fn geth_ignores_the_data_directory_of_its_image() {
             "Env": ["PATH=/usr/local/bin", "GETH_DATADIR=/data"], "Volumes": { "/data": {} }, "Entrypoint": ["geth"],
         }),
     };
-    run("chain = \"ethereum\"", &image.load(), "", Verdict::Passed).await;
+    run("chain = \"ethereum-clique\"", &image.load(), "", Verdict::Passed).await;
 }
 
 #[tokio::test]

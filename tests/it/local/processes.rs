@@ -24,7 +24,13 @@ async fn restarting_one_component_leaves_the_other_running() {
     ops.nodes.control("two", ProcessOp::Kill(Some("app"))).await.unwrap();
     ops.nodes.control("two", ProcessOp::Kill(Some("app"))).await.unwrap();
     assert_eq!(
-        ops.volumes().unwrap().wipe("two").await.unwrap_err().code().as_str(),
+        ops.volumes()
+            .unwrap()
+            .wipe("two", &[])
+            .await
+            .unwrap_err()
+            .code()
+            .as_str(),
         "infra/node-running"
     );
     ops.nodes.control("two", ProcessOp::Start).await.unwrap();

@@ -105,7 +105,7 @@ async fn files_and_environment_match_the_spec() {
         "{after:?}"
     );
 
-    client.request_ok(SupervisorRequest::Wipe).await;
+    client.request_ok(SupervisorRequest::Wipe(Vec::new())).await;
     assert_eq!(fs::read_dir(&volume).unwrap().count(), 0);
     client.request_ok(SupervisorRequest::Start).await;
     wait_until("both files are rewritten", async || {

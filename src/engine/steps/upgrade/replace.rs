@@ -46,7 +46,7 @@ impl Network {
 
         for node in &nodes {
             if node.snapshot {
-                self.save_or_restore(&node.node, &node.id, node.rollback).await?;
+                self.save_or_restore(&node.node, &node.id, node.rollback, true).await?;
             }
         }
         let started = match &nodes[..] {
@@ -81,7 +81,7 @@ impl Network {
             node.failure(code, expected, failure.to_string())
         })?;
         if let Some(version) = &node.expected_version
-            && *version != reported_version
+            && !trialnet_model::Version::matches(&reported_version, version)
         {
             let expected = format!("reports {version}, as expected of version {}", node.to);
             return Err(node.failure(

@@ -1,11 +1,10 @@
-//! Translates geth's `genesis.json` to the `Eth.Genesis.*` configuration keys, and funds a scenario's accounts.
+//! Translates geth's `genesis.json` to the `Eth.Genesis.*` configuration keys.
 
 use serde_json::Value;
-use trialnet_model::{Network, Plan};
+use trialnet_model::Network;
 
-use super::{Ethereum, config};
-use crate::accounts::account_key;
-use crate::{Accounts, ConfigProblem};
+use super::config;
+use crate::ConfigProblem;
 
 /// The prefix of the configuration keys that describe the accounts of the genesis.
 pub(super) const ALLOC: &str = "Eth.Genesis.Alloc.";
@@ -84,32 +83,5 @@ fn flatten(path: String, value: &Value, leaves: &mut Vec<(String, Value)>) {
         Value::Object(table) => (table.iter()).for_each(|(key, value)| flatten(format!("{path}.{key}"), value, leaves)),
         Value::Null => {}
         _ => leaves.push((path, value.clone())),
-    }
-}
-
-/// Returns the address and the balance in wei of each of the scenario's accounts.
-pub(super) fn account_balances(plan: &Plan) -> impl Iterator<Item = (String, u128)> {
-    let accounts = plan.network.overrides.accounts.iter();
-    accounts.map(|(name, amount)| (account_key(plan, name).address(), wei(amount).unwrap_or_default()))
-}
-
-/// Parses an amount such as `100ether`.
-fn wei(amount: &str) -> Option<u128> {
-    let mut units = [("ether", 18), ("gwei", 9), ("wei", 0)].into_iter();
-    let (number, exponent) = units.find_map(|(unit, exponent)| Some((amount.strip_suffix(unit)?, exponent)))?;
-    number
-        .trim_end()
-        .parse::<u128>()
-        .ok()?
-        .checked_mul(10_u128.pow(exponent))
-}
-
-impl Accounts for Ethereum {
-    fn check_balance(&self, amount: &str) -> Result<(), &'static str> {
-        (wei(amount).map(drop)).ok_or("write a whole number and `ether`, `gwei` or `wei`, such as \"100ether\"")
-    }
-
-    fn address(&self, plan: &Plan, name: &str) -> String {
-        format!("0x{}", account_key(plan, name).address())
     }
 }

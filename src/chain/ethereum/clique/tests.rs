@@ -1,14 +1,15 @@
 use serde_json::json;
 use trialnet_model::spec::Component;
-use trialnet_model::{Action, Step, Tx, TxBody};
+use trialnet_model::{Action, Load, Step, Tx, TxBody};
 
 use super::*;
+use crate::ethereum::network_id;
 use crate::rpc::Client;
 use crate::sample::{plan, render, set_tx_steps};
 use crate::{ExternalKeys, tx_bytes, validator_key};
 
 fn network() -> Plan {
-    let mut plan = plan("ethereum", 3, 1);
+    let mut plan = plan("ethereum-clique", 3, 1);
     for node in &mut plan.network.nodes {
         node.power = node.power.min(1);
     }
@@ -35,13 +36,23 @@ fn config(component: &Component) -> toml::Table {
 
 #[test]
 fn versions_with_clique_are_known() {
-    let known = Ethereum.version("1.13.15").unwrap();
+    let known = Clique.version("1.13.15").unwrap();
     assert_eq!(known.binary.as_deref(), Some("geth-1.13.15"));
     assert_eq!(known.image.as_deref(), Some("ethereum/client-go:v1.13.15"));
     assert_eq!(known.reported_version.as_deref(), Some("1.13.15"));
-    assert!(Ethereum.version("1.12.2").is_some());
+    assert!(Clique.version("1.12.2").is_some());
     for other in ["1.14.0", "1.13.", "1.13", "1.13.x", "latest"] {
-        assert_eq!(Ethereum.version(other), None, "{other}");
+        assert_eq!(Clique.version(other), None, "{other}");
+    }
+}
+
+#[test]
+fn versions_without_clique_are_refused() {
+    for version in ["1.14.0", "v1.17.10", "1.14"] {
+        assert_eq!(Clique.check_version(version), Err(CLIQUE_REMOVED), "{version}");
+    }
+    for version in ["1.13.15", "1.9.25", "my-build", "2.60.0"] {
+        assert_eq!(Clique.check_version(version), Ok(()), "{version}");
     }
 }
 
@@ -164,7 +175,7 @@ fn senders_are_funded_in_the_genesis() {
     let Action::Tx(tx) = &plan.steps[0].action else {
         unreachable!()
     };
-    let signed = |plan: &Plan| tx_bytes(&Ethereum, plan, &ExternalKeys::new(), tx, "1.13.15").unwrap();
+    let signed = |plan: &Plan| tx_bytes(&Clique, plan, &ExternalKeys::new(), tx, "1.13.15").unwrap();
     let bytes = signed(&plan);
     assert!(bytes.windows(3).any(|part| part == b"a=b"), "{bytes:?}");
     assert_eq!(bytes, signed(&plan));
@@ -185,11 +196,11 @@ fn network_id_depends_on_the_seed() {
 fn invariants_follow_the_block_time() {
     let mut plan = network();
     assert_eq!(
-        Ethereum.default_invariants(&plan.network),
+        Clique.default_invariants(&plan.network),
         (Ms(10_000 + 6_000 + 2_000 + 5_000), 9)
     );
     plan.network.block_time = Ms::secs(1);
-    assert_eq!(Ethereum.default_invariants(&plan.network), (Ms(20_000), 15));
+    assert_eq!(Clique.default_invariants(&plan.network), (Ms(20_000), 15));
 }
 
 /// Serves a mock node that has one block, with a transfer of one wei, and reports these balances.
@@ -265,7 +276,7 @@ fn unset_fork_activates_with_the_previous_one() {
         .config
         .insert("Eth.Genesis.Config.LondonBlock".into(), json!(9));
     let nodes = render(&plan).unwrap().nodes;
-    let given = |node: usize| Ethereum.configured_genesis(&nodes[node]).unwrap();
+    let given = |node: usize| Clique.configured_genesis(&nodes[node]).unwrap();
     assert_eq!(given(0), "Berlin at height 5, London at height 5");
     assert_eq!(given(3), "no Berlin, no London");
     assert_eq!(given(1), "Berlin at height 7, London at height 7");
