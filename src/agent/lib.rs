@@ -7,6 +7,7 @@ pub mod binary;
 pub mod corrupt;
 pub mod files;
 pub mod host;
+pub mod large_files;
 pub mod launch;
 pub mod lease;
 pub mod link_probe;

@@ -286,6 +286,25 @@ pub fn remove_entry(state_dir: &Path, run: &str) {
     drop(std::fs::remove_file(entry_path(state_dir, run)));
 }
 
+/// Adds a Kubernetes run to the registry, and creates its directory for files on the host.
+///
+/// # Errors
+/// If the entry or the directory cannot be written.
+pub fn add_cluster_run(state_dir: &Path, entry: &RunEntry) -> io::Result<()> {
+    write_entry(state_dir, entry)?;
+    create_homes(&entry.homes, &entry.run)
+}
+
+/// Removes a Kubernetes run's files on the host, and then its registry entry.
+pub fn remove_cluster_run(state_dir: &Path, run: &str) {
+    let mut entries = list_runs_in(state_dir).into_iter();
+    let entry = entries.find(|entry| entry.run == run);
+    // Otherwise the run is listed as left over, and the next `gc` retries.
+    if entry.is_none_or(|entry| remove_homes(&entry.homes, run).is_ok()) {
+        remove_entry(state_dir, run);
+    }
+}
+
 /// Returns the path of the Unix socket on which a session's local supervisor accepts requests.
 #[must_use]
 pub fn socket_path(state_dir: &Path, run: &str) -> PathBuf {

@@ -11,8 +11,8 @@ use trialnet_model::volume::SnapshotOp;
 
 use crate::files::ignore_not_found;
 
-/// Top-level entries of a volume that are not node data: the snapshots and file system metadata.
-pub(super) const NOT_DATA: [&str; 2] = [SNAPSHOTS, "lost+found"];
+/// Top-level entries of a volume that are not node data: the snapshots, the large files and file system metadata.
+pub(super) const NOT_DATA: [&str; 3] = [SNAPSHOTS, crate::large_files::DIRECTORY, "lost+found"];
 const SNAPSHOTS: &str = ".trialnet-snapshots";
 
 /// Creates or restores a snapshot, or writes a file, in `volume`. Idempotent.

@@ -77,6 +77,7 @@ pub fn run_cli(cli: Cli) -> ExitCode {
     };
     let cancel = Cancel::default();
     let message = cli.command.interrupt_message();
+    let _progress = ui.show_progress();
     let code = runtime.block_on(async {
         let Some(message) = message else {
             return Box::pin(crate::commands::run(cli, &ui, &exe, &cancel)).await;

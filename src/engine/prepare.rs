@@ -63,7 +63,8 @@ impl RenderInputs {
             nodes: self.nodes.clone(),
             links: self.links.iter().cloned().collect(),
             time: self.time,
-            scratch: self.scratch.clone(),
+            // A session in a cluster has no files on the host.
+            scratch: self.scratch.clone().filter(|directory| directory.is_dir()),
         }
     }
 

@@ -10,6 +10,7 @@ mod network;
 mod replace;
 pub mod session;
 mod supervisor;
+mod upload;
 mod volumes;
 
 use std::sync::{Arc, Mutex};
@@ -18,10 +19,10 @@ use tokio::sync::mpsc;
 use trialnet_chain::endpoint::{ByteStream, Dialer};
 use trialnet_engine::backend::{Deployer, NodeOps, Observer, Teardown, async_trait};
 use trialnet_model::Ms;
-use trialnet_model::error::InfraError;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::link::LinkId;
 use trialnet_model::record::Record;
-use trialnet_model::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
+use trialnet_model::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec, SCRATCH};
 use trialnet_model::sync::lock;
 
 use self::job::Jobs;
@@ -52,6 +53,8 @@ struct Blueprint {
     observer: Option<Observer>,
     /// The node specs that upgrades may switch to later in the run.
     replacements: Vec<NodeSpec>,
+    /// Whether a node has files that trialnet uploads to its pod.
+    has_uploads: bool,
 }
 
 impl Kubernetes {
@@ -84,7 +87,11 @@ impl Deployer for Kubernetes {
     }
 
     async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
-        let addresses = objects::addresses(requests, links)?;
+        let mut addresses = objects::addresses(requests, links)?;
+        // The reaper, which is part of the environment, creates and removes the parent directory.
+        let scratch = self.environment().await?.options.run_dir.join("homes").join(SCRATCH);
+        fs_err::create_dir(&scratch).context(InfraCode::RunDirectory, "cannot create a directory for large files")?;
+        addresses.scratch = Some(scratch);
         let mut blueprint = lock(&self.0.blueprint);
         (blueprint.addresses, blueprint.links) = (addresses.clone(), links.to_vec());
         Ok(addresses)
@@ -120,11 +127,13 @@ impl Deployer for Kubernetes {
 
     async fn apply(&self, specs: &[NodeSpec]) -> Result<NodeOps, InfraError> {
         let env = self.environment().await?;
+        lock(&self.0.blueprint).has_uploads = specs.iter().any(|spec| !objects::select_uploads(spec).is_empty());
         let Blueprint {
             addresses,
             links,
             observer,
             replacements,
+            ..
         } = lock(&self.0.blueprint).clone();
         let (mut options, later_images) = env.object_options(specs, &replacements).await?;
         let dedicated = options.dedicated.len();

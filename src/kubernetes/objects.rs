@@ -27,6 +27,7 @@ use trialnet_model::link::{LinkId, LinkShape};
 use trialnet_model::spec::{Addresses, Component, NodeAddresses, NodeRequest, NodeSpec, Port, Program};
 use trialnet_model::{Kubernetes, LinkFaults, Ms, NodeName, Persistence, PullPolicy, PullSecret};
 
+pub(crate) use self::files::select_uploads;
 use self::manifest::with;
 pub use self::manifest::{Kind, Manifest};
 
@@ -334,7 +335,7 @@ fn quota(specs: &[NodeSpec], options: &Options) -> Result<Manifest, InfraError> 
 /// Builds the objects of each node, in apply order.
 ///
 /// # Errors
-/// If a spec cannot become a pod: a name is not a DNS label, the user is root, the files exceed the object size limit,
+/// If a spec cannot become a pod: a name is not a DNS label, the user is root, the files do not fit into its volume,
 /// or an image is missing.
 pub fn nodes(
     specs: &[NodeSpec],
@@ -453,7 +454,7 @@ fn validate_spec(spec: &NodeSpec, addresses: &Addresses) -> Result<(), InfraErro
     if spec.components.is_empty() {
         return reject(format!("{node} has no component"));
     }
-    let mut names = BTreeSet::from([pod::INSTALL]);
+    let mut names = BTreeSet::from([pod::INSTALL, pod::RECEIVE]);
     for Component { name, user, ports, .. } in &spec.components {
         if !is_dns_label(name, 63) || !names.insert(name) {
             return reject(format!(

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use trialnet_agent::binary::{find_binary, is_executable};
-use trialnet_agent::{NODE_VARIABLE, RUN_VARIABLE, files};
+use trialnet_agent::{NODE_VARIABLE, RUN_VARIABLE, files, large_files};
 use trialnet_model::error::{Context, InfraCode, InfraError};
-use trialnet_model::spec::{NodeSpec, Program};
+use trialnet_model::spec::{Content, NodeSpec, Program, SCRATCH};
 
 /// Checks that trialnet's own executable and the binaries of all components exist.
 ///
@@ -73,8 +73,15 @@ pub(super) fn write(home: &Path, spec: &NodeSpec) -> Result<(), InfraError> {
     create_volumes(home, &spec.volumes)?;
     for file in spec.components.iter().flat_map(|component| &component.files) {
         let path = Path::new(&file.volume).join(&file.path);
+        let write = |to: PathBuf| match &file.content {
+            Content::Bytes(bytes) => files::write(&to, file.write, file.secret, || Ok(bytes)),
+            Content::Path { .. } => {
+                let stored = large_files::import(&home.with_file_name(SCRATCH), &file.content)?;
+                large_files::link(&stored, &to)
+            }
+        };
         files::join_inside(home, &path)
-            .and_then(|to| files::write(&to, file.write, file.secret, || Ok(file.content.inline_bytes())))
+            .and_then(write)
             .context(InfraCode::Home, format!("cannot write {}", home.join(&path).display()))?;
     }
     Ok(())
@@ -162,6 +169,24 @@ mod tests {
             std::fs::read_to_string(dir.path().join("data/config.toml")).unwrap(),
             "second"
         );
+    }
+
+    #[test]
+    fn nodes_share_one_copy_of_a_file_on_the_host() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, homes) = (dir.path().join("export.json"), dir.path().join("homes"));
+        std::fs::write(&path, "state").unwrap();
+        let genesis = File {
+            content: Content::Path { path, size: 5 },
+            ..file("genesis.json", "", false, WritePolicy::Always)
+        };
+        for node in ["a", "b", "a"] {
+            write(&homes.join(node), &spec(Program::Trialnet, vec![genesis.clone()])).unwrap();
+            let written = homes.join(node).join("data/genesis.json");
+            assert!(written.is_symlink());
+            assert_eq!(std::fs::read_to_string(written).unwrap(), "state");
+        }
+        assert_eq!(std::fs::read_dir(homes.join(SCRATCH)).unwrap().count(), 1);
     }
 
     #[test]

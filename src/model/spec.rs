@@ -119,7 +119,8 @@ pub enum Content {
     /// The bytes themselves.
     Bytes(Vec<u8>),
     /// A file on the host, which backends copy without reading it into memory. It must not change during the run. A
-    /// chain that generates such a file writes it into [`Addresses::scratch`].
+    /// chain that generates such a file writes it into [`Addresses::scratch`]. The node gets a symbolic link to a
+    /// read-only file at each start, whatever the [`WritePolicy`].
     Path {
         /// The file's absolute path.
         path: PathBuf,

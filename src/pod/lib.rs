@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use trialnet_agent::binary::AGENT_PATH;
-use trialnet_agent::{node_agent, runner, shim, stress, supervise};
+use trialnet_agent::{large_files, node_agent, runner, shim, stress, supervise};
 use trialnet_chain::observe;
 
 /// A subcommand that runs in a pod.
@@ -17,6 +17,8 @@ pub enum Command {
     Supervise(supervise::container::SuperviseArgs),
     /// Copy this binary to a volume, so that the pod's containers can run it in any image.
     SuperviseInstall(supervise::container::InstallArgs),
+    /// Receive a node's large files from trialnet.
+    SuperviseReceive(large_files::ReceiveArgs),
     /// Run the supervisor's child process that verifies faults on processes, links and volumes.
     SuperviseProbe,
     /// Execute a binary that is killed when its supervisor exits.
@@ -43,6 +45,7 @@ impl Command {
         match self {
             Self::Supervise(args) => supervise::container::run(&args),
             Self::SuperviseInstall(args) => supervise::container::install(&args),
+            Self::SuperviseReceive(args) => supervise::container::receive(&args),
             Self::SuperviseProbe => supervise::probe::run(),
             Self::Shim(args) => shim::run(args),
             Self::Stress(args) => stress::run(&args),

@@ -4,6 +4,7 @@
 //! and must read the same without them. On a terminal outside CI, lines appear above the live status.
 
 pub mod paint;
+pub mod progress;
 
 #[cfg(any(test, feature = "test-support"))]
 pub mod mock;

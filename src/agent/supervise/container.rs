@@ -34,7 +34,7 @@ use super::protocol::{ComponentDef, NodeDef, Spec, SupervisorRequest, token_dige
 use super::supervisor::{Platform, Supervisor, Wakeup, data_volume, describe_count};
 use crate::link_probe::LinkProbe;
 use crate::wire::{self, Responder, Server};
-use crate::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE, files, launch, proxy};
+use crate::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE, files, large_files, launch, proxy};
 
 /// Arguments of the subcommand `supervise`.
 #[derive(Clone, Debug, clap::Args)]
@@ -72,6 +72,12 @@ pub fn install(InstallArgs { to }: &InstallArgs) -> ExitCode {
     let exe = std::env::current_exe();
     let copied = exe.and_then(|exe| files::install(exe.parent().unwrap_or(Path::new("/")), to));
     exit_code(copied.map(|()| 0))
+}
+
+/// Receives the node's large files from trialnet, in an init container.
+#[must_use]
+pub fn receive(args: &large_files::ReceiveArgs) -> ExitCode {
+    exit_code(large_files::receive(args).map(|()| 0))
 }
 
 fn exit_code(result: io::Result<u8>) -> ExitCode {

@@ -95,6 +95,9 @@ pub struct SpecFile {
     pub secret: bool,
     /// Whether the file is written once, written before every start, or removed.
     pub write: WritePolicy,
+    /// Whether `to` is a symbolic link to `from` instead of a copy; see [`crate::large_files`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub link: bool,
 }
 
 /// A link from the component to a port of another node, with the addresses that the link's TCP proxy needs.

@@ -29,7 +29,7 @@ pub(super) async fn clean_up(state_dir: &Path, run: &str, cluster: &ClusterLocat
         None => Box::pin(remove_from_cluster(run, cluster, timeout)).await,
     };
     if left.is_empty() {
-        registry::remove_entry(state_dir, run);
+        registry::remove_cluster_run(state_dir, run);
     }
     left
 }

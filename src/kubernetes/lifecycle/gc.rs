@@ -269,7 +269,7 @@ pub fn forget(state_dir: &Path, run: &str) -> Result<(), ForgetError> {
     if entry.cluster.is_none() {
         return Err(ForgetError::Local(entry.run));
     }
-    registry::remove_entry(state_dir, run);
+    registry::remove_cluster_run(state_dir, run);
     Ok(())
 }
 

@@ -126,7 +126,7 @@ fn register(setup: &Setup) -> Result<(), InfraError> {
         cluster: Some(setup.cluster.clone()),
         ..RunEntry::new(&setup.run, &setup.scenario, setup.owner, &setup.run_dir)?
     };
-    registry::write_entry(&setup.state_dir, &entry)
+    registry::add_cluster_run(&setup.state_dir, &entry)
         .context(InfraCode::SupervisorSetup, "cannot write to the run registry")
 }
 
@@ -145,7 +145,7 @@ async fn serve_run(setup: &Setup, ready: Responder, connection: &mut Connection,
     };
     match last {
         Some((Request::Leave, responder)) => {
-            registry::remove_entry(&setup.state_dir, &setup.run);
+            registry::remove_cluster_run(&setup.state_dir, &setup.run);
             responder.respond(Ok(()));
         }
         Some((Request::Teardown(timeout), responder)) => tear_down(setup, timeout, responder).await,

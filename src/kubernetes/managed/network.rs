@@ -24,6 +24,7 @@ use trialnet_model::{BLOCKED_DRAIN_TIME, LinkFaults, Ms, NodeName, Removal};
 use super::cluster_faults::ClusterDisruptor;
 use super::replace::Deployment;
 use super::supervisor::Supervisor;
+use super::upload::{self, Uploader};
 use super::volumes::ReadOnlyMounts;
 use crate::faults::RENEW_TIMEOUT;
 use crate::faults::agents::NodeAgents;
@@ -59,6 +60,8 @@ pub(super) struct Node {
     pub(super) replacements: AtomicU32,
     /// The containers that a step has terminated and the kubelet has not restarted yet; `None` if there are none.
     terminated: Mutex<Option<Vec<ContainerIdentity>>>,
+    /// The task that uploads large files to each new pod of the node; `None` if the node has no such files.
+    pub(super) uploader: Mutex<Option<Uploader>>,
 }
 
 impl Node {
@@ -167,6 +170,7 @@ impl Network {
                 .collect(),
             replacements: AtomicU32::new(0),
             terminated: Mutex::default(),
+            uploader: Mutex::default(),
         };
         Self {
             nodes: specs.iter().map(|spec| (spec.name.clone(), node(spec))).collect(),
@@ -182,6 +186,9 @@ impl Network {
     /// Waits until all supervisors and node agents respond. Then starts the task that reports pods that cannot run.
     pub(super) async fn start(self, env: &Arc<Environment>) -> Result<NodeOps, InfraError> {
         let network = Arc::new(self);
+        for node in network.nodes.values() {
+            *lock(&node.uploader) = upload::spawn(&network.pods, &node.spec);
+        }
         let ready = async {
             for node in network.nodes.values() {
                 for supervisor in &node.supervisors {

@@ -14,8 +14,10 @@ use trialnet_model::Removal;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::LinkId;
 use trialnet_model::spec::NodeSpec;
+use trialnet_model::sync::lock;
 
 use super::network::{Network, Node};
+use super::upload;
 use crate::api::watch::{NamespaceView, Pod};
 use crate::objects::images::ComponentImages;
 use crate::objects::{self, Manifest, NODE};
@@ -63,6 +65,7 @@ impl Network {
             .map(|one| one.control.status().generation)
             .collect();
         let deadline = Instant::now() + env.options.start.duration();
+        *lock(&node.uploader) = upload::spawn(&self.pods, spec);
         self.pods.deletions.set_replacing(name, true);
         node.expect_deletion(async {
             env.api.apply(&objects).await?;

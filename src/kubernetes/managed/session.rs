@@ -19,7 +19,8 @@ use trialnet_engine::backend::NodeOps;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, NodeSpec};
-use trialnet_model::{LinkFaults, Ms};
+use trialnet_model::sync::lock;
+use trialnet_model::{LinkFaults, Ms, Persistence};
 
 use super::Kubernetes;
 use super::network::Network;
@@ -252,6 +253,11 @@ impl Kubernetes {
     pub async fn detach(&self, state: &str, time: Ms) -> Result<SessionNamespace, InfraError> {
         let env = self.environment().await?;
         let (options, namespace) = (&env.options, &env.namespace);
+        if lock(&self.0.blueprint).has_uploads && options.persistence != Persistence::Volume {
+            let message = "a replaced pod would lose the node's large files, and a session cannot upload them again";
+            let error = InfraError::new(InfraCode::Unsupported, message);
+            return Err(error.with_help("set `persistence = \"volume\"` in [network]"));
+        }
         let labels =
             json!({ MANAGED_BY: MANAGER, RUN: options.run_id, SCENARIO: options.scenario, SESSION_LABEL: "true" });
         let secret = Manifest::new::<Secret>(json!({

@@ -6,15 +6,34 @@ use std::path::{Component as Part, Path, PathBuf};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use serde_json::{Value, json};
+use trialnet_agent::large_files;
 use trialnet_agent::supervise::protocol::{Spec, SpecFile, SpecLink};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkId, LinkShape};
-use trialnet_model::spec::{Addresses, Component, NodeSpec};
+use trialnet_model::spec::{Addresses, Component, Content, File, NodeSpec};
+use trialnet_model::{MEMORY_STORAGE, Persistence, format_size};
 
-use super::{Manifest, Options, control_port, image_of, pod, render_error};
+use super::{Manifest, Options, control_port, image_of, parse_quantity, pod, render_error};
 
 /// The maximum size of a ConfigMap or Secret, in bytes (the API's `MaxSecretSize`).
 pub(super) const MAX_OBJECT_BYTES: usize = 1024 * 1024;
+
+/// The share of a ConfigMap or Secret that a node's files may take, in bytes. The rest is for the supervisors' settings.
+const MAX_MOUNTED_BYTES: u64 = 768 * 1024;
+
+/// Returns the files that trialnet uploads to the node's pod, because they are on the host or do not fit into its
+/// ConfigMap or Secret.
+pub(crate) fn select_uploads(spec: &NodeSpec) -> Vec<&File> {
+    let (mut plain, mut secret, mut uploads) = (0, 0, Vec::new());
+    for file in spec.components.iter().flat_map(|component| &component.files) {
+        let mounted = if file.secret { &mut secret } else { &mut plain };
+        match file.content {
+            Content::Bytes(_) if *mounted + file.content.size() <= MAX_MOUNTED_BYTES => *mounted += file.content.size(),
+            _ => uploads.push(file),
+        }
+    }
+    uploads
+}
 
 /// The contents of a node's ConfigMap and Secret, which are mounted into its containers.
 #[derive(Default)]
@@ -25,6 +44,8 @@ pub(super) struct MountedFiles {
     pub(super) secrets: BTreeMap<String, Vec<u8>>,
     /// The JSON configuration of each component's supervisor, by file name.
     pub(super) specs: BTreeMap<String, String>,
+    /// The sizes of the files that trialnet uploads instead, by the name under which the pod stores them.
+    pub(super) uploads: BTreeMap<String, u64>,
 }
 
 impl MountedFiles {
@@ -78,23 +99,43 @@ impl MountedFiles {
         }
         let plain: usize = mounted.files.values().map(Vec::len).sum();
         let spec_bytes: usize = mounted.specs.values().map(String::len).sum();
-        let secret: usize = mounted.secrets.values().map(Vec::len).sum();
-        for (kind, size) in [("ConfigMap", plain + spec_bytes), ("Secret", secret)] {
-            if size > MAX_OBJECT_BYTES {
-                let message =
-                    format!("the node's files total {size} bytes, but a {kind} holds at most {MAX_OBJECT_BYTES}");
-                let help = "shrink them, for example with fewer genesis accounts, or include them in the image";
-                return Err(InfraError::new(InfraCode::ObjectTooLarge, message)
-                    .on_node(&spec.name)
-                    .with_help(help));
-            }
+        if plain + spec_bytes > MAX_OBJECT_BYTES {
+            let message =
+                format!("the node's command lines take {spec_bytes} bytes, which do not fit into its ConfigMap");
+            return Err(InfraError::new(InfraCode::ObjectTooLarge, message).on_node(&spec.name));
         }
+        mounted
+            .check_volume(options)
+            .map_err(|error| error.on_node(&spec.name))?;
         Ok(mounted)
     }
 
-    /// Adds a component's files to the ConfigMap or Secret. Returns where its supervisor must copy each file.
+    /// Checks that the uploaded files leave at least half of the node's volume for its data.
+    fn check_volume(&self, options: &Options) -> Result<(), InfraError> {
+        let storage = match options.persistence {
+            Persistence::Volume => options.volume_size(),
+            Persistence::Memory => options.settings.storage.as_deref().unwrap_or(MEMORY_STORAGE),
+            Persistence::Ephemeral => return Ok(()),
+        };
+        let size: u64 = self.uploads.values().sum();
+        // A quantity is counted in thousandths.
+        if 2 * u128::from(size) <= parse_quantity("storage", storage)? / 1000 {
+            return Ok(());
+        }
+        let (shown, suggested) = (format_size(size), (10 * size).div_ceil(1 << 30));
+        let message = format!("the node's files take {shown}, which is more than half of its volume of {storage}");
+        let help = format!(
+            "set `storage = \"{suggested}Gi\"` in [backend.kubernetes]; a node's database takes several times the \
+             size of its genesis"
+        );
+        Err(InfraError::new(InfraCode::VolumeTooSmall, message).with_help(help))
+    }
+
+    /// Adds a component's files to the ConfigMap, the Secret or the uploads. Returns where its supervisor must copy each
+    /// file.
     fn add_files(&mut self, spec: &NodeSpec, component: &Component) -> Result<Vec<SpecFile>, InfraError> {
-        let take = |file: &trialnet_model::spec::File| {
+        let uploads = select_uploads(spec);
+        let take = |file: &File| {
             let inside = |part: Part<'_>| matches!(part, Part::Normal(_) | Part::CurDir);
             if !spec.volumes.contains(&file.volume) || !file.path.components().all(inside) {
                 let (path, volumes) = (file.path.display(), spec.volumes.join(", "));
@@ -104,19 +145,26 @@ impl MountedFiles {
                 );
                 return Err(InfraError::new(InfraCode::Home, message).on_node(&spec.name));
             }
-            let key = format!("f{}", self.files.len() + self.secrets.len());
-            let (kept, dir) = if file.secret {
-                (&mut self.secrets, pod::SECRETS)
+            let from = if uploads.contains(&file) {
+                let name = large_files::derive_name(&file.content);
+                self.uploads.insert(name.clone(), file.content.size());
+                large_files_directory(spec).join(name)
             } else {
-                (&mut self.files, pod::FILES)
+                let key = format!("f{}", self.files.len() + self.secrets.len());
+                let (kept, dir) = if file.secret {
+                    (&mut self.secrets, pod::SECRETS)
+                } else {
+                    (&mut self.files, pod::FILES)
+                };
+                kept.insert(key.clone(), file.content.inline_bytes().to_vec());
+                Path::new(dir).join(key)
             };
-            let from = Path::new(dir).join(&key);
-            kept.insert(key, file.content.inline_bytes().to_vec());
             Ok(SpecFile {
                 from,
                 to: pod::volume_path(&file.volume).join(&file.path),
                 secret: file.secret,
                 write: file.write,
+                link: matches!(file.content, Content::Path { .. }),
             })
         };
         component.files.iter().map(take).collect()
@@ -153,6 +201,11 @@ fn home(spec: &NodeSpec) -> PathBuf {
         Some(volume) => pod::volume_path(volume),
         None => pod::STATE.into(),
     }
+}
+
+/// Returns the directory in which a node's pod stores the uploaded files.
+pub(super) fn large_files_directory(spec: &NodeSpec) -> PathBuf {
+    home(spec).join(large_files::DIRECTORY)
 }
 
 /// Returns the faults on a component's outgoing links that its supervisor must apply as soon as the pod starts.

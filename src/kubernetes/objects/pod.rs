@@ -12,7 +12,7 @@ use trialnet_model::error::InfraError;
 use trialnet_model::spec::{Addresses, Component, NodeSpec};
 use trialnet_model::{MEMORY_STORAGE, Persistence, PullPolicy};
 
-use super::files::{MountedFiles, spec_file};
+use super::files::{MountedFiles, large_files_directory, spec_file};
 use super::manifest::with;
 use super::{
     DEFAULT_REQUESTS, HOSTNAME, Image, Manifest, NODE, Options, VOTING, image_of, labels, node_meta, port_name, ports,
@@ -21,6 +21,8 @@ use super::{
 
 /// The name of the init container that copies the trialnet binary into pods whose images do not contain it.
 pub(super) const INSTALL: &str = "install";
+/// The name of the init container that receives a node's large files.
+pub(crate) const RECEIVE: &str = "receive-files";
 /// The directory into which a pod's init container copies the trialnet binary, for the other containers to mount.
 const INSTALL_TO: &str = "/trialnet/install";
 /// The container directory that holds the trialnet binary.
@@ -112,6 +114,9 @@ pub(super) fn node_stateful_set(
         .any(|container| container["image"] != options.own_image.name);
     let mut pod = restricted_pod(options, &containers, &volumes(spec, mounted, options, foreign), foreign);
     pod["securityContext"]["sysctls"] = json!([reserved_ports(spec, addresses)]);
+    if let (Some(init), false) = (pod["initContainers"].as_array_mut(), mounted.uploads.is_empty()) {
+        init.push(receive_container(spec, mounted, options));
+    }
     if options.dedicated.contains(&spec.name) {
         pod["affinity"] = dedicated_affinity(options);
     }
@@ -224,6 +229,15 @@ fn install_container(options: &Options) -> Value {
         "command": agent_command(&["supervise-install", INSTALL_TO]),
         "volumeMounts": [mount("trialnet-bin", INSTALL_TO)],
     });
+    restricted_container(&options.own_image, None, fields)
+}
+
+/// Builds the init container that waits until the node's first volume holds the files that trialnet uploads.
+fn receive_container(spec: &NodeSpec, mounted: &MountedFiles, options: &Options) -> Value {
+    let mut command = agent_command(&["supervise-receive", &large_files_directory(spec).to_string_lossy()]);
+    command.extend(mounted.uploads.iter().map(|(name, size)| format!("{name}={size}")));
+    let mounts = [spec.volumes.first().map(|volume| data_mount(volume))];
+    let fields = json!({ "name": RECEIVE, "command": command, "volumeMounts": mounts });
     restricted_container(&options.own_image, None, fields)
 }
 

@@ -466,13 +466,35 @@ fn requests_stay_below_limits() {
 }
 
 #[test]
-fn oversized_files_are_rejected() {
-    let large = |secret| file("big", &vec![b'x'; 1024 * 1024 + 1], secret, WritePolicy::Always);
-    for (secret, kind) in [(false, "ConfigMap"), (true, "Secret")] {
-        let error = error_after(|spec| spec.components[0].files.push(large(secret)));
-        assert_eq!(error.code(), InfraCode::ObjectTooLarge);
-        assert!(error.to_string().contains(kind), "{error}");
+fn files_that_do_not_fit_into_an_object_are_uploaded() {
+    for secret in [false, true] {
+        let mut specs = specs();
+        let large = |path, byte| file(path, &vec![byte; 600 << 10], secret, WritePolicy::Always);
+        specs[0].components[0]
+            .files
+            .extend([large("one", b'1'), large("two", b'2')]);
+        let uploads = select_uploads(&specs[0]);
+        assert_eq!(
+            Vec::from_iter(uploads.iter().map(|file| file.path.to_str().unwrap())),
+            ["two"]
+        );
+        let pod = pod_of(&network_of(&specs, &options(&specs)).unwrap(), "validator-0");
+        let receive = pod["initContainers"].as_array().unwrap().last().unwrap();
+        assert_eq!(receive["command"][2], "/trialnet/data/home/.trialnet-files");
+        assert!(receive["command"][3].as_str().unwrap().ends_with("=614400"));
     }
+}
+
+#[test]
+fn uploads_must_fit_into_the_volume() {
+    let error = error_after(|spec| {
+        spec.components[0].files[0].content = trialnet_model::spec::Content::Path {
+            path: "/genesis.json".into(),
+            size: 1 << 40,
+        };
+    });
+    assert_eq!(error.code(), InfraCode::VolumeTooSmall);
+    assert_eq!(error.node(), Some("validator-0"));
 }
 
 #[test]

@@ -221,9 +221,12 @@ infra_codes! {
     Prober = "infra/prober", "the probe process failed",
         "To verify faults, trialnet starts a probe process in the node's container. That process could not be started \
          or exited early. Look for an OOM kill or a process limit.";
-    ObjectTooLarge = "infra/object-too-large", "a node's files do not fit into one Kubernetes object",
-        "A node's files are delivered in a ConfigMap and its keys in a Secret, and Kubernetes limits each to 1 MiB. \
-         Make the files smaller, or put large files in the image.";
+    ObjectTooLarge = "infra/object-too-large", "a setup job or a command line does not fit into one Kubernetes object",
+        "A setup job and its input files are delivered in a Secret, and a node's command lines in a ConfigMap. \
+         Kubernetes limits each to 1 MiB. Put large inputs in the image. The files of a node have no such limit.";
+    VolumeTooSmall = "infra/volume-too-small", "a node's files do not fit into its volume",
+        "Trialnet uploads large files, such as an exported genesis, to the volume of each node. They may take at most \
+         half of it, because the node's database needs the rest. Raise `storage` in [backend.kubernetes].";
     Render = "infra/render", "the nodes' files could not be generated",
         "The finding has the chain adapter's error.";
     ClusterForbidden = "infra/cluster-forbidden", "the cluster denied a request",

@@ -50,6 +50,7 @@ async fn files_and_environment_match_the_spec() {
         to: volume.join("home/config").join(name),
         secret,
         write,
+        link: false,
     };
     spec.files = vec![
         file("a", true, WritePolicy::Once),
@@ -134,6 +135,7 @@ async fn a_failed_first_start_is_reported_to_a_later_client() {
         to: dir.path().join("home/file"),
         secret: false,
         write: WritePolicy::Always,
+        link: false,
     }];
     let supervisor = Supervisor::start(dir.path(), spec);
     let mut client = supervisor.connect(0).await;

@@ -23,7 +23,7 @@ use crate::supervise::probe::Prober;
 use crate::supervise::protocol::{ComponentDef, Event, Hello, NodeDef, Spec};
 use crate::supervise::supervisor::Platform;
 use crate::wire::{Outbox, Responder};
-use crate::{files, host, launch, shim};
+use crate::{files, host, large_files, launch, shim};
 
 /// The maximum number of unacknowledged errors kept for later connections.
 const MAX_UNACKNOWLEDGED: usize = 100;
@@ -139,7 +139,11 @@ impl Container {
     fn write_files(&self) -> Result<(), InfraError> {
         fs_err::create_dir_all(&self.spec.home).context(InfraCode::Home, "cannot create the home directory")?;
         for file in &self.spec.files {
-            match files::write(&file.to, file.write, file.secret, || fs_err::read(&file.from)) {
+            let written = match file.link {
+                true => large_files::link(&file.from, &file.to),
+                false => files::write(&file.to, file.write, file.secret, || fs_err::read(&file.from)),
+            };
+            match written {
                 Err(error) if self.read_only && error.kind() == io::ErrorKind::ReadOnlyFilesystem => {}
                 result => result.context(InfraCode::Home, format!("cannot write {}", file.to.display()))?,
             }
