@@ -9,6 +9,7 @@
 
 mod details;
 mod hash_history;
+mod head;
 pub mod logs;
 pub mod pod;
 mod spool;
@@ -115,6 +116,8 @@ impl Output {
 struct NodeView {
     /// The finalized height if the node reports one, and otherwise its latest height.
     height: u64,
+    /// The latest height if the node reports a finalized height too.
+    head: Option<u64>,
     /// The lowest height that the node stores.
     earliest: u64,
     /// Whether the node answered the latest status request.
@@ -255,6 +258,7 @@ impl Poller {
                         view.epoch = view.epoch.wrapping_add(1);
                     }
                     view.height = height;
+                    view.head = status.finalized.map(|_| status.height);
                     view.earliest = status.earliest;
                     view.reachable = true;
                 }

@@ -88,6 +88,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
         invariants: Invariants {
             max_stall: Ms::secs(10),
             max_lag: 5,
+            max_finality_stall: None,
             disabled: BTreeSet::new(),
         },
         steps: Vec::new(),

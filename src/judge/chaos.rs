@@ -101,7 +101,8 @@ impl Judge {
                     continue;
                 }
                 let expected = format!("the node catches up within {timeout} after {fault}");
-                let observed = format!("{}; quorum height is {}", node.describe(), self.heights.quorum);
+                let observed = format!("{}; quorum height is {}", node.describe(), self.heights.quorum)
+                    + &self.describe_awaited_finality(at);
                 let draft = DraftFinding::new("liveness/not-recovered", since, expected, observed);
                 self.report_unless_starved(draft.on_node(i).at_height(node.height()), since, timeout);
             }

@@ -53,6 +53,14 @@ pub(crate) fn sides(net: &NetworkModel, effects: &[Effect]) -> Vec<Side> {
         .collect()
 }
 
+/// Whether `nodes` together have enough voting power to build blocks, even if they cannot finalize them.
+pub(crate) fn can_build_blocks(net: &NetworkModel, nodes: &[usize]) -> bool {
+    match net.consensus.builds_without_quorum() {
+        true => nodes.iter().any(|node| net.powers.get(*node) > Some(&0)),
+        false => holds_quorum(net, nodes),
+    }
+}
+
 /// Whether `nodes` together have enough voting power to commit blocks.
 pub(crate) fn holds_quorum(net: &NetworkModel, nodes: &[usize]) -> bool {
     let max_weight = if net.consensus.has_equal_votes() { 1 } else { u64::MAX };
@@ -61,6 +69,7 @@ pub(crate) fn holds_quorum(net: &NetworkModel, nodes: &[usize]) -> bool {
     let total: u128 = net.powers.iter().map(weight).sum();
     match net.consensus {
         ConsensusModel::Bft => part * 3 > total * 2,
+        ConsensusModel::Gasper { .. } => part * 3 >= total * 2,
         ConsensusModel::Clique | ConsensusModel::Raft => part * 2 > total,
         ConsensusModel::LongestChain { .. } | ConsensusModel::Unknown => part > 0,
     }

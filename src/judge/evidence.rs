@@ -34,9 +34,9 @@ impl Judge {
         let q = self.settle.coverage_goal.or_else(|| {
             let end = self.run.closed.unwrap_or(self.now);
             self.run.ready?;
-            Some(self.limit_to_finalized(self.heights.quorum_at(Ms(end.0.saturating_sub(2000)))))
+            Some(self.heights.quorum_at(Ms(end.0.saturating_sub(2000))))
         });
-        q.map(|q| self.final_height(q))
+        q.map(|q| self.final_height(self.limit_to_finalized(q)))
     }
 
     pub(crate) fn coverage(&self) -> Coverage {

@@ -110,13 +110,13 @@ impl Judge {
         if check != Check::Impossible && !observed {
             return self.mark_unobserved(step, expect, "no node was observed before the deadline");
         }
-        if matches!(expect.condition, Condition::Progress { .. })
+        if matches!(expect.condition, Condition::Progress { .. } | Condition::Finality(_))
             && let Some(late) = self.starvation_delay(began, within)
         {
             return self.mark_starved(step, expect, late, began);
         }
         let unattributed = match expect.condition {
-            Condition::Progress { blocks } => self.has_unattributed_progress(step, blocks),
+            Condition::Progress { blocks } if nodes.is_empty() => self.has_unattributed_progress(step, blocks),
             _ => check == Check::Holds && !self.is_in_scope(step),
         };
         if unattributed {
@@ -220,7 +220,9 @@ impl Judge {
                 let certain = until.is_some_and(|until| until + POLL_TOLERANCE >= deadline);
                 (0..self.nodes.len()).find(is_disconnected).filter(|_| !certain)
             }
-            _ if Comparison::of(&expect.condition).is_some_and(|comparison| comparison.metric.needs_rpc()) => {
+            _ if matches!(expect.condition, Condition::Progress { .. } | Condition::Finality(_))
+                || Comparison::of(&expect.condition).is_some_and(|comparison| comparison.metric.needs_rpc()) =>
+            {
                 let (lost, reached): (Vec<_>, Vec<_>) = nodes.iter().copied().partition(is_disconnected);
                 let lost = lost.first().copied();
                 lost.filter(|_| self.failing_node(expect, step, &reached).is_none())

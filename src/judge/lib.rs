@@ -3,7 +3,8 @@
 //!
 //! All times come from the records: [`TimedRecord::at`] is when a record was received, and `sent` is when a node was
 //! polled. Late responses are ordered by `sent`. The *quorum height* is the height that a quorum of nodes has reached;
-//! the *max height* is the highest on any node. Neither ever decreases.
+//! the *max height* is the highest on any node. Neither ever decreases. On a chain that builds blocks without a quorum,
+//! one validator is enough to raise the quorum height.
 //!
 //! The exact time at which a fault starts or ends is unknown, so each check makes the assumption that favors the chain.
 //! Liveness checks consider the faults that *may* be in effect: from the start of the step until the targets have
@@ -50,6 +51,7 @@ use crate::effects::net_of;
 use crate::exhaustion::Exhaustion;
 use crate::faults::FaultTrack;
 use crate::faults::views::{LivenessView, SafetyView};
+use crate::finality::FinalityTrack;
 use crate::findings::{DraftFinding, FindingLog};
 use crate::logs::Logs;
 use crate::membership::MembershipTrack;
@@ -82,6 +84,7 @@ pub struct Judge {
     agreement: Agreement,
     /// The number of confirmations after which a block counts as final; 0 with instant finality.
     finality_depth: u64,
+    finality: FinalityTrack,
     logs: Logs,
     exhaustion: Exhaustion,
     txs: BTreeMap<String, TxTrack>,
@@ -144,6 +147,7 @@ impl Judge {
             heights: Heights::default(),
             agreement: Agreement::default(),
             finality_depth: trialnet_model::effects::finality_depth(plan),
+            finality: FinalityTrack::default(),
             logs: Logs::default(),
             exhaustion: Exhaustion::default(),
             txs: BTreeMap::new(),
@@ -278,6 +282,7 @@ impl Judge {
                     self.poll_delays.pop_front();
                 }
             }
+            Record::Reorg { depth, .. } => self.finality.count_reorg(*depth),
             Record::LogsFollowed => self.logs.reads = Some(BTreeMap::new()),
             Record::LogsRead { step, gaps } => {
                 drop(self.logs.reads.get_or_insert_default().insert(*step, gaps.clone()))

@@ -5,7 +5,7 @@ use trialnet_model::record::{RpcFailure, Sample};
 use trialnet_model::verdict::Class;
 use trialnet_model::{Action, Invariant, Ms};
 
-use crate::effects::holds_quorum;
+use crate::effects::can_build_blocks;
 use crate::findings::DraftFinding;
 use crate::nodes::{FailureStreak, NodeTrack, Reported, describe_cause};
 use crate::{Judge, format_duration};
@@ -27,7 +27,8 @@ const FORWARD_OPEN_TIMEOUT: Ms = Ms(30_000);
 const MAX_STALL_FACTOR: u64 = 3;
 
 impl Judge {
-    /// Returns how long the chain may currently go without a block: `max_stall` plus an allowance for delayed links.
+    /// Returns how long the chain may currently go without a block: `max_stall` plus an allowance for delayed links
+    /// and empty slots.
     pub(crate) fn stall_limit(&self) -> Ms {
         self.plan.invariants.max_stall + self.liveness_view.delay_allowance
     }
@@ -98,7 +99,7 @@ impl Judge {
         };
         let by_node: Vec<Option<Ms>> = self.nodes.iter().zip(&self.net.powers).map(unchanged_until).collect();
         // Keys that belong to no node are not observed, so their votes cannot be relied on.
-        let is_blocked = |until: &Ms| !holds_quorum(&self.net, &self.nodes_where(|i| by_node[i] < Some(*until)));
+        let is_blocked = |until: &Ms| !can_build_blocks(&self.net, &self.nodes_where(|i| by_node[i] < Some(*until)));
         let mut times: Vec<Ms> = by_node.iter().flatten().copied().collect();
         times.sort_unstable();
         times[..times.partition_point(is_blocked)].last().copied()
@@ -265,7 +266,7 @@ impl Judge {
 
     /// Returns the time from which `timeout` is counted for an ongoing failure, normally `from`. If late polls have
     /// made the failure inconclusive, the count restarts after the last late poll.
-    fn timer_start(&self, reported: Reported, from: Ms, timeout: Ms) -> Ms {
+    pub(crate) fn timer_start(&self, reported: Reported, from: Ms, timeout: Ms) -> Ms {
         let is_excessive = |(_, by): &&(Ms, Ms)| *by > tolerable_delay(timeout);
         let last = self.poll_delays.iter().rev().find(is_excessive);
         let last = last.filter(|_| reported == Reported::Inconclusive);

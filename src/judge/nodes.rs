@@ -6,7 +6,7 @@ use trialnet_model::record::{Header, Query, RpcFailure, Sample};
 use trialnet_model::service::Service;
 use trialnet_model::{Invariant, Ms, Plan, Start};
 
-use crate::effects::holds_quorum;
+use crate::effects::can_build_blocks;
 use crate::findings::DraftFinding;
 use crate::{Judge, MAX_GAP, format_duration};
 
@@ -242,20 +242,26 @@ impl Judge {
         }
         node.started = true;
         node.rpc_failure = None;
-        node.last = Some(sample.clone());
+        let previous = node.last.replace(sample.clone());
+        // After a reorganization, or if the longest branch's nodes are down, new blocks repeat earlier heights.
+        if self.net.consensus.builds_without_quorum() && previous.is_some_and(|last| sample.height > last.height) {
+            self.heights.quorum_grew = self.heights.quorum_grew.max(sample.sent);
+        }
         if node.corruption == Corruption::Started && sample.height > 0 {
             node.corruption = Corruption::No;
         }
         if sample.finalized > node.finalized {
             node.finalized = sample.finalized;
             self.flush_finalized(i);
+            self.finality.advance(sample);
         }
         self.check_regression(i, sample);
         self.update_heights(i, sample.height, sample.sent);
         self.attribute_plan_halts();
-        self.check_cut_growth(i, sample.height, sample.sent);
+        self.check_cut_growth(i, sample);
         self.count_blocks_under_faults(sample);
-        self.track_recovery(i, sample.height, sample.sent);
+        self.track_recovery(i, sample);
+        self.check_finality_stall(i, sample.sent);
         self.check_lag(i, sample);
         self.check_zero_power(i, sample.sent);
     }
@@ -310,7 +316,9 @@ impl Judge {
         node.floor = floor.max(sample.height);
         let least = floor.saturating_sub(self.finality_depth.saturating_sub(1));
         let least = least.min(node.finalized.unwrap_or(u64::MAX));
-        if sample.height < least && !self.is_disabled(Invariant::HeightRegression) {
+        // A proof-of-stake node may lose even finalized blocks in a crash. It must then get the same ones again.
+        let is_allowed = self.is_disabled(Invariant::HeightRegression) || self.net.consensus.builds_without_quorum();
+        if sample.height < least && !is_allowed {
             let before = if least == floor {
                 "as this node reported before".to_owned()
             } else {
@@ -344,7 +352,7 @@ impl Judge {
         let heights = self.nodes.iter().map(|node| node.max_height);
         let above: BTreeSet<u64> = heights.filter(|height| *height > self.heights.quorum).collect();
         let has_quorum =
-            |height: &u64| holds_quorum(&self.net, &self.nodes_where(|i| self.nodes[i].max_height >= *height));
+            |height: &u64| can_build_blocks(&self.net, &self.nodes_where(|i| self.nodes[i].max_height >= *height));
         let Some(best) = above.into_iter().take_while(has_quorum).last() else {
             return;
         };

@@ -13,8 +13,9 @@ use crate::findings::FindingEntry;
 use crate::{Judge, StepOutcome, format_duration, join_list};
 
 /// The codes of liveness findings that count as infrastructure errors if an active fault had undeclared side effects.
-const NO_PROGRESS_CODES: [&str; 5] = [
+const NO_PROGRESS_CODES: [&str; 6] = [
     "liveness/stall",
+    "liveness/finality",
     "liveness/lag",
     "liveness/unreachable",
     "liveness/hang",
@@ -49,6 +50,7 @@ impl Judge {
             seed: self.plan.seed,
             backend: self.plan.backend,
             coverage: self.coverage(),
+            finality: self.finality_report(),
             findings,
             steps: steps.map(|step| self.step_report(step)).collect(),
             faults: (self.faults.iter())

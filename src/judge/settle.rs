@@ -39,7 +39,11 @@ impl Judge {
 
     pub(crate) fn begin_settle(&mut self) {
         self.mark_ending(|_| true);
-        let goal = self.limit_to_finalized(self.heights.quorum);
+        // A fork among the blocks that were built during the steps shows only once they are finalized.
+        let goal = match self.net.consensus.builds_without_quorum() {
+            true => self.heights.quorum,
+            false => self.limit_to_finalized(self.heights.quorum),
+        };
         self.settle.coverage_goal.get_or_insert(goal);
         self.settle.mark = Some((self.heights.max, self.now));
         self.restart_settle();

@@ -37,6 +37,8 @@ pub(crate) struct StepTrack {
     pub(crate) decided: Option<(Ms, StepOutcome)>,
     /// The quorum height when the step started.
     pub(crate) start_height: u64,
+    /// For an `expect` step: the highest height of each node when the step started, by node index.
+    pub(crate) start_heights: Vec<u64>,
     /// The faults during which the step's expectation must be met, and the blocks committed during them; `None` if
     /// none.
     pub(crate) scope: Option<FaultScope>,
@@ -55,6 +57,11 @@ pub(crate) struct StepTrack {
 }
 
 impl StepTrack {
+    /// Returns the highest height that any node had when this `expect` step started.
+    pub(crate) fn start_head(&self) -> u64 {
+        self.start_heights.iter().copied().max().unwrap_or(0)
+    }
+
     pub(crate) const fn is_running(&self) -> bool {
         self.began.is_some() && self.ended.is_none()
     }
@@ -146,6 +153,7 @@ impl Judge {
         track.start_height = self.heights.quorum;
         track.logs_since = logs_since.unwrap_or_default();
         if self.is_expect(step) {
+            self.steps[step].start_heights = self.nodes.iter().map(|node| node.max_height).collect();
             self.open.push(step);
         }
     }

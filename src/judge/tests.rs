@@ -124,6 +124,7 @@ fn plan(nodes: usize) -> Plan {
         invariants: Invariants {
             max_stall: Ms::secs(3),
             max_lag: 5,
+            max_finality_stall: None,
             disabled: std::collections::BTreeSet::new(),
         },
         steps: Vec::new(),

@@ -249,7 +249,8 @@ impl Judge {
             None if q >= goal => GateStatus::Passed(q),
             lagging => {
                 let name = lagging.map(|i| self.nodes[i].name.clone());
-                GateStatus::Waiting(name, format!("quorum height is {q}; {}", self.describe_heights()))
+                let (heights, finality) = (self.describe_heights(), self.describe_awaited_finality(at));
+                GateStatus::Waiting(name, format!("quorum height is {q}; {heights}{finality}"))
             }
         }
     }

@@ -35,8 +35,10 @@ impl Expect {
     #[must_use]
     pub fn scope(&self) -> ExpectScope<'_> {
         match (&self.condition, &self.nodes) {
-            (Condition::Progress { .. } | Condition::Halt { .. } | Condition::Recovery { .. }, _)
-            | (Condition::Height(_), None) => ExpectScope::Network,
+            (Condition::Halt { .. } | Condition::Recovery { .. }, _)
+            | (Condition::Height(_) | Condition::Progress { .. } | Condition::Finality(Finality::Stalls), None) => {
+                ExpectScope::Network
+            }
             (_, Some(nodes)) => ExpectScope::Nodes(nodes),
             (_, None) => ExpectScope::Unaffected,
         }
@@ -84,11 +86,13 @@ pub enum Condition {
     /// Each listed node's height or, without `nodes`, the quorum height (the height that a quorum has reached).
     Height(Bounds),
     /// The chain commits `blocks` new blocks after the step begins, and before any fault ends that was active when the
-    /// step began.
+    /// step began. With `nodes`, each listed node gains that many blocks.
     Progress {
         /// The number of new blocks required.
         blocks: u64,
     },
+    /// Whether nodes finalize blocks that are built after the step begins.
+    Finality(Finality),
     /// The chain commits no new blocks while a fault is active.
     Halt {
         /// The ID of the fault that causes the halt.
@@ -131,6 +135,26 @@ pub enum Condition {
     Balances,
 }
 
+/// What an `expect.finality` requires. Only blocks above the highest head at the start of the step count, because the
+/// votes that were cast before can still finalize older ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Finality {
+    /// Each node finalizes this many new blocks.
+    Advances(u64),
+    /// No node finalizes a new block.
+    Stalls,
+}
+
+impl fmt::Display for Finality {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Advances(blocks) => write!(f, "finality of {}", crate::count(*blocks, "new block")),
+            Self::Stalls => f.write_str("no finality of new blocks"),
+        }
+    }
+}
+
 /// What an `expect.log` searches for in each line.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -158,6 +182,10 @@ pub struct Invariants {
     pub max_stall: Ms,
     /// How many blocks a node may trail the height that a quorum has reached, unless a fault explains the lag.
     pub max_lag: u64,
+    /// How long the finalized height may stand still while a quorum is online; `None` unless the chain finalizes its
+    /// blocks by epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_finality_stall: Option<Ms>,
     /// The invariants that are not checked, because the scenario disables them or the chain exposes too little data.
     pub disabled: BTreeSet<Invariant>,
 }
@@ -179,6 +207,8 @@ crate::keywords! {
         Minority = "minority",
         /// Liveness: the chain never stalls for longer than `max_stall`.
         MaxStall = "max-stall",
+        /// Liveness: the finalized height never stands still for longer than `max_finality_stall`.
+        MaxFinalityStall = "max-finality-stall",
         /// Liveness: no node is more than `max_lag` blocks behind the height that a quorum has reached.
         MaxLag = "max-lag",
         /// Liveness: a node's process exits or restarts only if a step causes it.

@@ -116,6 +116,15 @@ impl Network {
         unexposed.map(|(_, invariant)| invariant).chain(uncounted).collect()
     }
 
+    /// Returns the duration of an epoch; `None` unless the chain finalizes its blocks by epoch.
+    #[must_use]
+    pub fn epoch(&self) -> Option<Ms> {
+        match self.consensus {
+            ConsensusModel::Gasper { slots_per_epoch } => Some(self.block_time * slots_per_epoch),
+            _ => None,
+        }
+    }
+
     /// Returns the names of the ports that peers dial.
     #[must_use]
     pub fn peer_port_names(&self) -> Vec<&str> {

@@ -77,6 +77,7 @@ impl Report {
             seed: plan.seed,
             backend: plan.backend,
             coverage,
+            finality: None,
             findings,
             steps: Vec::new(),
             faults: Vec::new(),

@@ -16,6 +16,7 @@ use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 pub use self::pick::{Pick, PickError, pick};
+use crate::Ms;
 
 /// The quorum rule of a chain's consensus protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +34,14 @@ pub enum ConsensusModel {
         /// The number of confirmations after which a block is final.
         depth: u64,
     },
+    /// Gasper (Ethereum's proof of stake), which has two thresholds. Any share of the stake builds blocks, in that
+    /// share of the slots; finalizing them takes two thirds of the stake.
+    ///
+    /// The quorum is the one that finalizes. [`Self::for_blocks`] gives the rule for building blocks.
+    Gasper {
+        /// The length of an epoch, in slots of one block time. The finalized height grows once per epoch.
+        slots_per_epoch: u64,
+    },
     /// The scenario does not specify the consensus protocol.
     ///
     /// Progress is then required only while no fault affects a voting node or cuts a link. The greatest height of any
@@ -44,11 +53,26 @@ impl ConsensusModel {
     /// Returns whether each voting node has one vote, regardless of its power.
     #[must_use]
     pub fn has_equal_votes(self) -> bool {
-        self != Self::Bft
+        !matches!(self, Self::Bft | Self::Gasper { .. })
     }
 
-    /// Returns the number of confirmations that make a block final; 0 means instant finality. `voting` is the number of
-    /// voting nodes.
+    /// Returns whether the chain keeps building blocks without a quorum, which it needs only to finalize them.
+    #[must_use]
+    pub const fn builds_without_quorum(self) -> bool {
+        matches!(self, Self::Gasper { .. })
+    }
+
+    /// Returns the model whose quorum is enough to build blocks, whether or not they are finalized.
+    #[must_use]
+    pub const fn for_blocks(self) -> Self {
+        match self {
+            Self::Gasper { .. } => Self::LongestChain { depth: 0 },
+            other => other,
+        }
+    }
+
+    /// Returns the number of confirmations that make a block final; 0 if finality is instant or the nodes report it.
+    /// `voting` is the number of voting nodes.
     ///
     /// On Clique with n block signers (sealers), any ⌊n/2⌋+1 consecutive blocks come from different sealers (EIP-225),
     /// so a majority has built on a block at that depth. A minority can seal at most ⌊n/2⌋ blocks during a partition,
@@ -56,7 +80,7 @@ impl ConsensusModel {
     #[must_use]
     pub fn finality_depth(self, voting: usize) -> u64 {
         match self {
-            Self::Bft | Self::Raft | Self::Unknown => 0,
+            Self::Bft | Self::Raft | Self::Gasper { .. } | Self::Unknown => 0,
             Self::Clique => voting as u64 / 2 + 1,
             Self::LongestChain { depth } => depth,
         }
@@ -69,7 +93,7 @@ impl ConsensusModel {
     #[must_use]
     pub fn max_trailing_blocks(self, voting: usize) -> u64 {
         match self {
-            Self::Bft | Self::Raft | Self::Unknown => 1,
+            Self::Bft | Self::Raft | Self::Gasper { .. } | Self::Unknown => 1,
             Self::Clique | Self::LongestChain { .. } => self.finality_depth(voting),
         }
     }
@@ -154,6 +178,16 @@ pub fn connected_components(net: &NetworkModel, effects: &[Effect]) -> Vec<Vec<u
     state.components(&|node| state.up[node])
 }
 
+/// Returns how long the chain needs for the blocks that take `time` with every validator online, while all `effects`
+/// are active. It assumes that offline validators leave their slots empty. `None` if no validator may be left.
+#[must_use]
+pub fn time_at_reduced_pace(net: &NetworkModel, effects: &[Effect], time: Ms) -> Option<Ms> {
+    let rule = QuorumRule::new(net);
+    let online = NetworkState::new(net, effects).power_range(&rule).worst;
+    let scaled = u128::from(time.0).saturating_mul(rule.total).checked_div(online)?;
+    Some(Ms(u64::try_from(scaled).unwrap_or(u64::MAX)))
+}
+
 /// Evaluates a network whose consensus model is unknown.
 fn evaluate_unknown(net: &NetworkModel, effects: &[Effect]) -> QuorumAnalysis {
     let vote = |nodes: &BTreeSet<usize>| nodes.iter().any(|node| net.powers[*node] > 0);
@@ -218,7 +252,7 @@ impl QuorumRule {
             .collect();
         let total: u128 = weights.iter().map(|weight| u128::from(*weight)).sum();
         let threshold = match net.consensus {
-            ConsensusModel::Bft => 2 * total / 3 + 1,
+            ConsensusModel::Bft | ConsensusModel::Gasper { .. } => 2 * total / 3 + 1,
             ConsensusModel::Clique | ConsensusModel::Raft => total / 2 + 1,
             ConsensusModel::LongestChain { .. } => 1,
             ConsensusModel::Unknown => total,
@@ -244,6 +278,9 @@ impl QuorumRule {
             ConsensusModel::Clique => "sealers",
             ConsensusModel::Raft => "members",
             ConsensusModel::LongestChain { .. } => "block producers",
+            ConsensusModel::Gasper { .. } => {
+                return format!("{sum} of {total} stake online ({threshold} needed to finalize)");
+            }
             ConsensusModel::Unknown => return UNKNOWN_MODEL.into(),
         };
         format!("{sum} of {total} {unit} online ({threshold} needed)")
@@ -281,7 +318,9 @@ struct PowerRange {
 
 impl PowerRange {
     fn liveness(self, rule: &QuorumRule) -> ExpectedLiveness {
-        if self.best < rule.threshold {
+        // Exactly two thirds of the stake can finalize, but only in an epoch in which no vote is late.
+        let is_borderline = rule.consensus.builds_without_quorum() && self.best > 0 && 3 * self.best == 2 * rule.total;
+        if self.best < rule.threshold && !is_borderline {
             ExpectedLiveness::MustHalt
         } else if self.worst >= rule.threshold && self.tolerated {
             ExpectedLiveness::MustProgress
@@ -492,7 +531,9 @@ fn explain(rule: &QuorumRule, state: &NetworkState, range: PowerRange, liveness:
     let mut parts = vec![match liveness {
         ExpectedLiveness::MustProgress => rule.describe(range.worst),
         ExpectedLiveness::MustHalt => rule.describe(range.best),
-        ExpectedLiveness::Undetermined if range.worst >= rule.threshold => rule.describe(range.worst),
+        ExpectedLiveness::Undetermined if range.worst >= rule.threshold || range.worst == range.best => {
+            rule.describe(range.worst)
+        }
         ExpectedLiveness::Undetermined => format!(
             "at worst {}, at best {}",
             rule.describe(range.worst),

@@ -107,6 +107,15 @@ pub enum Record {
         /// The headers, in ascending order of height.
         headers: Vec<Header>,
     },
+    /// A node replaced blocks that it had not finalized with those of another branch.
+    Reorg {
+        /// The node whose head moved to another branch.
+        node: NodeName,
+        /// The lowest height whose block was replaced.
+        height: u64,
+        /// How many blocks the node abandoned.
+        depth: u64,
+    },
     /// The application state that a node reported for a height.
     AppState {
         /// The node that reported the state.
@@ -338,6 +347,7 @@ impl Record {
             | Self::Ready
             | Self::Node { .. }
             | Self::InvalidResponse { .. }
+            | Self::Reorg { .. }
             | Self::PollDelay { .. }
             | Self::Observer { .. }
             | Self::Log { .. }

@@ -72,6 +72,9 @@ pub struct Report {
     pub backend: BackendKind,
     /// How many heights were compared between nodes.
     pub coverage: Coverage,
+    /// How far the chain was finalized; `None` if the nodes report no finalized height.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub finality: Option<FinalityReport>,
     /// All findings, worst first and then by time.
     pub findings: Vec<Finding>,
     /// The result of each step.
@@ -110,6 +113,19 @@ pub struct Coverage {
     /// Heights whose application state at least two nodes reported.
     #[serde(default)]
     pub app_states: u64,
+}
+
+/// The heights of a chain whose head can be replaced until it is finalized, and how often that happened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FinalityReport {
+    /// The highest height that any node reported.
+    pub head: u64,
+    /// The highest finalized height that any node reported.
+    pub finalized: u64,
+    /// The number of reorganizations, summed over the nodes.
+    pub reorgs: u64,
+    /// The most blocks that a node abandoned in one reorganization.
+    pub max_reorg_depth: u64,
 }
 
 /// The result of a step.

@@ -387,6 +387,7 @@ fn describe_expectation(expect: &Expect) -> String {
     let subject = match &expect.condition {
         Condition::Height(bounds) => format!("height {bounds}"),
         Condition::Progress { blocks } => format!("progress of {}", count(blocks, "block")),
+        Condition::Finality(finality) => finality.to_string(),
         Condition::Halt { of } => format!("halt caused by {of}"),
         Condition::Recovery { of } => format!("recovery from {of}"),
         Condition::Lag(bounds) => format!("lag {bounds}"),

@@ -83,6 +83,7 @@ pub fn plan() -> Plan {
         invariants: Invariants {
             max_stall: Ms::secs(8),
             max_lag: 5,
+            max_finality_stall: None,
             disabled: [Invariant::AppState].into(),
         },
         repeats: Vec::new(),
@@ -420,6 +421,7 @@ pub fn passed() -> Report {
         timings: [("start", 800), ("run", 12_000), ("settle", 900), ("teardown", 140)]
             .map(|(name, ms)| (name.to_owned(), ms))
             .into(),
+        finality: None,
         disabled_invariants: Vec::new(),
         networks: std::collections::BTreeMap::new(),
     }

@@ -11,7 +11,9 @@ use trialnet_model::crash::CAUSE_LABEL;
 use trialnet_model::error::InfraCode;
 use trialnet_model::exhaustion::is_exhaustion;
 use trialnet_model::quorum::ExpectedLiveness;
-use trialnet_model::verdict::{FaultReport, Finding, MoveReport, Report, StepEnd, UpgradeReport, Verdict};
+use trialnet_model::verdict::{
+    FaultReport, FinalityReport, Finding, MoveReport, Report, StepEnd, UpgradeReport, Verdict,
+};
 use trialnet_model::{Action, BackendKind, Condition, Invariant, Plan, StepQuorum};
 
 use crate::describe::{
@@ -199,6 +201,7 @@ impl Summary<'_> {
         }
         self.lines.push(String::new());
         self.push_row("heights", &format_coverage(report), 2);
+        self.push_list("finality", report.finality.map(format_finality).into_iter());
         let succeeded = report.steps.iter().filter(|step| step.state == StepEnd::Ok).count();
         self.push_row("steps", &format!("{succeeded} of {} passed", report.steps.len()), 1);
         self.push_list("halted", undeclared_halts(report, self.plan).take(MAX_HALTS));
@@ -239,6 +242,7 @@ impl Summary<'_> {
             self.push_evidence(first, if has_cause { TAIL_LINES - 1 } else { 0 });
         }
         self.push_row("heights", &format_coverage(report), 1);
+        self.push_list("finality", report.finality.map(format_finality).into_iter());
         self.push_upgrades();
         self.push_other_findings();
         self.lines.push(String::new());
@@ -342,6 +346,18 @@ fn format_coverage(report: &Report) -> String {
         Some(percent) => format!("{compared} of {total} heights ({percent} %) compared on at least two nodes"),
         None => "no blocks observed".to_owned(),
     }
+}
+
+/// Formats the final heights and the reorganizations: `finalized 96, head 118; 2 reorgs, at most 14 blocks deep`.
+fn format_finality(finality: FinalityReport) -> String {
+    let reorgs = match finality.reorgs {
+        0 => "no reorgs".to_owned(),
+        reorgs => {
+            let depth = count(finality.max_reorg_depth, "block");
+            format!("{}, at most {depth} deep", count(reorgs, "reorg"))
+        }
+    };
+    format!("finalized {}, head {}; {reorgs}", finality.finalized, finality.head)
 }
 
 /// Describes each chain halt that the quorum analysis predicted and that no `expect.halt` step checks. Returns nothing

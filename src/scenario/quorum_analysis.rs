@@ -9,6 +9,7 @@
 
 mod durations;
 mod expect;
+mod finality;
 mod halt;
 mod timeline;
 
@@ -69,14 +70,7 @@ impl Problem {
 /// Analyzes every interval of a plan's timeline. Ignores references to unknown steps, which validation reports.
 #[must_use]
 pub fn analyze_plan(plan: &Plan, consensus: ConsensusModel) -> PlanAnalysis {
-    let mut check = Analyzer {
-        plan,
-        timeline: Timeline::new(plan, consensus),
-        model_known: consensus != ConsensusModel::Unknown,
-        problems: Vec::new(),
-        undetermined_reported: false,
-        known_height: plan.network.initial_height.unwrap_or(1),
-    };
+    let mut check = Analyzer::new(plan, consensus.for_blocks());
     let start = check.timeline.outlook(Viewpoint::start(), 0);
     let quorum = (0..plan.steps.len()).map(|step| check.step_quorum(step)).collect();
     if start.liveness == MustProgress || !check.model_known {
@@ -89,10 +83,14 @@ pub fn analyze_plan(plan: &Plan, consensus: ConsensusModel) -> PlanAnalysis {
         let help = "set `start = \"auto\"` on enough validators to reach a quorum";
         check.report(0, code::CONTRADICTION, message, help);
     }
-    PlanAnalysis {
+    let mut analysis = PlanAnalysis {
         steps: quorum,
         problems: check.problems,
+    };
+    if consensus.builds_without_quorum() {
+        Analyzer::new(plan, consensus).add_finality(&mut analysis);
     }
+    analysis
 }
 
 struct Analyzer<'a> {
@@ -109,7 +107,18 @@ struct Analyzer<'a> {
     known_height: u64,
 }
 
-impl Analyzer<'_> {
+impl<'a> Analyzer<'a> {
+    fn new(plan: &'a Plan, consensus: ConsensusModel) -> Self {
+        Self {
+            plan,
+            timeline: Timeline::new(plan, consensus),
+            model_known: consensus != ConsensusModel::Unknown,
+            problems: Vec::new(),
+            undetermined_reported: false,
+            known_height: plan.network.initial_height.unwrap_or(1),
+        }
+    }
+
     /// Predicts whether the chain makes progress while the fault, upgrade or validator change of step `index` is in
     /// effect; `None` for other steps.
     fn outlook_under(&self, index: usize) -> Option<Outlook> {

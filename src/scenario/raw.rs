@@ -133,7 +133,8 @@ tables! {
         start: Ms,
         /// Timeout from the time the network is ready until the last step finishes. Default: 10m.
         run: Ms,
-        /// Timeout for a started node to catch up, and for all nodes to recover after the last step. Default: 30s.
+        /// Timeout for a started node to catch up, and for all nodes to recover after the last step. Default: 30s,
+        /// or 12 epochs with proof of stake.
         settle: Ms,
     }
 
@@ -144,6 +145,9 @@ tables! {
         /// Maximum number of blocks that a node without an active fault may be behind the height that a quorum has
         /// reached.
         max_lag: u64,
+        /// With proof of stake: longest time that the chain may finalize no block while more than two thirds of the
+        /// stake are online. Default: 12 epochs.
+        max_finality_stall: Ms,
         /// Invariants that are not checked. The run's result lists the disabled invariants.
         disabled: Vec<At<Invariant>>,
     }

@@ -6,6 +6,7 @@ mod data;
 mod definition;
 mod expect;
 mod fault;
+mod finality;
 mod jail;
 mod kubernetes;
 mod membership;
@@ -273,7 +274,11 @@ impl<'a> Checker<'a> {
     fn timeouts(&mut self, raw: Option<&At<raw::Timeouts>>) {
         // After the last step every node has to see a few more blocks.
         let blocks = self.plan.network.block_time * SETTLE_BLOCKS;
-        self.plan.timeouts.settle = self.plan.timeouts.settle.max(blocks);
+        self.plan.timeouts.settle = self
+            .plan
+            .timeouts
+            .settle
+            .max(blocks.max(self.finality_timeout().unwrap_or_default()));
         let Some(raw) = raw else { return };
         let (second, hour) = (Ms::secs(1), Ms::secs(3600));
         let Timeouts { start, run, settle } = self.plan.timeouts;
@@ -293,6 +298,7 @@ impl<'a> Checker<'a> {
             self.plan.invariants.max_stall = max_stall;
             self.plan.invariants.max_lag = max_lag;
         }
+        self.max_finality_stall(raw.and_then(|raw| raw.max_finality_stall.as_ref()));
         let Some(raw) = raw else { return };
         let block_time = self.plan.network.block_time;
         if let Some(stall) = self.duration_in_range(&raw.max_stall, block_time.max(Ms(1)), Ms::secs(3600)) {

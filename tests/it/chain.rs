@@ -239,6 +239,7 @@ fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: 
         invariants: Invariants {
             max_stall: Ms::secs(10),
             max_lag: 5,
+            max_finality_stall: None,
             disabled: BTreeSet::new(),
         },
         steps: Vec::new(),

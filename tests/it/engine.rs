@@ -99,6 +99,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         invariants: Invariants {
             max_stall: Ms::secs(3),
             max_lag: 20,
+            max_finality_stall: None,
             disabled: BTreeSet::new(),
         },
         steps: actions.into_iter().enumerate().map(step).collect(),

@@ -10,6 +10,7 @@ use trialnet_model::record::{Query, Record, RpcFailure};
 use trialnet_model::{Ms, NodeName};
 
 use super::hash_history::HashHistory;
+use super::head::HeadBranch;
 use super::{Closed, Config, NodeView, Output};
 use crate::rpc::{MAX_HEADERS, Peers, Rpc, RpcError};
 
@@ -41,6 +42,7 @@ pub(super) struct Details {
     /// The lowest height whose header has not been read.
     next: u64,
     hashes: HashHistory,
+    branch: HeadBranch,
     /// The next older heights (first, last) whose headers will be fetched again to detect changed blocks, if any.
     older: Option<(u64, u64)>,
     last_reread: Instant,
@@ -67,6 +69,7 @@ impl Details {
             epoch: 0,
             next: 1,
             hashes: HashHistory::default(),
+            branch: HeadBranch::default(),
             older: None,
             last_reread: Instant::now(),
             state: 0,
@@ -106,6 +109,12 @@ impl Details {
     }
 
     async fn poll(&mut self, mut view: NodeView, slow_due: bool) -> Result<(), Closed> {
+        if let Some(head) = view.head
+            && let Some((height, depth)) = self.branch.follow(&self.rpc, view.height, head).await
+        {
+            let node = self.node.clone();
+            self.output.write(Record::Reorg { node, height, depth }).await?;
+        }
         view.height = view.height.saturating_sub(self.config.depth);
         if view.epoch != self.epoch {
             self.epoch = view.epoch;

@@ -90,6 +90,7 @@ fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
         limits.start, limits.run, limits.settle
     );
     let (max_stall, max_lag) = (invariants.max_stall, count(invariants.max_lag, "block"));
+    let finality = prefixed("; finality stalls for at most ", invariants.max_finality_stall);
     let mut rows = vec![
         ("matrix", format_settings(&plan.matrix)),
         ("chain", chain),
@@ -98,7 +99,7 @@ fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
         ("timeouts", timeouts),
         (
             "invariants",
-            format!("the chain stalls for at most {max_stall}; a node lags by at most {max_lag}"),
+            format!("the chain stalls for at most {max_stall}; a node lags by at most {max_lag}{finality}"),
         ),
         ("disabled", invariants.disabled.iter().map(keyword).join(", ")),
     ];

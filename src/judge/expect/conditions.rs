@@ -33,6 +33,7 @@ impl From<Option<bool>> for Check {
 pub(crate) fn define(condition: &Condition) -> (&'static str, String) {
     match condition {
         Condition::Progress { blocks } => ("expect/progress", format!("{blocks} more blocks")),
+        Condition::Finality(finality) => ("expect/finality", finality.to_string()),
         Condition::Halt { of } => ("expect/halt", format!("no new blocks during \"{of}\"")),
         Condition::Recovery { of } => ("expect/recovery", format!("recovery from \"{of}\"")),
         Condition::Log(pattern) => ("expect/log", format!("a log line with \"{pattern}\"")),
@@ -127,6 +128,7 @@ impl Judge {
                 Some(scope) => scope.blocks >= *blocks,
                 None => self.heights.quorum >= track.start_height.saturating_add(*blocks),
             },
+            Condition::Finality(finality) => self.meets_finality(*finality, step, self.finality.height),
             _ => return Check::Unobserved,
         };
         self.has_sample_since(self.began(step)).then_some(holds).into()
@@ -134,7 +136,15 @@ impl Judge {
 
     pub(crate) fn check_node(&self, expect: &Expect, step: usize, i: usize) -> Check {
         let began = self.began(step);
+        let sample = self.nodes[i].sample_since(began);
         match &expect.condition {
+            Condition::Progress { blocks } => {
+                let start = self.steps[step].start_heights.get(i).copied().unwrap_or(0);
+                sample.map(|last| last.height.saturating_sub(start) >= *blocks).into()
+            }
+            Condition::Finality(finality) => sample
+                .map(|last| self.meets_finality(*finality, step, last.finalized))
+                .into(),
             Condition::Value(_, predicate) => self.check_reading(expect, step, i, predicate.same).into(),
             Condition::Log(pattern) => {
                 let found = self.log_line(pattern, step, i).is_some();
@@ -182,6 +192,11 @@ impl Judge {
                 format!("quorum height is {}; {}", self.heights.quorum, self.describe_heights())
             }
             Condition::Height(_) => each(&|node, _| node.describe()),
+            Condition::Finality(_) => self.describe_finality(step, &nodes),
+            Condition::Progress { .. } if expect.nodes.is_some() => each(&|node, i| {
+                let start = self.steps[step].start_heights.get(i).unwrap_or(&node.max_height);
+                format!("{} (from {start})", node.describe())
+            }),
             Condition::Progress { .. } => {
                 let (track, quorum) = (&self.steps[step], self.heights.quorum);
                 let growth = match &track.scope {

@@ -75,7 +75,7 @@ impl Judge {
             Some(comparison) => comparison.metric.restored_by_revert,
             None => matches!(
                 expect.condition,
-                Condition::Progress { .. } | Condition::Tx { .. } | Condition::Value(..)
+                Condition::Progress { .. } | Condition::Finality(_) | Condition::Tx { .. } | Condition::Value(..)
             ),
         };
         if !restored_by_revert || !matches!(expect.window, Window::Within(_)) {

@@ -133,6 +133,7 @@ impl Judge {
                 let returning = join_list(self.unrecovered_nodes(at).into_iter().map(|i| self.nodes[i].describe()));
                 let quorum = self.heights.quorum;
                 format!("waiting for {returning} to pass height {mark} and stay caught up; quorum height is {quorum}")
+                    + &self.describe_awaited_finality(at)
             }
             _ => format!("the revert of \"{of}\" is not verified"),
         }

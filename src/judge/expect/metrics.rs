@@ -126,6 +126,7 @@ impl<'a> Comparison<'a> {
             Condition::Version { is } => (&VERSION, Predicate::IsVersion(is)),
             Condition::Validators { count, powers } => (&VALIDATORS, Predicate::HasValidators(*count, powers)),
             Condition::Progress { .. }
+            | Condition::Finality(_)
             | Condition::Halt { .. }
             | Condition::Recovery { .. }
             | Condition::Log(_)

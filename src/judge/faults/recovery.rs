@@ -1,6 +1,7 @@
 //! Tracks whether the targets of a reverted fault have caught up.
 
-use trialnet_model::{FaultDuration, Ms};
+use trialnet_model::FaultDuration;
+use trialnet_model::record::Sample;
 
 use crate::Judge;
 use crate::faults::FaultTrack;
@@ -11,7 +12,8 @@ pub(crate) const RECOVERY_SAMPLES: u32 = 3;
 impl Judge {
     /// Uses a status poll of node `i` to track whether the node has caught up. A node must catch up after a late start,
     /// after a fault is reverted, and after the last step.
-    pub(crate) fn track_recovery(&mut self, i: usize, height: u64, sent: Ms) {
+    pub(crate) fn track_recovery(&mut self, i: usize, sample: &Sample) {
+        let (height, sent) = (sample.height, sample.sent);
         let (q, lag) = (self.heights.quorum, self.plan.invariants.max_lag);
         if self.nodes[i].join_by.is_some() && self.has_joined(height) {
             self.nodes[i].join_by = None;
@@ -29,7 +31,9 @@ impl Judge {
                 continue;
             };
             let count = counts.entry(i).or_insert(0);
-            if height > *mark && q.saturating_sub(height) <= lag {
+            let finalizes =
+                !self.liveness_view.recovery_needs_finality || sample.finalized > tracked.finalized_at_revert;
+            if finalizes && height > *mark && q.saturating_sub(height) <= lag {
                 *count += 1;
             } else if *count < RECOVERY_SAMPLES {
                 *count = 0;
@@ -39,6 +43,17 @@ impl Judge {
                 self.views_stale = true;
             }
         }
+    }
+
+    /// Returns a message suffix about the finality that the recovery from the fault at index `at` needs; empty if it
+    /// needs none.
+    pub(crate) fn describe_awaited_finality(&self, at: usize) -> String {
+        let height = self.faults[at].finalized_at_revert;
+        let awaited = height.filter(|_| self.liveness_view.recovery_needs_finality);
+        awaited.map_or_else(String::new, |height| {
+            let now = self.finality.height.unwrap_or(0);
+            format!("; the nodes must also finalize a block above {height}, and the chain has finalized {now}")
+        })
     }
 
     /// Returns the nodes that must recover from a fault: its targets and dependents, or all nodes for a partition.

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use trialnet_model::quorum::{Effect, ExpectedLiveness};
+use trialnet_model::record::Sample;
 use trialnet_model::{Invariant, Ms, quorum};
 
 use crate::Judge;
@@ -43,11 +44,17 @@ pub(crate) struct LivenessView {
     /// The start of the current period in which the chain must make progress; `None` while the chain is allowed to
     /// halt.
     pub(crate) live_since: Option<Ms>,
+    /// The start of the current period in which the chain must finalize blocks. It differs from `live_since` only on a
+    /// chain that builds blocks without a quorum.
+    pub(crate) finalizing_since: Option<Ms>,
+    /// Whether a node must finalize a block to recover: the chain builds blocks without a quorum, and the faults that
+    /// are not reverted yet leave it a quorum.
+    pub(crate) recovery_needs_finality: bool,
     /// For each node, whether it is in a connected group of nodes that holds a quorum.
     pub(crate) quorum_side: Vec<bool>,
     /// The nodes that cannot be expected to follow the chain: the active faults disconnect them, or they are seed nodes.
     pub(crate) disconnected: BTreeSet<usize>,
-    /// The extra time by which `max_stall` is extended while a fault delays network traffic.
+    /// The extra time by which `max_stall` is extended while a fault delays network traffic or empties slots.
     pub(crate) delay_allowance: Ms,
     /// The largest extension of `max_stall` (`delay_allowance`) since the quorum height last grew.
     pub(crate) peak_delay_allowance: Ms,
@@ -169,11 +176,22 @@ impl Judge {
         if certain != view.set || not_started != view.absent || self.net.powers != view.powers {
             self.rebuild_safety_view(certain, &not_started);
         }
-        let (required, quorum_side) = self.analyze_faults(&set);
+        let (mut required, quorum_side) = self.analyze_faults(&set);
+        let finalizes = required == ExpectedLiveness::MustProgress;
         let disconnected = self.track_disconnected(&not_started);
         // A block takes three sequential messages, and several rounds if the consensus timeouts are shorter than the
         // link delay.
-        let allowance = Ms(self.max_link_delay().0.saturating_mul(10));
+        let mut allowance = Ms(self.max_link_delay().0.saturating_mul(10));
+        let mut recovery_needs_finality = false;
+        if self.net.consensus.builds_without_quorum() {
+            let max_stall = self.plan.invariants.max_stall;
+            if let Some(limit) = quorum::time_at_reduced_pace(&self.net, &self.effects(&set, &absent), max_stall) {
+                (required, allowance) = (ExpectedLiveness::MustProgress, allowance + limit.since(max_stall));
+            }
+            let mut remaining = set.clone();
+            remaining.retain(|at| self.faults[*at].revert_verified.is_none());
+            recovery_needs_finality = self.analyze_faults(&remaining).0 == ExpectedLiveness::MustProgress;
+        }
         let view = &self.liveness_view;
         let grew = self.heights.quorum_grew > view.since;
         let before = if grew {
@@ -189,6 +207,8 @@ impl Judge {
         self.liveness_view = LivenessView {
             since: if same { view.since } else { now },
             live_since,
+            finalizing_since: finalizes.then(|| view.finalizing_since.unwrap_or(now)),
+            recovery_needs_finality,
             set,
             absent,
             required: Some(required),
@@ -213,8 +233,9 @@ impl Judge {
         };
     }
 
-    /// Records that node `i` reported `height`, and reports a safety violation if it grew while cut off from a quorum.
-    pub(crate) fn check_cut_growth(&mut self, i: usize, height: u64, sent: Ms) {
+    /// Records the height of node `i`, and reports a safety violation if it grew while cut off from a quorum.
+    pub(crate) fn check_cut_growth(&mut self, i: usize, sample: &Sample) {
+        let (height, sent) = (sample.height, sample.sent);
         let slack = in_flight_blocks(&self.net);
         let now = self.now;
         let faults = self
@@ -239,6 +260,11 @@ impl Judge {
             return;
         }
         let base = cut.base;
+        // The votes that were cast before the cut can finalize the blocks up to `base`, but no later one.
+        let height = match self.net.consensus.builds_without_quorum() {
+            true => sample.finalized.unwrap_or(0),
+            false => height,
+        };
         if height <= base.saturating_add(slack) || !self.safety_view.lacks_quorum[i] || disabled {
             return;
         }
@@ -261,8 +287,12 @@ impl Judge {
         } else {
             ("safety/minority-growth", "the node is cut off from a quorum")
         };
-        let expected = format!("no height above {limit} while {reason}: the chain was at {base} when quorum was lost");
-        let observed = format!("height {height}; {}", self.describe_heights());
+        let what = match self.net.consensus.builds_without_quorum() {
+            true => "finalized height",
+            false => "height",
+        };
+        let expected = format!("no {what} above {limit} while {reason}: the chain was at {base} when quorum was lost");
+        let observed = format!("{what} {height}; {}", self.describe_heights());
         let mut draft = DraftFinding::new(code, sent, expected, observed);
         draft.depends_on.clone_from(&self.safety_view.set);
         draft.on_node(i).at_height(height)

@@ -28,7 +28,8 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "safety/height-regression",
         "a node's height decreased",
         "A node's height may be reset only if a step removed its data. Typical causes are lost writes, a restored \
-         snapshot or a rollback. On Ethereum, the height may decrease by less than the finality depth.",
+         snapshot or a rollback. On Clique, the height may decrease by less than the finality depth. With \
+         proof of stake (`gasper`), any decrease is allowed.",
     ),
     (
         "safety/parent-link",
@@ -41,7 +42,8 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "a side without a quorum committed blocks",
         "While a verified fault cut this side off from the rest, the side committed more blocks than could have been \
          in flight, counted from the highest height that any node had at the cut. If the fault later turns out to be \
-         ineffective, this counts as an infrastructure error.",
+         ineffective, this counts as an infrastructure error. With proof of stake (`gasper`), only finalized blocks \
+         count.",
     ),
     (
         "safety/grew-without-quorum",
@@ -63,6 +65,13 @@ pub const CODES: &[(&str, &str, &str)] = &[
          `max_stall` passed without a new block on a quorum of nodes. The timer restarts whenever the active faults \
          change, except for the restarts of an upgrade that keeps a quorum online. A stall of more than three times \
          `max_stall` fails however often the faults change.",
+    ),
+    (
+        "liveness/finality",
+        "the chain stopped finalizing",
+        "The faults left more than two thirds of the stake online and connected, but no node finalized a new block for \
+         longer than `max_finality_stall`. If blocks are still built, the validators' votes are missing or late: check \
+         the validator clients' logs, and whether the host has enough CPU for the slot time.",
     ),
     (
         "liveness/lag",
@@ -106,7 +115,8 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "All faults are reverted after the last step. Within `timeouts.settle`, every node must exceed the highest \
          height that any node had at the revert, and stay within `max_lag` blocks of the height that a quorum has reached, for \
          three polls. The targets of each chaos fault must do the same within `recovery` of `[chaos]`. A node that \
-         exited unexpectedly is reported as `liveness/exit` instead.",
+         exited unexpectedly is reported as `liveness/exit` instead. With proof of stake (`gasper`), every node must \
+         also finalize the blocks that were built during the steps.",
     ),
     // Upgrades.
     (
@@ -188,6 +198,13 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "The height that a quorum of nodes has reached did not grow by the requested number of blocks. This counts as \
          a liveness failure. A step that starts under a fault counts only the blocks committed while that fault is \
          active.",
+    ),
+    (
+        "expect/finality",
+        "finality did not advance, or did not stall",
+        "Only blocks above the highest head at the start of the step count, because votes that were cast before can \
+         still finalize older ones. With `advances`, every checked node must finalize such blocks in time, and before \
+         the active faults end. With `stalls`, none may.",
     ),
     (
         "expect/halt",

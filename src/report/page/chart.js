@@ -62,7 +62,7 @@ function figure() {
   window.addEventListener("beforeprint", () => { document.querySelectorAll("details").forEach((element) => { element.open = true; }); draw(); });
   matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => draw());
   return section("time", "Timeline", chart, tools, legend,
-    h("p", { class: "keys" }, "Each curve is a node's height; a gap means that the node was not observed. A fault's bar is pale until its effect is verified and while it is being reverted; the green line after it is the time to recovery, ± the poll interval. Drag to zoom in and double-click to reset. Shift and the arrow keys move a cursor that reads the heights."));
+    h("p", { class: "keys" }, "Each curve is a node's height; a gap means that the node was not observed. ", report.finality && "A dashed curve is a node's finalized height. A cross marks a reorg, and the line below it spans the replaced blocks. ", "A fault's bar is pale until its effect is verified and while it is being reverted; the green line after it is the time to recovery, ± the poll interval. Drag to zoom in and double-click to reset. Shift and the arrow keys move a cursor that reads the heights."));
 }
 
 const pointerTime = (event) => {
@@ -137,6 +137,8 @@ function describeMoment(time) {
   const lines = [networkName && h("b", {}, networkName), unobservedMs(time, time + 1) ? "quorum: not observed" : `quorum at ${valueAt(data.quorum, time) ?? "–"}`];
   if (observed.length <= MAX_TOOLTIP_NODES) lines.push(...observed.map(([name, height]) => `${name}: ${height ?? "not observed"}`));
   else lines.push(`${heights.length} of ${observed.length} nodes: ${heights[0] ?? "–"} to ${heights[heights.length - 1] ?? "–"}`);
+  const finalized = data.nodes.map((node) => heightAt({ heights: node.finalized ?? [] }, time)).filter((height) => height !== null);
+  if (finalized.length) lines.push(`finalized: ${[...new Set([Math.min(...finalized), Math.max(...finalized)])].join(" to ")}`);
   for (const [name, nodes] of data.metrics) {
     const values = Object.values(nodes).map((points) => points.findLast(([at]) => at <= time)?.[1] ?? null).filter((value) => value !== null);
     if (values.length) lines.push(`${name}: ${[...new Set([Math.min(...values), Math.max(...values)])].map(formatMetric).join(" to ")}`);
@@ -224,7 +226,7 @@ function drawNetwork(y, { named, left, right, parts, lanes }) {
   const top = row(0, 0), tall = networkName ? 150 : named ? 260 : 220, bottom = top + tall;
   y = bottom + 10;
   const lag = (time, height) => Math.max(0, (valueAt(highest, time) ?? height) - height);
-  const curves = data.nodes.map((node) => node.heights.map((piece) => {
+  const visible = (piece) => {
     const points = [];
     let before = null;
     for (let i = 0; i < piece.length; i += 2) {
@@ -237,9 +239,11 @@ function drawNetwork(y, { named, left, right, parts, lanes }) {
     }
     if (before && piece[piece.length - 2] >= view.from) points.push(before);
     return points;
-  }));
+  };
+  const curves = data.nodes.map((node) => node.heights.map(visible));
+  const finalized = data.nodes.map((node) => view.lag ? [] : (node.finalized ?? []).map(visible));
   let low = Infinity, high = -Infinity;
-  for (const curve of curves) for (const piece of curve) for (const [, value] of piece) { low = Math.min(low, value); high = Math.max(high, value); }
+  for (const curve of [...curves, ...finalized]) for (const piece of curve) for (const [, value] of piece) { low = Math.min(low, value); high = Math.max(high, value); }
   if (low === Infinity) { low = 0; high = 1; }
   if (view.lag) low = 0;
   if (high - low < 4) high = low + 4;
@@ -271,10 +275,16 @@ function drawNetwork(y, { named, left, right, parts, lanes }) {
   }
   curves.forEach((curve, at) => {
     const state = view.chosen.size ? (view.chosen.has(at) ? "chosen" : "dim") : "";
-    for (const piece of curve) {
+    for (const piece of [...curve, ...finalized[at]]) {
       if (!piece.length) continue;
       const path = piece.map(([time, value], i) => i ? `H${round(scale(time), 1)}V${round(up(value), 1)}` : `M${round(scale(time), 1)} ${round(up(value), 1)}`).join("");
-      parts.push(s("path", { class: `curve ${state}`, d: piece.length === 1 ? `${path}h2` : path, stroke: color(at) }));
+      parts.push(s("path", { class: `curve ${state}${curve.includes(piece) ? "" : " finalized"}`, d: piece.length === 1 ? `${path}h2` : path, stroke: color(at) }));
+    }
+    for (const [time, height, depth, merged] of view.lag ? [] : data.nodes[at].reorgs ?? []) {
+      if (!inside(time, time)) continue;
+      const caption = `reorg on ${data.nodes[at].name} at ${formatTime(time)}: ${count(depth, "block")} replaced from height ${height}${merged > 1 ? `; the deepest of ${merged}` : ""}`;
+      const [from, to] = [height - 1, height - 1 + depth].map((value) => round(up(Math.min(high, Math.max(low, value))), 1));
+      lanes.push(s("path", { class: `curve reorg ${state}`, d: `M${round(scale(time), 1)} ${from}V${to}m-4 -4l8 8m0 -8l-8 8`, stroke: color(at), tabindex: 0, role: "img", "aria-label": caption }, title(caption)));
     }
   });
   if (!view.lag && data.quorum.length) {

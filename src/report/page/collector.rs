@@ -236,6 +236,9 @@ impl Collector {
             Record::RpcFailure { node, sent, cause, .. } => {
                 self.update(node, |track| track.add_failure(ms(*sent), *cause, max_len));
             }
+            Record::Reorg { node, height, depth } => {
+                self.update(node, |track| track.add_reorg(at, *height, *depth, max_len));
+            }
             Record::Peers { node, count, .. } => self.update(node, |track| track.add_peers(*count)),
             Record::Node { node, event } => self.update(node, |track| track.add_event(at, event, max_len)),
             Record::Validators { node, sent, height, .. } => {

@@ -6,7 +6,7 @@ use serde::Serialize;
 use trialnet_model::record::{NodeEvent, RpcFailure, Sample};
 use trialnet_model::{Node, NodeName, Role, crash};
 
-use super::series::{GAP, downsample, flatten_curve, merge_to_limit, ms, push_change, shifted};
+use super::series::{GAP, downsample, flatten_curve, merge_to_limit, ms, push_change, safe_integer, shifted};
 use crate::describe::describe_exit;
 
 /// The data about one node that the HTML report's script draws.
@@ -17,6 +17,12 @@ pub(super) struct NodeData {
     version: String,
     /// The parts of the height curve between gaps in observation, each as `[time, height, time, height, …]`.
     heights: Vec<Vec<i64>>,
+    /// The finalized height, in the same form as `heights`; empty if the node reports none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    finalized: Vec<Vec<i64>>,
+    /// Reorganizations, as (time, lowest replaced height, depth, count). `count` exceeds 1 if nearby ones were merged.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    reorgs: Vec<Reorg>,
     /// RPC latency in milliseconds: median, p99 and maximum.
     latency: Option<[u32; 3]>,
     responses: u64,
@@ -35,11 +41,14 @@ pub(super) struct NodeData {
 
 pub(super) type FailureSpan = (i64, i64, RpcFailure, u32);
 type ProcessEvent = (i64, String, u32);
+type Reorg = (i64, i64, i64, u32);
 
 /// The heights, latencies, RPC failures and process events of one node, collected for the HTML report.
 #[derive(Debug, Default)]
 pub(super) struct Track {
     segments: Vec<Segment>,
+    finalized: Vec<Segment>,
+    reorgs: Vec<Reorg>,
     /// When the node's last successful poll was sent, in milliseconds from the start of the run.
     last_sample: Option<i64>,
     /// Latency histogram: the number of responses for each duration in milliseconds.
@@ -73,17 +82,23 @@ impl Track {
         {
             (*to, is_new_segment) = (at, true);
         }
-        if is_new_segment {
-            self.segments.push(Segment::default());
+        for (segments, height) in [
+            (&mut self.segments, Some(sample.height)),
+            (&mut self.finalized, sample.finalized),
+        ] {
+            let Some(height) = height else { continue };
+            if is_new_segment {
+                segments.push(Segment::default());
+            }
+            if let Some(segment) = segments.last_mut() {
+                segment.push((at, height), width);
+            }
+            let begins = |segment: &Segment| segment.points.first().map_or(at, |first| first.0);
+            merge_to_limit(segments, max_len, begins, |segment, next| {
+                segment.points.extend(next.points);
+                segment.points = downsample(&segment.points, width);
+            });
         }
-        if let Some(segment) = self.segments.last_mut() {
-            segment.push((at, sample.height), width);
-        }
-        let begins = |segment: &Segment| segment.points.first().map_or(at, |first| first.0);
-        merge_to_limit(&mut self.segments, max_len, begins, |segment, next| {
-            segment.points.extend(next.points);
-            segment.points = downsample(&segment.points, width);
-        });
         self.last_sample = Some(at);
         *self
             .latencies
@@ -105,6 +120,16 @@ impl Track {
         self.failures.push((at, at, cause, 1));
         let join = |span: &mut FailureSpan, next: FailureSpan| (span.1, span.3) = (next.1, span.3 + next.3);
         merge_to_limit(&mut self.failures, max_len, |span| span.0, join);
+    }
+
+    /// Adds a reorganization that replaced `depth` blocks from `height` on. Of merged ones, the deepest is shown.
+    pub(super) fn add_reorg(&mut self, at: i64, height: u64, depth: u64, max_len: usize) {
+        self.reorgs.push((at, safe_integer(height), safe_integer(depth), 1));
+        let join = |reorg: &mut Reorg, next: Reorg| {
+            let (at, height, depth, _) = if next.2 > reorg.2 { next } else { *reorg };
+            *reorg = (at, height, depth, reorg.3 + next.3);
+        };
+        merge_to_limit(&mut self.reorgs, max_len, |reorg| reorg.0, join);
     }
 
     pub(super) fn add_peers(&mut self, count: u64) {
@@ -166,11 +191,14 @@ impl Track {
         let curve = |segment: &Segment| flatten_curve(&segment.points, width, zero);
         let failure = |&(from, to, cause, count): &FailureSpan| (from - zero, to - zero, cause, count);
         let event = |(at, description, count): &ProcessEvent| (at - zero, description.clone(), *count);
+        let reorg = |&(at, height, depth, count): &Reorg| (at - zero, height, depth, count);
         NodeData {
             name: node.name.clone(),
             role: node.role,
             version: node.version.clone(),
             heights: self.segments.iter().map(curve).collect(),
+            finalized: self.finalized.iter().map(curve).collect(),
+            reorgs: self.reorgs.iter().map(reorg).collect(),
             latency: (responses > 0).then(|| [50, 99, 100].map(|percent| self.latency(responses, percent))),
             responses,
             peers: self.peers,

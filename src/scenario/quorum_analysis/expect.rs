@@ -73,8 +73,9 @@ impl Analyzer<'_> {
             }
             Condition::Tx { .. } => self.check_progress(step, required("expect.tx", block), None),
             Condition::Recovery { of } => self.check_recovery(step, of, required("expect.recovery", block)),
-            // These need no progress; balances are queried at an existing block.
+            // These need no progress; balances are queried at an existing block. Finality is checked in its own pass.
             Condition::Height(_)
+            | Condition::Finality(_)
             | Condition::Lag(_)
             | Condition::Peers(_)
             | Condition::Version { .. }
@@ -90,7 +91,9 @@ impl Analyzer<'_> {
         }
         match &expect.condition {
             Condition::Height(bounds) => self.known_height = self.known_height.max(bounds.at_least.unwrap_or(0)),
-            Condition::Progress { blocks } => self.known_height = self.known_height.saturating_add(*blocks),
+            Condition::Progress { blocks } if expect.nodes.is_none() => {
+                self.known_height = self.known_height.saturating_add(*blocks);
+            }
             _ => {}
         }
     }
@@ -107,7 +110,9 @@ impl Analyzer<'_> {
         let (Condition::Progress { blocks }, Window::Within(within)) = (&expect.condition, expect.window) else {
             return false;
         };
+        // A node that is catching up gains blocks faster than the chain.
         if !self.has_known_block_time()
+            || expect.nodes.is_some()
             || blocks.saturating_sub(1).saturating_mul(block.0) <= within.0.saturating_mul(2)
         {
             return false;

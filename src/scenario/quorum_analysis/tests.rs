@@ -62,6 +62,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
         invariants: Invariants {
             max_stall: Ms::secs(8),
             max_lag: 5,
+            max_finality_stall: None,
             disabled: BTreeSet::new(),
         },
         steps: Vec::new(),

@@ -240,10 +240,15 @@ impl<'a> Timeline<'a> {
     /// Calculates whether a quorum remains at the point `view` if `effect` is added to all faults that may be active
     /// there.
     pub(super) fn evaluate_with(&self, view: Viewpoint, effect: Effect) -> QuorumAnalysis {
-        let active = self.outlook(view, 0).segments();
-        let effects = self.segments_at(&active).flat_map(|segment| segment.effects.clone());
-        let effects: Vec<Effect> = effects.chain([effect]).collect();
-        evaluate(&self.nets[self.changes_before(view.horizon)], &effects)
+        let (net, mut effects) = self.inputs(view, &self.outlook(view, 0).segments());
+        effects.push(effect);
+        evaluate(net, &effects)
+    }
+
+    /// Returns the network at the point `view`, and the effects of the [`Segment`]s with these indices.
+    pub(super) fn inputs(&self, view: Viewpoint, segments: &[usize]) -> (&NetworkModel, Vec<Effect>) {
+        let effects = self.segments_at(segments).flat_map(|segment| segment.effects.clone());
+        (&self.nets[self.changes_before(view.horizon)], effects.collect())
     }
 
     /// Predicts whether the chain makes progress once the governance upgrade at index `step` has restarted its nodes.

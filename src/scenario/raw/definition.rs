@@ -47,6 +47,8 @@ tables! {
         /// Files and directories in the node's home that record what a validator has signed, such as a slashing
         /// protection database. `wipe` and `restore` keep them, unless the step sets `unsafe_double_sign`.
         signing_state: Vec<At<String>>,
+        /// Length of an epoch, in slots of one `block_time`. Only with `consensus = "gasper"`. Default: 32.
+        slots_per_epoch: u64,
         /// Texts that mark a fatal error in a node's log. An upgrade fails if a node logs one.
         fatal_log_patterns: Vec<At<String>>,
         /// A built-in client, which provides the data that has no query.

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use trialnet_model::Ms;
 
-use super::{Named, QueryKeys, Selectors, tables};
+use super::{Advances, Named, QueryKeys, Selectors, tables};
 
 tables! {
     /// An expectation: exactly one condition that the network must meet.
@@ -12,6 +12,8 @@ tables! {
         height: Height,
         /// Expects the chain to commit a number of new blocks.
         progress: Progress,
+        /// Expects a proof-of-stake chain to finalize new blocks, or not to.
+        finality: ExpectFinality,
         /// Expects a fault to halt the chain.
         halt: Halt,
         /// Expects the targets of a fault to catch up with the chain after the fault ends.
@@ -66,6 +68,24 @@ tables! {
         blocks: u64 = required,
         /// Time within which the chain must commit the blocks.
         within: Ms = required,
+        /// Nodes that must each gain the blocks, for example on both sides of a partition. If omitted, the height that
+        /// a quorum has reached must grow.
+        nodes: Selectors,
+    }
+
+    /// Checks whether nodes finalize blocks that are built after the step begins. Requires `consensus = "gasper"`, and
+    /// either `advances` with `within`, or `stalls` with `for`.
+    ExpectFinality "`finality`" {
+        /// Number of new blocks that each node must finalize; `true` means 1.
+        advances: Advances,
+        /// If true, no node may finalize a new block.
+        stalls: bool,
+        /// Time within which finality must advance, at least three epochs.
+        within: Ms,
+        /// How long finality must stall, at least three epochs.
+        r#for: Ms,
+        /// Nodes to check. Default: for `advances`, all started nodes without an active fault; for `stalls`, all nodes.
+        nodes: Selectors,
     }
 
     /// Expects no new blocks, starting one block time after the fault's injection was verified.

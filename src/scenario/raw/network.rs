@@ -143,5 +143,8 @@ keywords! {
         Raft = "raft",
         /// Any block producer can make progress. Blocks are final after `depth` confirmations.
         LongestChain = "longest-chain",
+        /// Ethereum's proof of stake: any share of the stake builds blocks, and finalizing them requires two thirds.
+        /// The nodes must report their finalized height.
+        Gasper = "gasper",
     }
 }

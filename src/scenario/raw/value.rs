@@ -186,6 +186,24 @@ impl Read for Power {
     }
 }
 
+/// The `advances` of an `expect.finality`: a number of blocks, or `true` for one.
+#[derive(Clone, Debug)]
+pub(crate) struct Advances(pub(crate) u64);
+
+impl Read for Advances {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        match from.value {
+            DeValue::Boolean(advances) => Some(Self(u64::from(*advances))),
+            DeValue::Integer(_) => u64::read(from, out).map(Self),
+            _ => from.wrong_type("`true` or a number of blocks", "write `advances = true`", out),
+        }
+    }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "anyOf": [bool::schema(definitions), u64::schema(definitions)] })
+    }
+}
+
 impl Read for CommandLine {
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         match from.value {

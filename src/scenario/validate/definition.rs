@@ -75,7 +75,7 @@ impl Checker<'_> {
         if let Some(time) = self.duration_in_range(&keys.block_time, Ms(50), Ms::secs(60)) {
             self.plan.network.block_time = time;
         }
-        self.plan.network.consensus = self.consensus_model(keys.consensus.as_ref(), keys.depth.as_ref());
+        self.plan.network.consensus = self.consensus_model(keys);
         self.plan.network.config = self.check_config(keys.config.as_ref(), "");
         let mut jobs = Vec::new();
         for job in keys.jobs.iter().flat_map(|jobs| &jobs.value) {
@@ -120,13 +120,32 @@ impl Checker<'_> {
         components.collect()
     }
 
-    /// Returns the consensus model that the `consensus` and `depth` keys describe.
-    fn consensus_model(&mut self, consensus: Option<&At<Consensus>>, depth: Option<&At<u64>>) -> ConsensusModel {
+    /// Returns the consensus model that the keys `consensus`, `depth` and `slots_per_epoch` describe.
+    fn consensus_model(&mut self, keys: &raw::Definition) -> ConsensusModel {
+        let (consensus, depth) = (keys.consensus.as_ref(), keys.depth.as_ref());
+        if let Some(slots) = &keys.slots_per_epoch
+            && !matches!(keys.consensus.value(), Some(Consensus::Gasper))
+        {
+            let message = "`slots_per_epoch` only applies to `consensus = \"gasper\"`";
+            self.report(
+                code::DEFINITION,
+                &slots.key,
+                message,
+                "no effect",
+                "remove `slots_per_epoch`",
+            );
+        }
         let model = match consensus.map(|consensus| (consensus.value, &consensus.at)) {
             None | Some((Consensus::Unknown, _)) => ConsensusModel::Unknown,
             Some((Consensus::Bft, _)) => ConsensusModel::Bft,
             Some((Consensus::Clique, _)) => ConsensusModel::Clique,
             Some((Consensus::Raft, _)) => ConsensusModel::Raft,
+            Some((Consensus::Gasper, _)) => {
+                let slots = self.number_in_range(&keys.slots_per_epoch, "slots_per_epoch", 1, 1024);
+                ConsensusModel::Gasper {
+                    slots_per_epoch: slots.unwrap_or(32),
+                }
+            }
             Some((Consensus::LongestChain, at)) => {
                 if depth.is_none() {
                     let message =

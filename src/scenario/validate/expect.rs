@@ -67,8 +67,19 @@ impl Checker<'_> {
             "progress" => {
                 let raw = expect.progress.as_ref()?;
                 let blocks = self.number_in_range(&raw.blocks, "blocks", 1, 1_000_000);
-                self.within(blocks.map(|blocks| Condition::Progress { blocks }), &raw.within)
+                let window = WindowKeys {
+                    within: raw.within.clone(),
+                    ..WindowKeys::default()
+                };
+                let condition = blocks.filter(|_| raw.within.is_some());
+                self.on_nodes(
+                    ctx,
+                    condition.map(|blocks| Condition::Progress { blocks }),
+                    &raw.nodes,
+                    &window,
+                )
             }
+            "finality" => self.expect_finality(ctx, expect.finality.as_ref()?),
             "tx" => {
                 let raw = expect.tx.as_ref()?;
                 let of = self.reference(&raw.of, RefKind::Tx);

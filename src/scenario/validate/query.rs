@@ -65,6 +65,13 @@ impl Checker<'_> {
             let help = "add the port of the Beacon API to the beacon node, for example `ports = { beacon = 5052 }`";
             self.report(code::DEFINITION, &client.at, message, "needs the Beacon API", help);
         }
+        let lacks_finalized = !raw.present.has("finalized")
+            && client.is_none_or(|client| matches!(client.value, BuiltinClient::Cometbft | BuiltinClient::Ethereum));
+        if lacks_finalized && self.plan.network.consensus.builds_without_quorum() {
+            let message = "`consensus = \"gasper\"` requires the nodes' finalized height";
+            let help = "add a `finalized` query to `[queries]`";
+            self.report(code::QUERY, at, message, "missing `finalized` query", help);
+        }
         let scope = RequestScope {
             defaults: Some(&raw.defaults),
             ..scope

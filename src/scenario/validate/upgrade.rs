@@ -440,7 +440,10 @@ impl Checker<'_> {
         let defaults = raw::Gate::default();
         let gate = gate.unwrap_or(&defaults);
         let blocks = self.number_or(&gate.blocks, "blocks", 1..=MAX_COUNT, DEFAULT_GATE_BLOCKS);
-        let within = self.timeout_or_start(&gate.within);
+        let within = match self.finality_timeout() {
+            Some(timeout) if gate.within.is_none() => Some(self.plan.timeouts.start + timeout),
+            _ => self.timeout_or_start(&gate.within),
+        };
         Some(Gate {
             blocks: blocks?,
             within: within?,

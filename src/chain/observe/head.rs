@@ -1,0 +1,48 @@
+//! Detects reorganizations: a node replaces blocks that it has not finalized.
+//!
+//! These blocks are never recorded as headers. The judge gets a height's header only once the node has finalized it, so
+//! it never compares a block of an abandoned branch.
+
+use std::collections::BTreeMap;
+
+use crate::rpc::{MAX_HEADERS, Rpc};
+
+/// The branch that a node was last seen on, from its finalized block to its head.
+#[derive(Debug, Default)]
+pub(super) struct HeadBranch {
+    /// The block hashes by height. Blocks above a head that went back are kept, because the node may get them again.
+    hashes: BTreeMap<u64, String>,
+    /// The height of the last header that was fetched.
+    fetched: u64,
+}
+
+impl HeadBranch {
+    /// Fetches the node's next headers up to `head`. If they replace known blocks, returns the lowest replaced height
+    /// and the number of abandoned blocks. A failed request is repeated by the next call.
+    pub(super) async fn follow(&mut self, rpc: &Rpc, finalized: u64, head: u64) -> Option<(u64, u64)> {
+        let lowest = self.hashes.keys().next().copied().unwrap_or(head).max(1);
+        // The first header is a known one. If it is unchanged, so are its ancestors.
+        let mut from = self.fetched.min(head).max(lowest);
+        while from <= head {
+            let to = head.min(from.saturating_add(MAX_HEADERS - 1));
+            let headers = rpc.headers(from, to).await.ok()?;
+            let replaced = (headers.iter())
+                .find(|header| {
+                    self.hashes
+                        .get(&header.height)
+                        .is_some_and(|known| *known != header.hash)
+                })
+                .map(|header| header.height);
+            if replaced == Some(from) && from > lowest {
+                from = from.saturating_sub(MAX_HEADERS - 1).max(lowest);
+                continue;
+            }
+            self.fetched = headers.last()?.height;
+            let reorg = replaced.map(|height| (height, self.hashes.split_off(&height).len() as u64));
+            (self.hashes).extend(headers.into_iter().map(|header| (header.height, header.hash)));
+            self.hashes = self.hashes.split_off(&finalized.min(self.fetched));
+            return reorg;
+        }
+        None
+    }
+}

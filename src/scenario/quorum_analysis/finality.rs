@@ -1,0 +1,133 @@
+//! The second pass over a chain that builds blocks without a quorum. The first pass checks what needs blocks. In this
+//! one, "progress" means finalizing them.
+
+use trialnet_model::codes::scenario as code;
+use trialnet_model::quorum::ExpectedLiveness::{MustHalt, MustProgress};
+use trialnet_model::quorum::{Effect, NetworkModel, connected_components, evaluate, time_at_reduced_pace};
+use trialnet_model::{Action, Condition, Expect, Finality, Ms, Step, Window};
+
+use super::timeline::Viewpoint;
+use super::{Analyzer, PlanAnalysis, Problem};
+
+impl Analyzer<'_> {
+    /// Adds the problems with finality to the result of the first pass, and explains each step by the stake online.
+    pub(super) fn add_finality(mut self, analysis: &mut PlanAnalysis) {
+        let plan = self.plan;
+        for (step, quorum) in plan.steps.iter().zip(&mut analysis.steps) {
+            let finality = self.step_quorum(step.index);
+            quorum.reason = finality.reason;
+            if finality.liveness == MustHalt && quorum.liveness != MustHalt {
+                quorum.reason += "; finality stalls";
+            }
+            self.check_chaos_overlap(step.index);
+            match &step.action {
+                Action::Upgrade(upgrade) => self.check_max_unavailable(step, upgrade),
+                Action::Expect(expect) => match (&expect.condition, expect.window) {
+                    (Condition::Finality(finality), Window::Within(time) | Window::For(time)) => {
+                        self.check_finality(step, expect, *finality, time);
+                    }
+                    // A transaction counts as committed once its block is finalized.
+                    (Condition::Tx { .. }, Window::Within(time)) => {
+                        self.check_finality(step, expect, Finality::Advances(1), time);
+                    }
+                    (Condition::Progress { blocks }, Window::Within(time)) => {
+                        self.check_pace(step, expect, *blocks, time);
+                    }
+                    _ => {}
+                },
+                _ => {}
+            }
+        }
+        let key = |problem: &Problem| (problem.step, problem.code);
+        (analysis.problems).retain(|first| self.problems.iter().all(|second| key(first) != key(second)));
+        analysis.problems.append(&mut self.problems);
+        analysis.problems.sort_by_key(|problem| problem.step);
+    }
+
+    /// Returns the indices of the nodes that an expectation lists, or one `None` for the network as a whole.
+    fn subjects(&self, expect: &Expect) -> Vec<Option<usize>> {
+        match &expect.nodes {
+            Some(names) => names.iter().map(|name| self.plan.node_index(name)).collect(),
+            None => vec![None],
+        }
+    }
+
+    /// Returns the input of the quorum calculation for the side of `node`: the nodes that it cannot reach count as
+    /// down. `segments` are the indices of the active fault periods.
+    fn side_of(&self, node: Option<usize>, view: Viewpoint, segments: &[usize]) -> (&NetworkModel, Vec<Effect>) {
+        let (net, mut effects) = self.timeline.inputs(view, segments);
+        if let Some(node) = node {
+            let others = connected_components(net, &effects).into_iter();
+            effects.push(Effect::Down(
+                others.filter(|side| !side.contains(&node)).flatten().collect(),
+            ));
+        }
+        (net, effects)
+    }
+
+    /// Checks that finality advances at some time in the step's window, or stalls throughout it.
+    fn check_finality(&mut self, step: &Step, expect: &Expect, finality: Finality, time: Ms) {
+        let view = Viewpoint::during(step);
+        let (from, to) = self.timeline.window(step, time);
+        let intervals = self.timeline.intervals(view, from, to, None);
+        for node in self.subjects(expect) {
+            let analyze = |segments: &[usize]| {
+                let (net, effects) = self.side_of(node, view, segments);
+                evaluate(net, &effects)
+            };
+            // Each interval with its best and its worst case.
+            let cases: Vec<_> = (intervals.iter())
+                .map(|(_, _, outlook)| (outlook, analyze(&outlook.certain), analyze(&outlook.segments())))
+                .collect();
+            let possible = cases.iter().find(|(_, best, _)| best.liveness != MustHalt);
+            let certain = cases.iter().find(|(_, _, worst)| worst.liveness == MustProgress);
+            let (code, verdict, case) = match (finality, possible, certain) {
+                (Finality::Advances(_), _, Some(_)) | (Finality::Stalls, None, _) => continue,
+                (Finality::Advances(_), None, _) => (code::CONTRADICTION, "cannot pass", cases.last()),
+                (Finality::Stalls, ..) if cases.iter().all(|(_, _, worst)| worst.liveness == MustProgress) => {
+                    (code::CONTRADICTION, "cannot pass", certain)
+                }
+                _ => (code::UNDETERMINED, "may fail", possible),
+            };
+            let Some((outlook, best, worst)) = case else { continue };
+            let (reason, help) = match finality {
+                Finality::Advances(_) => (worst, self.heal_help(outlook, "before this step")),
+                Finality::Stalls => {
+                    let help = "keep more than a third of the stake down or cut off until a later `heal`, or list only \
+                                the nodes without a quorum in `nodes`";
+                    (best, help.to_owned())
+                }
+            };
+            let on = node.map_or(String::new(), |node| {
+                format!(" on `{}`", self.plan.network.nodes[node].name)
+            });
+            let (reason, causes) = (&reason.explanation, self.causes_suffix(outlook));
+            let key = match expect.condition {
+                Condition::Tx { .. } => "expect.tx",
+                _ => "expect.finality",
+            };
+            let message = format!("`{key}` {verdict}{on}: {reason}{causes}");
+            return self.report(step.index, code, message, help);
+        }
+    }
+
+    /// Warns of an `expect.progress` that leaves no time for the slots of the validators that are offline.
+    fn check_pace(&mut self, step: &Step, expect: &Expect, blocks: u64, within: Ms) {
+        let view = Viewpoint::during(step);
+        let (outlook, at_full_pace) = (self.timeline.outlook(view, 0), self.plan.network.block_time * blocks);
+        let time_on = |node| {
+            let (net, effects) = self.side_of(node, view, &outlook.certain);
+            time_at_reduced_pace(net, &effects, at_full_pace)
+        };
+        let needed = self.subjects(expect).into_iter().filter_map(time_on).max();
+        if let Some(needed) = needed.filter(|needed| *needed > within.max(at_full_pace)) {
+            let message = format!(
+                "`expect.progress` may fail: {blocks} blocks take about {needed}, because the slots of offline \
+                 validators stay empty{}",
+                self.causes_suffix(&outlook)
+            );
+            let help = format!("allow {} or more, or expect fewer blocks", needed * 2);
+            self.report(step.index, code::UNDETERMINED, message, help);
+        }
+    }
+}
