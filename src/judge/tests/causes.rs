@@ -24,6 +24,17 @@ fn an_exit_is_reported_with_its_cause_instead_of_the_stack_trace() {
 }
 
 #[test]
+fn an_exit_is_explained_if_the_chain_knows_its_cause() {
+    for (text, is_explained) in [("exited with code", true), ("another cause", false)] {
+        let mut plan = plan(4);
+        plan.network.exit_hints = [(text.to_owned(), "use an older version".to_owned())].into();
+        let mut sim = Sim::begin(&plan);
+        sim.exited(1, false);
+        assert_eq!(sim.findings[0].expected.contains("older version"), is_explained);
+    }
+}
+
+#[test]
 fn startup_failures_distinguish_invalid_from_missing_responses() {
     let mut sim = Sim::begin(&plan(4));
     sim.mode[0] = Mode::Unreachable(RpcFailure::Refused);

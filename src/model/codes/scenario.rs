@@ -245,9 +245,10 @@ codes! {
     WIPE = "scenario/wipe", "data loss is undeclared, or `wipe` is invalid here",
         "`wipe = true` declares that a node loses its data, after which its height may reset. With `persistence = \
          \"ephemeral\"`, it is required on any step that terminates a node's process or pod; with \"memory\", on any \
-         step that terminates its pod; with \"volume\", it is optional on steps that terminate a process. A wiped \
-         validator also loses its signing state (data/priv_validator_state.json in CometBFT). If it restarts while the \
-         same height is still being decided, it may double-sign, which requires `unsafe_double_sign = true`.";
+         step that terminates its pod; with \"volume\", it is optional on steps that terminate a process. A wipe \
+         keeps the signing state (data/priv_validator_state.json in CometBFT, or a chain definition's \
+         `signing_state`). If the chain has none, or the whole volume is lost, a wiped validator may double-sign, \
+         which requires `unsafe_double_sign = true`. That key also deletes a signing state that could be kept.";
     KUBERNETES = "scenario/kubernetes", "a setting is invalid for Kubernetes",
         "Quantities use Kubernetes notation (\"50m\" of CPU, \"128Mi\" of memory). A request must not exceed its \
          limit. Names must be valid Kubernetes names: lower-case letters, digits and dashes.";

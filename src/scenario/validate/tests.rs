@@ -31,6 +31,19 @@ pub(crate) fn load(text: &str) -> Result<Plan, Diagnostics> {
 }
 
 #[test]
+fn a_wipe_keeps_the_signing_state_unless_the_step_gives_it_up() {
+    let kept = |keys: &str| {
+        let text = scenario(&format!("[[steps]]\nrestart = {{ nodes = [\"validator-0\"], {keys} }}"));
+        let plan = load(&text.replace("devnode", "cometbft")).unwrap();
+        plan.faults()
+            .flat_map(|(_, fault)| fault.keep.clone())
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(kept("wipe = true"), ["data/priv_validator_state.json"]);
+    assert!(kept("wipe = true, unsafe_double_sign = true").is_empty());
+}
+
+#[test]
 fn the_delay_of_a_background_step_does_not_end_earlier_faults() {
     let text = scenario(
         r#"
