@@ -1,6 +1,7 @@
 //! The optional parts of a chain. Validation rejects a scenario that needs a capability which its chain lacks.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use trialnet_model::spec::NodeSpec;
 use trialnet_model::upgrade::Proposal;
@@ -97,12 +98,12 @@ pub trait Configuration: Send + Sync {
         format!("{}{path}", crate::genesis::PREFIX)
     }
 
-    /// Checks a scenario's genesis `file`, and copies its settings that validation needs, such as the chain ID, to
-    /// `network`. Settings that `network` already has take precedence.
+    /// Reads a scenario's genesis file at `path` into `network`: the file's text, or its outline if it may be large, and
+    /// the settings that validation needs, such as the chain ID. Settings that `network` already has take precedence.
     ///
     /// # Errors
     /// The reason why the chain cannot start from this file.
-    fn import_genesis(&self, _file: &serde_json::Value, _network: &mut Network) -> Result<(), String> {
+    fn import_genesis(&self, _path: &Path, _network: &mut Network) -> Result<(), String> {
         Err("this chain generates its whole genesis".into())
     }
 }

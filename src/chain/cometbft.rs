@@ -14,6 +14,7 @@
 pub(crate) mod config;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use serde_json::{Value, json};
 use trialnet_model::definition::{Definition, Port};
@@ -204,8 +205,9 @@ impl Configuration for Cometbft {
         key.starts_with(genesis::PREFIX)
     }
 
-    fn import_genesis(&self, file: &Value, network: &mut Network) -> Result<(), String> {
-        genesis::import(file, network);
+    fn import_genesis(&self, path: &Path, network: &mut Network) -> Result<(), String> {
+        let file = genesis::load(path, network, &mut |_, _| false)?;
+        genesis::import(&file, network);
         Ok(())
     }
 }

@@ -18,6 +18,7 @@ mod tx;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
+use std::path::Path;
 
 use detect::{BECH32_PREFIX, BOND_DENOM, DENOM, GAS_PRICE, GOV_VERSION, MINIMUM_GAS_PRICES};
 use fee::{GasPrices, is_denom};
@@ -206,9 +207,8 @@ impl Configuration for CosmosSdk {
         detect::KEYS.contains(&key) || key.starts_with(GENESIS)
     }
 
-    fn import_genesis(&self, file: &Value, network: &mut Network) -> Result<(), String> {
-        super::genesis::import(file, network);
-        import::adopt_denom(file, network)
+    fn import_genesis(&self, path: &Path, network: &mut Network) -> Result<(), String> {
+        import::load(path, network)
     }
 }
 
@@ -312,6 +312,12 @@ fn accounts(plan: &Plan) -> Vec<String> {
     names
 }
 
+/// Returns the number that the chain assigns to the genesis account derived from `name`.
+fn account_number(plan: &Plan, name: &str) -> u64 {
+    let index = accounts(plan).iter().position(|other| other == name);
+    (plan.network.overrides.first_account_number.unwrap_or(0)).saturating_add(index.unwrap_or(0) as u64)
+}
+
 /// Returns the `app.toml` settings that trialnet needs for a node at `ip`. All other keys keep the binary's defaults.
 fn app_defaults(plan: &Plan, ip: Option<IpAddr>) -> Value {
     let ip = ip.unwrap_or(Ipv4Addr::LOCALHOST.into());
@@ -366,10 +372,9 @@ fn transfer(plan: &Plan, from: &str, sequence: u64, memo: &str) -> Vec<u8> {
 
 /// Builds a transaction with one message that the account derived from `name` signs, and whose fee it pays.
 fn sign(plan: &Plan, name: &str, account: &Account, sequence: u64, message: &proto::Any, memo: &str) -> Vec<u8> {
-    let number = accounts(plan).iter().position(|other| other == name);
     let of = SignerData {
         chain_id: &chain_id(plan),
-        number: number.unwrap_or_default() as u64,
+        number: account_number(plan, name),
         sequence,
         prices: GasPrices::of(plan),
     };

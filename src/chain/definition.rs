@@ -180,6 +180,7 @@ pub fn render_network(
     for service in &plan.services {
         rendered.nodes.push(render_initial(service, &described.shared)?);
     }
+    overrides::expand_genesis(&mut rendered.nodes, plan, addresses.scratch.as_deref())?;
     Ok(rendered)
 }
 

@@ -1,6 +1,9 @@
 //! Applies a scenario's genesis file and fields to a JSON genesis, especially to CometBFT's `genesis.json`.
 
+pub(crate) mod outline;
+
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use serde_json::{Value, json};
 use trialnet_model::Network;
@@ -30,17 +33,10 @@ pub(super) fn initial_height(config: &BTreeMap<String, Value>) -> Option<u64> {
 ///
 /// # Errors
 /// If it is not a JSON object, or has a number that would change when the document is written again.
-pub fn parse(text: &[u8]) -> Result<Value, String> {
-    fn find_inexact(value: &Value) -> Option<f64> {
-        match value {
-            Value::Array(list) => list.iter().find_map(find_inexact),
-            Value::Object(table) => table.values().find_map(find_inexact),
-            _ => value.as_f64().filter(|number| value.is_f64() && number.abs() > 1e18),
-        }
-    }
+pub(crate) fn parse(text: &[u8]) -> Result<Value, String> {
     let document = serde_json::from_slice(text).map_err(|error| format!("it is not a JSON object: {error}"));
     let document = Value::Object(document?);
-    match find_inexact(&document) {
+    match find_float(&document, 1e18) {
         Some(number) => Err(format!(
             "trialnet cannot preserve the number {number:e}, which exceeds 64 bits"
         )),
@@ -48,11 +44,43 @@ pub fn parse(text: &[u8]) -> Result<Value, String> {
     }
 }
 
-/// Returns the scenario's genesis file; `null` if it has none.
+/// Returns the first floating-point number in `value` whose magnitude is at least `min`.
+fn find_float(value: &Value, min: f64) -> Option<f64> {
+    match value {
+        Value::Array(list) => list.iter().find_map(|value| find_float(value, min)),
+        Value::Object(table) => table.values().find_map(|value| find_float(value, min)),
+        _ => value.as_f64().filter(|number| value.is_f64() && number.abs() >= min),
+    }
+}
+
+/// Returns the [`outline`] of the scenario's genesis file; `null` if it has none.
 pub(super) fn scenario_file(network: &Network) -> Value {
     let text = network.overrides.genesis_file.as_deref();
     text.and_then(|text| serde_json::from_str(text).ok())
         .unwrap_or_default()
+}
+
+/// Stores the [`outline`] of the genesis file at `path` in `network`, and returns it.
+pub(super) fn load(path: &Path, network: &mut Network, filter: outline::Filter<'_>) -> Result<Value, String> {
+    let (file, source) = outline::read(path, filter).map_err(|error| error.to_string())?;
+    (network.overrides.genesis_file, network.overrides.genesis_source) = (Some(file.to_string()), source);
+    Ok(file)
+}
+
+/// The size in bytes of the largest genesis file that is a template.
+const MAX_TEMPLATE: u64 = 16 << 20;
+
+/// Stores the file at `path` in `network`, to replace the `genesis` file that the chain's definition names. It is a
+/// template unless it is larger than 16 MiB.
+///
+/// # Errors
+/// If the file cannot be read, or is larger and not a JSON object.
+pub fn import_genesis_template(path: &Path, network: &mut Network) -> Result<(), String> {
+    if path.metadata().is_ok_and(|file| file.len() > MAX_TEMPLATE) {
+        return load(path, network, &mut |_, _| false).map(drop);
+    }
+    network.overrides.genesis_file = Some(std::fs::read_to_string(path).map_err(|error| error.to_string())?);
+    Ok(())
 }
 
 /// Copies the chain ID and the initial height of a genesis `file` to `network`, unless it already sets them.
@@ -86,7 +114,7 @@ pub(super) fn merge_file(document: &mut Value, mut file: Value) {
 pub(super) fn set_field(document: &mut Value, path: &str, value: &Value) -> Result<(), PathError> {
     let slot = path::entry(document, PREFIX, &format!("{PREFIX}{path}"))?;
     *slot = match value {
-        Value::Number(number) if slot.is_string() => json!(number.to_string()),
+        Value::Number(number) if slot.is_string() && !outline::is_reference(slot) => json!(number.to_string()),
         _ => value.clone(),
     };
     Ok(())

@@ -39,7 +39,7 @@ pub use capabilities::{
 pub use config::ConfigProblem;
 pub use definition::{next_jobs, parse_definition, render_network};
 use futures::future::BoxFuture;
-pub use genesis::parse as parse_genesis;
+pub use genesis::import_genesis_template;
 pub use keys::{ValidatorKey, validator_key};
 pub use membership::{MembershipMethod, PowerTransactions, ValidatorVotes, power_tx};
 pub use path::PathError;

@@ -55,8 +55,11 @@ pub(crate) fn apply_genesis(
     let failed = |reason: String| ChainError::new("the genesis", reason);
     let missing = || failed(format!("the chain's `files` and `inputs` do not provide {path}"));
     let genesis = find_file(spec, Path::new(path)).ok_or_else(missing)?;
-    if let Some(template) = &overrides.genesis_file {
-        let text = variables.render(template);
+    if let Some(file) = &overrides.genesis_file {
+        let text = match overrides.genesis_source {
+            Some(_) => Ok(file.clone()),
+            None => variables.render(file),
+        };
         genesis.content = text.map_err(|error| error.of("the genesis"))?.into();
     }
     if overrides.genesis_fields.is_empty() {
@@ -69,6 +72,18 @@ pub(crate) fn apply_genesis(
     }
     genesis.content = json_file(&document).into();
     Ok(())
+}
+
+/// Replaces each outline of a large genesis among the files of `specs` with the whole genesis, which it writes to the
+/// `scratch` directory. Without that directory no node will start, so the outlines stay.
+pub(crate) fn expand_genesis(specs: &mut [NodeSpec], plan: &Plan, scratch: Option<&Path>) -> Result<(), ChainError> {
+    let Some((source, scratch)) = plan.network.overrides.genesis_source.as_ref().zip(scratch) else {
+        return Ok(());
+    };
+    let components = specs.iter_mut().flat_map(|spec| &mut spec.components);
+    (components.flat_map(|component| &mut component.files))
+        .try_for_each(|file| genesis::outline::expand(&mut file.content, source, scratch))
+        .map_err(|error| ChainError::new("the genesis", error))
 }
 
 #[cfg(test)]

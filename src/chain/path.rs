@@ -2,6 +2,8 @@
 
 use serde_json::{Map, Value};
 
+use crate::genesis::outline::is_reference;
+
 /// The most segments in a path. Documents are serialized and dropped recursively, so their depth needs a bound.
 const MAX_SEGMENTS: usize = 32;
 
@@ -71,6 +73,14 @@ pub(super) fn entry<'a>(document: &'a mut Value, prefix: &str, key: &str) -> Res
                 });
             }
             *slot = Map::new().into();
+        }
+        // A reference in a list stands for any number of elements, so the later indices are unknown.
+        let elements = slot.as_array().into_iter().flatten();
+        let mut up_to_index = elements.take(index(segment).map_or(0, |at| at.saturating_add(1)));
+        if is_reference(slot) || up_to_index.any(is_reference) {
+            return Err(invalid(format!(
+                "`{parent}` is too large to edit; set it as a whole, or change the genesis file"
+            )));
         }
         slot = match slot {
             Value::Object(table) => table.entry(*segment).or_insert(Value::Null),

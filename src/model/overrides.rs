@@ -1,6 +1,7 @@
 //! The additions of a scenario to the network that its chain generates. They have the same form on every chain.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
@@ -15,8 +16,15 @@ use crate::{Node, NodeName};
 pub struct Overrides {
     /// The chain ID; `None` to derive it from the scenario's name and the seed.
     pub chain_id: Option<String>,
-    /// The text of the scenario's genesis file, if it has one.
+    /// The text of the scenario's genesis file, if it has one. Large parts are references into `genesis_source`.
     pub genesis_file: Option<String>,
+    /// The file that `genesis_file` refers to; `None` if that text is complete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub genesis_source: Option<GenesisSource>,
+    /// The number of trialnet's first account, on a chain that numbers accounts. The genesis file's accounts have the
+    /// lower numbers. `None` without such a file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_account_number: Option<u64>,
     /// Values by dotted path, to set in the genesis after the chain has generated it. Empty for a chain that takes
     /// them as configuration keys.
     pub genesis_fields: BTreeMap<String, Value>,
@@ -41,6 +49,15 @@ impl Overrides {
             .chain(self.groups.get(&node.group))
             .chain(self.upgrades.get(&node.name).into_iter().flatten())
     }
+}
+
+/// A genesis file on the host that is too large for the plan.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GenesisSource {
+    /// The file's absolute path.
+    pub path: PathBuf,
+    /// The file's size in bytes when the scenario was loaded.
+    pub size: u64,
 }
 
 /// Additions to the process of a node that serves RPC requests. All values are templates.

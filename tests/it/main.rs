@@ -20,6 +20,7 @@ mod host;
 mod hostile;
 mod killed;
 mod kubernetes;
+mod large_genesis;
 mod live;
 mod local;
 mod multiple_files;

@@ -10,7 +10,7 @@ use trialnet_model::spec::JobOutput;
 use super::fee::{GasPrices, is_denom};
 use super::governance::VOTING_PERIOD;
 use super::tx::{Candidate, GAS, STAKE, TOKENS_PER_POWER};
-use super::{BOND_DENOM, account, accounts, denom, import, operator};
+use super::{BOND_DENOM, account, account_number, accounts, denom, import, operator};
 use crate::accounts::key_name;
 use crate::keys::ed25519;
 use crate::render::{GENESIS_TIME, genesis_validators};
@@ -41,11 +41,9 @@ pub(super) fn document(plan: &Plan, job: &JobOutput) -> Result<Value, ChainError
     errors.first().map_or(Ok(document), |error| Err(error.clone().into()))
 }
 
-/// Returns the `app_state` of the scenario's genesis file without its validators; `None` if there is no such file.
+/// Returns the `app_state` of the scenario's genesis file, whose validators are unbonded; `None` without such a file.
 fn imported_state(plan: &Plan) -> Option<Value> {
-    let mut state = genesis::scenario_file(&plan.network).get_mut("app_state")?.take();
-    import::prepare_state(&mut state, accounts(plan).len() as u64);
-    Some(state)
+    (genesis::scenario_file(&plan.network).get_mut("app_state")).map(Value::take)
 }
 
 /// Parses an amount such as `5atom,10stake`. Returns the coins in the order of their denominations, as the SDK requires.
@@ -173,7 +171,8 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
     let later: u128 = plan.power_changes().map(|(.., power)| u128::from(power)).sum();
     let mut known = Vec::new();
     let mut balances = Vec::new();
-    for (number, name) in accounts(plan).iter().enumerate() {
+    for name in &accounts(plan) {
+        let number = import::listed_account_number(state, &plan.network, account_number(plan, name));
         let address = account(plan, name).address();
         known.push(json!({
             "@type": "/cosmos.auth.v1beta1.BaseAccount",
@@ -197,9 +196,9 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
             key: &key.public,
             power: node.power,
         };
-        // The operators are the first accounts, in the order of their nodes.
-        let number = plan.node_index(&node.name).filter(|_| numbered).unwrap_or(0);
-        candidate.genesis_tx(&account(plan, &operator(&node.name)), number as u64, &chain)
+        let name = operator(&node.name);
+        let number = if numbered { account_number(plan, &name) } else { 0 };
+        candidate.genesis_tx(&account(plan, &name), number, &chain)
     });
     for (pointer, own) in [("/auth/accounts", &mut known), ("/bank/balances", &mut balances)] {
         own.extend(

@@ -1,17 +1,76 @@
-//! Prepares the application state of a scenario's genesis file, such as an export, for trialnet's validators.
+//! Prepares a scenario's genesis file, such as an export, for trialnet's validators and accounts.
+//!
+//! Trialnet has no keys for the file's validators, so it jails and unbonds them. Their delegations, rewards and signing
+//! records stay valid and are kept. Genesis transactions then create trialnet's validators, as on a new chain, so these
+//! have exactly the declared power and all votes in governance.
 
+use std::path::Path;
+
+use bech32::Bech32;
+use memchr::memmem::Finder;
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 use trialnet_model::Network;
 
 use super::{BOND_DENOM, DENOM};
+use crate::genesis;
 
-/// The modules whose lists describe the validators of the original chain, whose keys trialnet does not have.
-const VALIDATOR_MODULES: [&str; 4] = ["staking", "distribution", "slashing", "evidence"];
-/// The module accounts that hold the stakes and rewards of those validators.
-const POOLS: [&str; 3] = ["bonded_tokens_pool", "not_bonded_tokens_pool", "distribution"];
+/// The addresses of the module accounts that hold the bonded and the other staked tokens, without prefix and checksum.
+const POOLS: [&str; 2] = ["1fl48vsnmsdzcv85q5d2q4z5ajdha8yu3", "1tygms3xhhs3yv487phx3dw4a95jn7t7l"];
+const BONDED: &str = "BOND_STATUS_BONDED";
+
+/// Reads the genesis file at `path` into `network`, and unbonds the file's validators.
+pub(super) fn load(path: &Path, network: &mut Network) -> Result<(), String> {
+    let (number_key, pools) = (Finder::new("\"account_number\""), POOLS.map(Finder::new));
+    let (mut accounts, mut next_number) = (0_u64, 0_u64);
+    let mut file = genesis::load(path, network, &mut |list, text| match list {
+        "app_state.auth.accounts" => {
+            let number = number_key.find(text).and_then(|at| parse_first_number(&text[at..]));
+            accounts += 1;
+            next_number = next_number.max(number.unwrap_or(0).saturating_add(1));
+            false
+        }
+        "app_state.bank.balances" => pools.iter().any(|pool| pool.find(text).is_some()),
+        "app_state.staking.validators" => {
+            let validator: Value = serde_json::from_slice(text).unwrap_or_default();
+            validator["jailed"] != true || validator["status"] == BONDED
+        }
+        _ => false,
+    })?;
+    genesis::import(&file, network);
+    adopt_denom(&file, network)?;
+    let state = &mut file["app_state"];
+    let first_number = if renumbers_accounts(state) {
+        accounts
+    } else {
+        next_number
+    };
+    unbond_validators(state);
+    merge_pools(state).ok_or("the balance of a staking pool is invalid")?;
+    network.overrides.first_account_number = Some(first_number);
+    network.overrides.genesis_file = Some(file.to_string());
+    Ok(())
+}
+
+fn parse_first_number(text: &[u8]) -> Option<u64> {
+    let start = text.iter().position(u8::is_ascii_digit)?;
+    let digits = text[start..].split(|byte| !byte.is_ascii_digit()).next()?;
+    std::str::from_utf8(digits).ok()?.parse().ok()
+}
+
+/// Returns whether `state` is of SDK 0.46 or earlier, which sorts the accounts by number and then closes any gaps.
+fn renumbers_accounts(state: &Value) -> bool {
+    state["gov"]["params"].is_null()
+}
+
+/// Returns the number to list in `state` for one of trialnet's accounts, so that the chain assigns it `number`.
+pub(super) fn listed_account_number(state: &Value, network: &Network, number: u64) -> u64 {
+    let must_sort_last = network.overrides.first_account_number.is_some() && renumbers_accounts(state);
+    number.saturating_add(if must_sort_last { 1 << 62 } else { 0 })
+}
 
 /// Sets the network's `denom` to the staking token of the genesis `file`. Fails if the scenario names another one.
-pub(super) fn adopt_denom(file: &Value, network: &mut Network) -> Result<(), String> {
+fn adopt_denom(file: &Value, network: &mut Network) -> Result<(), String> {
     let denom = file.pointer("/app_state/staking/params/bond_denom");
     let denom = denom.ok_or("it has no `app_state.staking.params.bond_denom`")?;
     let mut given = [DENOM, BOND_DENOM]
@@ -26,45 +85,51 @@ pub(super) fn adopt_denom(file: &Value, network: &mut Network) -> Result<(), Str
     Ok(())
 }
 
-/// Removes the validators from `state`, with their delegations and rewards, and raises each account number by
-/// `reserved`, the number of trialnet's own accounts.
-pub(super) fn prepare_state(state: &mut Value, reserved: u64) {
-    for module in VALIDATOR_MODULES {
-        let fields = state.get_mut(module).and_then(Value::as_object_mut);
-        let lists = fields.into_iter().flat_map(|fields| fields.values_mut());
-        lists.filter_map(Value::as_array_mut).for_each(Vec::clear);
+/// Jails all validators, so that their stake cannot make them active again, and unbonds the bonded ones.
+fn unbond_validators(state: &mut Value) {
+    let validators = state.pointer_mut("/staking/validators").and_then(Value::as_array_mut);
+    for validator in validators.into_iter().flatten().filter(|value| value.is_object()) {
+        validator["jailed"] = true.into();
+        if validator["status"] == BONDED {
+            validator["status"] = "BOND_STATUS_UNBONDED".into();
+        }
     }
     for (pointer, value) in [
-        ("/staking/exported", json!(false)),
+        ("/staking/last_validator_powers", json!([])),
         ("/staking/last_total_power", json!("0")),
-        ("/distribution/fee_pool/community_pool", json!([])),
-        ("/distribution/previous_proposer", json!("")),
-        // The bank module computes an empty supply from the balances.
+        // The bank module computes an empty supply from the balances, which will include trialnet's.
         ("/bank/supply", json!([])),
     ] {
         if let Some(field) = state.pointer_mut(pointer) {
             *field = value;
         }
     }
-    let accounts = state.pointer_mut("/auth/accounts").and_then(Value::as_array_mut);
-    let mut pools = Vec::new();
-    for account in accounts.into_iter().flatten() {
-        renumber(account, reserved);
-        if POOLS.iter().any(|pool| account["name"] == *pool) {
-            pools.extend(account.pointer("/base_account/address").cloned());
-        }
-    }
-    if let Some(balances) = state.pointer_mut("/bank/balances").and_then(Value::as_array_mut) {
-        balances.retain(|balance| !pools.contains(&balance["address"]));
-    }
 }
 
-/// Raises the number of an account by `offset`. Module and vesting accounts keep the number in a nested table.
-fn renumber(account: &mut Value, offset: u64) {
-    for (key, value) in account.as_object_mut().into_iter().flatten() {
-        match value.as_str().and_then(|number| number.parse::<u64>().ok()) {
-            Some(number) if key == "account_number" => *value = number.saturating_add(offset).to_string().into(),
-            _ => renumber(value, offset),
+/// Moves the tokens of the bonded pool to the other pool, because the staking module compares each pool with its
+/// validators' stake. Returns `None` if an address or an amount is invalid.
+fn merge_pools(state: &mut Value) -> Option<()> {
+    let denom = state["staking"]["params"]["bond_denom"].clone();
+    let Some(balances) = state.pointer_mut("/bank/balances").and_then(Value::as_array_mut) else {
+        return Some(());
+    };
+    let is_pool = |balance: &mut Value| {
+        let address = balance["address"].as_str().unwrap_or_default();
+        POOLS.iter().any(|pool| address.contains(pool))
+    };
+    let (mut total, mut prefix) = (0_u128, None);
+    for pool in balances.extract_if(.., is_pool) {
+        prefix = Some(bech32::decode(pool["address"].as_str()?).ok()?.0);
+        for coin in pool["coins"].as_array()? {
+            total = total.checked_add(coin["amount"].as_str()?.parse().ok()?)?;
         }
     }
+    if let Some(prefix) = prefix.filter(|_| total > 0) {
+        let address = bech32::encode::<Bech32>(prefix, &Sha256::digest("not_bonded_tokens_pool")[..20]).ok()?;
+        balances.push(json!({ "address": address, "coins": [{ "denom": denom, "amount": total.to_string() }] }));
+    }
+    Some(())
 }
+
+#[cfg(test)]
+mod tests;

@@ -197,8 +197,11 @@ impl Configuration for Clique {
         genesis::config_key(path)
     }
 
-    fn import_genesis(&self, file: &Value, network: &mut Network) -> Result<(), String> {
-        genesis::import(file, network)
+    fn import_genesis(&self, path: &std::path::Path, network: &mut Network) -> Result<(), String> {
+        let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
+        let file = crate::genesis::parse(text.as_bytes())?;
+        network.overrides.genesis_file = Some(text);
+        genesis::import(&file, network)
     }
 }
 

@@ -23,8 +23,9 @@ fn genesis_of(plan: &Plan) -> Value {
 }
 
 fn import(plan: &mut Plan, file: &Value) -> Result<(), String> {
-    plan.network.overrides.genesis_file = Some(file.to_string());
-    (chain_by_name(&plan.network.chain).configuration()).import_genesis(file, &mut plan.network)
+    let saved = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&saved, file.to_string()).unwrap();
+    (chain_by_name(&plan.network.chain).configuration()).import_genesis(saved.path(), &mut plan.network)
 }
 
 fn settings(level: &str) -> ProcessSettings {
@@ -86,31 +87,26 @@ fn a_cometbft_genesis_keeps_everything_but_its_validators() {
 }
 
 #[test]
-fn an_export_loses_its_validators_and_gains_the_accounts() {
-    let mut plan = plan("cosmos-sdk", 1, 0);
-    (plan.network.overrides.accounts).insert("alice".into(), "5utoken,7stake".into());
-    let mut file = json!({ "app_state": {
-        "auth": { "accounts": [
-            { "address": "user", "account_number": "0" },
-            { "name": "bonded_tokens_pool", "base_account": { "address": "pool", "account_number": "1" } },
-        ] },
-        "bank": { "balances": [{ "address": "pool" }, { "address": "user" }], "supply": [{}] },
-        "staking": { "params": { "bond_denom": "stake" }, "validators": [{}], "exported": true },
-        "genutil": { "gen_txs": [{}, {}] },
-    } });
-    import(&mut plan, &file).unwrap();
-    let state = &genesis_of(&plan)["app_state"];
-    let coins = json!([{ "denom": "stake", "amount": "7" }, { "denom": "utoken", "amount": "5" }]);
-    let alice = json!({ "address": describe_accounts(&plan)[0]["address"], "coins": coins });
-    assert_eq!(
-        state["bank"]["balances"].as_array().unwrap()[1..],
-        [alice, json!({ "address": "user" })]
-    );
-    assert_eq!(state["auth"]["accounts"][3]["base_account"]["account_number"], "3");
-    assert_eq!(state["staking"]["validators"], json!([]));
-    assert_eq!(state["genutil"]["gen_txs"].as_array().unwrap().len(), 1);
-    file["app_state"]["staking"]["params"]["bond_denom"] = json!("uatom");
-    assert!(import(&mut plan, &file).unwrap_err().contains("\"uatom\""));
+fn all_nodes_share_one_copy_of_a_large_genesis() {
+    let (mut plan, directory) = (plan("cometbft", 2, 0), tempfile::tempdir().unwrap());
+    let (source, state) = (directory.path().join("export.json"), json!(vec!["entry"; 10_000]));
+    std::fs::write(&source, json!({ "app_state": state }).to_string()).unwrap();
+    let chain = chain_by_name("cometbft");
+    (chain.configuration().import_genesis(&source, &mut plan.network)).unwrap();
+    assert!(text(&components(&plan)[0], "config/genesis.json").contains(" of genesis.from>"));
+
+    let mut addresses = addresses(&plan);
+    addresses.scratch = Some(directory.path().to_owned());
+    let mut rendered = crate::render_network(chain, &plan, &addresses, &JobOutputs::new()).unwrap();
+    let content = |spec| &find_file(spec, Path::new("config/genesis.json")).unwrap().content;
+    let contents: Vec<_> = rendered.nodes.iter_mut().map(content).collect();
+    assert_eq!(contents[0], contents[1]);
+    let trialnet_model::spec::Content::Path { path, .. } = contents[0] else {
+        panic!("the genesis is in memory")
+    };
+    let genesis: Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
+    assert_eq!(genesis["app_state"], state);
+    assert_eq!(genesis["validators"][1]["name"], "validator-1");
 }
 
 #[test]

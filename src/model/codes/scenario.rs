@@ -63,9 +63,9 @@ codes! {
         "Keys under `config` are the chain's own settings. The adapter validates those that it knows for the nodes' \
          version, so that typos are caught before anything starts.";
     GENESIS = "scenario/genesis", "a genesis file, a genesis field or an account's balance is invalid",
-        "`genesis.from` names a JSON genesis in the chain's own format. The devnode takes none. A Cosmos SDK genesis \
-         must stake `stake`, and an Ethereum genesis must not activate Shanghai. On Kubernetes the file is limited to \
-         1 MiB. A balance is written like \"1000stake,5utoken\" on the Cosmos SDK, and like \"5ether\" on Ethereum.";
+        "`genesis.from` names a JSON genesis in the chain's own format. The devnode takes none. The staking token of a \
+         Cosmos SDK genesis cannot be changed, and a Clique genesis must not activate Shanghai. A balance is written \
+         like \"1000stake,5utoken\" on the Cosmos SDK, and like \"5ether\" on Ethereum.";
     MATRIX = "scenario/matrix", "a matrix produces no runs, or duplicate runs",
         "`[matrix]` runs a file once for each combination of its values: `version = [\"0.38.17\", \"0.38.26\"]`, \
          `\"groups.validator.count\" = [4, 7]`, `seed = [1, 2, 3]`. Valid keys are `seed` and the dotted keys of \

@@ -1,16 +1,17 @@
 //! Validates a scenario's additions to its network: chain ID, accounts, genesis, and `env`, `args` and `files`.
 
 use trialnet_chain::template::{NetworkVariables, Variables, placeholder_addresses};
-use trialnet_chain::{Chain, describe_accounts, ethereum, parse_genesis};
+use trialnet_chain::{Chain, describe_accounts, ethereum, import_genesis_template};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::overrides::ProcessSettings;
-use trialnet_model::{BackendKind, Node};
+use trialnet_model::{Ms, Node};
 
 use super::Checker;
 use crate::raw::{self, At, Config, Named, OptionalKey as _};
 
-/// The size limit of a genesis file on Kubernetes, where it is part of a ConfigMap.
-const MAX_CLUSTER_GENESIS: usize = 1 << 20;
+/// The time that a node may take to load each MiB of a genesis file, and the whole file.
+const LOAD_TIME_PER_MIB: Ms = Ms::secs(3);
+const MAX_LOAD_TIME: Ms = Ms::secs(58 * 60);
 
 impl Checker<'_> {
     /// Validates `chain_id`, `accounts` and `genesis`. Must be called after the network's `config` is in the plan.
@@ -110,26 +111,23 @@ impl Checker<'_> {
 
     /// Reads `genesis.from` into the plan. If `is_generic`, the file is a template.
     fn genesis_file(&mut self, chain: &dyn Chain, from: &At<String>, is_generic: bool) {
-        let path = self.resolve_path(from);
-        let text = std::fs::read_to_string(&path).map_err(|error| error.to_string());
-        let imported = text.and_then(|text| {
-            if self.options.backend == BackendKind::Kubernetes && text.len() > MAX_CLUSTER_GENESIS {
-                return Err("on Kubernetes, a node's files are limited to 1 MiB".to_owned());
-            }
-            if !is_generic {
-                let file = parse_genesis(text.as_bytes())?;
-                chain.configuration().import_genesis(&file, &mut self.plan.network)?;
-            }
-            Ok(text)
-        });
-        match imported {
-            Ok(text) => self.plan.network.overrides.genesis_file = Some(text),
-            Err(reason) => {
-                let message = format!("cannot use the genesis {}: {reason}", path.display());
-                let help = "`trialnet explain scenario/genesis` describes the files that each chain accepts";
-                self.report(code::GENESIS, &from.at, message, "this file", help);
-            }
+        let (path, network) = (self.resolve_path(from), &mut self.plan.network);
+        let imported = if is_generic {
+            import_genesis_template(&path, network)
+        } else {
+            chain.configuration().import_genesis(&path, network)
+        };
+        if let Err(reason) = imported {
+            (network.overrides.genesis_file, network.overrides.genesis_source) = (None, None);
+            let message = format!("cannot use the genesis {}: {reason}", path.display());
+            let help = "`trialnet explain scenario/genesis` describes the files that each chain accepts";
+            self.report(code::GENESIS, &from.at, message, "this file", help);
         }
+        // The defaults grow, because each node loads the genesis before it responds.
+        let size = (self.plan.network.overrides.genesis_source.as_ref()).map_or(0, |source| source.size);
+        let loading = (LOAD_TIME_PER_MIB * (size >> 20)).min(MAX_LOAD_TIME);
+        let timeouts = &mut self.plan.timeouts;
+        (timeouts.start, timeouts.run) = (timeouts.start + loading, timeouts.run + loading);
     }
 
     /// Validates `env`, `args` and `files` of the network, its versions and its groups. Must be called after
@@ -151,6 +149,7 @@ impl Checker<'_> {
         let is_template = (self.chain).is_some_and(|chain| chain.definition(&self.plan.network).genesis.is_some());
         if let Some((from, text)) = from.zip(self.plan.network.overrides.genesis_file.clone())
             && is_template
+            && self.plan.network.overrides.genesis_source.is_none()
         {
             for variables in self.node_variables(|_| true).iter().take(1) {
                 self.check_template(&from.at, variables.render(&text));
