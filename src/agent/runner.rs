@@ -90,6 +90,7 @@ impl Task {
         Self {
             commands: vec![exec.args.clone()],
             env: exec.env.clone(),
+            files: exec.files.clone(),
             directory: directory.to_owned(),
             timeout: exec.timeout,
             ..Self::default()

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use trialnet_model::command::Exec;
 use trialnet_model::spec::NodeSpec;
 use trialnet_model::upgrade::Proposal;
 use trialnet_model::{Load, Ms, Network, Plan};
@@ -19,6 +20,8 @@ pub struct ChainCapabilities {
     pub transactions: Option<&'static dyn Transactions>,
     /// Builds the transactions that deploy and call contracts.
     pub contracts: Option<&'static dyn Contracts>,
+    /// Builds the transactions of `tx` steps that give their messages as JSON.
+    pub messages: Option<&'static dyn Messages>,
     /// How the validator set can be changed while the chain runs.
     pub membership: Option<MembershipMethod>,
     /// Jailing of validators that double-sign or miss too many blocks.
@@ -137,6 +140,23 @@ pub trait Transactions: Send + Sync {
 
     /// Sends the `n`th transaction of a `load` step and returns its hash.
     fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String>;
+
+    /// Returns whether a node's reason for rejecting a transaction, or the log of its failure in a block, shows that
+    /// the transaction was built wrongly. Such a failure is an infrastructure error.
+    fn is_malformed(&self, _log: &str) -> bool {
+        false
+    }
+}
+
+/// Transactions whose messages a scenario gives as JSON, and that the chain's own binary encodes.
+pub trait Messages: Send + Sync {
+    /// Returns the command that encodes the `messages` of the `tx` step `id`. It runs in a node whose binary is
+    /// `program` and whose home directory is `home`.
+    fn encode_command(&self, id: &str, messages: &[serde_json::Value], program: &str, home: &str) -> Exec;
+
+    /// Returns the transaction that this command `printed`, with a fee and the signature of the scenario's account
+    /// `from`. `rpc` is the client of the node that will receive it.
+    fn sign<'a>(&'a self, plan: &'a Plan, from: &'a str, printed: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, Vec<u8>>;
 }
 
 /// Transactions that deploy and call contracts.

@@ -13,6 +13,7 @@ mod fee;
 mod genesis;
 mod governance;
 mod import;
+mod messages;
 mod proto;
 mod tx;
 
@@ -22,6 +23,7 @@ use std::path::Path;
 
 use detect::{BECH32_PREFIX, BOND_DENOM, DENOM, GAS_PRICE, GOV_VERSION, MINIMUM_GAS_PRICES};
 use fee::{GasPrices, is_denom};
+use prost::Message as _;
 use serde_json::{Value, json};
 use trialnet_model::definition::Definition;
 use trialnet_model::membership::{ChangeMethod, PowerChange};
@@ -30,7 +32,7 @@ use trialnet_model::spec::{Addresses, JobOutput};
 use trialnet_model::upgrade::KeyMove;
 use trialnet_model::{Action, Load, Ms, Network, Plan, Step, SyncMode, Version};
 pub(crate) use tx::bech32_address;
-use tx::{Account, Candidate, STAKE, SignerData, restake, send, signed_tx, unjail};
+use tx::{Account, Candidate, STAKE, SignerData, build_tx, restake, send, unjail};
 
 use super::accounts::key_name;
 use super::cometbft::{self, Cometbft, Family};
@@ -59,6 +61,17 @@ const DEFAULT_VERSION: &str = "0.46.16";
 const APP: &str = "app.";
 /// The snapshot interval in blocks, used if any node state-syncs.
 const SNAPSHOT_INTERVAL: i64 = 5;
+/// The SDK's errors about the parts of a transaction that trialnet chooses.
+const MALFORMED: [&str; 7] = [
+    "insufficient fee",
+    "out of gas",
+    "exceeds block max gas",
+    "signature verification failed",
+    "tx parse error",
+    "invalid coin denomination",
+    "memo too large",
+];
+
 static INFO: ChainInfo = ChainInfo {
     consensus: ConsensusModel::Bft,
     install_hint: Some(
@@ -160,6 +173,7 @@ impl Chain for CosmosSdk {
         ChainCapabilities {
             derive_key: Some(ed25519),
             transactions: Some(&Self),
+            messages: Some(&Self),
             membership: Some(MembershipMethod::Transaction(&Self)),
             jailing: Some(&Self),
             governance: Some(&governance::Gov),
@@ -232,6 +246,11 @@ impl Transactions for CosmosSdk {
         let (sender, memo) = (sender(load, n), "x".repeat(load.size));
         let build = move |sequence| transfer(plan, &sender, sequence, &memo);
         Box::pin(send_with_sequence(rpc, n / SENDERS, build))
+    }
+
+    fn is_malformed(&self, log: &str) -> bool {
+        // From its start until its first block, a node verifies every signature against the account number 0.
+        MALFORMED.iter().any(|text| log.contains(text)) && !log.contains("account number (0)")
     }
 }
 
@@ -372,13 +391,18 @@ fn transfer(plan: &Plan, from: &str, sequence: u64, memo: &str) -> Vec<u8> {
 
 /// Builds a transaction with one message that the account derived from `name` signs, and whose fee it pays.
 fn sign(plan: &Plan, name: &str, account: &Account, sequence: u64, message: &proto::Any, memo: &str) -> Vec<u8> {
+    sign_body(plan, name, account, sequence, tx::body(message, memo), tx::gas(memo))
+}
+
+/// Builds a transaction like [`sign`], from an encoded `TxBody` and a gas limit.
+fn sign_body(plan: &Plan, name: &str, account: &Account, sequence: u64, body: Vec<u8>, gas: u64) -> Vec<u8> {
     let of = SignerData {
         chain_id: &chain_id(plan),
         number: account_number(plan, name),
         sequence,
         prices: GasPrices::of(plan),
     };
-    signed_tx(message, memo, account, &of)
+    build_tx(body, gas, account, &of).encode_to_vec()
 }
 
 /// Builds the transaction with which the step `id` changes a validator's voting power.
@@ -679,6 +703,15 @@ mod tests {
             expect_version: DEFAULT_VERSION.into(),
             max_unavailable: None,
         }
+    }
+
+    #[test]
+    fn only_errors_about_trialnets_choices_are_malformed() {
+        let signature = |number| format!("signature verification failed; please verify account number ({number})");
+        assert!(CosmosSdk.is_malformed("insufficient fees; got:  required: 12502stake: insufficient fee"));
+        assert!(CosmosSdk.is_malformed(&signature(3)));
+        assert!(!CosmosSdk.is_malformed(&signature(0)));
+        assert!(!CosmosSdk.is_malformed("spendable balance 1stake is smaller than 2stake: insufficient funds"));
     }
 
     #[test]

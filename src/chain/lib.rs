@@ -34,7 +34,7 @@ use std::fmt;
 pub use accounts::describe_accounts;
 pub use capabilities::{
     Accounts, BalanceQueries, Balances, ChainCapabilities, Configuration, Contracts, GenesisReports, Governance,
-    Jailing, ProposalStatus, StateSync, Transactions, TrustOptions,
+    Jailing, Messages, ProposalStatus, StateSync, Transactions, TrustOptions,
 };
 pub use config::ConfigProblem;
 pub use definition::{next_jobs, parse_definition, render_network};
@@ -53,7 +53,7 @@ use trialnet_model::definition::{Component, Definition};
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::spec::{Addresses, JobOutput, NodeSpec, Port, SOCKETS};
 use trialnet_model::{Ms, Network, Node, NodeName, Plan, Role, Version};
-pub use tx::{SENDERS, load_tx, tx_bytes};
+pub use tx::{SENDERS, load_tx, parse_messages, tx_bytes};
 
 /// The name of the node's port that serves RPC requests.
 pub const RPC: &str = "rpc";

@@ -229,6 +229,20 @@ pub struct Committed {
     pub code: u64,
     /// The number of blocks built on the transaction's block. Always 0 on a chain with instant finality, like CometBFT.
     pub confirmations: u64,
+    /// The application's explanation of a failure; empty if it gives none.
+    pub log: String,
+}
+
+impl Committed {
+    /// Describes a failed execution, such as "at height 7 with code 5: insufficient funds".
+    #[must_use]
+    pub fn describe_failure(&self) -> String {
+        let separator = if self.log.is_empty() { "" } else { ": " };
+        format!(
+            "at height {} with code {}{separator}{}",
+            self.height, self.code, self.log
+        )
+    }
 }
 
 impl RpcError {

@@ -1,6 +1,7 @@
 //! Encoding of the transactions that trialnet sends: `tx` steps, and load for CometBFT's kvstore applications and the
 //! devnode.
 
+use serde_json::Value;
 use sha2::{Digest, Sha256};
 use trialnet_model::membership::PowerChange;
 use trialnet_model::{Action, Call, Load, Plan, Tx, TxBody};
@@ -31,6 +32,7 @@ pub fn tx_bytes(
             let transactions = capabilities.transactions.ok_or_else(|| unsupported("transactions"))?;
             Ok(transactions.text_tx(plan, &tx.id, text))
         }
+        TxBody::Messages(_) => Err(unsupported("encoding messages without a node")),
         TxBody::Code(code) => contract(None, code),
         TxBody::Call(Call { contract: of, input }) => contract(Some(of), input),
         TxBody::Power { validator, power } => {
@@ -41,6 +43,27 @@ pub fn tx_bytes(
             power_tx(chain, plan, keys, &tx.id, &change, version)
         }
     }
+}
+
+/// Returns the messages in the rendered `message` of a `tx` step: a message, a list, or the JSON text of either.
+///
+/// # Errors
+/// If the text is not JSON, there is no message, or one has no type.
+pub fn parse_messages(rendered: Value) -> Result<Vec<Value>, String> {
+    let parsed = match rendered {
+        Value::String(text) => {
+            serde_json::from_str(&text).map_err(|error| format!("`message` is not JSON: {error}"))?
+        }
+        value => value,
+    };
+    let list = match parsed {
+        Value::Array(list) => list,
+        message => vec![message],
+    };
+    if list.is_empty() || !list.iter().all(|message| message["@type"].is_string()) {
+        return Err("`message` must be a table with the key `@type`, or a list of such tables".to_owned());
+    }
+    Ok(list)
 }
 
 /// The transactions of CometBFT's kvstore applications and the devnode, which are plain text.

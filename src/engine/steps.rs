@@ -14,6 +14,7 @@ mod run;
 mod services;
 mod snapshots;
 mod state_sync;
+mod tx_results;
 mod upgrade;
 
 use std::collections::BTreeMap;

@@ -85,7 +85,12 @@ impl Judge {
         for step in 0..self.steps.len() {
             let load = &self.steps[step].load;
             if load.tracked > 0 && load.latencies.is_empty() {
-                self.fail_load(step, "committed", load.describe());
+                let failure = match &self.plan.steps[step].action {
+                    Action::Load(load) => self.txs.get(&load.id).and_then(|tx| tx.failure.as_ref()),
+                    _ => None,
+                };
+                let failure = failure.map(|failure| format!("; {failure}")).unwrap_or_default();
+                self.fail_load(step, "committed", load.describe() + &failure);
             }
         }
     }

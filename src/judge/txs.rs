@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trialnet_model::Ms;
 use trialnet_model::record::TxEvent;
+use trialnet_model::{Action, Condition, Ms, Step};
 
 use crate::expect::conditions::Check;
 use crate::findings::DraftFinding;
@@ -14,6 +14,8 @@ use crate::{Judge, join_list};
 pub(crate) struct TxTrack {
     hash: String,
     refused: Option<String>,
+    /// A description of the failure of the transaction in its block.
+    pub(crate) failure: Option<String>,
     /// The block height and result code that each node reported for the transaction, by node index.
     committed: BTreeMap<usize, (u64, u64)>,
     /// The nodes that have restarted since they reported the commit.
@@ -50,6 +52,12 @@ impl Judge {
                 tx.committed.insert(i, (*height, *code));
                 tx.stale.remove(&i);
             }
+            TxEvent::Failed { reason } => {
+                let observed = format!("the transaction failed {reason}");
+                if tx.failure.replace(observed.clone()).is_none() {
+                    self.report_unexpected_failure(id, observed);
+                }
+            }
             TxEvent::Lost { node } => {
                 let Some(&i) = self.by_name.get(node) else { return };
                 let Some((height, _)) = tx.committed.remove(&i) else {
@@ -64,6 +72,24 @@ impl Judge {
                 let draft = DraftFinding::new("safety/tx-lost", self.now, expected, observed);
                 self.add_finding(draft.on_node(i).at_height(height));
             }
+        }
+    }
+
+    /// Reports that the transaction of the `tx` step `id` failed in its block, unless an `expect.tx` step will do so.
+    fn report_unexpected_failure(&mut self, id: &str, observed: String) {
+        let condition = Condition::Tx { of: id.to_owned() };
+        let expects = |step: &Step| matches!(&step.action, Action::Expect(expect) if expect.condition == condition);
+        let sends = |step: &Step| matches!(&step.action, Action::Tx(tx) if tx.id == id);
+        let steps = &self.plan.steps;
+        if let Some(step) = steps.iter().position(sends).filter(|_| !steps.iter().any(expects)) {
+            let draft = DraftFinding::new(
+                "expect/tx",
+                self.now,
+                format!("transaction \"{id}\" succeeds"),
+                &observed,
+            );
+            self.steps[step].failed = Some(observed);
+            self.add_finding(draft.in_step(step));
         }
     }
 
@@ -107,7 +133,7 @@ impl Judge {
         let Some(tx) = self.txs.get(of) else {
             return format!("\"{of}\" was not sent");
         };
-        if let Some(wrong) = tx.refused.as_ref().or(tx.conflict.as_ref()) {
+        if let Some(wrong) = tx.refused.as_ref().or(tx.conflict.as_ref()).or(tx.failure.as_ref()) {
             return wrong.clone();
         }
         let named = nodes.iter().map(|i| (i, &self.nodes[*i].name));

@@ -96,6 +96,13 @@ pub struct Exec {
     pub args: Vec<String>,
     /// Environment variables, in addition to those of the node's component or of trialnet.
     pub env: BTreeMap<String, String>,
+    /// The files to write first, by their path in the command's working directory.
+    #[serde(
+        default,
+        skip_serializing_if = "BTreeMap::is_empty",
+        with = "crate::spec::base64_files"
+    )]
+    pub files: BTreeMap<String, Vec<u8>>,
     /// The time after which the command and its child processes are killed.
     pub timeout: Ms,
 }

@@ -681,6 +681,11 @@ pub enum TxEvent {
         /// The application's result code; 0 is success.
         code: u64,
     },
+    /// The transaction is in a block, but its execution failed. For a `load` step, this is its first such transaction.
+    Failed {
+        /// The height, the result code and the application's log.
+        reason: String,
+    },
     /// A node that had reported the transaction as committed no longer has it.
     Lost {
         /// The node that lost the transaction.

@@ -158,6 +158,17 @@ pub enum TxBody {
     Code(String),
     /// Calls a contract.
     Call(Call),
+    /// Sends messages of the chain's own modules.
+    Messages(Messages),
+}
+
+/// The messages of one transaction, in the chain's JSON format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Messages {
+    /// The name of the scenario's account that signs the transaction and pays its fee.
+    pub from: String,
+    /// A message, a list of messages, or the JSON text of either. Every string is a template.
+    pub template: serde_json::Value,
 }
 
 /// A contract call.

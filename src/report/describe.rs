@@ -249,6 +249,7 @@ pub fn describe_action(action: &Action) -> String {
                 "give {validator} voting power {power} with a transaction to {}",
                 tx.node
             ),
+            TxBody::Messages(messages) => format!("send a message from {} to {}", messages.from, tx.node),
             TxBody::Code(code) => format!("deploy a contract of {} bytes through {}", code.len() / 2, tx.node),
             TxBody::Call(Call { contract, input: _ }) => {
                 format!("call the contract of step {contract} through {}", tx.node)

@@ -318,10 +318,11 @@ fn describe_tx(view: &View, id: &str, event: &TxEvent) -> Option<String> {
             )
         }
         // Show only the first node's commit; the judge waits for all nodes.
-        TxEvent::Committed { .. } if view.committed.contains(id) => return None,
+        TxEvent::Committed { .. } | TxEvent::Failed { .. } if view.committed.contains(id) => return None,
         TxEvent::Committed { node, height, code } => {
             format!("committed at height {height} on {node}, result code {code}")
         }
+        TxEvent::Failed { reason } => format!("{} {}", paint::warn("FAILED"), ellipsize(reason, DETAIL_WIDTH)),
         TxEvent::Lost { node } => format!("{} on {node}", paint::bad("LOST")),
     })
 }

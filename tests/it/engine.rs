@@ -411,6 +411,26 @@ async fn a_transaction_to_a_hung_node_reports_the_hang() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_transaction_that_fails_in_its_block_is_reported_without_an_expectation() {
+    for (fails, verdict) in [(false, Verdict::Passed), (true, Verdict::ExpectationFailed)] {
+        let tx = Tx {
+            id: "tx".to_owned(),
+            node: "validator-1".to_owned(),
+            body: TxBody::Raw("key=1".to_owned()),
+        };
+        let steps = vec![("", progress(1)), ("tx", Action::Tx(tx)), ("", progress(5))];
+        let ended = run_with(plan(steps), Tamper::None, move |memory, _, event| {
+            if fails && matches!(event, Event::Record(stamped) if stamped.record == Record::Ready) {
+                memory.add_defect("validator-1", NodeDefect::FailsTxs);
+            }
+        })
+        .await;
+        ended.assert_verdict(verdict);
+        assert_eq!(ended.codes(), Vec::from_iter(fails.then_some(("expect/tx", None))));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_memory_backend_refuses_to_start_a_running_node() {
     let ended = run_with(plan(vec![("", progress(2))]), Tamper::None, |memory, _, event| {
         if matches!(event, Event::Record(stamped) if stamped.record == Record::Ready) {

@@ -202,7 +202,7 @@ fn verdict_mismatch(plan: &Plan, defect: Defect, report: &Report) -> Option<Stri
             any(&on(node, late)) || may_lose_quorum(plan, node) && any(&|finding| finding.code == "liveness/stall")
         }
         // The node never has a transaction that is sent later, so the expectation fails instead.
-        Defect::Node(node, NodeDefect::LosesTxs) => {
+        Defect::Node(node, NodeDefect::LosesTxs | NodeDefect::FailsTxs) => {
             // If a fault ends before the timeout of `expect.tx`, the node might only be slow.
             let missing = format!("{}: not committed", plan.network.nodes[node].name);
             let is_inconclusive =

@@ -133,6 +133,8 @@ pub enum NodeDefect {
     Late(u64),
     /// It has lost all transactions.
     LosesTxs,
+    /// The node reports that every transaction has failed in its block, with the log `no funds`.
+    FailsTxs,
     /// The node rejects every transaction.
     RejectsTxs,
 }

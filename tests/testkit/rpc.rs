@@ -226,10 +226,12 @@ impl NodeClient for Rpc {
             let world = self.memory.lock();
             let forgotten = world.has(self.index, NodeDefect::LosesTxs);
             let known = world.txs.get(hash).filter(|at| **at <= height && !forgotten);
+            let fails = world.has(self.index, NodeDefect::FailsTxs);
             Ok(known.map(|at| Committed {
                 height: *at,
-                code: 0,
+                code: fails.into(),
                 confirmations: 0,
+                log: if fails { "no funds" } else { "" }.to_owned(),
             }))
         }
         .boxed()

@@ -47,7 +47,8 @@ impl GasPrices {
     /// Returns the fee for a gas limit, by denomination.
     pub(super) fn fee(&self, gas: u64) -> impl Iterator<Item = (String, u128)> {
         let amount = move |price: &u128| price.saturating_mul(gas.into()).div_ceil(ONE);
-        self.0.iter().map(move |(denom, price)| (denom.clone(), amount(price)))
+        let fee = self.0.iter().map(move |(denom, price)| (denom.clone(), amount(price)));
+        fee.filter(|(_, amount)| *amount > 0)
     }
 }
 

@@ -87,16 +87,14 @@ pub(super) struct SignerData<'a> {
     pub(super) prices: GasPrices,
 }
 
-/// Builds a signed transaction with one message.
-pub(super) fn signed_tx(message: &Any, memo: &str, account: &Account, signer_data: &SignerData<'_>) -> Vec<u8> {
-    build_tx(message, memo, account, signer_data).encode_to_vec()
+/// Encodes the `TxBody` of a transaction with one message.
+pub(super) fn body(message: &Any, memo: &str) -> Vec<u8> {
+    let (messages, memo) = (vec![message.clone()], memo.to_owned());
+    proto::TxBody { messages, memo }.encode_to_vec()
 }
 
-fn build_tx(message: &Any, memo: &str, account: &Account, signer_data: &SignerData<'_>) -> proto::TxRaw {
-    let body = proto::TxBody {
-        messages: vec![message.clone()],
-        memo: memo.to_owned(),
-    };
+/// Builds a signed transaction from an encoded `TxBody`. It pays the fee for `gas_limit`.
+pub(super) fn build_tx(body: Vec<u8>, gas_limit: u64, account: &Account, signer_data: &SignerData<'_>) -> proto::TxRaw {
     let (key, single) = (account.key.compressed_point(), proto::Single { mode: DIRECT });
     let auth_info = proto::AuthInfo {
         signer_infos: vec![proto::SignerInfo {
@@ -105,12 +103,12 @@ fn build_tx(message: &Any, memo: &str, account: &Account, signer_data: &SignerDa
             sequence: signer_data.sequence,
         }],
         fee: proto::Fee {
-            amount: signer_data.prices.fee(gas(memo)).map(coin).collect(),
-            gas_limit: gas(memo),
+            amount: signer_data.prices.fee(gas_limit).map(coin).collect(),
+            gas_limit,
         },
     };
     let document = proto::SignDoc {
-        body: body.encode_to_vec(),
+        body,
         auth_info: auth_info.encode_to_vec(),
         chain_id: signer_data.chain_id.to_owned(),
         account_number: signer_data.number,
@@ -123,7 +121,8 @@ fn build_tx(message: &Any, memo: &str, account: &Account, signer_data: &SignerDa
     }
 }
 
-fn gas(memo: &str) -> u64 {
+/// Returns the gas limit of one of trialnet's own transactions.
+pub(super) fn gas(memo: &str) -> u64 {
     GAS + GAS_PER_BYTE * memo.len() as u64
 }
 
@@ -184,7 +183,7 @@ impl Candidate<'_> {
             sequence: 0,
             prices: GasPrices::default(),
         };
-        let tx = build_tx(&self.message(account), "", account, &signer_data);
+        let tx = build_tx(body(&self.message(account), ""), GAS, account, &signer_data);
         let [rate, max_rate, change] = Self::RATES;
         let public_key = BASE64.encode(account.key.compressed_point());
         json!({
@@ -212,7 +211,7 @@ impl Candidate<'_> {
                     "mode_info": { "single": { "mode": "SIGN_MODE_DIRECT" } },
                     "sequence": "0",
                 }],
-                "fee": { "amount": [], "gas_limit": gas("").to_string(), "payer": "", "granter": "" },
+                "fee": { "amount": [], "gas_limit": GAS.to_string(), "payer": "", "granter": "" },
             },
             "signatures": [BASE64.encode(&tx.signatures[0])],
         })
@@ -248,6 +247,10 @@ pub(super) mod tests {
 
     pub(in crate::cosmos) fn account() -> Account {
         Account::derive(7, "operator", "cosmos")
+    }
+
+    fn signed_tx(message: &Any, memo: &str, account: &Account, signer_data: &SignerData<'_>) -> Vec<u8> {
+        build_tx(body(message, memo), gas(memo), account, signer_data).encode_to_vec()
     }
 
     /// Returns the hash of a signed transaction. `number` is both the account number and the sequence.

@@ -66,6 +66,23 @@ impl CometClient {
         decode_base64(&response.value)
     }
 
+    /// Has a Cosmos SDK application execute a transaction without committing it, and returns the gas that it used.
+    pub(crate) async fn simulate(&self, tx: &[u8]) -> Result<u64, RpcError> {
+        // A transaction can be too long for a URL.
+        let body = request(
+            1,
+            "abci_query",
+            &json!({ "path": "/app/simulate", "data": hex::encode(tx) }),
+        );
+        let Abci::<Query> { response } = self.connection.post_json(&body).await?.decode(parse)?;
+        if response.code.0 != 0 {
+            return Err(RpcError::refused(response.code.0, response.log));
+        }
+        let result: serde_json::Value = from_json(&decode_base64(&response.value)?)?;
+        let used = result["gas_info"]["gas_used"].as_str().and_then(|gas| gas.parse().ok());
+        used.ok_or_else(|| RpcError::invalid_response("the simulation's result has no `gas_used`"))
+    }
+
     /// Queries the application's version if [`Self::with_app_version`] was called, and returns `None` otherwise.
     async fn app_version(&self) -> Result<Option<String>, RpcError> {
         if !self.reports_app_version {
@@ -207,6 +224,7 @@ impl NodeClient for CometClient {
                     height: height.0,
                     code: tx_result.code.0,
                     confirmations: 0,
+                    log: truncate(tx_result.log),
                 })),
                 Err(RpcError::Refused { message, .. }) if message.contains("not found") => Ok(None),
                 Err(error) => Err(error),
@@ -404,6 +422,8 @@ struct TxResult {
 
 #[derive(Deserialize)]
 struct ExecResult {
+    #[serde(default)]
+    log: String,
     #[serde(default)]
     code: Number,
 }

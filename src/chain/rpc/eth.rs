@@ -220,6 +220,7 @@ impl NodeClient for EthClient {
                 // A receipt's status is 1 on success.
                 code: u64::from(receipt.status.0 != 1),
                 confirmations: tip.saturating_sub(height),
+                log: String::new(),
             }))
         })
     }

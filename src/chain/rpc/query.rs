@@ -123,6 +123,7 @@ impl QueryClient {
             height,
             code,
             confirmations: self.status().await?.height.saturating_sub(height),
+            log: String::new(),
         }))
     }
 }

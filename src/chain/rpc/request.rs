@@ -146,6 +146,7 @@ impl Connection {
         let exec = Exec {
             args,
             env: std::collections::BTreeMap::new(),
+            files: std::collections::BTreeMap::new(),
             timeout: self.timeout.into(),
         };
         let not_sent = |reason: String| RpcError::not_sent(format!("cannot run {source}: {reason}"));

@@ -231,6 +231,7 @@ fn format_record(record: &Record) -> Option<String> {
                 "transaction committed at height {height} with code {code}, reported by {node}"
             )),
             TxEvent::Refused { node, reason } => Some(format!("transaction rejected by {node}: {reason}")),
+            TxEvent::Failed { reason } => Some(format!("transaction failed {reason}")),
             TxEvent::Lost { .. } => None,
         },
         Record::InfraError(error) => Some(format!("{}: {error}", error.code())),

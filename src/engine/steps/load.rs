@@ -1,7 +1,7 @@
 //! Sends single transactions and transaction loads, polls until they are committed, and reads account balances.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use futures::future::join_all;
 use tokio::sync::Semaphore;
@@ -20,7 +20,7 @@ use super::membership::Refusal;
 use crate::network::Network;
 
 /// The interval for asking a node whether it has committed a transaction.
-const POLL_INTERVAL: Ms = Ms(100);
+pub(super) const POLL_INTERVAL: Ms = Ms(100);
 /// The interval for checking that a node still reports a committed transaction, which it could lose in a crash.
 const RECHECK_INTERVAL: Ms = Ms::secs(2);
 /// How long after its scheduled end a transaction load may still send transactions that a slow host has delayed.
@@ -47,6 +47,8 @@ pub(crate) struct LoadTracker {
     slots: Arc<Semaphore>,
     /// Cancelled when polling first finds one of the load's transactions committed.
     first_commit: CancellationToken,
+    /// Records only the first of the load's transactions that fails in a block.
+    first_failure: Arc<Once>,
 }
 
 /// How long the responses to a chain definition's transaction lookup may be unusable before the run fails.
@@ -65,12 +67,21 @@ impl Network {
     pub(super) async fn submit_tx(self: &Arc<Self>, tx: &Tx) -> Result<(), StepFailure> {
         let expected = || format!("{} accepts the transaction", tx.node);
         let refused = |refusal: Refusal| StepFailure::unmet("expect/tx-refused", expected(), refusal);
-        let (rpc, bytes) = self.prepare_tx(tx).await.map_err(refused)?;
+        let (rpc, bytes) = if let TxBody::Messages(messages) = &tx.body {
+            let failed = |error: InfraError| StepFailure::infra(error.code(), expected(), error);
+            let signed = Box::pin(self.sign_messages(tx, messages)).await.map_err(failed)?;
+            (&self.rpc[&tx.node], signed)
+        } else {
+            self.prepare_tx(tx).await.map_err(refused)?
+        };
         let node = tx.node.clone();
         let hash = match rpc.send_tx(&bytes).await {
             Ok(hash) => hash,
             // The node did not respond, so it may or may not have the transaction.
             Err(error @ RpcError::Failed { .. }) => return Err(StepFailure::infra(InfraCode::Rpc, expected(), error)),
+            Err(error) if self.is_malformed(&error.to_string()) => {
+                return Err(StepFailure::infra(InfraCode::InvalidTx, expected(), error));
+            }
             Err(error) => {
                 let reason = error.to_string();
                 self.record_tx(&tx.id, TxEvent::Refused { node, reason });
@@ -157,6 +168,7 @@ impl Network {
             match found {
                 Ok(Some(tx @ Committed { height, code, .. })) if committed.is_none() && self.is_final(&tx) => {
                     committed = Some(height);
+                    self.record_tx_failure(&id, &tx);
                     self.record_tx(&id, TxEvent::Committed { node, height, code });
                 }
                 // A node that was wiped or has not caught up does not know it either, so only one that had it counts.
@@ -263,6 +275,7 @@ impl Network {
             load: Arc::new(load.clone()),
             slots: Arc::new(Semaphore::new(TRACKED.1.into())),
             first_commit: CancellationToken::new(),
+            first_failure: Once::new().into(),
         };
         lock(&self.loads).push(tracker.clone());
         let mut last_report = Instant::now();
@@ -299,7 +312,8 @@ impl Network {
         let Some(transactions) = self.chain.capabilities().transactions else {
             return false;
         };
-        let Ok(hash) = transactions.send_load(&self.plan, &tracker.load, &rpc, n).await else {
+        let sent = transactions.send_load(&self.plan, &tracker.load, &rpc, n).await;
+        let Ok(hash) = sent.map_err(|error| self.report_malformed(&tracker.load.id, &error.to_string())) else {
             return false;
         };
         let tracked = tracked && self.plan.network.queries().is_none_or(Queries::can_find_tx);
@@ -334,6 +348,8 @@ impl Network {
                     let after = Ms::from(begun.elapsed());
                     self.engine.record(Record::Committed { id, after });
                     tracker.first_commit.cancel();
+                } else {
+                    tracker.first_failure.call_once(|| self.record_tx_failure(&id, &tx));
                 }
                 return;
             }

@@ -1,20 +1,26 @@
 //! Requests validator set changes one at a time, and waits until each change has taken effect on the chain.
 
+use futures::future::OptionFuture;
 use tokio::time::Instant;
 use trialnet_chain::rpc::{Rpc, RpcError};
 use trialnet_chain::{ChainError, MembershipMethod, ValidatorVotes, power_tx, validator_key};
 use trialnet_judge::Judge;
+use trialnet_model::error::InfraCode;
 use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
 use trialnet_model::record::{MembershipState, Record, RpcFailure};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName};
 
 use super::StepFailure;
+use super::tx_results::wait_for_failure;
 use crate::network::Network;
 
 /// The interval for asking Clique validators again to vote for a validator set change. A validator that was down missed
 /// the request, and one that restarted has forgotten it.
 const VOTE_INTERVAL: Ms = Ms::secs(2);
+
+/// The nodes that received the request for a validator set change, and the hash of its transaction if that is known.
+type Request = (Vec<NodeName>, Option<String>);
 
 /// The reason why a transaction or a vote was not sent or not accepted.
 #[derive(Debug, thiserror::Error)]
@@ -58,12 +64,20 @@ impl Network {
     pub(super) async fn change_membership(&self, membership: &Membership) -> Result<(), StepFailure> {
         let deadline = Instant::now() + membership.within.duration();
         for change in &membership.changes {
+            let mut failure = None;
             // The chain jails validators on its own.
             if membership.by != ChangeMethod::Jail {
-                let through = self.request_change(membership, change).await?;
+                let (through, hash) = self.request_change(membership, change).await?;
+                let sent = through.first().map(|node| &self.rpc[node]).zip(hash);
+                failure = sent.map(|(rpc, hash)| async move { wait_for_failure(rpc, &hash).await });
                 self.record_change(membership, change, MembershipState::Requested { through });
             }
-            let height = self.wait_for_change(membership, change, deadline).await;
+            let height = tokio::select! {
+                height = self.wait_for_change(membership, change, deadline) => height,
+                Some(tx) = OptionFuture::from(failure) => {
+                    return Err(self.blame_refusal(change, format!("the transaction failed {}", tx.describe_failure())));
+                }
+            };
             // Leftover votes would re-add a validator that is removed later.
             self.discard_votes(membership, change).await;
             let Some(height) = height else {
@@ -131,22 +145,28 @@ impl Network {
     }
 
     /// Requests a voting power change by transaction or by votes, depending on the chain. Returns the nodes that
-    /// received the request.
-    async fn request_change(
-        &self,
-        membership: &Membership,
-        change: &PowerChange,
-    ) -> Result<Vec<NodeName>, StepFailure> {
+    /// received the request, and the hash of the transaction if it is known.
+    async fn request_change(&self, membership: &Membership, change: &PowerChange) -> Result<Request, StepFailure> {
         let result = match self.chain.capabilities().membership {
             Some(MembershipMethod::Transaction(_)) => self.send_change(membership, change).await,
-            Some(MembershipMethod::Votes(votes)) => self.vote(votes, membership, change).await,
+            Some(MembershipMethod::Votes(votes)) => {
+                (self.vote(votes, membership, change).await).map(|through| (through, None))
+            }
             None => Err(Refusal::Unsupported),
         };
+        result.map_err(|refusal| self.blame_refusal(change, refusal.to_string()))
+    }
+
+    /// Returns the failure of a step whose request was rejected, or failed in a block, for this `reason`.
+    fn blame_refusal(&self, change: &PowerChange, reason: String) -> StepFailure {
         let expected = format!(
             "a node accepts the request to change the validator set so that {}",
             describe_change(change)
         );
-        result.map_err(|refusal| StepFailure::unmet("membership/refused", expected, refusal))
+        if self.is_malformed(&reason) {
+            return StepFailure::infra(InfraCode::InvalidTx, expected, reason);
+        }
+        StepFailure::unmet("membership/refused", expected, reason)
     }
 
     fn record_change(&self, membership: &Membership, change: &PowerChange, state: MembershipState) {
@@ -160,7 +180,7 @@ impl Network {
 
     /// Sends a voting power transaction to the first node that accepts it, and returns that node. A transaction that
     /// may have arrived is never resent, because a duplicate removal would halt every CometBFT node.
-    async fn send_change(&self, membership: &Membership, change: &PowerChange) -> Result<Vec<NodeName>, Refusal> {
+    async fn send_change(&self, membership: &Membership, change: &PowerChange) -> Result<Request, Refusal> {
         self.wait_for_pending_power(&change.validator).await?;
         let mut refusal = Refusal::NoNode;
         for (node, rpc) in self.request_targets(membership) {
@@ -180,9 +200,11 @@ impl Network {
                 &version,
             );
             match rpc.send_tx(&bytes?).await {
-                Ok(_) => return Ok(vec![node.clone()]),
+                Ok(hash) => return Ok((vec![node.clone()], Some(hash))),
                 // The request may still have arrived; the validator set will show that.
-                Err(RpcError::Failed { cause, .. }) if cause != RpcFailure::Refused => return Ok(vec![node.clone()]),
+                Err(RpcError::Failed { cause, .. }) if cause != RpcFailure::Refused => {
+                    return Ok((vec![node.clone()], None));
+                }
                 Err(error @ RpcError::Failed { .. }) => refusal = Refusal::on_node(node, error),
                 Err(refused) => return Err(Refusal::on_node(node, refused)),
             }

@@ -112,7 +112,12 @@ impl Network {
             env.insert(name.clone(), variables.render(template)?);
         }
         let (args, timeout) = (variables.render_args(&run.command)?, run.timeout);
-        Ok(Exec { args, env, timeout })
+        Ok(Exec {
+            args,
+            env,
+            files: BTreeMap::new(),
+            timeout,
+        })
     }
 
     /// Adds this network's environment variables to `env`, with `prefix` after `TRIALNET_`. `RPC` is that of `rpc_node`.

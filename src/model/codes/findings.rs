@@ -268,7 +268,8 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "expect/tx",
         "a transaction was not committed as expected",
-        "The transaction must be committed with code 0, at the same height, on every checked node.",
+        "The transaction must be committed with code 0, at the same height, on every checked node. A transaction that \
+         fails in its block is reported even if no step expects it.",
     ),
     (
         "expect/balances",

@@ -102,6 +102,10 @@ infra_codes! {
         "A step's request got no valid response, although the node responds to other requests. If the node of a `tx` \
          step does not respond at all and no fault explains it, the unresponsive node is reported instead of this \
          error. An `expect.rpc` or `expect.metric` step also reports a response that is too large for trialnet.";
+    InvalidTx = "infra/invalid-tx", "trialnet could not build a valid transaction",
+        "The chain's binary cannot encode the `message` of a `tx` step, or a node rejected a transaction because of its \
+         fee, gas limit, signature or encoding. The finding has the reason. On a Cosmos SDK chain, correct the message, \
+         or set `gas_price`, `denom` or `bech32_prefix` in `[network.config]`.";
     FaultFailed = "infra/fault-failed", "a fault could not be injected or verified",
         "The step fails at that point. The finding has the last result of the injector or the probe.";
     KeyNotMoved = "infra/key-not-moved", "a validator's key could not be moved to another node",

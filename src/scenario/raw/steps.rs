@@ -308,6 +308,11 @@ tables! {
         call: String,
         /// Call data for `call`, as hex with a `0x` prefix. Default: empty.
         input: String,
+        /// Cosmos SDK: a message of any module, as a table with the key `@type`; a list of messages; or the JSON text
+        /// of either. Strings are templates. Requires `from`.
+        message: serde_json::Value,
+        /// The account in `network.accounts` that signs `message` and pays the fee.
+        from: String,
         /// The node that receives the transaction. Default: the first started node without an active fault.
         node: String,
     }

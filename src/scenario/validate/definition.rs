@@ -436,6 +436,14 @@ impl Checker<'_> {
 
     /// Rejects the key at `at` if trialnet cannot build transactions for the scenario's chain.
     pub(super) fn require_transactions(&mut self, at: &Span) -> Option<()> {
+        if self.chain.is_some_and(|chain| chain.capabilities().messages.is_some()) {
+            let message = "trialnet has no funded account on the chain of attached pods";
+            self.forbid_attached(
+                at,
+                message,
+                "send transactions with the chain's own tool in a `run` step",
+            )?;
+        }
         if self.plan.network.queries().is_some_and(Queries::signs_ethereum_txs) {
             return self.require_funded_senders(at);
         }

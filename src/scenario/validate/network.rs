@@ -32,8 +32,14 @@ impl Checker<'_> {
     pub(super) fn network(&mut self, network: &At<raw::Network>, versions: Option<&At<Named<raw::Version>>>) {
         let (attach, config) = (&network.attach, network.config.as_ref());
         self.plan.network.attach = attach.as_ref().and_then(|attach| self.attach(attach));
-        self.forbid_configuring_attached(&network.present);
         let definition = network.chain.as_ref().and_then(|chain| self.select_chain(chain));
+        // Keys such as an address prefix describe the chain, and do not configure its nodes.
+        let described = self.chain.map(|chain| chain.info().detected_keys).unwrap_or_default();
+        let mut keys = config.iter().flat_map(|config| &config.value.0);
+        let configures = keys.any(|(key, _)| !described.contains(&key.as_str()));
+        let mut present = network.present.clone();
+        present.0.retain(|(key, _)| configures || key != "config");
+        self.forbid_configuring_attached(&present);
         if let Some(time) = self.duration_in_range(network.block_time.as_ref(), Ms(50), Ms::secs(60)) {
             self.plan.network.block_time = time;
         }

@@ -2,8 +2,10 @@
 
 use trialnet_chain::Queries;
 use trialnet_chain::ethereum::{GENESIS_ALLOC, NETWORK_ID};
+use trialnet_chain::parse_messages;
+use trialnet_chain::template::PLACEHOLDER;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Call, Condition, Load, Step, Tx, TxBody};
+use trialnet_model::{Action, Call, Condition, Load, Messages, Step, Tx, TxBody};
 
 use super::{Checker, RefKind, StepContext};
 use crate::diag::{Problem, Span};
@@ -73,21 +75,33 @@ impl Checker<'_> {
         self.require_transactions(&ctx.key)?;
         let input = tx.input.as_ref();
         self.check_call_input(input, &tx.present)?;
-        let body = match tx.present.among(&["value", "power", "code", "call"]).as_slice() {
+        let body = match tx
+            .present
+            .among(&["value", "power", "code", "call", "message"])
+            .as_slice()
+        {
             [("value", _)] => tx.value.value.as_ref().and_then(|value| self.tx_value(value)),
             [("power", _)] => tx.power.as_ref().and_then(|power| self.tx_power(power)),
             [("code", _)] => tx.code.as_ref().and_then(|code| self.tx_code(code)),
+            [("message", _)] => tx
+                .message
+                .as_ref()
+                .and_then(|message| self.tx_messages(message, tx.from.as_ref())),
             [_] => (tx.call.as_ref()).and_then(|call| self.contract_call(call, input).map(TxBody::Call)),
             several => {
                 let message = match several {
-                    [] => "`tx` requires one of `value`, `power`, `code` or `call`",
-                    _ => "`value`, `power`, `code` and `call` are mutually exclusive",
+                    [] => "`tx` requires one of `value`, `power`, `message`, `code` or `call`",
+                    _ => "`value`, `power`, `message`, `code` and `call` are mutually exclusive",
                 };
                 let help = "write `tx = { value = \"key=value\" }` or `tx = { power = { validator = \"validator-0\", \
                             to = 20 } }`";
                 self.reject(code::TX, &ctx.key, message, "in this `tx`", help)
             }
         };
+        if let Some(from) = tx.from.as_ref().filter(|_| !tx.present.has("message")) {
+            let help = "add `message`, or remove `from`";
+            return self.reject(code::TX, &from.key, "`from` requires `message`", "no effect", help);
+        }
         let node = match &tx.node {
             Some(name) => {
                 let node = self.resolve_node(name)?;
@@ -162,6 +176,33 @@ impl Checker<'_> {
         let help = "use printable ASCII with exactly one `=` and no spaces, `:` or quotes; to change a validator, use \
                  `power`";
         self.reject(code::TX, &value.at, message, "expected `key=value`", help)
+    }
+
+    /// Validates `tx.message` and `tx.from`. Only the chain's binary can check the fields of a message.
+    fn tx_messages(&mut self, message: &At<serde_json::Value>, from: Option<&At<String>>) -> Option<TxBody> {
+        if self.chain?.capabilities().messages.is_none() {
+            let help = "send a `value`, or call the chain's own tool in a `run` step";
+            return self.reject_on_chain(&message.key, "this chain does not take messages as JSON", help);
+        }
+        let rendered = self.check_template(&message.at, self.step_variables(None)?.render_json(message))?;
+        let is_complete = !rendered.as_str().is_some_and(|text| text.contains(PLACEHOLDER));
+        if let Some(reason) = parse_messages(rendered).err().filter(|_| is_complete) {
+            let help = "write `message = { \"@type\" = \"/cosmos.bank.v1beta1.MsgSend\", … }`";
+            return self.reject(code::TX, &message.at, reason, "invalid message", help);
+        }
+        let accounts = &self.plan.network.overrides.accounts;
+        let Some(from) = from.filter(|from| accounts.contains_key(&from.value)) else {
+            let (at, text) = (
+                from.map_or(&message.key, |from| &from.at),
+                "`from` must name the account that signs",
+            );
+            let help = "declare `accounts.alice = \"1000000stake\"` in `[network]`, and set `from = \"alice\"`";
+            return self.reject(code::TX, at, text, "no such account", help);
+        };
+        Some(TxBody::Messages(Messages {
+            from: from.value.clone(),
+            template: message.value.clone(),
+        }))
     }
 
     fn tx_power(&mut self, power: &At<raw::TxPower>) -> Option<TxBody> {

@@ -11,7 +11,15 @@ use trialnet_model::command::{Exec, ExecOutput, Exit};
 async fn run_script(script: &str, timeout: Ms, directory: &Path) -> ExecOutput {
     let args = ["sh", "-c", script].map(str::to_owned).into();
     let env = BTreeMap::new();
-    let task = Task::from_exec(&Exec { args, env, timeout }, directory);
+    let task = Task::from_exec(
+        &Exec {
+            args,
+            env,
+            files: BTreeMap::new(),
+            timeout,
+        },
+        directory,
+    );
     let exe = Path::new(env!("CARGO_BIN_EXE_trialnet"));
     run_on_host(exe, "commands-test", task).await.unwrap().last
 }

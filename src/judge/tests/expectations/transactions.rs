@@ -36,6 +36,14 @@ fn a_transaction_is_committed_once_and_everywhere() {
     });
     assert!(matches!(outcome, StepOutcome::Failed(_)), "{outcome:?}");
     assert!(report.findings[0].observed.contains("code 2"));
+    // The finding has the application's log.
+    let (_, report) = run_expectation(&plan, 200, |sim| {
+        let reason = "at height 3 with code 5: insufficient funds".to_owned();
+        let (id, event) = ("t".to_owned(), TxEvent::Failed { reason });
+        sim.push(Record::Tx { id, event });
+        commit(sim, 1, 3, 5);
+    });
+    assert!(report.findings[0].observed.contains("insufficient funds"));
 }
 
 #[test]
