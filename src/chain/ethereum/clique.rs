@@ -79,6 +79,7 @@ static INFO: ChainInfo = ChainInfo {
     ],
     exit_hints: &[
         ("flag provided but not defined: -mine", CLIQUE_REMOVED),
+        ("`Etherbase' in miner.Config cannot be set", CLIQUE_REMOVED),
         ("only PoS networks are supported", CLIQUE_REMOVED),
         ("'terminalTotalDifficulty' is not set", CLIQUE_REMOVED),
     ],
