@@ -266,7 +266,14 @@ impl Judge {
             let missing = join_list(missing.into_iter().map(|i| self.nodes[i].describe()));
             return Some(format!("responses from {missing}"));
         }
-        (self.heights.quorum == 0).then(|| format!("the first block; {}", self.describe_heights()))
+        if self.heights.quorum == 0 {
+            return Some(format!("the first block; {}", self.describe_heights()));
+        }
+        // A node reports the first block before it writes the genesis state to disk, and does not respond meanwhile.
+        let (network, first) = (&self.plan.network, self.plan.network.initial_height.unwrap_or(1));
+        let is_loading = |i: usize| auto(&i) && self.nodes[i].max_height <= first;
+        (network.overrides.genesis_source.is_some() && (0..network.nodes.len()).any(is_loading))
+            .then(|| format!("the second block of every node; {}", self.describe_heights()))
     }
 
     /// Updates the state from a record of something observed, such as a poll result or a log line. Ignores other

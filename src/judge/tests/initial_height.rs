@@ -55,3 +55,20 @@ fn a_node_without_a_block_lags_by_the_blocks_that_exist() {
         assert!(behind < 40, "{lag:?}");
     }
 }
+
+#[test]
+fn a_network_with_a_large_genesis_is_ready_once_every_node_has_the_second_block() {
+    let mut plan = plan(4);
+    plan.network.initial_height = Some(FIRST);
+    plan.network.overrides.genesis_source = Some(trialnet_model::overrides::GenesisSource {
+        path: "/export.json".into(),
+        size: 1 << 30,
+    });
+    let mut sim = Sim::begin(&plan);
+    for (i, height) in [FIRST + 1, FIRST + 1, FIRST + 1, FIRST].into_iter().enumerate() {
+        sim.sample(i, height);
+    }
+    assert!(sim.judge.waiting_for_ready().unwrap().contains("second block"));
+    sim.sample(3, FIRST + 1);
+    assert!(sim.judge.is_ready());
+}
