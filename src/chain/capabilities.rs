@@ -207,29 +207,38 @@ pub trait GenesisReports: Send + Sync {
 
 /// On-chain voting on software upgrades.
 pub trait Governance: Send + Sync {
-    /// Returns the length of the voting period.
-    fn voting_period(&self, network: &Network) -> Ms;
+    /// Returns the length of the voting period of a regular or an `expedited` proposal.
+    fn voting_period(&self, network: &Network, expedited: bool) -> Ms;
 
-    /// Submits `proposal` to the chain, for the upgrade step with the ID `step`.
-    fn propose<'a>(&'a self, plan: &'a Plan, step: &'a str, proposal: &'a Proposal, rpc: &'a Rpc) -> RpcFuture<'a, ()>;
+    /// Submits `proposal`, whose height is absolute, for the step with the ID `step`. Returns the transaction's hash.
+    fn propose<'a>(
+        &'a self,
+        plan: &'a Plan,
+        step: &'a str,
+        proposal: &'a Proposal,
+        rpc: &'a Rpc,
+    ) -> RpcFuture<'a, String>;
 
-    /// Votes for the proposal of the upgrade step `step`, from the account of every node's operator.
-    fn vote<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, ()>;
+    /// Returns the ID that the chain gave to the proposal of the committed transaction with this `hash`.
+    fn proposal_id<'a>(&'a self, hash: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, u64>;
 
-    /// Queries a node for the status of the proposal of the upgrade step `step`. Fails with
-    /// [`RpcError::Refused`](crate::rpc::RpcError::Refused) if the node does not know the proposal yet.
-    fn proposal_status<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, ProposalStatus>;
+    /// Votes for the proposal `id` from the account of every operator that has a stake at the step `step`. Returns the
+    /// hashes of the transactions.
+    fn vote<'a>(&'a self, plan: &'a Plan, step: &'a str, id: u64, rpc: &'a Rpc) -> RpcFuture<'a, Vec<String>>;
+
+    /// Queries a node for the status of the proposal `id`.
+    fn proposal_status<'a>(&'a self, id: u64, rpc: &'a Rpc) -> RpcFuture<'a, ProposalStatus>;
 }
 
 /// The status of a governance proposal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProposalStatus {
     /// The proposal is in its voting period.
     Open,
     /// The proposal passed.
     Passed,
     /// The proposal did not pass, for the given reason.
-    Failed(&'static str),
+    Failed(String),
 }
 
 /// A function that returns the configuration keys that make a node use state sync.

@@ -82,12 +82,14 @@ static INFO: ChainInfo = ChainInfo {
         "CONSENSUS FAILURE!!!",
         "wrong Block.Header",
         "NEEDED at height",
+        "halt per configuration",
         "BINARY UPDATED BEFORE TRIGGER",
         "failed to load latest version",
     ],
     peer_exchange_key: Some(cometbft::PEX),
     detected_keys: &detect::KEYS,
     halt_key: Some("app.halt-height"),
+    halt_messages: &["NEEDED at height: {height}:", "halt per configuration height {height} "],
     metrics_key: Some(cometbft::METRICS_KEY),
     files_moved_with_key: Some(&[cometbft::SIGNING_STATE_FILE]),
     template: Some(include_str!("starter/cosmos-sdk.toml")),
@@ -413,16 +415,8 @@ fn staking_tx(plan: &Plan, id: &str, PowerChange { validator, power }: &PowerCha
     let step_index = plan.steps.iter().position(|step| has_action_id(step, id));
     let step_index = step_index.unwrap_or(plan.steps.len());
     let owner = owner_of_key(plan, validator, step_index);
-    let in_genesis = genesis_validators(plan).find(|node| node.name == owner);
-    // Key moves and jailing keep the stake and involve no transaction.
-    let sends_tx =
-        |step: &Step| !matches!(step.action, Action::Upgrade(_)) && change_method(step) != ChangeMethod::Jail;
-    let earlier: Vec<u64> = (plan.power_changes())
-        .filter(|(step, ..)| step.index < step_index && sends_tx(step))
-        .filter(|(step, node, _)| owner_of_key(plan, node, step.index) == owner)
-        .map(|(.., power)| power)
-        .collect();
-    let before = earlier.last().copied().or(in_genesis.map(|node| node.power));
+    let earlier = staked_powers(plan, owner, step_index);
+    let before = earlier.last().copied();
     let name = operator(owner);
     let account = account(plan, &name);
 
@@ -436,10 +430,29 @@ fn staking_tx(plan: &Plan, id: &str, PowerChange { validator, power }: &PowerCha
         }
         .message(&account),
     };
-    // Every operator votes on each plan.
-    let voted = plan.proposals().filter(|(step, ..)| step.index < step_index).count();
-    let sequence = (earlier.len() + voted) as u64 + u64::from(in_genesis.is_some());
+    let has_voted = |step: &Step| step.index < step_index && has_stake(plan, owner, step.index);
+    let sequence = (earlier.len() + plan.proposals().filter(|(step, ..)| has_voted(step)).count()) as u64;
     sign(plan, &name, &account, sequence, &message, "")
+}
+
+/// Returns the voting power after each staking transaction that the operator of `owner` has sent before the step with
+/// index `before`, starting with its genesis transaction.
+fn staked_powers(plan: &Plan, owner: &str, before: usize) -> Vec<u64> {
+    let in_genesis = genesis_validators(plan).find(|node| node.name == owner);
+    // Key moves and jailing keep the stake and involve no transaction.
+    let sends_tx =
+        |step: &Step| !matches!(step.action, Action::Upgrade(_)) && change_method(step) != ChangeMethod::Jail;
+    let later = (plan.power_changes())
+        .filter(|(step, ..)| step.index < before && sends_tx(step))
+        .filter(|(step, node, _)| owner_of_key(plan, node, step.index) == owner)
+        .map(|(.., power)| power);
+    in_genesis.map(|node| node.power).into_iter().chain(later).collect()
+}
+
+/// Returns whether the operator of `owner` has a stake at the step with index `step`. Only such operators vote, because
+/// some chains refuse other votes.
+fn has_stake(plan: &Plan, owner: &str, step: usize) -> bool {
+    staked_powers(plan, owner, step).last().is_some_and(|power| *power > 0)
 }
 
 /// Returns the method by which a step changes the validator set; `Request` for any step that does not choose one.
@@ -691,6 +704,7 @@ mod tests {
                 power: 10,
             }),
             halt: None,
+            halt_messages: Vec::new(),
             proposal: None,
             strategy: Strategy::AllAtOnce,
             batches: Vec::new(),

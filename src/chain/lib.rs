@@ -178,8 +178,12 @@ pub struct ChainInfo {
     pub exit_hints: &'static [(&'static str, &'static str)],
     /// A name that the chain had before another chain took it. Used only to explain the errors of old scenarios.
     pub former_name: Option<&'static str>,
-    /// The configuration key that sets a block height at which a node exits with code 0; `None` if the chain has none.
+    /// The configuration key that sets a block height at which a node halts; `None` if the chain has none. The node
+    /// must exit with code 0, or log one of [`Self::halt_messages`].
     pub halt_key: Option<&'static str>,
+    /// The texts of which a node logs one when it refuses to execute the block at its halt height or at the height of
+    /// an upgrade plan. `{height}` stands for that height. The line must also match [`Self::fatal_log_patterns`].
+    pub halt_messages: &'static [&'static str],
     /// The boolean configuration key that turns on the port [`prometheus::METRICS`]. An `expect.metric` sets it.
     pub metrics_key: Option<&'static str>,
     /// The files that must be moved too when a consensus key moves to another node. `None` if the chain does not
@@ -218,6 +222,7 @@ impl ChainInfo {
             exit_hints: &[],
             former_name: None,
             halt_key: None,
+            halt_messages: &[],
             metrics_key: None,
             files_moved_with_key: None,
             supports_external_app: false,

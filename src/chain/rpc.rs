@@ -288,7 +288,7 @@ impl RpcError {
         Self::invalid_response(format!("`{}` is not {expected}", json::truncate(value.to_string())))
     }
 
-    fn refused(code: impl TryInto<i64>, message: String) -> Self {
+    pub(super) fn refused(code: impl TryInto<i64>, message: String) -> Self {
         let (code, message) = (code.try_into().unwrap_or(i64::MAX), json::truncate(message));
         Self::Refused { code, message }
     }

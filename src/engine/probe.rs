@@ -124,7 +124,7 @@ impl<E: Display> From<TimedOut<E>> for ProbeFailure {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{last} (after {timeout})")]
 pub(crate) struct TimedOut<E> {
-    last: E,
+    pub(crate) last: E,
     timeout: Ms,
 }
 

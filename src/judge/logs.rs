@@ -36,6 +36,14 @@ pub(crate) enum LogStatus {
     Incomplete(String),
 }
 
+impl Logs {
+    /// Returns the last matching line of node `i` for each pattern.
+    pub(crate) fn last_matches(&self, i: usize) -> impl Iterator<Item = &str> {
+        let own = self.matches.iter().filter(move |((_, node), _)| *node == i);
+        own.map(|(_, (_, line))| line.as_str())
+    }
+}
+
 impl Judge {
     /// Stores a log line of node `i` that matched `pattern`. A pattern that no `expect.log` uses comes from the chain
     /// adapter and indicates a fatal error.
@@ -47,6 +55,7 @@ impl Judge {
             self.logs.fatal_lines.push((at, i, line.to_owned()));
         }
         self.logs.matches.insert((pattern.to_owned(), i), (at, line.to_owned()));
+        self.attribute_configured_halt(i);
     }
 
     /// Returns the last log line of node `i` that matches `pattern`, unless the line is too old to count for `step`.

@@ -24,6 +24,8 @@ pub(crate) struct NodeTrack {
     pub(crate) started: bool,
     /// Whether the node's process is running; `None` until the backend reports it.
     pub(crate) alive: Option<bool>,
+    /// When a process of the node was last started.
+    pub(crate) process_started: Ms,
     /// When the node's process last exited, if no poll had succeeded in the `MAX_GAP` before. Its last height is then
     /// unknown.
     pub(crate) exited_unobserved: Option<Ms>,

@@ -49,7 +49,7 @@ impl Judge {
     }
 
     fn on_unrequested_exit(&mut self, i: usize, exit: &str) {
-        self.attribute_halt_exit(i);
+        self.attribute_configured_halt(i);
         // A corrupted node that fails to start counts against the chain, even while the fault that held it down is
         // being reverted.
         if self.is_exit_excused(i) && self.nodes[i].corruption != Corruption::Started {
@@ -91,6 +91,7 @@ impl Judge {
         let (had_crashed, is_service) = (self.nodes[i].crashed, self.is_service(i));
         let node = &mut self.nodes[i];
         node.alive = Some(true);
+        node.process_started = self.now;
         node.restarted = generation > 1;
         node.crashed = false;
         node.exit_code = None;

@@ -123,6 +123,9 @@ impl Judge {
                 report.verified_ms = Some(now_ms);
                 report.reported_version = Some(reported_version.clone());
             }
+            UpgradeState::Migrated => {
+                report.migration_ms = Some(now.since(self.nodes[i].process_started.max(*begun)).0);
+            }
             UpgradeState::Genesis { reported_genesis } => report.genesis = Some(reported_genesis.clone()),
             UpgradeState::Gated { .. } => {
                 report.gated_ms = Some(now_ms);
@@ -261,12 +264,12 @@ impl Judge {
         self.faults.iter().filter(other).any(|tracked| tracked.holds_down(i))
     }
 
-    /// If node `i` exited cleanly at an upgrade's halt height, marks the node's upgrade as begun, so that the exit is
-    /// not reported as a crash. A node may reach the halt height before the `upgrade` step starts.
-    pub(crate) fn attribute_halt_exit(&mut self, i: usize) {
+    /// If node `i` has halted at its configured halt height, marks the node's upgrade as begun, so that the halt is not
+    /// reported as a crash or a stall. A node may reach the halt height before the `upgrade` step starts.
+    pub(crate) fn attribute_configured_halt(&mut self, i: usize) {
         let name = &self.nodes[i].name;
         let upgrades = self.plan.upgrades().map(|(_, upgrade)| upgrade);
-        let halts_at = |height| self.check_halt_exit(name, height) == HaltStatus::Halted;
+        let halts_at = |height| self.check_configured_halt(name, height) == HaltStatus::Halted;
         let halting = upgrades.filter(|upgrade| upgrade.halt.is_some_and(halts_at));
         let batches = halting.flat_map(|upgrade| &upgrade.batches);
         let batches = batches.filter(|batch| batch.nodes().contains(name));
@@ -283,18 +286,31 @@ impl Judge {
         }
     }
 
-    /// Checks that `node` exited with code 0 at the halt height `height`. Its last observed height may be up to
-    /// `max_lag` lower, because polls can miss the last blocks.
+    /// Checks that `node` has halted at `height`, its configured halt height: it logged the halt, or exited with code
+    /// 0. Its last observed height before an exit may be up to `max_lag` lower, because polls can miss the last blocks.
     #[must_use]
-    pub fn check_halt_exit(&self, node: &str, height: u64) -> HaltStatus {
-        let Some(i) = self.node_index(node).filter(|i| self.nodes[*i].alive == Some(false)) else {
-            return HaltStatus::Waiting;
+    pub fn check_configured_halt(&self, node: &str, height: u64) -> HaltStatus {
+        let i = match self.node_index(node) {
+            Some(i) if self.has_logged_halt(i, height) => return HaltStatus::Halted,
+            Some(i) if self.nodes[i].alive == Some(false) => i,
+            _ => return HaltStatus::Waiting,
         };
         let near = height.saturating_sub(self.plan.invariants.max_lag)..=height;
         if self.nodes[i].exit_code == Some(0) && near.contains(&self.nodes[i].max_height) {
             return HaltStatus::Halted;
         }
         self.exit_status(i)
+    }
+
+    /// Whether node `i` has logged that it refuses to execute the block at `height`. A node that does so in consensus
+    /// keeps running. One that does so while it starts or syncs exits with an error, every time that it is started.
+    fn has_logged_halt(&self, i: usize, height: u64) -> bool {
+        let mut messages = self.plan.upgrades().flat_map(|(_, upgrade)| &upgrade.halt_messages);
+        messages.any(|message| {
+            let message = message.replace("{height}", &height.to_string());
+            let mut lines = self.logs.last_matches(i).chain(self.nodes[i].exit.as_deref());
+            lines.any(|line| line.contains(&message))
+        })
     }
 
     /// Classifies an exit that is not the expected upgrade halt: `Waiting` if a fault stopped node `i`, else
@@ -322,7 +338,7 @@ impl Judge {
     }
 
     /// Checks that `node` has halted at `height`, as an on-chain upgrade plan requires: it still responds, and the
-    /// chain has not grown for `MIN_HALT_TIME`.
+    /// chain has not grown for `MIN_HALT_TIME`. A node that has exited must have logged the halt.
     #[must_use]
     pub fn check_plan_halt(&self, node: &str, height: u64) -> HaltStatus {
         let Some(i) = self.node_index(node) else {
@@ -332,6 +348,7 @@ impl Judge {
         let min_time = MIN_HALT_TIME.max(Ms(3 * self.plan.network.block_time.0));
         let is_stable = |sent: Ms| node.rpc_failure.is_none() && sent.since(self.heights.max_grew) >= min_time;
         match &node.last {
+            _ if node.alive == Some(false) && self.has_logged_halt(i, height) => HaltStatus::Halted,
             _ if node.alive == Some(false) => self.exit_status(i),
             Some(last) if last.height > height => {
                 HaltStatus::Deviated(format!("the node continued to height {}", last.height))

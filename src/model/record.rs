@@ -617,6 +617,8 @@ pub enum UpgradeState {
         /// The version string that the node reports.
         reported_version: String,
     },
+    /// The node has executed the block at the height of an upgrade plan, and with it the plan's state migration.
+    Migrated,
     /// The node was given a new genesis and reports that it uses it.
     Genesis {
         /// The genesis settings that the node reports, as text.

@@ -23,9 +23,13 @@ pub struct Upgrade {
     /// Set if the step swaps the consensus keys and signing state of two nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<KeyMove>,
-    /// The height at which the nodes are configured to exit for the upgrade; `None` if trialnet stops them instead.
+    /// The height at which the nodes are configured to halt for the upgrade; `None` if trialnet stops them instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub halt: Option<u64>,
+    /// The texts of which a node logs one when it refuses to execute the block at the upgrade height. `{height}` stands
+    /// for that height.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub halt_messages: Vec<String>,
     /// The governance proposal that must pass before the upgrade, if any. The nodes then halt at the proposal's height
     /// until they are upgraded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -62,14 +66,38 @@ pub struct KeyMove {
 ///
 /// Once the proposal has passed, every node halts at `height` until it runs a binary that supports the upgrade. A
 /// halted node keeps running and responds to RPC.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
     /// The plan's name, which the new binary must know.
     pub plan: String,
     /// The height at which the nodes halt: they store this block, but do not execute it.
     pub height: u64,
+    /// Whether `height` counts from the chain's height at the start of the step. See [`Self::resolve`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub relative: bool,
+    /// Whether the proposal is expedited: it has a shorter voting period, and needs a larger deposit and majority.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub expedited: bool,
     /// How long the proposal is open for votes.
     pub voting: Ms,
+}
+
+impl Proposal {
+    /// Returns the proposal with an absolute `height`, for a step that starts when the chain is at height `current`.
+    #[must_use]
+    pub fn resolve(&self, current: u64) -> Self {
+        Self {
+            height: self.height.saturating_add(if self.relative { current } else { 0 }),
+            relative: false,
+            ..self.clone()
+        }
+    }
+
+    /// Formats the height as a scenario gives it: `40`, or `+20` if it is relative.
+    #[must_use]
+    pub fn format_height(&self) -> String {
+        format!("{}{}", if self.relative { "+" } else { "" }, self.height)
+    }
 }
 
 /// Additional settings for a node's binary.
@@ -103,7 +131,7 @@ crate::keywords! {
         Canary = "canary",
         /// Upgrades all nodes at the same time.
         AllAtOnce = "all-at-once",
-        /// All nodes exit after the block at `height`, using the chain's halt-height setting, and restart upgraded.
+        /// All nodes halt at `height`, by a `plan` or by the chain's halt-height setting, and restart upgraded.
         AtHeight = "at-height",
     }
 }
@@ -156,10 +184,11 @@ impl Upgrade {
         self.batches.iter().flat_map(Batch::nodes)
     }
 
-    /// Returns the height at which the nodes halt on their own, if any.
+    /// Returns the height at which the nodes halt on their own, if any, for a step that starts at height `current`.
     #[must_use]
-    pub fn halt_height(&self) -> Option<u64> {
-        self.halt.or_else(|| Some(self.proposal.as_ref()?.height))
+    pub fn halt_height(&self, current: u64) -> Option<u64> {
+        self.halt
+            .or_else(|| Some(self.proposal.as_ref()?.resolve(current).height))
     }
 
     /// Returns the size of the largest batch.

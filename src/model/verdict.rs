@@ -227,6 +227,10 @@ pub struct MoveReport {
     pub verified_ms: Option<i64>,
     /// The version string that the node reported after its restart.
     pub reported_version: Option<String>,
+    /// How long the node took from the start of its new process until it had executed the block at the height of the
+    /// upgrade plan, in milliseconds; `None` without a plan, or if the node did not get that far.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub migration_ms: Option<u64>,
     /// The genesis that the node reported, if it was given a new one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub genesis: Option<String>,

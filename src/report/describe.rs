@@ -303,10 +303,11 @@ pub fn describe_power(validator: &str, power: u64) -> String {
 fn describe_upgrade(upgrade: &Upgrade) -> String {
     let nodes: Vec<&NodeName> = upgrade.nodes().collect();
     let how = match (upgrade.strategy, upgrade.halt) {
-        _ if let Some(Proposal { plan, height, .. }) = &upgrade.proposal => {
-            format!("after upgrade plan {plan} halts them at height {height}")
+        _ if let Some(proposal @ Proposal { plan, expedited, .. }) = &upgrade.proposal => {
+            let (kind, height) = (if *expedited { "expedited " } else { "" }, proposal.format_height());
+            format!("after {kind}upgrade plan {plan} halts them at height {height}")
         }
-        (_, Some(height)) => format!("after they exit at height {height}"),
+        (_, Some(height)) => format!("after they halt at height {height}"),
         (Strategy::Batch, _) => format!("{} at once", upgrade.max_batch_size()),
         (Strategy::Canary, _) if upgrade.max_batch_size() > 1 => {
             format!("canary, then {} at once", upgrade.max_batch_size())

@@ -292,7 +292,7 @@ impl Summary<'_> {
         }
     }
 
-    /// Adds the result of each upgrade, and how long mixed versions ran.
+    /// Adds the result of each upgrade, and how long mixed versions ran, and how long the migrations took.
     fn push_upgrades(&mut self) {
         let (report, plan) = (self.report, self.plan);
         // A key move is a validator change, which its step already reports.
@@ -309,6 +309,10 @@ impl Summary<'_> {
         if !report.mixed_versions.is_empty() {
             self.push_row("", &format!("mixed versions: {}", mixed.join(", ")), 2);
         }
+        self.push_list(
+            "migration",
+            report.upgrades.iter().filter_map(format_migrations).take(MAX_HALTS),
+        );
     }
 
     fn push_steps(&mut self) {
@@ -403,6 +407,14 @@ fn format_upgrade(UpgradeReport { id, to, nodes, .. }: &UpgradeReport) -> String
     format!("{id}: {}", parts.iter().flatten().join("; "))
 }
 
+/// Formats the nodes' migration times, slowest first: `v2: validator-1 4.2s, validator-0 3.9s`; `None` without any.
+fn format_migrations(UpgradeReport { id, nodes, .. }: &UpgradeReport) -> Option<String> {
+    let times = nodes.iter().filter_map(|one| Some((one.migration_ms?, &one.node)));
+    let slowest_first = times.sorted_by_key(|(time, _)| std::cmp::Reverse(*time));
+    let text = (slowest_first.map(|(time, node)| format!("{node} {}", format_seconds(time)))).join(", ");
+    (!text.is_empty()).then(|| format!("{id}: {text}"))
+}
+
 /// Formats a fault's timeline: `victim (kill on validator-2): verified in 23 ms, active for 5.1s, 9 blocks committed,
 /// revert verified in 110 ms, recovered in 1.9s`. The fault counts as active from its verification until its revert.
 fn format_fault(fault: &FaultReport) -> String {
@@ -459,6 +471,24 @@ mod tests {
             assert!(width <= WIDTH, "{width} columns: {line}");
             assert!(!line.ends_with(' '), "trailing space: {line:?}");
         }
+    }
+
+    #[test]
+    fn migrations_are_listed_slowest_first() {
+        let node = |node: &str, migration_ms| MoveReport {
+            node: node.to_owned(),
+            migration_ms,
+            ..MoveReport::default()
+        };
+        let mut upgrade = UpgradeReport {
+            id: "v2".to_owned(),
+            step: 0,
+            to: "2".to_owned(),
+            nodes: vec![node("a", None)],
+        };
+        assert_eq!(format_migrations(&upgrade), None);
+        upgrade.nodes.extend([node("b", Some(1200)), node("c", Some(4500))]);
+        assert_eq!(format_migrations(&upgrade).unwrap(), "v2: c 4.5s, b 1.2s");
     }
 
     #[test]

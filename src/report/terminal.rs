@@ -278,6 +278,7 @@ fn describe_upgrade(node: &str, (from, to): (&str, &str), rollback: bool, state:
         UpgradeState::Verified { reported_version } => {
             format!("{label}: {node} restarted and reports version {reported_version}")
         }
+        UpgradeState::Migrated => format!("{label}: {node} has executed the upgrade block"),
         UpgradeState::Genesis { reported_genesis } => format!("{label}: {node} reports genesis: {reported_genesis}"),
         UpgradeState::Gated { height } => {
             let label = paint::good(if rollback { "rolled back" } else { "upgraded" });
@@ -295,7 +296,7 @@ fn describe_key_move(node: &str, KeyMove { from, to, .. }: &KeyMove, state: &Upg
         UpgradeState::Begun if node == to => format!("will receive the key of {from}"),
         UpgradeState::Begun => format!("will hand its key to {to}"),
         // The fault records already show this.
-        UpgradeState::Replaced | UpgradeState::Genesis { .. } => return None,
+        UpgradeState::Replaced | UpgradeState::Migrated | UpgradeState::Genesis { .. } => return None,
         UpgradeState::Verified { .. } => "restarted".to_owned(),
         UpgradeState::Gated { height } if node == to => {
             format!("{running} with the key of {from}, the network is at height {height}")

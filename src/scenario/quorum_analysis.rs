@@ -148,7 +148,7 @@ impl<'a> Analyzer<'a> {
                 match fault.proposal() {
                     Some(proposal) => {
                         self.check_voting_period(step, &fault.id, proposal);
-                        self.check_stop_height(step, &fault.id, proposal.height);
+                        self.check_stop_height(step, &fault.id, proposal.resolve(self.known_height).height);
                     }
                     None => self.check_state_change(index),
                 }
@@ -166,7 +166,7 @@ impl<'a> Analyzer<'a> {
                 if let Some(proposal) = &upgrade.proposal {
                     self.check_voting_period(step, &upgrade.id, proposal);
                 }
-                if let Some(height) = upgrade.halt_height() {
+                if let Some(height) = upgrade.halt_height(self.known_height) {
                     self.check_stop_height(step, &upgrade.id, height);
                 }
                 self.check_upgrade_gates(step, upgrade);
@@ -239,17 +239,24 @@ impl<'a> Analyzer<'a> {
     }
 
     /// Checks that the vote on an upgrade proposal can finish before the upgrade height.
-    fn check_voting_period(&mut self, step: &Step, id: &str, Proposal { height, voting, .. }: &Proposal) {
+    fn check_voting_period(&mut self, step: &Step, id: &str, proposal: &Proposal) {
+        let Proposal { height, voting, .. } = *proposal;
+        let (start, sign) = if proposal.relative {
+            (0, "+")
+        } else {
+            (self.known_height, "")
+        };
         // The proposal and the votes each take an extra block.
-        let decided = self
-            .known_height
-            .saturating_add(voting.0 / self.plan.network.block_time.0.max(1) + 2);
-        if self.known_height <= *height && decided >= *height {
+        let decided = start.saturating_add(voting.0 / self.plan.network.block_time.0.max(1) + 2);
+        if start <= height && decided >= height {
             let message = format!(
-                "the proposal of `{id}` cannot pass before height {height}: voting takes {voting}, by which time the \
-                 chain is at height {decided}"
+                "the proposal of `{id}` cannot pass before height {sign}{height}: voting takes {voting}, by which time \
+                 the chain is at height {sign}{decided}"
             );
-            let help = format!("use a height of {} or more, to allow for slow votes", decided + 10);
+            let help = format!(
+                "use a height of {sign}{} or more, to allow for slow votes",
+                decided + 10
+            );
             self.report(step.index, code::CONTRADICTION, message, help);
         }
     }

@@ -52,9 +52,10 @@ fn geth_commits_transfers_over_slow_links() {
 
 #[test]
 #[ignore = "needs chain binaries"]
-fn a_cosmos_sdk_validator_recovers_from_a_kill() {
-    require_binary("simd-0.46.16");
-    assert_passes(include_str!("../../scenarios/cosmos-sdk/kill-one.toml"));
+fn a_cosmos_sdk_chain_is_upgraded_through_governance() {
+    require_binary("wasmd-0.55.1");
+    require_binary("wasmd-0.60.11");
+    assert_passes(include_str!("../../scenarios/upgrades/wasmd-plan.toml"));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use trialnet_model::Plan;
 use trialnet_model::spec::JobOutput;
 
 use super::fee::{GasPrices, is_denom};
-use super::governance::VOTING_PERIOD;
+use super::governance::{EXPEDITED_VOTING_PERIOD, VOTING_PERIOD};
 use super::tx::{Candidate, GAS, STAKE, TOKENS_PER_POWER};
 use super::{BOND_DENOM, account, account_number, accounts, denom, import, operator};
 use crate::accounts::key_name;
@@ -256,7 +256,10 @@ fn test_network_overrides(plan: &Plan) -> Vec<(&'static str, Value)> {
         ("app_state.gov.voting_params.voting_period", period()),
         ("app_state.gov.deposit_params.min_deposit", deposit()),
         ("app_state.gov.params.voting_period", period()),
-        ("app_state.gov.params.expedited_voting_period", "5s".into()),
+        (
+            "app_state.gov.params.expedited_voting_period",
+            EXPEDITED_VOTING_PERIOD.to_string().into(),
+        ),
         ("app_state.gov.params.min_deposit", deposit()),
         // Load transactions are padded to their size with the memo.
         ("app_state.auth.params.max_memo_characters", "70000".into()),

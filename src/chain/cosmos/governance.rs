@@ -1,26 +1,28 @@
 //! Submits, votes on and tracks `x/upgrade` proposals.
 //!
-//! Uses the `cosmos.gov.v1beta1` messages, which every SDK since 0.40 accepts.
+//! An upgrade can change the version of the `gov` module, and a genesis can have any deposit and earlier proposals. The
+//! version, the deposit and the proposal's ID are therefore read from the running chain.
 
-use prost::Message as _;
+use bech32::{Bech32, Hrp};
+use prost::Message;
+use sha2::{Digest as _, Sha256};
 use trialnet_model::upgrade::Proposal;
 use trialnet_model::{Ms, Network, Plan};
 
+use super::detect::GOV_VERSION;
 use super::proto::{self, Any, any};
 use super::tx::Account;
-use super::{GENESIS, account, operator, send_with_sequence, sign};
-use crate::rpc::{CometClient, Rpc};
+use super::{GENESIS, account, has_stake, operator, send_with_sequence, sign};
+use crate::rpc::{CometClient, Rpc, RpcError};
 use crate::{Governance, ProposalStatus, RpcFuture};
 
-/// The deposit for a proposal, equal to the SDK's default minimum.
-const DEPOSIT: u128 = 10_000_000;
 /// How long a proposal is open for votes, unless the scenario sets another period in the genesis.
 pub(super) const VOTING_PERIOD: Ms = Ms::secs(10);
-/// The two possible genesis paths of the voting period: for SDK versions before 0.47, and for 0.47 and later.
-const VOTING_KEYS: [&str; 2] = [
-    "app_state.gov.voting_params.voting_period",
-    "app_state.gov.params.voting_period",
-];
+/// The same for an expedited proposal. The SDK requires it to be shorter.
+pub(super) const EXPEDITED_VOTING_PERIOD: Ms = Ms::secs(5);
+/// The two versions of the `gov` module's messages and queries, as they appear in type URLs.
+const V1: &str = "v1";
+const V1BETA1: &str = "v1beta1";
 /// The protobuf value of a yes vote (`VOTE_OPTION_YES`).
 const YES: i32 = 1;
 
@@ -28,133 +30,310 @@ const YES: i32 = 1;
 pub(super) struct Gov;
 
 impl Governance for Gov {
-    fn voting_period(&self, network: &Network) -> Ms {
-        let given = VOTING_KEYS.iter().find_map(|key| {
-            let value = network.config.get(&format!("{GENESIS}{key}"))?;
-            trialnet_model::duration::parse(value.as_str()?).ok()
-        });
-        given.map_or(VOTING_PERIOD, Ms::from)
+    fn voting_period(&self, network: &Network, expedited: bool) -> Ms {
+        let given = |path: &str| {
+            let value = network.config.get(&format!("{GENESIS}app_state.gov.{path}"))?;
+            trialnet_model::duration::parse(value.as_str()?).ok().map(Ms::from)
+        };
+        if expedited {
+            return given("params.expedited_voting_period").unwrap_or(EXPEDITED_VOTING_PERIOD);
+        }
+        // `params` replaced `voting_params` in SDK 0.47.
+        let period = given("params.voting_period").or_else(|| given("voting_params.voting_period"));
+        period.unwrap_or(VOTING_PERIOD)
     }
 
-    /// Submits the proposal from an account that only the step `step` uses.
-    fn propose<'a>(&'a self, plan: &'a Plan, step: &'a str, proposal: &'a Proposal, rpc: &'a Rpc) -> RpcFuture<'a, ()> {
+    /// Submits the proposal with the chain's minimum deposit, from an account that only the step `step` uses.
+    fn propose<'a>(
+        &'a self,
+        plan: &'a Plan,
+        step: &'a str,
+        proposal: &'a Proposal,
+        rpc: &'a Rpc,
+    ) -> RpcFuture<'a, String> {
         Box::pin(async move {
+            let (version, params) = query_params(plan, step, rpc).await?;
             let account = account(plan, step);
-            let message = build_submission(&account, &proposal.plan, proposal.height);
-            let sent = send_with_sequence(rpc, 0, |sequence| sign(plan, step, &account, sequence, &message, "")).await;
-            sent.map(drop)
+            let message = build_submission(version, params, &account, proposal)?;
+            send_with_sequence(rpc, 0, |sequence| sign(plan, step, &account, sequence, &message, "")).await
         })
     }
 
-    /// Votes yes from the operator account of every node. Votes from accounts without a stake do not count.
-    fn vote<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, ()> {
+    fn proposal_id<'a>(&'a self, hash: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, u64> {
+        Box::pin(async move { parse_proposal_id(&CometClient::new(rpc.connection()).tx_data(hash).await?) })
+    }
+
+    fn vote<'a>(&'a self, plan: &'a Plan, step: &'a str, id: u64, rpc: &'a Rpc) -> RpcFuture<'a, Vec<String>> {
         Box::pin(async move {
-            for node in &plan.network.nodes {
-                let name = operator(&node.name);
+            let (version, _) = query_params(plan, step, rpc).await?;
+            let mut hashes = Vec::new();
+            for name in voters(plan, step) {
                 let account = account(plan, &name);
-                let message = build_vote(&account, proposal_id(plan, step));
+                let message = build_vote(version, &account, id);
+                let build = |sequence| sign(plan, &name, &account, sequence, &message, "");
                 // Genesis validators have used sequence 0 for their genesis transaction.
-                send_with_sequence(rpc, 1, |sequence| sign(plan, &name, &account, sequence, &message, "")).await?;
+                hashes.push(send_with_sequence(rpc, 1, build).await?);
             }
-            Ok(())
+            Ok(hashes)
         })
     }
 
-    fn proposal_status<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, ProposalStatus> {
+    fn proposal_status<'a>(&'a self, id: u64, rpc: &'a Rpc) -> RpcFuture<'a, ProposalStatus> {
         Box::pin(async move {
-            let proposal_id = proposal_id(plan, step);
-            let request = proto::QueryProposalRequest { proposal_id }.encode_to_vec();
-            let path = "/cosmos.gov.v1beta1.Query/Proposal";
-            let response = CometClient::new(rpc.connection()).query(path, &request, None).await?;
-            Ok(parse_status(&response))
+            let response = query(rpc, "Proposal", &proto::QueryProposalRequest { proposal_id: id }).await?;
+            parse_status(&response)
         })
     }
 }
 
-/// Builds the message that proposes the upgrade `name` at `height`.
-fn build_submission(proposer: &Account, name: &str, height: u64) -> Any {
-    let content = proto::SoftwareUpgradeProposal {
-        title: name.to_owned(),
-        description: "proposed by trialnet".to_owned(),
-        plan: proto::Plan {
-            name: name.to_owned(),
-            height,
-        },
+/// Sends a query to the `gov` module: as v1, or as v1beta1 if the node refuses that.
+async fn query(rpc: &Rpc, method: &str, request: &impl Message) -> Result<Vec<u8>, RpcError> {
+    let (client, request) = (CometClient::new(rpc.connection()), request.encode_to_vec());
+    let path = |version| format!("/cosmos.gov.{version}.Query/{method}");
+    match client.query(&path(V1), &request, None).await {
+        Err(RpcError::Refused { .. }) => client.query(&path(V1BETA1), &request, None).await,
+        response => response,
+    }
+}
+
+/// Returns the version of the messages to send for the step `step`, and the `gov` module's parameters.
+async fn query_params(
+    plan: &Plan,
+    step: &str,
+    rpc: &Rpc,
+) -> Result<(&'static str, proto::QueryGovParamsResponse), RpcError> {
+    let params_type = "deposit".to_owned();
+    let response = query(rpc, "Params", &proto::QueryGovParamsRequest { params_type }).await?;
+    let response: proto::QueryGovParamsResponse = decode(&response)?;
+    // `gov_version` describes the version that the network starts with.
+    let mut earlier = plan.upgrades().filter(|(at, _)| at.index < step_index(plan, step));
+    let is_initial = earlier.all(|(_, upgrade)| upgrade.to == plan.network.version);
+    let is_v1 = match plan.network.config.get(GOV_VERSION) {
+        Some(version) if is_initial => version == V1,
+        // `params` exists since SDK 0.47, the last version that accepts an upgrade in a v1beta1 proposal.
+        _ => response.params.is_some(),
     };
-    let submit = proto::MsgSubmitProposal {
-        content: any("/cosmos.upgrade.v1beta1.SoftwareUpgradeProposal", &content),
-        initial_deposit: vec![proposer.coins(DEPOSIT)],
+    Ok((if is_v1 { V1 } else { V1BETA1 }, response))
+}
+
+/// Returns the index of the step with the ID `step`, which submits a proposal.
+fn step_index(plan: &Plan, step: &str) -> usize {
+    let found = plan.proposals().find(|(_, id, _)| *id == step);
+    found.map_or(plan.steps.len(), |(step, ..)| step.index)
+}
+
+/// Returns the names of the accounts that vote on the proposal of the step `step`.
+fn voters(plan: &Plan, step: &str) -> Vec<String> {
+    let nodes = plan.network.nodes.iter();
+    let staked = nodes.filter(|node| has_stake(plan, &node.name, step_index(plan, step)));
+    staked.map(|node| operator(&node.name)).collect()
+}
+
+/// Builds the message that submits `proposal` to a `gov` module of this `version` and with these parameters.
+fn build_submission(
+    version: &str,
+    proto::QueryGovParamsResponse { deposit_params, params }: proto::QueryGovParamsResponse,
+    proposer: &Account,
+    proposal: &Proposal,
+) -> Result<Any, RpcError> {
+    let (title, summary) = (proposal.plan.clone(), "proposed by trialnet".to_owned());
+    let plan = proto::Plan {
+        name: proposal.plan.clone(),
+        height: proposal.height,
+    };
+    let mut submit = proto::MsgSubmitProposal {
+        initial_deposit: deposit_params.min_deposit,
         proposer: proposer.address(),
+        expedited: proposal.expedited,
+        ..Default::default()
     };
-    any("/cosmos.gov.v1beta1.MsgSubmitProposal", &submit)
+    if version == V1 {
+        let authority = module_address(&submit.proposer, "gov");
+        let upgrade = proto::MsgSoftwareUpgrade { authority, plan };
+        submit.content = any("/cosmos.upgrade.v1beta1.MsgSoftwareUpgrade", &upgrade);
+        // SDK 0.46 rejects these fields, and later versions require them.
+        if params.is_some() {
+            (submit.title, submit.summary) = (title, summary);
+        }
+    } else {
+        let description = summary;
+        let upgrade = proto::SoftwareUpgradeProposal {
+            title,
+            description,
+            plan,
+        };
+        submit.content = any("/cosmos.upgrade.v1beta1.SoftwareUpgradeProposal", &upgrade);
+    }
+    if proposal.expedited {
+        submit.initial_deposit = params.unwrap_or_default().expedited_min_deposit;
+        if version != V1 || submit.initial_deposit.is_empty() {
+            let reason = "expedited proposals need gov v1 and SDK 0.50 or later; remove `expedited`";
+            return Err(RpcError::refused(0_u64, reason.to_owned()));
+        }
+    }
+    Ok(any(&format!("/cosmos.gov.{version}.MsgSubmitProposal"), &submit))
+}
+
+/// Returns the address of the account of `module`, with the same Bech32 prefix as the address `other`.
+fn module_address(other: &str, module: &str) -> String {
+    let (prefix, _) = other.rsplit_once('1').unwrap_or_default();
+    bech32::encode::<Bech32>(Hrp::parse_unchecked(prefix), &Sha256::digest(module)[..20]).unwrap_or_default()
 }
 
 /// Builds the message that votes yes on a proposal.
-fn build_vote(voter: &Account, proposal_id: u64) -> Any {
+fn build_vote(version: &str, voter: &Account, proposal_id: u64) -> Any {
     let vote = proto::MsgVote {
         proposal_id,
         voter: voter.address(),
         option: YES,
     };
-    any("/cosmos.gov.v1beta1.MsgVote", &vote)
+    any(&format!("/cosmos.gov.{version}.MsgVote"), &vote)
 }
 
-/// Returns the on-chain ID of a step's upgrade proposal. The ID is known in advance, because the chain numbers
-/// proposals from 1 and only trialnet submits them.
-fn proposal_id(plan: &Plan, step: &str) -> u64 {
-    let file = crate::genesis::scenario_file(&plan.network);
-    let first = file.pointer("/app_state/gov/starting_proposal_id");
-    let first = first.and_then(|id| id.as_str()?.parse().ok()).unwrap_or(1_u64);
-    first.saturating_add(plan.proposals().take_while(|(_, id, _)| *id != step).count() as u64)
+/// Parses the ID of a proposal from the result data of the transaction that submitted it.
+fn parse_proposal_id(result: &[u8]) -> Result<u64, RpcError> {
+    let proto::TxMsgData { data, msg_responses } = decode(result)?;
+    let response = msg_responses.first().or(data.first());
+    let response = response.ok_or_else(|| RpcError::invalid_response("the transaction's result has no proposal ID"))?;
+    Ok(decode::<proto::MsgSubmitProposalResponse>(&response.value)?.proposal_id)
 }
 
 /// Parses the status of the proposal in a `QueryProposalResponse`.
-fn parse_status(response: &[u8]) -> ProposalStatus {
-    match proto::QueryProposalResponse::decode(response).map(|response| response.proposal.status) {
-        Ok(1) => ProposalStatus::Failed("the proposal needs a larger deposit"),
-        Ok(2) => ProposalStatus::Open,
-        Ok(3) => ProposalStatus::Passed,
-        Ok(4) => ProposalStatus::Failed("the proposal was rejected"),
-        Ok(5) => ProposalStatus::Failed("the proposal passed, but the chain was already past its upgrade height"),
-        _ => ProposalStatus::Failed("the proposal has an unknown status"),
-    }
+fn parse_status(response: &[u8]) -> Result<ProposalStatus, RpcError> {
+    let proto::Proposal { status, failed_reason } = decode::<proto::QueryProposalResponse>(response)?.proposal;
+    let outcome = match status {
+        1 => "the proposal needs a larger deposit",
+        2 => return Ok(ProposalStatus::Open),
+        3 => return Ok(ProposalStatus::Passed),
+        4 => "the proposal was rejected",
+        // Before SDK 0.50, the chain does not store the reason.
+        5 if failed_reason.is_empty() => "the vote passed, but the chain was already past the upgrade height",
+        5 => "the vote passed, but the chain could not schedule the upgrade",
+        _ => "the proposal has an unknown status",
+    };
+    let separator = if failed_reason.is_empty() { "" } else { ": " };
+    Ok(ProposalStatus::Failed(format!("{outcome}{separator}{failed_reason}")))
+}
+
+fn decode<T: Message + Default>(response: &[u8]) -> Result<T, RpcError> {
+    let invalid = |error| RpcError::invalid_response(format!("the gov module sent an invalid response: {error}"));
+    T::decode(response).map_err(invalid)
 }
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
-    use crate::cosmos::tx::tests::{account, hash_signed};
+    use crate::cosmos::tx::tests::account;
     use crate::sample::plan;
 
+    fn deposit(amount: &str) -> Vec<proto::Coin> {
+        let (denom, amount) = ("uatom".to_owned(), amount.to_owned());
+        vec![proto::Coin { denom, amount }]
+    }
+
+    /// Builds and decodes a submission for a chain that runs the SDK version `0.minor`.
+    fn submit(version: &str, minor: u8, expedited: bool) -> Result<(String, proto::MsgSubmitProposal), RpcError> {
+        let params = proto::GovParams {
+            min_deposit: deposit("7"),
+            expedited_min_deposit: if minor >= 50 { deposit("35") } else { Vec::new() },
+        };
+        let response = proto::QueryGovParamsResponse {
+            params: (minor >= 47).then(|| params.clone()),
+            deposit_params: params,
+        };
+        let proposal = Proposal {
+            plan: "v2".to_owned(),
+            height: 300,
+            expedited,
+            ..Proposal::default()
+        };
+        let message = build_submission(version, response, &account(), &proposal)?;
+        Ok((message.type_url, decode(&message.value)?))
+    }
+
     #[test]
-    fn transaction_bytes_are_stable() {
-        let messages = [build_submission(&account(), "v2", 300), build_vote(&account(), 2)];
+    fn a_submission_has_only_the_fields_that_the_chain_knows() {
+        for (version, minor, content, title) in [
+            (V1BETA1, 45, "SoftwareUpgradeProposal", ""),
+            (V1, 46, "MsgSoftwareUpgrade", ""),
+            (V1BETA1, 47, "SoftwareUpgradeProposal", ""),
+            (V1, 53, "MsgSoftwareUpgrade", "v2"),
+        ] {
+            let (type_url, message) = submit(version, minor, false).unwrap();
+            assert_eq!(type_url, format!("/cosmos.gov.{version}.MsgSubmitProposal"));
+            assert_eq!(message.content.type_url, format!("/cosmos.upgrade.v1beta1.{content}"));
+            assert_eq!(
+                (message.title.as_str(), message.summary.is_empty()),
+                (title, title.is_empty())
+            );
+            assert_eq!((message.initial_deposit, message.expedited), (deposit("7"), false));
+        }
+    }
+
+    #[test]
+    fn an_expedited_proposal_has_its_own_deposit() {
+        let (_, message) = submit(V1, 50, true).unwrap();
+        assert_eq!((message.initial_deposit, message.expedited), (deposit("35"), true));
+        for (version, minor) in [(V1, 47), (V1BETA1, 45), (V1BETA1, 50)] {
+            let error = submit(version, minor, true).unwrap_err();
+            assert!(error.to_string().contains("SDK 0.50"), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_authority_is_the_account_of_the_gov_module() {
         assert_eq!(
-            messages.map(|message| hash_signed(&message, "", 1)),
-            [
-                "b690243a5edbba573f21d9ca5fd9291ff27cddbe7eed71a6a37c1da5362d00d5",
-                "00802cbd2528e30fdc114cbdd987f1a6c02b55bca22bfa8c1c7f88eb6e9dda49"
-            ]
+            module_address("wasm1qqqq", "gov"),
+            "wasm10d07y265gmmuvt4z0w9aw880jnsr700js7zslc"
         );
     }
 
     #[test]
-    fn parses_status_among_other_fields() {
-        // A proposal with the ID 7, a content of type `/x`, and the status.
-        let of = |status| parse_status(&[b"\x0a\x0a\x08\x07\x12\x04\x0a\x02/x\x18".as_slice(), &[status]].concat());
-        assert_eq!(of(2), ProposalStatus::Open);
-        assert_eq!(of(3), ProposalStatus::Passed);
-        assert!(matches!(of(4), ProposalStatus::Failed(reason) if reason.contains("rejected")));
-        assert!(matches!(parse_status(b""), ProposalStatus::Failed(_)));
+    fn parses_the_proposal_id_in_both_formats() {
+        // A response of type `/x` with the ID 7, in field 1 or 2.
+        for tag in [b"\x0a", b"\x12"] {
+            let result = [tag.as_slice(), b"\x08\x0a\x02/x\x12\x02\x08\x07"].concat();
+            assert_eq!(parse_proposal_id(&result), Ok(7));
+        }
+        assert!(parse_proposal_id(b"").is_err());
+    }
+
+    #[test]
+    fn parses_the_status_with_its_reason() {
+        let of = |status, reason: &str| {
+            let failed_reason = reason.to_owned();
+            let proposal = proto::Proposal { status, failed_reason };
+            parse_status(&proto::QueryProposalResponse { proposal }.encode_to_vec()).unwrap()
+        };
+        assert_eq!(of(2, ""), ProposalStatus::Open);
+        assert_eq!(of(3, ""), ProposalStatus::Passed);
+        assert_eq!(
+            of(4, ""),
+            ProposalStatus::Failed("the proposal was rejected".to_owned())
+        );
+        assert!(matches!(of(5, "too late"), ProposalStatus::Failed(reason) if reason.ends_with("upgrade: too late")));
+    }
+
+    #[test]
+    fn only_operators_with_a_stake_vote() {
+        let plan = plan("cosmos-sdk", 2, 1);
+        let validators = plan.network.nodes[..2].iter().map(|node| operator(&node.name));
+        assert_eq!(voters(&plan, "v2"), Vec::from_iter(validators));
     }
 
     #[test]
     fn voting_period_follows_the_genesis() {
         let mut network = plan("cosmos-sdk", 4, 0).network;
-        assert_eq!(Gov.voting_period(&network), VOTING_PERIOD);
-        let key = format!("{GENESIS}{}", VOTING_KEYS[0]);
-        network.config.insert(key, "15s".into());
-        assert_eq!(Gov.voting_period(&network), Ms::secs(15));
+        let periods = |network: &Network| [false, true].map(|expedited| Gov.voting_period(network, expedited));
+        assert_eq!(periods(&network), [VOTING_PERIOD, EXPEDITED_VOTING_PERIOD]);
+        for (path, period) in [
+            ("voting_params.voting_period", "15s"),
+            ("params.expedited_voting_period", "8s"),
+        ] {
+            network
+                .config
+                .insert(format!("{GENESIS}app_state.gov.{path}"), period.into());
+        }
+        assert_eq!(periods(&network), [Ms::secs(15), Ms::secs(8)]);
     }
 }

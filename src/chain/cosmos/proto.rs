@@ -75,22 +75,42 @@ messages! {
     }
     MsgUnjail { validator: String = (string, 1) }
 
-    // cosmos.gov.v1beta1 and cosmos.upgrade.v1beta1
-    MsgSubmitProposal {
-        content: Any = (message required, 1),
-        initial_deposit: Vec<Coin> = (message repeated, 2),
-        proposer: String = (string, 3),
-    }
+    // cosmos.upgrade.v1beta1
+    Plan { name: String = (string, 1), height: u64 = (uint64, 3) }
+    MsgSoftwareUpgrade { authority: String = (string, 1), plan: Plan = (message required, 2) }
     SoftwareUpgradeProposal {
         title: String = (string, 1),
         description: String = (string, 2),
         plan: Plan = (message required, 3),
     }
-    Plan { name: String = (string, 1), height: u64 = (uint64, 3) }
+
+    // cosmos.gov.v1. The messages of v1beta1 have the same tags, but lack `title`, `summary`, `expedited`, `params` and
+    // `failed_reason`.
+    MsgSubmitProposal {
+        content: Any = (message required, 1),
+        initial_deposit: Vec<Coin> = (message repeated, 2),
+        proposer: String = (string, 3),
+        title: String = (string, 5),
+        summary: String = (string, 6),
+        expedited: bool = (bool, 7),
+    }
+    MsgSubmitProposalResponse { proposal_id: u64 = (uint64, 1) }
     MsgVote { proposal_id: u64 = (uint64, 1), voter: String = (string, 2), option: i32 = (int32, 3) }
     QueryProposalRequest { proposal_id: u64 = (uint64, 1) }
     QueryProposalResponse { proposal: Proposal = (message required, 1) }
-    Proposal { status: i32 = (int32, 3) }
+    Proposal { status: i32 = (int32, 3), failed_reason: String = (string, 15) }
+    QueryGovParamsRequest { params_type: String = (string, 1) }
+    QueryGovParamsResponse {
+        deposit_params: GovParams = (message required, 2),
+        params: Option<GovParams> = (message optional, 4),
+    }
+    GovParams {
+        min_deposit: Vec<Coin> = (message repeated, 1),
+        expedited_min_deposit: Vec<Coin> = (message repeated, 12),
+    }
+
+    // cosmos.base.abci.v1beta1. SDK 0.45 fills `data`, whose elements have the fields of `Any`.
+    TxMsgData { data: Vec<Any> = (message repeated, 1), msg_responses: Vec<Any> = (message repeated, 2) }
 }
 
 /// Wraps a message in a `google.protobuf.Any`.

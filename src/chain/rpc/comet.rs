@@ -83,6 +83,12 @@ impl CometClient {
         used.ok_or_else(|| RpcError::invalid_response("the simulation's result has no `gas_used`"))
     }
 
+    /// Returns the data that the application returned for the committed transaction with this `hash`.
+    pub(crate) async fn tx_data(&self, hash: &str) -> Result<Vec<u8>, RpcError> {
+        let TxResult { tx_result, .. } = self.get("tx", &[("hash", format!("0x{hash}"))]).await?;
+        decode_base64(&tx_result.data.unwrap_or_default())
+    }
+
     /// Queries the application's version if [`Self::with_app_version`] was called, and returns `None` otherwise.
     async fn app_version(&self) -> Result<Option<String>, RpcError> {
         if !self.reports_app_version {
@@ -422,6 +428,7 @@ struct TxResult {
 
 #[derive(Deserialize)]
 struct ExecResult {
+    data: Option<String>,
     #[serde(default)]
     log: String,
     #[serde(default)]

@@ -1,7 +1,8 @@
 //! Passes a governance proposal for a software upgrade, and waits until the nodes halt at the upgrade height.
 
-use trialnet_chain::rpc::{Rpc, RpcError};
+use trialnet_chain::rpc::{Committed, Rpc, RpcError};
 use trialnet_chain::{Governance, ProposalStatus};
+use trialnet_model::error::InfraCode;
 use trialnet_model::evidence::Evidence;
 use trialnet_model::record::{FaultState, ProposalState, Record};
 use trialnet_model::upgrade::Proposal;
@@ -21,6 +22,10 @@ enum ProposalError {
     NoNode,
     #[error("{0}: {1}")]
     Rpc(NodeName, RpcError),
+    #[error("no block includes the transaction {0}")]
+    Pending(String),
+    #[error("the transaction failed {}", .0.describe_failure())]
+    TxFailed(Committed),
     #[error("voting is still open")]
     Open,
     #[error("{0}")]
@@ -29,20 +34,35 @@ enum ProposalError {
     TimedOut(#[from] Box<TimedOut<ProposalError>>),
 }
 
+impl ProposalError {
+    /// Whether the chain rejected a request that trialnet built, for another reason than being past `upgrade_height`.
+    fn is_infra(&self, upgrade_height: u64) -> bool {
+        match self {
+            Self::TxFailed(tx) => tx.height < upgrade_height,
+            Self::TimedOut(timed_out) => timed_out.last.is_infra(upgrade_height),
+            other => matches!(other, Self::Rpc(_, RpcError::Refused { .. })),
+        }
+    }
+}
+
 impl Network {
     /// Submits a governance proposal for an upgrade, has the validators vote for it, and waits until it passes. `nodes`
-    /// are the nodes that must halt for the upgrade; RPC requests try them first.
+    /// are the nodes that must halt for the upgrade; RPC requests try them first. Returns the absolute upgrade height.
     pub(super) async fn pass_proposal(
         &self,
         step: &str,
         proposal: &Proposal,
         nodes: &[&NodeName],
-    ) -> Result<(), StepFailure> {
+    ) -> Result<u64, StepFailure> {
+        let proposal = proposal.resolve(self.quorum_height().await);
         let within = proposal.voting + self.plan.timeouts.start;
-        let passed = self.propose_and_vote(step, proposal, nodes, within).await;
+        let passed = self.propose_and_vote(step, &proposal, nodes, within).await;
         let Proposal { plan, height, .. } = proposal;
         let expected = format!("the chain passes the upgrade plan {plan} for height {height} within {within}");
-        passed.map_err(|error| StepFailure::unmet("upgrade/plan", expected, error))
+        passed.map(|()| height).map_err(|error| match error.is_infra(height) {
+            true => StepFailure::infra(InfraCode::InvalidTx, expected, error),
+            false => StepFailure::unmet("upgrade/plan", expected, error),
+        })
     }
 
     async fn propose_and_vote(
@@ -62,24 +82,22 @@ impl Network {
                 state,
             });
         };
-        self.request_any(nodes, |rpc| async move {
-            governance.propose(plan, step, proposal, &rpc).await
-        })
-        .await?;
-        let read_status = || {
-            self.request_any(nodes, |rpc| async move {
-                governance.proposal_status(plan, step, &rpc).await
-            })
-        };
-        poll_until(plan.timeouts.start, read_status).await.map_err(Box::new)?;
+        let propose = |rpc| async move { governance.propose(plan, step, proposal, &rpc).await };
+        let hash = &self.request_any(nodes, propose).await?;
+        self.wait_for_success(hash, nodes).await?;
+        let read_id = |rpc| async move { governance.proposal_id(hash, &rpc).await };
+        let id = self.request_any(nodes, read_id).await?;
         record(ProposalState::Open);
-        self.request_any(nodes, |rpc| async move { governance.vote(plan, step, &rpc).await })
-            .await?;
+        let vote = |rpc| async move { governance.vote(plan, step, id, &rpc).await };
+        for hash in self.request_any(nodes, vote).await? {
+            self.wait_for_success(&hash, nodes).await?;
+        }
+        let read_status = |rpc| async move { governance.proposal_status(id, &rpc).await };
         let decided = || async {
-            match read_status().await? {
+            match self.request_any(nodes, read_status).await? {
                 ProposalStatus::Open => Err(ProposalError::Open),
                 ProposalStatus::Passed => Ok(Ok(())),
-                ProposalStatus::Failed(reason) => Ok(Err(ProposalError::Rejected(reason.to_owned()))),
+                ProposalStatus::Failed(reason) => Ok(Err(ProposalError::Rejected(reason))),
             }
         };
         poll_until(within, decided).await.map_err(Box::new)??;
@@ -87,8 +105,21 @@ impl Network {
         Ok(())
     }
 
-    /// Sends a request to one node after another, and returns the first successful response or the last error. The
-    /// nodes in `first` are tried first, because any other node may be partitioned and never propagate a transaction.
+    /// Waits until a block includes the transaction with this `hash`, and checks its result.
+    async fn wait_for_success(&self, hash: &str, nodes: &[&NodeName]) -> Result<(), ProposalError> {
+        let look_up = || async {
+            let found = self.request_any(nodes, |rpc| async move { rpc.tx(hash).await }).await?;
+            found.ok_or_else(|| ProposalError::Pending(hash.to_owned()))
+        };
+        let committed = poll_until(self.plan.timeouts.start, look_up).await.map_err(Box::new)?;
+        (committed.code == 0)
+            .then_some(())
+            .ok_or(ProposalError::TxFailed(committed))
+    }
+
+    /// Sends a request to one node after another, and returns the first successful response, or else the first refusal
+    /// or the last error. The nodes in `first` are tried first, because any other node may be partitioned and never
+    /// propagate a transaction.
     async fn request_any<T, Response>(
         &self,
         first: &[&NodeName],
@@ -103,6 +134,7 @@ impl Network {
         for (node, rpc) in all {
             match request(rpc.clone()).await {
                 Ok(response) => return Ok(response),
+                Err(_) if matches!(last_error, ProposalError::Rpc(_, RpcError::Refused { .. })) => {}
                 Err(error) => last_error = ProposalError::Rpc(node.clone(), error),
             }
         }
@@ -113,8 +145,8 @@ impl Network {
     /// until the nodes halt.
     pub(super) async fn halt(&self, fault: &Fault, proposal: &Proposal) -> Result<(), StepFailure> {
         let nodes = fault.targets.nodes();
-        self.pass_proposal(&fault.id, proposal, &Vec::from_iter(nodes)).await?;
-        let halt = self.expect_halt(proposal.height, false).await;
+        let height = self.pass_proposal(&fault.id, proposal, &Vec::from_iter(nodes)).await?;
+        let halt = self.expect_halt(height, false).await;
         let failures = halt.check(&self.engine, nodes).await;
         if !failures.is_empty() {
             return Err(batch_failure(failures));
@@ -124,7 +156,7 @@ impl Network {
         }
         let halted = Evidence::Halted {
             nodes: nodes.len(),
-            height: proposal.height,
+            height,
         };
         self.engine
             .record_evidence(&fault.id, FaultState::Verified, nodes, vec![halted]);

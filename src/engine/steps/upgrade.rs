@@ -69,12 +69,12 @@ struct NodeUpgrade {
 /// The halt that a node must reach on its own before it is upgraded.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ExpectedHalt {
-    /// The height of the last block that the node commits before it halts.
+    /// The height at which the node halts.
     height: u64,
     /// How long the node may take to halt.
     within: Ms,
-    /// Whether the node's process exits; otherwise the node halts but keeps responding.
-    exits: bool,
+    /// Whether the node's configuration sets the height; otherwise an upgrade plan does.
+    configured: bool,
 }
 
 /// The reason why a batch of nodes could not be upgraded or rolled back.
@@ -115,10 +115,13 @@ pub(super) struct FailedCheck {
 impl Network {
     /// Upgrades the nodes, and rolls back on failure if the scenario requests it.
     pub(super) async fn upgrade(self: &Arc<Self>, upgrade: &Upgrade) -> Result<(), StepFailure> {
-        if let Some(proposal) = &upgrade.proposal {
-            self.pass_proposal(&upgrade.id, proposal, &Vec::from_iter(upgrade.nodes()))
-                .await?;
-        }
+        let halt = match &upgrade.proposal {
+            Some(proposal) => {
+                let nodes = Vec::from_iter(upgrade.nodes());
+                Some(self.pass_proposal(&upgrade.id, proposal, &nodes).await?)
+            }
+            None => upgrade.halt,
+        };
         let mut done: Vec<&Batch> = Vec::new();
         for batch in &upgrade.batches {
             if self.is_rolled_back(upgrade, batch) {
@@ -128,12 +131,12 @@ impl Network {
                 tokio::time::sleep(upgrade.pause.duration()).await;
             }
             done.push(batch);
-            match Box::pin(self.run_batch(upgrade, batch, false)).await {
+            match Box::pin(self.run_batch(upgrade, batch, halt, false)).await {
                 Ok(()) => upgrade.keys.iter().for_each(|keys| self.swap_known_keys(keys)),
                 Err(failure) if !failure.is_infra() && upgrade.on_failure != OnFailure::Stop => {
                     // Stop at the first failed rollback, because taking more nodes down could cost the quorum.
                     for batch in done.iter().rev() {
-                        Box::pin(self.run_batch(upgrade, batch, true)).await?;
+                        Box::pin(self.run_batch(upgrade, batch, None, true)).await?;
                         let previous = &mut lock(&self.revisions).previous;
                         previous.retain(|(id, node), _| *id != upgrade.id || !batch.nodes().contains(node));
                     }
@@ -182,17 +185,28 @@ impl Network {
         }
     }
 
-    /// Returns the expectation that nodes halt at `height`; `exits` says whether their processes exit. The timeout is
-    /// three times the block time for each remaining block, plus `timeouts.start`.
-    pub(super) async fn expect_halt(&self, height: u64, exits: bool) -> ExpectedHalt {
+    /// Returns the expectation that nodes halt at `height`; `configured` is `false` for an upgrade plan. The timeout
+    /// is three times the block time for each remaining block, plus `timeouts.start`.
+    pub(super) async fn expect_halt(&self, height: u64, configured: bool) -> ExpectedHalt {
         let blocks = height.saturating_sub(self.quorum_height().await);
         let within =
             Ms(self.plan.network.block_time.0.saturating_mul(blocks).saturating_mul(3)) + self.plan.timeouts.start;
-        ExpectedHalt { height, within, exits }
+        ExpectedHalt {
+            height,
+            within,
+            configured,
+        }
     }
 
-    /// Upgrades a batch or rolls it back, and records the result for each node.
-    async fn run_batch(self: &Arc<Self>, upgrade: &Upgrade, batch: &Batch, rollback: bool) -> Result<(), StepFailure> {
+    /// Upgrades a batch or rolls it back, and records the result for each node. With `halt`, the nodes must first halt
+    /// at that height.
+    async fn run_batch(
+        self: &Arc<Self>,
+        upgrade: &Upgrade,
+        batch: &Batch,
+        halt: Option<u64>,
+        rollback: bool,
+    ) -> Result<(), StepFailure> {
         let infra = |error: FaultError| {
             let expected = match rollback {
                 true => format!("the nodes of {} are rolled back to their previous version", upgrade.id),
@@ -203,7 +217,7 @@ impl Network {
         let plan_node = |node| self.plan_node(upgrade, node, rollback);
         let nodes: Result<Vec<_>, _> = batch.nodes().iter().map(plan_node).collect();
         let nodes = nodes.map_err(|error| infra(error.into()))?;
-        let halt = match upgrade.halt_height().filter(|_| !rollback) {
+        let halt = match halt {
             Some(height) => Some(self.expect_halt(height, upgrade.halt.is_some()).await),
             None => None,
         };
@@ -382,16 +396,20 @@ impl NodeUpgrade {
 impl ExpectedHalt {
     /// Waits for the nodes to halt as expected; returns the failures of those that do not.
     pub(super) async fn check(self, engine: &EngineHandle, nodes: &[NodeName]) -> Vec<FailedCheck> {
-        let Self { height, within, exits } = self;
-        let how = if exits {
-            "exits with code 0"
+        let Self {
+            height,
+            within,
+            configured,
+        } = self;
+        let how = if configured {
+            "halts"
         } else {
             "halts but keeps responding"
         };
         let check_node = |node: NodeName| async move {
             let name = node.clone();
-            let check = if exits {
-                Judge::check_halt_exit
+            let check = if configured {
+                Judge::check_configured_halt
             } else {
                 Judge::check_plan_halt
             };

@@ -26,6 +26,7 @@ fn upgrade(batches: &[&[usize]]) -> Upgrade {
         undoes: None,
         keys: None,
         halt: None,
+        halt_messages: Vec::new(),
         proposal: None,
         strategy: Strategy::Rolling,
         batches: batches.iter().enumerate().map(batch).collect(),
@@ -437,10 +438,10 @@ fn an_exit_at_the_halt_height_is_expected() {
         while sim.tip < height {
             sim.run(BLOCK);
         }
-        assert_eq!(sim.judge.check_halt_exit("validator-1", 12), HaltStatus::Waiting);
+        assert_eq!(sim.judge.check_configured_halt("validator-1", 12), HaltStatus::Waiting);
         sim.exit_with(1, code);
         assert_eq!(
-            match sim.judge.check_halt_exit("validator-1", 12) {
+            match sim.judge.check_configured_halt("validator-1", 12) {
                 HaltStatus::Waiting => None,
                 status => Some(status == HaltStatus::Halted),
             },
@@ -466,6 +467,85 @@ fn an_exit_at_the_halt_height_is_expected() {
     }
 }
 
+/// Returns a network of four validators that are configured to halt at height 12, and have reached that height.
+fn at_halt_height() -> Sim {
+    let mut upgrade = upgrade(&[&[0, 1, 2, 3]]);
+    upgrade.halt = Some(12);
+    upgrade.halt_messages = vec!["halt at {height}.".to_owned()];
+    let mut plan = plan(4);
+    plan.step(Some("roll"), Action::Upgrade(upgrade));
+    let mut sim = Sim::up(&plan);
+    while sim.tip < 12 {
+        sim.run(BLOCK);
+    }
+    sim.live = false;
+    sim
+}
+
+#[test]
+fn a_running_node_has_halted_once_it_logs_the_halt_height() {
+    for (line, status, codes) in [
+        ("FAILURE: halt at 12.", HaltStatus::Halted, vec![]),
+        ("FAILURE: halt at 120.", HaltStatus::Waiting, vec!["liveness/stall"]),
+        ("FAILURE: out of gas", HaltStatus::Waiting, vec!["liveness/stall"]),
+    ] {
+        let mut sim = at_halt_height();
+        sim.push(Record::Log {
+            node: "validator-1".to_owned(),
+            component: "node".to_owned(),
+            pattern: "FAILURE".to_owned(),
+            line: line.to_owned(),
+            written: None,
+        });
+        sim.run(8000);
+        assert_eq!(sim.judge.check_configured_halt("validator-1", 12), status, "{line}");
+        assert_eq!(sim.judge.check_configured_halt("validator-2", 12), HaltStatus::Waiting);
+        assert_eq!(sim.codes(), codes, "{line}");
+    }
+}
+
+/// A node that reaches the halt height while it starts or syncs exits with an error, every time.
+#[test]
+fn a_crash_loop_is_a_halt_if_its_cause_is_the_halt_height() {
+    for (cause, is_halt) in [("error on replay: halt at 12.", true), ("error on replay: EOF", false)] {
+        let mut sim = at_halt_height();
+        for generation in 1..=3 {
+            if generation > 1 {
+                sim.started(1, generation);
+            }
+            let event = NodeEvent::Exited {
+                component: "node".to_owned(),
+                pid: 101,
+                generation,
+                code: Some(1),
+                signal: None,
+                requested: false,
+                tail: Vec::new(),
+                cause: Some(cause.to_owned()),
+            };
+            sim.node(1, event);
+        }
+        for check in [Judge::check_configured_halt, Judge::check_plan_halt] {
+            assert_eq!(check(&sim.judge, "validator-1", 12) == HaltStatus::Halted, is_halt);
+        }
+        assert_eq!(sim.codes(), if is_halt { vec![] } else { vec!["liveness/exit"] });
+    }
+}
+
+#[test]
+fn a_migration_is_timed_from_the_start_of_the_new_process() {
+    let mut sim = Sim::up(&rolling(&[&[0, 1]]));
+    sim.began(0);
+    sim.stop_batch("roll.1", &[0, 1], false);
+    sim.run(1000);
+    sim.start_batch("roll.1", &[0, 1], false);
+    sim.run(600);
+    sim.upgrade_state(1, false, UpgradeState::Migrated);
+    let report = sim.report();
+    let times = report.upgrades[0].nodes.iter().map(|one| one.migration_ms);
+    assert_eq!(Vec::from_iter(times), [None, Some(600)]);
+}
+
 #[test]
 fn a_node_stopped_by_a_fault_may_still_reach_the_halt_height() {
     for (target, waits) in [(1, true), (2, false)] {
@@ -475,7 +555,7 @@ fn a_node_stopped_by_a_fault_may_still_reach_the_halt_height() {
         sim.inject(other);
         sim.exited(1, true);
         assert_eq!(
-            sim.judge.check_halt_exit("validator-1", 99) == HaltStatus::Waiting,
+            sim.judge.check_configured_halt("validator-1", 99) == HaltStatus::Waiting,
             waits
         );
         assert_eq!(
@@ -547,6 +627,7 @@ fn a_passed_plan_excuses_a_halt_at_its_height() {
             plan: "v2".to_owned(),
             height,
             voting: Ms::secs(1),
+            ..Proposal::default()
         });
         let mut plan = plan(4);
         plan.network.block_time = Ms(1500);

@@ -123,14 +123,15 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "upgrade/exited",
         "an upgraded node exited",
         "The node was started with the new version on its existing data, and exited before its health check. The \
-         finding has the exit status and the last log lines; the full log is in the run directory. Usually the new \
+         finding has the exit status and the logged cause; the full log is in the run directory. Usually the new \
          version cannot read the old version's data, or rejects its configuration.",
     ),
     (
         "upgrade/unreachable",
         "an upgraded node does not respond",
         "The node was started with the new version and is running, but did not respond over RPC within \
-         `timeouts.start`.",
+         `timeouts.start`. A Cosmos SDK node responds only after its state migration, so raise that timeout if the \
+         state is large.",
     ),
     (
         "upgrade/version",
@@ -147,15 +148,15 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "upgrade/halt",
         "a node did not halt at the upgrade height",
-        "With `strategy = \"at-height\"`, each node is configured to exit cleanly (exit code 0) after a given block. \
-         This node kept running, exited in another way, or passed that height. With a `plan`, the node must halt at \
-         exactly that height while its process keeps running and its RPC endpoint responds.",
+        "With `strategy = \"at-height\"`, each node is configured to halt at a given height: it must exit with code 0, \
+         or log that it has halted there. This node did neither, exited for another reason, or passed that height. \
+         With a `plan`, the node must halt at exactly that height while its RPC endpoint responds.",
     ),
     (
         "upgrade/plan",
         "the upgrade proposal did not pass",
         "With `plan`, the step submits an upgrade proposal to the chain's governance and votes for it with every \
-         validator. No node accepted the proposal or a vote, the proposal was rejected or not decided in time, or the \
+         validator. No block included the proposal or a vote, the proposal was rejected or not decided in time, or the \
          chain reached the upgrade height before it passed. In the last case, set a greater `height`.",
     ),
     (

@@ -82,11 +82,11 @@ function upgradeTable() {
   const rows = (report.upgrades ?? []).flatMap((upgrade) => upgrade.nodes.map((one) => {
     const after = (from, to) => from === null || to === null || from === undefined || to === undefined ? "–" : formatDuration(to - from);
     const end = one.failed_ms !== null ? h("span", { class: "bad" }, `failed at ${formatTime(one.failed_ms)}`) : one.gated_ms !== null ? h("span", { class: "good" }, one.rollback ? "rolled back" : "gate passed") : "–";
-    return [upgrade.id, one.node, `${one.from} → ${one.to}${one.rollback ? " (rollback)" : ""}`, formatTime(one.begun_ms), after(one.begun_ms, one.replaced_ms), after(one.replaced_ms, one.verified_ms), [one.reported_version ?? "–", one.genesis].filter(Boolean).join("; "), after(one.verified_ms, one.gated_ms), end];
+    return [upgrade.id, one.node, `${one.from} → ${one.to}${one.rollback ? " (rollback)" : ""}`, formatTime(one.begun_ms), after(one.begun_ms, one.replaced_ms), after(one.replaced_ms, one.verified_ms), [one.reported_version ?? "–", one.genesis].filter(Boolean).join("; "), after(0, one.migration_ms), after(one.verified_ms, one.gated_ms), end];
   }));
   if (!rows.length) return null;
   const mixed = (report.mixed_versions ?? []).map((one) => h("p", {}, `${one.versions.join(" and ")}: ${formatTime(one.from_ms)} to ${one.to_ms === null ? "the end" : formatTime(one.to_ms)}`));
-  return section("upgrades", "Upgrades", table(["upgrade", "node", "versions", "started", "→ replaced", "→ verified", "reported version", "→ gate", ""], rows, [3, 4, 5, 7]), mixed);
+  return section("upgrades", "Upgrades", table(["upgrade", "node", "versions", "started", "→ replaced", "→ verified", "reported version", "migration", "→ gate", ""], rows, [3, 4, 5, 7, 8]), mixed);
 }
 
 const stepState = (step) => step.state !== "not-reached" ? spaced(step.state) : step.began_ms === null ? (data.progress === "live" ? "pending" : "not run") : data.progress === "live" ? "running" : "incomplete";

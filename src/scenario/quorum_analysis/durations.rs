@@ -101,7 +101,7 @@ fn auto_restarts(plan: &Plan, id: &str) -> bool {
 pub(super) fn max_upgrade_time(plan: &Plan, upgrade: &Upgrade) -> Ms {
     let batch = SHORT_STEP + STOP_GRACE + REMOVAL_TIMEOUT + plan.timeouts.start + upgrade.gate.within + upgrade.pause;
     // The time to reach a height is unknown, so assume the run timeout.
-    let halt = upgrade.halt_height().map_or(Ms(0), |_| plan.timeouts.run);
+    let halt = upgrade.halt_height(0).map_or(Ms(0), |_| plan.timeouts.run);
     batch * upgrade.batches.len() as u64 + halt
 }
 

@@ -3,7 +3,7 @@
 use trialnet_model::Ms;
 use trialnet_model::upgrade::{OnFailure, Strategy};
 
-use super::{At, Config, Expect, Named, Run, Selectors, keywords, tables};
+use super::{At, Config, Expect, Named, Run, Selectors, UpgradeHeight, keywords, tables};
 use crate::fault_type::AnyFault;
 
 tables! {
@@ -174,12 +174,16 @@ tables! {
         nodes: Selectors,
         /// How the nodes are divided into batches. Default: "rolling".
         strategy: Strategy,
-        /// The last block height before the upgrade. Only with `strategy = "at-height"`.
-        height: u64,
+        /// The height at which the nodes halt. Only with `strategy = "at-height"`. With `plan`, it can be relative:
+        /// "+20" is 20 blocks above the chain's height when the step starts.
+        height: UpgradeHeight,
         /// Name of the upgrade plan to propose through on-chain governance. It must match the name of the upgrade
         /// handler in the new binary. Only with `strategy = "at-height"`. All nodes halt at `height` and keep serving
         /// RPC. Without `to` or new settings, no node is upgraded and the chain stays halted.
         plan: String,
+        /// Whether to propose `plan` as an expedited proposal, which has a shorter voting period and needs a larger
+        /// majority. Requires Cosmos SDK 0.50 or later. Default: false.
+        expedited: bool,
         /// Number of nodes per batch. Required with `strategy = "batch"`. With "canary", it applies to the batches
         /// after the first node and defaults to 1.
         batch: u64,

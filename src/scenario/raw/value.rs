@@ -204,6 +204,31 @@ impl Read for Advances {
     }
 }
 
+/// An upgrade's `height`: a block height such as `40`, or a number of further blocks such as `"+20"`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UpgradeHeight {
+    pub(crate) number: u64,
+    pub(crate) relative: bool,
+}
+
+impl Read for UpgradeHeight {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        let (number, relative) = match from.value.as_str().map(|text| text.strip_prefix('+').map(str::parse)) {
+            Some(Some(Ok(number))) => (number, true),
+            None if from.value.is_integer() => (u64::read(from, out)?, false),
+            _ => {
+                let help = "write `height = 40`, or `height = \"+20\"` for 20 blocks after the start of the step";
+                return from.wrong_type("an integer or a relative height", help, out);
+            }
+        };
+        Some(Self { number, relative })
+    }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "anyOf": [u64::schema(definitions), { "type": "string", "pattern": "^\\+[0-9]+$" }] })
+    }
+}
+
 impl Read for CommandLine {
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         match from.value {

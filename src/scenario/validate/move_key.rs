@@ -65,6 +65,7 @@ impl Checker<'_> {
                 power,
             }),
             halt: None,
+            halt_messages: Vec::new(),
             proposal: None,
             strategy: Strategy::AllAtOnce,
             batches: vec![batch(&ctx.id, 0, &names)],

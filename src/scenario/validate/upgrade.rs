@@ -54,9 +54,7 @@ impl Checker<'_> {
         };
         self.recheck_config(&to, &upgraded);
         let settings = self.upgrade_settings(&upgrade.value, &to, &upgraded);
-        let stops = (strategy, upgrade.height.as_ref(), plan.as_ref());
-        let (halt, proposal, on_failure) =
-            self.halt_and_failure_policy(ctx, stops, upgrade.on_failure.as_ref(), &upgraded)?;
+        let (halt, proposal, on_failure) = self.halt_and_failure_policy(ctx, strategy, upgrade, &upgraded)?;
         let names = self.names(&upgraded);
         for node in upgraded {
             let from = std::mem::replace(&mut self.node_versions[node], to.value.clone());
@@ -70,6 +68,9 @@ impl Checker<'_> {
             undoes: None,
             keys: None,
             halt,
+            halt_messages: (self.chain.iter().filter(|_| strategy == Strategy::AtHeight))
+                .flat_map(|chain| chain.info().halt_messages.iter().copied().map(str::to_owned))
+                .collect(),
             proposal,
             strategy,
             pause: pause?,
@@ -276,17 +277,23 @@ impl Checker<'_> {
         Some(At::new(&ctx.key, version.clone()))
     }
 
-    /// Validates an upgrade's `height`, `plan` and `on_failure`. Returns the height at which the nodes exit, the
+    /// Validates an upgrade's `height`, `plan` and `on_failure`. Returns the height at which the nodes halt, the
     /// governance proposal (at most one of these two is set), and the action to take on failure.
     fn halt_and_failure_policy(
         &mut self,
         ctx: &StepContext,
-        (strategy, height, plan): (Strategy, Option<&At<u64>>, Option<&At<String>>),
-        on_failure: Option<&At<OnFailure>>,
+        strategy: Strategy,
+        upgrade: &raw::Upgrade,
         upgraded: &Nodes,
     ) -> Option<(Option<u64>, Option<Proposal>, OnFailure)> {
-        let (halt, proposal) = match (strategy, height, plan) {
-            (_, _, Some(plan)) => (None, Some(self.proposal(ctx, strategy, height, plan)?)),
+        if let Some(expedited) = upgrade.expedited.as_ref().filter(|_| !upgrade.present.has("plan")) {
+            let help = "add `plan = \"…\"` to upgrade through governance, or remove `expedited`";
+            let message = "`expedited` only applies to an upgrade with a `plan`";
+            return self.reject(code::UPGRADE, &expedited.key, message, "no effect", help);
+        }
+        let height = upgrade.height.as_ref();
+        let (halt, proposal) = match (strategy, height, &upgrade.plan) {
+            (_, _, Some(plan)) => (None, Some(self.proposal(ctx, strategy, upgrade, plan)?)),
             (Strategy::AtHeight, _, None) => (Some(self.halt_height(ctx, height, upgraded)?), None),
             (_, Some(height), None) => {
                 let help = "use `strategy = \"at-height\"`; to start the upgrade at a height, use `when = { height = \
@@ -296,7 +303,7 @@ impl Checker<'_> {
             }
             _ => (None, None),
         };
-        match on_failure {
+        match &upgrade.on_failure {
             Some(policy) if policy.value != OnFailure::Stop && strategy == Strategy::AtHeight => {
                 let message = "an \"at-height\" upgrade cannot roll back on failure: the nodes would halt at the same \
                                height again";
@@ -313,7 +320,7 @@ impl Checker<'_> {
                 }
                 Some((halt, proposal, policy.value))
             }
-            policy => Some((halt, proposal, policy.map_or(OnFailure::Stop, |policy| policy.value))),
+            policy => Some((halt, proposal, policy.value().unwrap_or(OnFailure::Stop))),
         }
     }
 
@@ -322,14 +329,14 @@ impl Checker<'_> {
         &mut self,
         ctx: &StepContext,
         strategy: Strategy,
-        height: Option<&At<u64>>,
+        upgrade: &raw::Upgrade,
         plan: &At<String>,
     ) -> Option<Proposal> {
-        let chain = self.chain?;
+        let (chain, expedited) = (self.chain?, upgrade.expedited.value().unwrap_or(false));
         let Some(voting) = chain
             .capabilities()
             .governance
-            .map(|governance| governance.voting_period(&self.plan.network))
+            .map(|governance| governance.voting_period(&self.plan.network, expedited))
         else {
             let message = format!("{} does not support upgrades through governance", chain.info().name);
             let help = "remove `plan`; it only applies to Cosmos SDK chains";
@@ -344,32 +351,35 @@ impl Checker<'_> {
             let help = "use the name of the new binary's upgrade handler, for example \"v045-to-v046\"";
             return self.reject(code::UPGRADE, &plan.at, "`plan` must not be empty", "empty", help);
         }
-        let Some(_) = height else {
-            let help = "add a height after the end of the vote, for example `height = 40`";
+        let Some(height) = &upgrade.height else {
+            let help = "add a height after the end of the vote, for example `height = \"+30\"`";
             let message = "`plan` requires `height`";
             return self.reject(code::UPGRADE, &ctx.key, message, "missing `height`", help);
         };
         Some(Proposal {
             plan: plan.value.clone(),
-            height: self.number_in_range(height, "height", 2, u64::MAX / 2)?,
+            height: self.number_in_range(&height.with(height.number), "height", 2, u64::MAX / 2)?,
+            relative: height.relative,
+            expedited,
             voting,
         })
     }
 
     /// Validates a `plan` without a new version or settings. It halts the chain for the rest of the run.
     fn plan_without_upgrade(&mut self, ctx: &StepContext, upgrade: &raw::Upgrade, plan: &At<String>) -> Option<Action> {
-        if let Some((key, at)) = upgrade.present.other_than(&["strategy", "height", "plan"]) {
+        if let Some((key, at)) = upgrade.present.other_than(&["strategy", "height", "plan", "expedited"]) {
             let message = format!("`{key}` has no effect: without `to` or new settings, no node is upgraded");
             let help = "add `to = \"…\"` with a version that implements the upgrade plan, or remove this key";
             return self.reject(code::UPGRADE, at, message, "no effect", help);
         }
         let strategy = upgrade.strategy.value().unwrap_or(Strategy::Rolling);
-        let proposal = self.proposal(ctx, strategy, upgrade.height.as_ref(), plan)?;
+        let proposal = self.proposal(ctx, strategy, upgrade, plan)?;
         let nodes = self.nodes_to_upgrade(ctx, None, None)?;
         let targets = Targets::Nodes(self.names(&nodes));
         let description = format!(
             "halt {{targets}} at height {} for upgrade plan {}",
-            proposal.height, proposal.plan
+            proposal.format_height(),
+            proposal.plan
         );
         let halt = vec![Disruption::Halt(proposal)];
         let fault = Fault {
@@ -379,10 +389,15 @@ impl Checker<'_> {
         Some(self.plan_fault(fault, Repetition::default()))
     }
 
-    /// Validates the height at which the nodes of an "at-height" upgrade exit, and adds it to their initial
-    /// configuration. If a node already exits for an earlier "at-height" upgrade, that upgrade configures the new
+    /// Validates the height at which the nodes of an "at-height" upgrade halt, and adds it to their initial
+    /// configuration. If a node already halts for an earlier "at-height" upgrade, that upgrade configures the new
     /// height instead.
-    fn halt_height(&mut self, ctx: &StepContext, height: Option<&At<u64>>, upgraded: &Nodes) -> Option<u64> {
+    fn halt_height(
+        &mut self,
+        ctx: &StepContext,
+        height: Option<&At<raw::UpgradeHeight>>,
+        upgraded: &Nodes,
+    ) -> Option<u64> {
         let chain = self.chain?;
         let Some(key) = chain.info().halt_key else {
             let message = format!("{} does not support halting at a height", chain.info().name);
@@ -395,7 +410,14 @@ impl Checker<'_> {
             let message = "`strategy = \"at-height\"` requires `height`";
             return self.reject(code::UPGRADE, &ctx.key, message, "missing `height`", help);
         };
-        let height = self.number_in_range(height, "height", 2, u64::MAX / 2)?;
+        if place.relative {
+            let message = "a relative `height` requires `plan`, because nodes read their halt height when they start";
+            let first = self.plan.network.initial_height.unwrap_or(1);
+            let example = first.saturating_add(place.number);
+            let help = format!("the chain starts at height {first}, so write for example `height = {example}`");
+            return self.reject(code::UPGRADE, &place.at, message, "must be absolute", help);
+        }
+        let height = self.number_in_range(&place.with(place.number), "height", 2, u64::MAX / 2)?;
         for &node in upgraded {
             let name = self.name(node);
             let of_node = self

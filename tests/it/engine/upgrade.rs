@@ -29,6 +29,7 @@ fn upgrade(batches: &[&[usize]], on_failure: OnFailure) -> Action {
         undoes: None,
         keys: None,
         halt: None,
+        halt_messages: Vec::new(),
         proposal: None,
         strategy: Strategy::Rolling,
         batches: batches.iter().enumerate().map(batch).collect(),

@@ -61,15 +61,21 @@ impl Network {
 
         // Wait for every node even if one has failed, so that the state of the whole batch is known.
         let restarted = nodes.iter().zip(&before);
-        let verified = join_all(restarted.map(|(node, before)| self.verify_upgraded(node, before))).await;
+        let verified = join_all(restarted.map(|(node, before)| self.verify_upgraded(node, before, halt))).await;
         require_none(verified.iter().filter_map(|result| result.as_ref().err().cloned()))?;
         let evidence = verified.into_iter().flatten().flatten().collect();
         engine.record_evidence(id, FaultState::RevertVerified, &names, evidence);
         Ok(())
     }
 
-    /// Waits until a node has restarted, and checks the version that it reports.
-    async fn verify_upgraded(&self, node: &NodeUpgrade, before: &NodeState) -> Result<Vec<Evidence>, FailedCheck> {
+    /// Waits until a node has restarted, and checks the version that it reports. If an upgrade plan caused the
+    /// `halt`, also waits for the node's state migration.
+    async fn verify_upgraded(
+        &self,
+        node: &NodeUpgrade,
+        before: &NodeState,
+        halt: Option<ExpectedHalt>,
+    ) -> Result<Vec<Evidence>, FailedCheck> {
         let timeout = self.plan.timeouts.start;
         let restarted = self.faults.prober.wait_for_restart(&node.node, before, timeout).await;
         let (evidence, reported_version) = restarted.map_err(|failure| {
@@ -91,7 +97,25 @@ impl Network {
             ));
         }
         node.record(&self.engine, UpgradeState::Verified { reported_version });
+        if let Some(halt) = halt.filter(|halt| !halt.configured && node.from != node.to) {
+            self.record_migration(node, halt.height).await;
+        }
         Ok(evidence)
+    }
+
+    /// Records when a node has executed the block at `height`. If it exits or times out, the health check reports that.
+    async fn record_migration(&self, node: &NodeUpgrade, height: u64) {
+        let has_migrated = || async {
+            let name = node.node.clone();
+            match self.rpc[&node.node].latest_app_state().await {
+                Ok(state) if state.as_ref().is_none_or(|state| state.height >= height) => Ok(state.is_some()),
+                _ if self.engine.query(move |judge| judge.has_exited(&name)).await => Ok(false),
+                _ => Err(ProbeFailure::mismatch(format!("block {height} is not executed"))),
+            }
+        };
+        if matches!(poll_until(self.plan.timeouts.start, has_migrated).await, Ok(true)) {
+            node.record(&self.engine, UpgradeState::Migrated);
+        }
     }
 }
 

@@ -340,6 +340,7 @@ fn a_plan_halts_the_chain_at_its_height() {
         plan: "v2".to_owned(),
         height: 12,
         voting: Ms::secs(1),
+        ..Proposal::default()
     };
     let mut plan = plan(4);
     let stop = plan.with_fault(

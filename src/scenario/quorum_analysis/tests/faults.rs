@@ -655,6 +655,7 @@ fn upgrade_proposal_halts_nodes_without_the_new_binary() {
             plan: "v2".into(),
             height,
             voting: secs(10),
+            ..Proposal::default()
         })
     };
     let all = [0, 1, 2, 3];
