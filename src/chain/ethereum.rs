@@ -1,14 +1,17 @@
-//! What all Ethereum networks share: keys, funded accounts and signed transactions. Also the [`Clique`] chain.
+//! What all Ethereum networks share: keys, funded accounts and signed transactions. Also the chains [`ProofOfStake`]
+//! and [`Clique`].
 
 mod clique;
 mod handshake;
 pub(super) mod keys;
+mod pos;
 mod rlp;
 mod tx;
 
 pub use clique::Clique;
 pub(super) use handshake::auth as handshake_payload;
 use keys::Key;
+pub use pos::ProofOfStake;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use trialnet_model::quorum::ConsensusModel;

@@ -155,6 +155,9 @@ pub struct ChainInfo {
     pub name: &'static str,
     /// A one-sentence description of the chain, shown in the JSON schema and the command line help.
     pub description: &'static str,
+    /// The text of a definition file, if that describes the chain. Validation then reads it like a scenario's own
+    /// definition, into [`Network::definition`], and other definitions can extend it.
+    pub definition_file: Option<&'static str>,
     /// The consensus model to use if the scenario sets none.
     pub consensus: ConsensusModel,
     /// The version to use if the scenario names none.
@@ -166,6 +169,8 @@ pub struct ChainInfo {
     pub default_block_time: Ms,
     /// The granularity of the block time: a scenario's `block_time` must be a multiple of this duration.
     pub block_time_step: Ms,
+    /// The highest voting power of a node, if the chain's limit is lower than trialnet's.
+    pub max_power: Option<u64>,
     /// Whether a version must name a binary or an image. If `false`, nodes can run trialnet's own executable.
     pub needs_binary: bool,
     /// How to install a built-in version, with the placeholders `{version}` and `{binary}`.
@@ -210,11 +215,13 @@ impl ChainInfo {
         Self {
             name,
             description,
+            definition_file: None,
             consensus: ConsensusModel::Unknown,
             default_version,
             versions: &[],
             default_block_time: Ms::secs(1),
             block_time_step: Ms(1),
+            max_power: None,
             needs_binary: true,
             install_hint: None,
             template: None,

@@ -52,9 +52,17 @@ pub(crate) fn apply_genesis(
     if overrides.genesis_file.is_none() && overrides.genesis_fields.is_empty() {
         return Ok(());
     }
-    let failed = |reason: String| ChainError::new("the genesis", reason);
     let missing = || failed(format!("the chain's `files` and `inputs` do not provide {path}"));
-    let genesis = find_file(spec, Path::new(path)).ok_or_else(missing)?;
+    edit_genesis(find_file(spec, Path::new(path)).ok_or_else(missing)?, plan, variables)
+}
+
+fn failed(reason: String) -> ChainError {
+    ChainError::new("the genesis", reason)
+}
+
+/// Like [`apply_genesis`], for the `genesis` file of a node or of a job.
+pub(crate) fn edit_genesis(genesis: &mut File, plan: &Plan, variables: &Variables) -> Result<(), ChainError> {
+    let overrides = &plan.network.overrides;
     if let Some(file) = &overrides.genesis_file {
         let text = match overrides.genesis_source {
             Some(_) => Ok(file.clone()),
@@ -66,7 +74,7 @@ pub(crate) fn apply_genesis(
         return Ok(());
     }
     let document = genesis::parse(genesis.content.inline_bytes());
-    let mut document: Value = document.map_err(|reason| failed(format!("{path}: {reason}")))?;
+    let mut document: Value = document.map_err(|reason| failed(format!("{}: {reason}", genesis.path.display())))?;
     for (at, value) in &overrides.genesis_fields {
         genesis::set_field(&mut document, at, value).map_err(|error| failed(error.to_string()))?;
     }

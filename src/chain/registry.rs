@@ -8,6 +8,7 @@ use crate::Chain;
 const BUILTIN: &[&dyn Chain] = &[
     &crate::devnode::Devnode,
     &crate::cometbft::Cometbft,
+    &crate::ethereum::ProofOfStake,
     &crate::ethereum::Clique,
     &crate::cosmos::CosmosSdk,
     &crate::definition::Defined,

@@ -1,5 +1,6 @@
 //! Renders the MiniJinja templates in chain definitions, services and steps. An undefined name is always an error.
 
+mod libp2p;
 mod network;
 
 use std::cell::{Cell, RefCell};

@@ -199,6 +199,9 @@ pub struct Job {
     pub env: BTreeMap<String, String>,
     /// Templates of the files that are written before the commands run, by relative path.
     pub files: BTreeMap<String, String>,
+    /// Whether the job also gets the genesis from [`Definition::files`], with the scenario's changes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub genesis: bool,
     /// The earlier jobs whose output files are copied in first; see [`Definition::inputs`].
     pub inputs: Vec<String>,
     /// Glob patterns for the files that the job passes on.

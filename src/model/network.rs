@@ -135,7 +135,7 @@ impl Network {
     /// Returns whether trialnet knows each node's consensus key. It does not for attached pods or defined chains.
     #[must_use]
     pub fn knows_keys(&self) -> bool {
-        self.attach.is_none() && self.chain != Definition::CHAIN
+        self.attach.is_none() && self.chain != Definition::CHAIN && self.definition.is_none()
     }
 
     /// Returns the chain's name for messages and reports.

@@ -163,7 +163,9 @@ pub fn load_all_text(name: &str, text: &str, options: &Options<'_>) -> Result<Ve
 #[must_use]
 pub fn is_definition(text: &str) -> bool {
     let root = raw::parse_document(text, &mut Vec::new());
-    root.is_some_and(|root| root.contains_key("components") && !root.contains_key("steps"))
+    root.is_some_and(|root| {
+        (root.contains_key("components") || root.contains_key("extends")) && !root.contains_key("steps")
+    })
 }
 
 /// Returns the names of a file's runs if it has a readable `[matrix]`. Does no other validation.

@@ -14,6 +14,10 @@ pub(crate) struct Source {
     file: Arc<SourceFile>,
     /// The offset of the file's first byte.
     pub(crate) start: usize,
+    /// Whether the file is compiled into trialnet.
+    pub(crate) is_builtin: bool,
+    /// The result of [`Self::padded_text`].
+    padded: OnceCell<String>,
     /// A linked list can grow while its texts are borrowed.
     next: OnceCell<Box<Source>>,
 }
@@ -25,12 +29,19 @@ impl Source {
         Self {
             file: Arc::new(SourceFile { name, text }),
             start: 0,
+            is_builtin: false,
+            padded: OnceCell::new(),
             next: OnceCell::new(),
         }
     }
 
     pub(crate) fn text(&self) -> &str {
         &self.file.text
+    }
+
+    /// Returns the text after as many spaces as make a parser's spans point into this file.
+    pub(crate) fn padded_text(&self) -> &str {
+        self.padded.get_or_init(|| " ".repeat(self.start) + self.text())
     }
 
     fn files(&self) -> impl Iterator<Item = &Self> {
@@ -61,16 +72,35 @@ impl Source {
     /// Reads a file and appends it, unless it is already included.
     pub(crate) fn include(&self, path: &Path) -> io::Result<&Self> {
         let name = path.display().to_string();
-        if let Some(known) = self.files().find(|source| source.file.name == name) {
-            return Ok(known);
+        // Files that extend each other would otherwise get ever longer names, such as `a/../a/../a/b.toml`.
+        let real = std::fs::canonicalize(path).ok();
+        let is_same = |source: &&Self| real.is_some() && std::fs::canonicalize(&source.file.name).ok() == real;
+        match self.find(&name).or_else(|| self.files().skip(1).find(is_same)) {
+            Some(known) => Ok(known),
+            None => Ok(self.append(Self::new(&name, &crate::read_source(path)?))),
         }
+    }
+
+    /// Appends `text`, the definition of the built-in `chain`, unless it is already included.
+    pub(crate) fn include_builtin(&self, chain: &str, text: &str) -> &Self {
+        let name = format!("<built-in {chain}>");
+        self.find(&name).unwrap_or_else(|| {
+            self.append(Self {
+                is_builtin: true,
+                ..Self::new(&name, text)
+            })
+        })
+    }
+
+    fn find(&self, name: &str) -> Option<&Self> {
+        self.files().find(|source| source.file.name == name)
+    }
+
+    fn append(&self, mut file: Self) -> &Self {
         let last = self.files().last().unwrap_or(self);
-        let included = Self {
-            // The gap leaves room for an empty span at the end of the previous file.
-            start: last.start + last.text().len() + 1,
-            ..Self::new(&name, &crate::read_source(path)?)
-        };
-        Ok(last.next.get_or_init(|| Box::new(included)))
+        // The gap leaves room for an empty span at the end of the previous file.
+        file.start = last.start + last.text().len() + 1;
+        last.next.get_or_init(|| Box::new(file))
     }
 
     /// Makes the spans of `problems` relative to their files, and attaches each included file to its problems.

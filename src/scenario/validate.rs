@@ -5,6 +5,7 @@ mod component;
 mod data;
 mod definition;
 mod expect;
+mod extends;
 mod fault;
 mod finality;
 mod jail;

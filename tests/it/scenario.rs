@@ -220,7 +220,14 @@ fn shipped_scenarios_and_templates_are_valid() {
             assert_eq!(plan.outcome.is_some(), fails, "{path:?}: {:?}", plan.outcome);
         }
     }
-    for chain in ["devnode", "cometbft", "ethereum-clique", "cosmos-sdk", "custom"] {
+    for chain in [
+        "devnode",
+        "cometbft",
+        "ethereum",
+        "ethereum-clique",
+        "cosmos-sdk",
+        "custom",
+    ] {
         load(
             chain,
             trialnet_chain::chain_by_name(chain).info().template.unwrap(),

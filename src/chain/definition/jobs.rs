@@ -10,7 +10,7 @@ use trialnet_model::{Node, Plan};
 use super::program::{resolve_job, with_program};
 use super::{file, render_env, render_files};
 use crate::template::{NetworkVariables, PLACEHOLDER, TemplateError, Variables};
-use crate::{Chain, ChainError, HOME, JobOutputs};
+use crate::{Chain, ChainError, HOME, JobOutputs, overrides};
 
 /// File contents by relative path.
 type Contents = BTreeMap<String, Vec<u8>>;
@@ -99,6 +99,12 @@ fn build_job(
     let mut inputs = collect_inputs(&job.inputs, &variables, outputs, &subject)?;
     inputs.retain(|path, _| !job.files.contains_key(path));
     let mut files = render_files(&job.files, &variables).map_err(failed)?;
+    if let Some(path) = definition.genesis.as_ref().filter(|_| job.genesis) {
+        let template = definition.files.get(path).map_or("", String::as_str);
+        let mut genesis = file(path, variables.render(template).map_err(failed)?);
+        overrides::edit_genesis(&mut genesis, plan, &variables)?;
+        files.push(genesis);
+    }
     files.extend(inputs.into_iter().map(|(path, content)| secret_file(&path, content)));
     let mut commands = variables.render_commands(&job.run).map_err(failed)?;
     commands.retain(|command| !command.is_empty());

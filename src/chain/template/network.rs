@@ -10,7 +10,7 @@ use trialnet_model::service::Service;
 use trialnet_model::spec::{Addresses, JobOutput, NodeAddresses};
 use trialnet_model::{Node, Plan};
 
-use super::{List, PLACEHOLDER, Table, Variables, from_json};
+use super::{List, PLACEHOLDER, Table, Variables, from_json, libp2p};
 use crate::keys::{Key, Purpose};
 use crate::{HOME, RPC, chain_by_name, chain_id, ethereum};
 
@@ -144,6 +144,7 @@ fn describe_node(plan: &Plan, node: &Node, reserved: Option<&NodeAddresses>) -> 
             "consensus": ed25519(Purpose::Validator, node.key_owner()),
             "ed25519": ed25519(Purpose::Node, &node.name),
             "secp256k1": { "private": private, "public": public },
+            "libp2p": libp2p::describe_identity(plan.seed, &node.name),
         },
     });
     add_addresses(&mut table, reserved);

@@ -22,8 +22,12 @@ tables! {
         name: String,
         /// One-sentence description of the chain.
         description: String,
-        /// The processes of each node by name, in start order. One of them must have a port named `rpc`.
-        components: Named<Component> = required,
+        /// The definition from which this file inherits: "ethereum", or the path of another file. Tables are merged
+        /// key by key, a job replaces the job of the same name, and any other value replaces the inherited one.
+        extends: String,
+        /// The processes of each node by name, in start order. One of them must have a port named `rpc`. Required
+        /// without `extends`.
+        components: Named<Component>,
         /// Setup jobs, which run in order before the nodes start.
         jobs: Vec<At<Job>>,
         /// Jobs whose `outputs` are copied into each node's home: "JOB", or "JOB/DIRECTORY" for the contents of one
@@ -113,6 +117,9 @@ tables! {
         env: Named<String>,
         /// Templates of files by their path in the job's directory. Written before the commands run.
         files: Named<FileContent>,
+        /// Whether the job's directory gets the definition's `genesis`, with the scenario's changes. That file must be
+        /// one of the definition's `files`. Default: false.
+        genesis: bool,
         /// Earlier jobs whose `outputs` are copied into the job's directory: "JOB" or "JOB/DIRECTORY". Templates.
         inputs: Vec<At<String>>,
         /// Glob patterns for the files that the job passes on, relative to its directory.

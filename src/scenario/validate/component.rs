@@ -110,7 +110,9 @@ impl<'a> Checker<'a> {
     /// Validates `binary`, `image`, `program` and `user`. On Kubernetes, an image takes precedence over a binary.
     pub(crate) fn executable(&mut self, keys: &raw::Executable) -> Executable {
         self.require_non_empty(&[&keys.binary, &keys.image, &keys.program]);
-        let uses_image = keys.image.is_some() && self.options.backend == BackendKind::Kubernetes;
+        // Like a built-in version, a built-in definition uses its image only if the host lacks the binary.
+        let has_image = (keys.image.as_ref()).is_some_and(|image| !self.source.file_at(&image.at).is_builtin);
+        let uses_image = has_image && self.options.backend == BackendKind::Kubernetes;
         let binary = keys.binary.as_ref().filter(|_| !uses_image).map(|binary| {
             // A name without a slash is looked up on PATH.
             let path = binary.contains('/').then(|| self.resolve_path(binary));

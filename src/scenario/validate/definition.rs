@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use toml::de::DeValue;
 use trialnet_chain::definition::{job_variables, placeholder_outputs};
 use trialnet_chain::template::{NetworkVariables, Variables, placeholder_addresses};
 use trialnet_chain::{RPC, chain_by_name};
@@ -16,52 +15,53 @@ use trialnet_model::{App, FORMAT, Ms, Plan, RpcData};
 
 use super::{Checker, RequestScope};
 use crate::diag::{Span, did_you_mean};
-use crate::raw::{self, At, Config, Consensus, Named, OptionalKey as _, Read as _};
+use crate::raw::{self, At, Config, Consensus, Named, OptionalKey as _};
 
 impl Checker<'_> {
     /// Selects the scenario's chain. If a definition describes it, adds the definition to the plan and returns its
     /// keys, for [`Self::check_templates`].
     pub(super) fn select_chain(&mut self, chain: &At<raw::Chain>) -> Option<Rc<raw::Definition>> {
-        let keys = match &chain.value {
+        let (keys, base) = match &chain.value {
             raw::Chain::Adapter(adapter) => {
-                self.set_chain(*adapter);
-                return None;
+                let Some(file) = self.include_builtin(*adapter) else {
+                    self.set_chain(*adapter);
+                    return None;
+                };
+                (Rc::new(self.read_definition(file)?.0), Some(*adapter))
             }
-            raw::Chain::File(path) => Rc::new(self.read_definition(&chain.with(path.clone()))?),
-            raw::Chain::Inline(keys) => Rc::clone(keys),
+            raw::Chain::File(path) => {
+                let file = self.include(&chain.with(path.clone()))?;
+                let (keys, base) = self.read_definition(file)?;
+                (Rc::new(keys), base)
+            }
+            raw::Chain::Inline(keys) => {
+                if let Some(at) = keys.extends.key_span() {
+                    let help = "move this table to a file, and write `chain = \"./FILE.toml\"`";
+                    let message = "only a definition in a file of its own can extend another";
+                    return self.reject(code::DEFINITION, at, message, "in a scenario", help);
+                }
+                (Rc::clone(keys), None)
+            }
         };
         if let Some(format) = keys.format.as_ref().filter(|format| format.value != u64::from(FORMAT)) {
             self.report_other_format(format);
             return None;
         }
+        if !keys.present.has_any(&["components", "extends"]) {
+            let message = "missing key `components` in the chain definition";
+            let help = "add `[components.NAME]` for each process of a node, or `extends`";
+            self.report(code::MISSING_KEY, &chain.at, message, "`components` is missing", help);
+        }
         let components = self.components(keys.components.as_ref()?);
-        self.set_chain(chain_by_name(Definition::CHAIN));
+        let base = base.unwrap_or_else(|| chain_by_name(Definition::CHAIN));
+        self.set_chain(base);
         let definition = self.definition(&keys, components);
         definition.version().clone_into(&mut self.plan.network.version);
-        self.plan.versions.entry(definition.version().to_owned()).or_default();
+        let own = self.plan.versions.entry(definition.version().to_owned()).or_default();
+        own.reported_version = (base.version(definition.version())).and_then(|known| known.reported_version);
         let peer_ports = definition.ports().filter(|(_, port)| port.peer);
         self.plan.network.peer_ports = peer_ports.map(|(name, _)| name.clone()).collect();
         self.plan.network.definition = Some(definition);
-        Some(keys)
-    }
-
-    fn read_definition(&mut self, path: &At<String>) -> Option<raw::Definition> {
-        let file = self.include(path)?;
-        // The padding makes the parser's spans point into this file.
-        let text = " ".repeat(file.start) + file.text();
-        let root = raw::Input {
-            name: "chain",
-            key: file.start..file.start,
-            at: file.start..file.start,
-            value: &DeValue::Table(raw::parse_document(&text, &mut self.problems)?),
-        };
-        let before = self.problems.len();
-        let keys = raw::Definition::read(&root, &mut self.problems)?;
-        (self.parse_errors).extend(self.problems[before..].iter().map(|problem| problem.span.start));
-        if !keys.present.has("format") {
-            let (message, help) = ("missing key `format` in the chain definition", "add `format = 2`");
-            self.report(code::MISSING_KEY, &root.at, message, "`format` is missing", help);
-        }
         Some(keys)
     }
 
@@ -79,6 +79,7 @@ impl Checker<'_> {
         self.plan.network.config = self.check_config(keys.config.as_ref(), "");
         let mut jobs = Vec::new();
         for job in keys.jobs.iter().flat_map(|jobs| &jobs.value) {
+            self.check_job_genesis(job, keys);
             let job = self.job(job, &components, &jobs);
             jobs.push(job);
         }
@@ -199,9 +200,22 @@ impl Checker<'_> {
             executable,
             env: Named::to_map(job.env.as_ref()),
             files: self.file_templates(job.files.as_ref()),
+            genesis: job.genesis.value().unwrap_or_default(),
             inputs: raw::values(job.inputs.as_ref()),
             outputs: raw::values(job.outputs.as_ref()),
             timeout: timeout.unwrap_or(Ms::secs(120)),
+        }
+    }
+
+    /// Reports a job that asks for the genesis, unless that is one of the definition's `files`.
+    fn check_job_genesis(&mut self, job: &raw::Job, keys: &raw::Definition) {
+        let mut files = keys.files.iter().flat_map(|files| &files.value.0);
+        if let Some(genesis) = job.genesis.as_ref().filter(|genesis| genesis.value)
+            && !files.any(|(path, _)| Some(&path.value) == keys.genesis.value().as_ref())
+        {
+            let message = "the definition's `genesis` does not name one of its `files`";
+            let help = "get a genesis that an earlier job has created with `inputs`";
+            self.report(code::DEFINITION, &genesis.key, message, "no genesis to write", help);
         }
     }
 

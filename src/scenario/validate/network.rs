@@ -312,10 +312,11 @@ impl Checker<'_> {
     }
 
     fn check_power(&mut self, value: u64, at: &Span) {
-        if (1..=MAX_POWER).contains(&value) {
+        let max = self.chain.and_then(|chain| chain.info().max_power).unwrap_or(MAX_POWER);
+        if (1..=max).contains(&value) {
             return;
         }
-        let message = format!("voting power must be between 1 and {MAX_POWER}, found {value}");
+        let message = format!("voting power must be between 1 and {max}, found {value}");
         let help = "use `role = \"full\"` for a node that does not vote, or `start = \"manual\"` for a validator that \
                     starts later";
         self.report(code::POWER, at, message, "out of range", help);

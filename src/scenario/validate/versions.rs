@@ -35,7 +35,7 @@ impl Checker<'_> {
             let components = version.components.iter().flat_map(|components| &components.value.0);
             let components = components.map(|(name, keys)| (name.value.clone(), self.executable(keys)));
             let version = Version {
-                components: components.collect(),
+                components: known.components.into_iter().chain(components).collect(),
                 binary: text("binary", own.binary, known.binary).filter(|_| !(images && has_image)),
                 image: text("image", own.image, known.image).filter(|_| !(images && has_binary)),
                 program: text("program", own.program, known.program),

@@ -1,0 +1,51 @@
+//! A node's identity in the formats of libp2p, for the template variable `keys.libp2p`.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use serde_json::{Value, json};
+
+use crate::ethereum::keys::Key;
+use crate::keys::Purpose;
+
+/// Returns a node's secp256k1 key as libp2p's protobuf messages in base64 (`private`, `public`), and its peer `id`.
+pub(super) fn describe_identity(seed: u64, node: &str) -> Value {
+    let key = Key::derive(seed, Purpose::Node, node);
+    // Field 1 is the key type, of which 2 is secp256k1. Field 2 is the key, after its length.
+    let private = [vec![0x08, 2, 0x12, 32], hex::decode(key.private()).unwrap_or_default()].concat();
+    let public = [vec![0x08, 2, 0x12, 33], key.compressed_point()].concat();
+    json!({ "private": BASE64.encode(private), "public": BASE64.encode(&public), "id": encode_peer_id(&public) })
+}
+
+/// Returns the peer ID of a 37-byte public key message: its identity multihash, in base58.
+fn encode_peer_id(public: &[u8]) -> String {
+    const ALPHABET: &[u8; 58] = b"123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz";
+    // The digits in base 58, least significant first. The multihash is a zero byte, the length and the message.
+    let mut digits: Vec<usize> = vec![public.len()];
+    for byte in public {
+        let mut carry = usize::from(*byte);
+        for digit in &mut digits {
+            carry += *digit * 256;
+            (*digit, carry) = (carry % 58, carry / 58);
+        }
+        while carry > 0 {
+            digits.push(carry % 58);
+            carry /= 58;
+        }
+    }
+    // Base58 writes the leading zero byte as a digit of its own.
+    digits.push(0);
+    digits.iter().rev().map(|digit| char::from(ALPHABET[*digit])).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_id_is_the_multihash_of_the_public_key() {
+        // The public key of the private key 0x0101…01.
+        let public = "08021221031b84c5567b126440995d3ed5aaba0565d71e1834604819ff9c17f5e9d5dd078f";
+        let id = encode_peer_id(&hex::decode(public).unwrap());
+        assert_eq!(id, "16Uiu2HAmEWQnHq2jLKJypwVnVoQeFCULuyop6atvq2eWjYSUjzNi");
+    }
+}

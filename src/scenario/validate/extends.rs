@@ -1,0 +1,131 @@
+//! Reads the file of a chain definition, and merges it with the definition that it `extends`.
+
+use std::cmp::Reverse;
+
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+use trialnet_chain::{Chain, Registry};
+use trialnet_model::codes::scenario as code;
+
+use super::Checker;
+use crate::diag::{Span, did_you_mean};
+use crate::raw::{self, At, Read as _};
+use crate::source::Source;
+
+/// The keys that say which program a component runs. A new `binary` or `image` inherits none of them.
+const PROGRAM_KEYS: [&str; 5] = ["binary", "image", "program", "user", "version"];
+
+/// The built-in chain that a definition extends, directly or through other files.
+pub(super) type Base = Option<&'static dyn Chain>;
+
+impl<'a> Checker<'a> {
+    /// Returns the keys of the definition in `file`, with those that it inherits.
+    pub(super) fn read_definition(&mut self, file: &'a Source) -> Option<(raw::Definition, Base)> {
+        let (table, base) = self.merged_table(file, &[])?;
+        let root = raw::Input {
+            name: "chain",
+            key: file.start..file.start,
+            at: file.start..file.start,
+            value: &DeValue::Table(table),
+        };
+        let before = self.problems.len();
+        let mut keys = raw::Definition::read(&root, &mut self.problems)?;
+        (self.parse_errors).extend(self.problems[before..].iter().map(|problem| problem.span.start));
+        if let Some(components) = &mut keys.components {
+            // Inherited components start first. Their file was included after the one that extends it.
+            (components.value.0).sort_by_key(|(name, _)| Reverse(self.source.file_at(&name.at).start));
+        }
+        Some((keys, base))
+    }
+
+    /// Parses `file` and applies its `extends`. `extending` holds the offsets of the files that extend this one.
+    fn merged_table(&mut self, file: &'a Source, extending: &[usize]) -> Option<(DeTable<'a>, Base)> {
+        let own = raw::parse_document(file.padded_text(), &mut self.problems)?;
+        if !own.contains_key("format") {
+            let (message, help) = ("missing key `format` in the chain definition", "add `format = 2`");
+            let at = file.start..file.start;
+            self.report(code::MISSING_KEY, &at, message, "`format` is missing", help);
+        }
+        let extends = own.get("extends");
+        let Some(name) = extends.and_then(|name| Some(At::new(&name.span(), name.get_ref().as_str()?.to_owned())))
+        else {
+            return Some((own, None));
+        };
+        let (parent, base) = if raw::Chain::is_path(&name) {
+            (self.include(&name)?, None)
+        } else {
+            let chain = self.find_extensible(&name, &name.at)?;
+            (self.include_builtin(chain)?, Some(chain))
+        };
+        let extending = [extending, &[file.start]].concat();
+        if extending.contains(&parent.start) {
+            let (message, help) = (
+                "this definition extends itself",
+                "remove `extends` from one of the files",
+            );
+            return self.reject(code::DEFINITION, &name.at, message, "forms a cycle", help);
+        }
+        let (mut table, inherited) = self.merged_table(parent, &extending)?;
+        merge(&mut table, own, "");
+        Some((table, base.or(inherited)))
+    }
+
+    /// Returns the definition file of a built-in chain; `None` if the chain is written in Rust.
+    pub(super) fn include_builtin(&self, chain: &dyn Chain) -> Option<&'a Source> {
+        let info = chain.info();
+        Some(self.source.include_builtin(info.name, info.definition_file?))
+    }
+
+    fn find_extensible(&mut self, name: &str, at: &Span) -> Base {
+        let known = || (Registry::current().chains()).filter(|chain| chain.info().definition_file.is_some());
+        known().find(|chain| chain.info().name == name).or_else(|| {
+            let message = format!("`extends` takes the path of a definition or a built-in definition, not \"{name}\"");
+            let help = did_you_mean(name, known().map(|chain| chain.info().name));
+            self.reject(code::UNKNOWN_VALUE, at, message, "unknown definition", help)
+        })
+    }
+}
+
+/// Applies the keys of `own` to the `inherited` table at the dotted `path`. Tables are merged, jobs are replaced by
+/// name, and other values are replaced.
+fn merge<'a>(inherited: &mut DeTable<'a>, own: DeTable<'a>, path: &str) {
+    let is_component = path.starts_with("components.") && path.matches('.').count() == 2;
+    if is_component && (own.contains_key("binary") || own.contains_key("image")) {
+        for key in PROGRAM_KEYS {
+            inherited.remove(key);
+        }
+    }
+    for (key, value) in own {
+        let (name, span) = (key.get_ref().to_string(), value.span());
+        // The keys of a query describe one request, so they cannot be mixed.
+        let is_whole = path == "queries.";
+        match (
+            inherited.get_mut(name.as_str()).map(Spanned::get_mut),
+            value.into_inner(),
+        ) {
+            (Some(DeValue::Table(inherited)), DeValue::Table(own)) if !is_whole => {
+                merge(inherited, own, &format!("{path}{name}."));
+            }
+            (Some(DeValue::Array(jobs)), DeValue::Array(own)) if path.is_empty() && name == "jobs" => {
+                for job in own {
+                    match jobs.iter().position(|other| name_of(other) == name_of(&job)) {
+                        Some(index) => jobs.as_mut()[index] = job,
+                        None => jobs.push(job),
+                    }
+                }
+            }
+            (_, value) => {
+                // `insert` would keep the inherited key, and diagnostics would point at that.
+                inherited.remove(name.as_str());
+                inherited.insert(key, Spanned::new(span, value));
+            }
+        }
+    }
+}
+
+fn name_of<'j>(job: &'j Spanned<DeValue<'_>>) -> Option<&'j str> {
+    job.get_ref().get("name")?.get_ref().as_str()
+}
+
+#[cfg(test)]
+mod tests;
