@@ -73,7 +73,9 @@ fn ethereum_divides_its_keys_by_power_and_gives_its_jobs_the_edited_genesis() {
     let mut outputs = chain.placeholder_outputs(&plan);
     outputs.retain(|name, _| name == "genesis");
     let jobs = next_jobs(chain, &plan, &addresses, &outputs).unwrap();
-    let genesis = |node: usize| trialnet_chain::parse_genesis(jobs[node].files[0].content.inline_bytes()).unwrap();
+    let genesis = |node: usize| -> serde_json::Value {
+        serde_json::from_slice(jobs[node].files[0].content.inline_bytes()).unwrap()
+    };
     assert_eq!(genesis(0)["gasLimit"], "0x2000000");
     assert_eq!(genesis(0)["config"]["osakaTime"], addresses.time + 45 + 3 * 8 * 2);
     assert!(genesis(2)["config"]["osakaTime"].is_null() && genesis(2)["config"]["pragueTime"] == 0);
