@@ -57,6 +57,8 @@ const PATTERNS: &[(&str, Kind, Message)] = &[
     // Go
     (r"^(panic|fatal error): |^SIG[A-Z]+: ", Crash, Line),
     (r"^flag provided but not defined: ", Error, Line),
+    // Cosmos SDK binaries log their error after the usage text.
+    (r" ERR failure when running app ", Error, Line),
     // Rust
     (r"[Tt]hread '.* panicked at .*:$", Crash, LineAndNext),
     (r"[Tt]hread '.* (panicked at|has overflowed its stack)", Crash, Line),
@@ -356,6 +358,10 @@ mod tests {
         ),
         ("simd-panic", "panic: bad Duration: time: invalid duration \"soon\""),
         ("simd-usage", "Error: unknown flag: --no-such-flag"),
+        (
+            "wasmd-usage",
+            "9:14PM ERR failure when running app err=\"unknown flag: --no-such-flag\"",
+        ),
     ];
 
     fn sample(name: &str) -> String {

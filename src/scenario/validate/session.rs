@@ -3,7 +3,7 @@
 use trialnet_chain::service::render_service;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::service::Readiness;
-use trialnet_model::{Action, BackendKind, Ms, NodeName, OnRestart, Plan, Step, SyncMode};
+use trialnet_model::{Action, BackendKind, Ms, NodeName, OnRestart, Plan, Step, SyncMode, TxBody};
 
 use super::{Checker, NamedStep, StepContext};
 use crate::diag::Problem;
@@ -65,7 +65,12 @@ impl<'a> Checker<'a> {
             let late = self.plan.service(name).zip(self.placeholder_variables(None));
             reads_log(name) || late.is_some_and(|(service, variables)| render_service(service, &variables).is_err())
         };
+        let takes_messages = self.chain.is_some_and(|chain| chain.capabilities().messages.is_some());
         match action {
+            Action::Tx(tx) if takes_messages && matches!(tx.body, TxBody::Raw(_)) => Some((
+                "the genesis funds the sender of a `value` only for the steps of `trialnet run`",
+                Some("send a `message` from one of the scenario's `accounts`"),
+            )),
             Action::Fault(fault) if in_pods && fault.impact().drops_packets => {
                 Some(("packet-level faults expire unless `trialnet run` renews them", None))
             }
