@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use trialnet_chain::observe::pod::Settings as ObserverSettings;
 use trialnet_chain::service::service_layout;
 use trialnet_chain::{
@@ -103,7 +104,7 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     };
     let plan = &inputs.complete_plan(plan);
     let render = |plan: &Plan| render_network(chain, plan, &addresses, &inputs.outputs);
-    let rendered = render(plan).context(InfraCode::Render, RENDER_FAILED)?;
+    let rendered = run_blocking(|| render(plan)).context(InfraCode::Render, RENDER_FAILED)?;
     let upgrade_specs =
         render_upgrades(plan, &rendered, chain.info().halt_key, render).context(InfraCode::Render, RENDER_FAILED)?;
     // Detect missing binaries before anything runs. State sync nodes and services get new files when they start.
@@ -117,6 +118,14 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
         inputs: Some(inputs),
         upgrade_specs,
     })
+}
+
+/// Runs `work`, which may write a large genesis for minutes, without delaying other tasks such as signal handling.
+fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::current().runtime_flavor() {
+        RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
+        _ => work(),
+    }
 }
 
 /// Runs the chain's setup jobs round by round, and those of one round concurrently. Returns the outputs by job name.

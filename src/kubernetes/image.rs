@@ -139,6 +139,11 @@ pub fn is_foreign(binary: &Path, arch: &str) -> bool {
     }
 }
 
+/// Returns whether `program` is a script, from which no image can be built.
+pub(crate) fn is_script(program: &Path) -> bool {
+    matches!(elf::open(program), Err(ElfError::Script(_)))
+}
+
 fn add_executable(files: &mut Files, path: impl Into<PathBuf>, content: Content) {
     files.insert(path.into(), (0o755, content));
 }

@@ -141,7 +141,9 @@ impl Images {
         };
         let Platform { can_load, arch, .. } = &self.platform;
         let on_host = binary.as_deref().filter(|_| *can_load).and_then(find_binary);
-        if let Some(path) = on_host.clone().filter(|path| !image::is_foreign(path, arch)) {
+        // Without an `image`, the attempt to build one from a script reports the cause.
+        let is_unusable = |path: &Path| image::is_foreign(path, arch) || (image.is_some() && image::is_script(path));
+        if let Some(path) = on_host.clone().filter(|path| !is_unusable(path)) {
             let library_path = component.env.get("LD_LIBRARY_PATH").cloned().unwrap_or_default();
             let key = (path, library_path);
             if !self.built.contains_key(&key) {
@@ -269,6 +271,20 @@ mod tests {
         let error = first(&mut images, chain("true", None)).unwrap_err();
         assert_eq!(error.code(), InfraCode::ImageBinary);
         assert!(error.to_string().contains("not a Linux binary for riscv64"), "{error}");
+    }
+
+    #[test]
+    fn a_script_is_replaced_by_the_image() {
+        let script = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&script, "#!/bin/sh\nexec node chaind.js\n").unwrap();
+        std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+        let (mut images, script) = (images(kind(), None), script.path().to_str().unwrap());
+        let image = first(&mut images, chain(script, Some("chain/chaind:1"))).unwrap();
+        assert_eq!(image.name, "chain/chaind:1");
+        assert_eq!(
+            first(&mut images, chain(script, None)).unwrap_err().code(),
+            InfraCode::ImageBinary
+        );
     }
 
     #[test]

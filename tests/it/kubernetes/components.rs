@@ -17,8 +17,8 @@ use trialnet_kubernetes::{Kubernetes, KubernetesOptions};
 use trialnet_model::error::InfraError;
 use trialnet_model::link::LinkId;
 use trialnet_model::process::{ComponentState, RunState};
-use trialnet_model::spec::{Component, NodeRequest, NodeSpec, Port, Program};
-use trialnet_model::{Ms, Persistence, Resources};
+use trialnet_model::spec::{Component, Content, File, NodeRequest, NodeSpec, Port, Program, WritePolicy};
+use trialnet_model::{Ms, Persistence, Removal, Resources};
 
 use super::cluster::wait_until;
 use super::containers::{component_in, pod_of};
@@ -211,4 +211,64 @@ async fn killing_and_restarting_one_component_does_not_affect_the_others() {
         std::panic::resume_unwind(panic);
     }
     assert_eq!(left, [""; 0]);
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
+async fn a_file_on_the_host_is_uploaded_to_each_new_pod() {
+    const NODE: &str = NODES[0];
+    let _api = cluster().await;
+    let dir = tempfile::tempdir().unwrap();
+    let (records, _receiver) = mpsc::unbounded_channel();
+    let backend = Kubernetes::new(options(&dir), records);
+    let done = AssertUnwindSafe(async {
+        let request = NodeRequest {
+            node: NODE.to_owned(),
+            ports: SERVICES.map(|(name, number)| Port::new(name, number)).to_vec(),
+            volumes: vec!["home".to_owned()],
+        };
+        let scratch = backend.reserve(&[request], &[]).await.unwrap().scratch.unwrap();
+        let (path, text) = (scratch.join("genesis.json"), "0123456789".repeat(200_000));
+        std::fs::write(&path, &text).unwrap();
+        let mut spec = NodeSpec {
+            name: NODE.to_owned(),
+            components: vec![component(0, None), component(1, None)],
+            volumes: vec!["home".to_owned()],
+            started: true,
+        };
+        spec.components[0].files.push(File {
+            volume: "home".to_owned(),
+            path: "config/genesis.json".into(),
+            content: Content::Path { path, size: 2_000_000 },
+            secret: false,
+            write: WritePolicy::Always,
+        });
+        let ops = backend.apply(&[spec]).await.unwrap();
+        let read = async || ops.volumes().unwrap().read(NODE, "config/genesis.json").await.unwrap();
+        assert!(read().await == text, "the first pod has another file");
+        ops.pods()
+            .unwrap()
+            .remove_pod(NODE, Removal::Delete { grace: None })
+            .await
+            .unwrap();
+        wait_until("the new pod runs", async || {
+            let state = ops.nodes.state(NODE).await;
+            state.is_ok_and(|state| state.components[0].generation == 2)
+        })
+        .await;
+        assert!(read().await == text, "the second pod has another file");
+    })
+    .catch_unwind()
+    .await;
+    let left = backend
+        .destroy(Teardown {
+            grace: Ms(0),
+            keep_homes: false,
+        })
+        .await;
+    if let Err(panic) = done {
+        std::panic::resume_unwind(panic);
+    }
+    assert_eq!(left, [""; 0]);
+    assert!(!dir.path().join("homes").exists());
 }
