@@ -228,6 +228,16 @@ impl RunDriver {
             tracing::warn!("{error}");
         }
         network.wait_for_loads(timeouts.settle).await;
+        if self
+            .plan
+            .network
+            .queries()
+            .is_none_or(trialnet_chain::Queries::can_find_tx)
+        {
+            // The transaction of the last step may still fail in its block.
+            let has_results = |judge: &Judge| !judge.has_pending_txs();
+            engine.wait_until(self.plan.invariants.max_stall, has_results).await;
+        }
         // The judge reports what is missing at the timeout, by its own clock, which may lag.
         let is_settled = |judge: &Judge| judge.is_settled() || judge.is_settle_over();
         engine.wait_until(timeouts.settle + JUDGE_LAG, is_settled).await;

@@ -61,7 +61,12 @@ impl Judge {
                 ..
             } => load.counts = Some((sent, accepted, refused)),
             Record::Followed { .. } => load.tracked += 1,
-            Record::Committed { after, .. } => load.latencies.push(after),
+            Record::Committed { after, .. } => {
+                load.latencies.push(after);
+                if let Some(tx) = self.txs.get_mut(id) {
+                    tx.failure = None;
+                }
+            }
             _ => {}
         }
     }
@@ -73,30 +78,35 @@ impl Judge {
             return;
         }
         match track.load.counts {
-            Some((1.., 0, _)) => self.fail_load(step, "accepted", track.load.describe_counts()),
+            Some((1.., 0, _)) => {
+                let expected = "some of the load's transactions are accepted";
+                self.fail_load(step, expected, track.load.describe_counts());
+            }
             Some((sent, ..)) => self.check_load_rate(step, load, sent),
             None => {}
         }
     }
 
-    /// At the end of the run, reports each `load` step for which none of the transactions that trialnet watched
-    /// committed.
+    /// At the end of the run, reports each `load` step of which no tracked transaction was committed, or whose
+    /// transactions began to fail in their blocks and never succeeded again.
     pub(crate) fn check_load_commits(&mut self) {
         for step in 0..self.steps.len() {
+            let Action::Load(Load { id, .. }) = &self.plan.steps[step].action else {
+                continue;
+            };
+            let failure = self.txs.get(id).and_then(|tx| tx.failure.as_ref());
             let load = &self.steps[step].load;
-            if load.tracked > 0 && load.latencies.is_empty() {
-                let failure = match &self.plan.steps[step].action {
-                    Action::Load(load) => self.txs.get(&load.id).and_then(|tx| tx.failure.as_ref()),
-                    _ => None,
-                };
-                let failure = failure.map(|failure| format!("; {failure}")).unwrap_or_default();
-                self.fail_load(step, "committed", load.describe() + &failure);
-            }
+            let expected = match failure {
+                _ if load.tracked > 0 && load.latencies.is_empty() => "some of the load's transactions are committed",
+                Some(_) => "the load's transactions keep succeeding",
+                None => continue,
+            };
+            let failure = failure.map(|failure| format!("; {failure}")).unwrap_or_default();
+            self.fail_load(step, expected, load.describe() + &failure);
         }
     }
 
     fn fail_load(&mut self, step: usize, expected: &str, observed: String) {
-        let expected = format!("some of the load's transactions are {expected}");
         let draft = DraftFinding::new("expect/load", self.began(step), expected, &observed);
         self.steps[step].failed = Some(observed);
         self.add_finding(draft.in_step(step));

@@ -107,6 +107,12 @@ impl Judge {
         }
     }
 
+    /// Returns whether a node has accepted a transaction whose result no node has reported yet.
+    #[must_use]
+    pub fn has_pending_txs(&self) -> bool {
+        (self.txs.values()).any(|tx| !tx.hash.is_empty() && tx.committed.is_empty())
+    }
+
     /// Returns the hash of a transaction if the node has restarted since it reported the commit.
     #[must_use]
     pub fn stale_tx(&self, id: &str, node: &str) -> Option<String> {

@@ -32,6 +32,7 @@ pub(super) const BOND_DENOM: &str = "genesis.app_state.staking.params.bond_denom
 pub(super) fn detect(plan: &Plan, job: &JobOutput) -> Result<BTreeMap<String, Value>, ChainError> {
     let (network, defaults) = (&plan.network, genesis::default_document(job)?);
     check_keys(plan, &defaults, job)?;
+    check_tx_index(plan)?;
 
     let given = |key: &str| network.config.get(key).and_then(Value::as_str).map(str::to_owned);
     let prefix = given(BECH32_PREFIX).or_else(|| printed_prefix(job));
@@ -109,21 +110,42 @@ fn readdress_genesis_keys(plan: &Plan, prefix: &str) -> BTreeMap<String, Value> 
     plan.network.config.iter().filter_map(readdress).collect()
 }
 
-/// Returns an error for the first key of the modules' state or of `app.toml` that the binary does not know.
+/// Returns an error if a step proposes an upgrade, but no node can report the proposal's result and ID.
+fn check_tx_index(plan: &Plan) -> Result<(), PathError> {
+    const KEY: &str = "tx_index.indexer";
+    let network = &plan.network;
+    let mut indexers = (network.nodes.iter()).map(|node| node.config.get(KEY).or(network.config.get(KEY)));
+    if plan.proposals().next().is_some() && indexers.all(|indexer| indexer.is_some_and(|name| *name == "null")) {
+        let reason = "an upgrade `plan` needs the transaction index of at least one node; set it to \"kv\"";
+        return Err(PathError::invalid(KEY, reason));
+    }
+    Ok(())
+}
+
+/// Returns an error for the first key of the genesis or of `app.toml` that the binary does not know.
 fn check_keys(plan: &Plan, defaults: &Value, job: &JobOutput) -> Result<(), PathError> {
     let app = job.files.get("genesis/config/app.toml");
     let app = app.map(|bytes| String::from_utf8_lossy(bytes)).unwrap_or_default();
-    let mut known = json!({ "genesis": { "app_state": defaults["app_state"] } });
+    // A scenario may name the consensus parameters in either layout.
+    let params = defaults
+        .pointer("/consensus/params")
+        .or(defaults.get("consensus_params"));
+    let mut known = json!({ "genesis": {
+        "app_state": defaults["app_state"], "consensus": { "params": params }, "consensus_params": params,
+    } });
     known["app"] = toml::from_str(&app).unwrap_or_default();
 
     // The binaries of other versions may have other keys.
     let network = &plan.network;
     let nodes = network.nodes.iter().filter(|node| node.version == network.version);
-    for key in network.config.keys().chain(nodes.flat_map(|node| node.config.keys())) {
+    let upgrades = plan.upgrades().filter(|(_, upgrade)| upgrade.to == network.version);
+    let configs = (nodes.map(|node| &node.config)).chain(upgrades.map(|(_, upgrade)| &upgrade.settings.config));
+    for key in network.config.keys().chain(configs.flat_map(BTreeMap::keys)) {
         let name = key.rsplit('.').next().unwrap_or_default();
         // `app.toml` lists a key without a default as a comment.
         let is_app_key = key.starts_with(APP) && !app.contains(&format!("# {name} ="));
-        if (is_app_key || key.starts_with("genesis.app_state.")) && is_unknown(&known, key) {
+        let is_genesis_key = key.starts_with("genesis.app_state.") || key.starts_with("genesis.consensus");
+        if (is_app_key || is_genesis_key) && is_unknown(&known, key) {
             let problem = format!(
                 "it would have no effect, as `init` of version {} writes no such key",
                 network.version

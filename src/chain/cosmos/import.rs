@@ -60,7 +60,7 @@ fn parse_first_number(text: &[u8]) -> Option<u64> {
 
 /// Returns whether `state` is of SDK 0.46 or earlier, which sorts the accounts by number and then closes any gaps.
 fn renumbers_accounts(state: &Value) -> bool {
-    state["gov"]["params"].is_null()
+    state["gov"]["params"].is_null() && state["gov"]["voting_params"].is_object()
 }
 
 /// Returns the number to list in `state` for one of trialnet's accounts, so that the chain assigns it `number`.

@@ -1,7 +1,8 @@
 //! Sends single transactions and transaction loads, polls until they are committed, and reads account balances.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use futures::future::join_all;
 use tokio::sync::Semaphore;
@@ -39,6 +40,9 @@ const TRACK_TIMEOUT: Ms = Ms::secs(60);
 /// takes up to 96.
 const FINALITY_BLOCKS: u64 = 128;
 
+/// How many tracked transactions must fail in a row for a load that has had commits to count as failing.
+const FAILURES_IN_A_ROW: u32 = 3;
+
 /// The state of polling for the commits of one load's transactions.
 #[derive(Clone)]
 pub(crate) struct LoadTracker {
@@ -47,8 +51,8 @@ pub(crate) struct LoadTracker {
     slots: Arc<Semaphore>,
     /// Cancelled when polling first finds one of the load's transactions committed.
     first_commit: CancellationToken,
-    /// Records only the first of the load's transactions that fails in a block.
-    first_failure: Arc<Once>,
+    /// The number of tracked transactions that have failed in a block since the last one that succeeded.
+    failures: Arc<AtomicU32>,
 }
 
 /// How long the responses to a chain definition's transaction lookup may be unusable before the run fails.
@@ -275,7 +279,7 @@ impl Network {
             load: Arc::new(load.clone()),
             slots: Arc::new(Semaphore::new(TRACKED.1.into())),
             first_commit: CancellationToken::new(),
-            first_failure: Once::new().into(),
+            failures: Arc::default(),
         };
         lock(&self.loads).push(tracker.clone());
         let mut last_report = Instant::now();
@@ -348,8 +352,13 @@ impl Network {
                     let after = Ms::from(begun.elapsed());
                     self.engine.record(Record::Committed { id, after });
                     tracker.first_commit.cancel();
-                } else {
-                    tracker.first_failure.call_once(|| self.record_tx_failure(&id, &tx));
+                    tracker.failures.store(0, Ordering::Relaxed);
+                    return;
+                }
+                let has_commits = tracker.first_commit.is_cancelled();
+                let limit = if has_commits { FAILURES_IN_A_ROW } else { 1 };
+                if tracker.failures.fetch_add(1, Ordering::Relaxed) + 1 == limit {
+                    self.record_tx_failure(&id, &tx);
                 }
                 return;
             }

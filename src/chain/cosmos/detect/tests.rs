@@ -15,8 +15,13 @@ fn job(feemarket: bool) -> JobOutput {
         state["feemarket"] = json!({ "params": params });
     }
     let app = "minimum-gas-prices = \"\"\npruning = \"default\"\n[wasm]\ncache = 1\n# simulation_gas_limit =\n";
+    let consensus =
+        json!({ "params": { "block": { "max_gas": "-1" }, "abci": { "vote_extensions_enable_height": "0" } } });
     let files = [
-        ("genesis.json", json!({ "app_state": state }).to_string()),
+        (
+            "genesis.json",
+            json!({ "app_state": state, "consensus": consensus }).to_string(),
+        ),
         ("app.toml", app.into()),
     ];
     JobOutput {
@@ -109,4 +114,16 @@ fn reports_keys_without_an_effect() {
     for key in ["app.wasm.simulation_gas_limit", "genesis.app_state.wasm.limits.size"] {
         detect(&plan_with(&[(key, json!("1"))]), &job(false)).unwrap();
     }
+}
+
+#[test]
+fn rejects_a_consensus_parameter_of_another_version() {
+    let set = |table: &str| {
+        let key = format!("genesis.{table}.vote_extensions_enable_height");
+        detect(&plan_with(&[(&key, json!(1))]), &job(false))
+    };
+    set("consensus.params.abci").unwrap();
+    set("consensus_params.abci").unwrap();
+    let error = set("consensus.params.feature").unwrap_err().to_string();
+    assert!(error.contains("no effect"), "{error}");
 }

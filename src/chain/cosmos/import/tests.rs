@@ -106,8 +106,13 @@ fn own_accounts_are_numbered_after_the_exported_ones() {
     assert_eq!(account_number(&plan, &operator("validator-1")), 6_001);
     assert_eq!(list(&genesis, "auth.accounts")[1]["account_number"], "6001");
 
-    // SDK 0.46 closes the gap below 5,000.
+    // Without a `gov` module, the file does not show that it is of an old SDK.
     file["app_state"]["gov"]["params"].take();
+    import(&mut plan, &file).unwrap();
+    assert_eq!(account_number(&plan, &operator("validator-1")), 6_001);
+
+    // SDK 0.46 closes the gap below 5,000.
+    file["app_state"]["gov"]["voting_params"] = json!({});
     let genesis = import(&mut plan, &file).unwrap();
     let count = list(&file, "auth.accounts").len() as u64;
     assert_eq!(account_number(&plan, &operator("validator-0")), count);

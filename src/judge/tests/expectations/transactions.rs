@@ -334,3 +334,30 @@ fn a_state_synced_node_need_not_have_earlier_transactions() {
         }
     }
 }
+
+#[test]
+fn a_load_fails_if_its_transactions_stop_succeeding() {
+    let mut plan = plan(4);
+    let load = plan.with_load(20.0, &[0], 1000);
+    let id = || "l".to_owned();
+    for recovers in [false, true] {
+        let mut sim = Sim::up(&plan);
+        sim.began(load);
+        sim.push(Record::Committed { id: id(), after: Ms(5) });
+        sim.run(1000);
+        let reason = "at height 9 with code 5: send transactions are disabled".to_owned();
+        let event = TxEvent::Failed { reason };
+        sim.push(Record::Tx { id: id(), event });
+        if recovers {
+            sim.push(Record::Committed { id: id(), after: Ms(5) });
+        }
+        sim.ended(load);
+        let report = sim.finish();
+        if recovers {
+            assert_passed(&report);
+        } else {
+            let finding = assert_only_finding(&report, "expect/load", Class::ExpectationFailed, None);
+            assert!(finding.observed.contains("disabled"), "{finding:?}");
+        }
+    }
+}
