@@ -71,8 +71,6 @@ pub(crate) struct FaultTrack {
     /// The targets' progress in catching up; `None` until the revert is verified. Holds the height that they must
     /// exceed, and for each node index the number of consecutive polls in which the node was caught up.
     pub(crate) recovery: Option<(u64, BTreeMap<usize, u32>)>,
-    /// The network's finalized height when the revert was verified.
-    pub(crate) finalized_at_revert: Option<u64>,
     pub(crate) recovered: Option<Ms>,
     /// Why the fault was skipped instead of injected; `None` if it was not.
     pub(crate) skipped: Option<String>,
@@ -162,7 +160,6 @@ impl FaultTrack {
             failed: None,
             recovery_timeout: recovery_timeout.unwrap_or(plan.timeouts.settle),
             recovery: None,
-            finalized_at_revert: None,
             recovered: None,
             skipped: None,
             recovery_judged: false,
@@ -353,7 +350,6 @@ impl Judge {
                 tracked.reverted = tracked.reverted.or(Some(now));
                 tracked.revert_verified = tracked.revert_verified.or(Some(now));
                 tracked.recovery = Some((max_height, BTreeMap::new()));
-                tracked.finalized_at_revert = self.finality.height;
                 self.restart_settle();
             }
             // Probe results during the teardown are meaningless.

@@ -3,7 +3,7 @@
 
 use trialnet_model::record::{Header, Sample};
 use trialnet_model::verdict::FinalityReport;
-use trialnet_model::{Finality, Invariant, Ms};
+use trialnet_model::{Action, Condition, Expect, Finality, Invariant, Ms};
 
 use crate::findings::DraftFinding;
 use crate::nodes::{NodeTrack, Reported};
@@ -64,11 +64,25 @@ impl Judge {
 
     /// Whether the finalized height `finalized` meets the `expect.finality` of `step`.
     pub(crate) fn meets_finality(&self, finality: Finality, step: usize, finalized: Option<u64>) -> bool {
-        let new_blocks = finalized.unwrap_or(0).saturating_sub(self.steps[step].start_head());
+        let new_blocks = finalized.unwrap_or(0).saturating_sub(self.start_head(step));
         match finality {
             Finality::Advances(blocks) => new_blocks >= blocks,
             Finality::Stalls => new_blocks == 0,
         }
+    }
+
+    /// Returns the height above which blocks are new to the `expect.finality` of `step`: the highest head when the step
+    /// began. For a stall, only the listed nodes count, because their side of a partition may be far behind.
+    fn start_head(&self, step: usize) -> u64 {
+        let heights = self.steps[step].start_heights.iter().zip(&self.nodes);
+        let listed = match &self.plan.steps[step].action {
+            Action::Expect(Expect { condition, nodes, .. }) if *condition == Condition::Finality(Finality::Stalls) => {
+                nodes.as_ref()
+            }
+            _ => None,
+        };
+        let counted = heights.filter(|(_, node)| listed.is_none_or(|names| names.contains(&node.name)));
+        counted.map(|(height, _)| *height).max().unwrap_or(0)
     }
 
     /// Describes the finalized height of `nodes`, or of all started nodes if there are none, for an `expect.finality`.
@@ -79,7 +93,7 @@ impl Judge {
         };
         let listed = self.nodes_where(|i| self.nodes[i].started && (nodes.is_empty() || nodes.contains(&i)));
         let heights = join_list(listed.into_iter().map(|i| describe(&self.nodes[i])));
-        let (start, head) = (self.steps[step].start_head(), self.heights.max);
+        let (start, head) = (self.start_head(step), self.heights.max);
         format!("head went from {start} to {head}; finalized: {heights}")
     }
 

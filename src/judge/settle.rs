@@ -1,7 +1,7 @@
 //! The final recovery: after the last step, all faults must be reverted and all nodes must catch up.
 
-use trialnet_model::Ms;
 use trialnet_model::quorum::ExpectedLiveness;
+use trialnet_model::{Invariant, Ms};
 
 use crate::faults::recovery::RECOVERY_SAMPLES;
 use crate::findings::DraftFinding;
@@ -77,12 +77,14 @@ impl Judge {
                 if node.settled < RECOVERY_SAMPLES {
                     let text = format!("{} to pass height {mark} and catch up", node.describe());
                     missing.push((Some(i), text));
-                } else if let Some((finalized, goal)) = node.finalized.zip(self.settle.coverage_goal)
-                    && finalized < goal
-                {
+                } else if let Some((finalized, goal)) = node.finalized.zip(self.settle.coverage_goal) {
                     // Only finalized blocks are compared, so a node that stops finalizing could hide a fork.
-                    let text = format!("{} to finalize height {goal} (it is at {finalized})", node.name);
-                    missing.push((Some(i), text));
+                    if finalized < goal {
+                        let text = format!("{} to finalize height {goal} (it is at {finalized})", node.name);
+                        missing.push((Some(i), text));
+                    } else if self.lacks_hash(i, self.final_height(goal)) {
+                        missing.push((None, format!("the hash of block {goal} from {}", node.name)));
+                    }
                 }
             }
         }
@@ -91,6 +93,13 @@ impl Judge {
             missing.push((None, text));
         }
         missing
+    }
+
+    /// Whether node `i` stores the block at `height`, but has not reported its hash yet.
+    fn lacks_hash(&self, i: usize, height: u64) -> bool {
+        height > self.nodes[i].floor
+            && !self.is_disabled(Invariant::Coverage)
+            && self.agreement.blocks.hash_from(i, height).is_none()
     }
 
     /// Restarts the wait for the nodes to catch up after the last step. Called when a fault's revert is verified.

@@ -57,11 +57,6 @@ pub(crate) struct StepTrack {
 }
 
 impl StepTrack {
-    /// Returns the highest height that any node had when this `expect` step started.
-    pub(crate) fn start_head(&self) -> u64 {
-        self.start_heights.iter().copied().max().unwrap_or(0)
-    }
-
     pub(crate) const fn is_running(&self) -> bool {
         self.began.is_some() && self.ended.is_none()
     }

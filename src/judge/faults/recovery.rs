@@ -31,8 +31,8 @@ impl Judge {
                 continue;
             };
             let count = counts.entry(i).or_insert(0);
-            let finalizes =
-                !self.liveness_view.recovery_needs_finality || sample.finalized > tracked.finalized_at_revert;
+            // Votes from before the revert can still finalize older blocks.
+            let finalizes = !self.liveness_view.recovery_needs_finality || sample.finalized > Some(*mark);
             if finalizes && height > *mark && q.saturating_sub(height) <= lag {
                 *count += 1;
             } else if *count < RECOVERY_SAMPLES {
@@ -48,7 +48,7 @@ impl Judge {
     /// Returns a message suffix about the finality that the recovery from the fault at index `at` needs; empty if it
     /// needs none.
     pub(crate) fn describe_awaited_finality(&self, at: usize) -> String {
-        let height = self.faults[at].finalized_at_revert;
+        let height = self.faults[at].recovery.as_ref().map(|(mark, _)| *mark);
         let awaited = height.filter(|_| self.liveness_view.recovery_needs_finality);
         awaited.map_or_else(String::new, |height| {
             let now = self.finality.height.unwrap_or(0);

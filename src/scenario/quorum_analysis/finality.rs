@@ -120,7 +120,8 @@ impl Analyzer<'_> {
             time_at_reduced_pace(net, &effects, at_full_pace)
         };
         let needed = self.subjects(expect).into_iter().filter_map(time_on).max();
-        if let Some(needed) = needed.filter(|needed| *needed > within.max(at_full_pace)) {
+        // Proposers are random, so the mean time is often exceeded.
+        if let Some(needed) = needed.filter(|needed| *needed > at_full_pace && *needed * 2 > within) {
             let message = format!(
                 "`expect.progress` may fail: {blocks} blocks take about {needed}, because the slots of offline \
                  validators stay empty{}",

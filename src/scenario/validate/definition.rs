@@ -74,6 +74,7 @@ impl Checker<'_> {
         }
         if let Some(time) = self.duration_in_range(&keys.block_time, Ms(50), Ms::secs(60)) {
             self.plan.network.block_time = time;
+            self.check_block_time(keys.block_time.as_ref());
         }
         self.plan.network.consensus = self.consensus_model(keys);
         self.plan.network.config = self.check_config(keys.config.as_ref(), "");

@@ -50,10 +50,14 @@ impl Checker<'_> {
 
     /// Returns `time` if a healthy chain finalizes a new block within it. A shorter time proves nothing.
     fn finality_duration(&mut self, time: &At<Ms>) -> Option<Ms> {
-        let least = self.require_epoch(&time.key)? * EPOCHS_TO_FINALIZE;
+        let epoch = self.require_epoch(&time.key)?;
+        let least = epoch * EPOCHS_TO_FINALIZE;
         if time.value < least {
             let message = format!("{time} is too short: a healthy chain takes up to {least} to finalize a new block");
-            let help = format!("use {least} or more");
+            let help = format!(
+                "use {least} or more; the first block of a network needs {}",
+                epoch * (EPOCHS_TO_FINALIZE + 2)
+            );
             return self.reject(code::BOUNDS, &time.at, message, "less than three epochs", help);
         }
         Some(time.value)

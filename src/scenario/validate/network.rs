@@ -106,7 +106,7 @@ impl Checker<'_> {
     }
 
     /// Checks that `block_time` is a multiple of the chain's block time resolution, such as one second.
-    fn check_block_time(&mut self, block_time: Option<&At<Ms>>) {
+    pub(super) fn check_block_time(&mut self, block_time: Option<&At<Ms>>) {
         let (Some(chain), Some(time)) = (self.chain, block_time) else {
             return;
         };
