@@ -140,7 +140,8 @@ pub fn is_foreign(binary: &Path, arch: &str) -> bool {
 }
 
 /// Returns whether `program` is a script, from which no image can be built.
-pub(crate) fn is_script(program: &Path) -> bool {
+#[must_use]
+pub fn is_script(program: &Path) -> bool {
     matches!(elf::open(program), Err(ElfError::Script(_)))
 }
 

@@ -4,7 +4,7 @@ use itertools::Itertools;
 use trialnet_agent::binary::find_binary;
 use trialnet_chain::ChainError;
 use trialnet_chain::service::service_program;
-use trialnet_kubernetes::image::{Platform, is_foreign};
+use trialnet_kubernetes::image::{Platform, is_foreign, is_script};
 use trialnet_model::spec::Program;
 use trialnet_model::{BackendKind, Node, Plan, Provider};
 
@@ -93,6 +93,7 @@ fn check_program(name: &str, program: &Program, backend: BackendKind, runs_host_
         return None;
     };
     let path = binary.as_deref().filter(|_| runs_host_binaries).and_then(find_binary);
+    let path = path.filter(|path| backend != BackendKind::Kubernetes || image.is_none() || !is_script(path));
     let (binary, arch) = (
         binary.as_deref().unwrap_or_default(),
         Platform::assume(Provider::Kind).arch,
