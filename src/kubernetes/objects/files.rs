@@ -18,7 +18,7 @@ use super::{Manifest, Options, control_port, image_of, parse_quantity, pod, rend
 /// The maximum size of a ConfigMap or Secret, in bytes (the API's `MaxSecretSize`).
 pub(super) const MAX_OBJECT_BYTES: usize = 1024 * 1024;
 
-/// The share of a ConfigMap or Secret that a node's files may take, in bytes. The rest is for the supervisors' settings.
+/// The share of a ConfigMap or Secret that a node's files may take, in bytes. The rest is for the supervisors.
 const MAX_MOUNTED_BYTES: u64 = 768 * 1024;
 
 /// Returns the files that trialnet uploads to the node's pod, because they are on the host or do not fit into its
@@ -131,8 +131,8 @@ impl MountedFiles {
         Err(InfraError::new(InfraCode::VolumeTooSmall, message).with_help(help))
     }
 
-    /// Adds a component's files to the ConfigMap, the Secret or the uploads. Returns where its supervisor must copy each
-    /// file.
+    /// Adds a component's files to the ConfigMap, the Secret or the uploads. Returns where its supervisor must copy
+    /// each file.
     fn add_files(&mut self, spec: &NodeSpec, component: &Component) -> Result<Vec<SpecFile>, InfraError> {
         let uploads = select_uploads(spec);
         let take = |file: &File| {
