@@ -6,6 +6,7 @@
 mod blocks;
 mod commands;
 mod corrupt;
+mod finality;
 mod link_faults;
 mod manual_heal;
 mod membership;

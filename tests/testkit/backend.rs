@@ -96,6 +96,7 @@ impl Deployer for Memory {
                 version: version(spec),
                 generation: 0,
                 height: 0,
+                branch: crate::gasper::Branch::default(),
                 last: last_height(spec),
                 run,
                 listens: false,

@@ -6,6 +6,7 @@
 //! detected.
 
 mod backend;
+mod gasper;
 mod rpc;
 mod world;
 

@@ -75,7 +75,8 @@ impl Rpc {
     /// Returns the block hash that this node reports for a height.
     fn hash(&self, height: u64) -> String {
         let other = |defect| matches!(defect, NodeDefect::Hashes(from) if from <= height && height > 0);
-        self.with(hash(height), other)
+        let slot = self.memory.lock().nodes[self.index].branch.slot_at(height);
+        self.with(hash(slot.unwrap_or(height)), other)
     }
 
     /// Returns the application state that this node reports for a height.
@@ -115,9 +116,11 @@ impl NodeClient for Rpc {
             let (version, moniker) = (reports.unwrap_or_else(|| version.clone()), name.clone());
             let chain = world.plan.scenario.clone();
             let earliest = world.plan.network.initial_height.unwrap_or(1);
+            let finalized = world.nodes[self.index].branch.finalized.min(height);
+            let finalized = world.plan.network.epoch().map(|_| finalized);
             drop(world);
             Ok(Status {
-                finalized: None,
+                finalized,
                 height,
                 hash: self.hash(height),
                 earliest,

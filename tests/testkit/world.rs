@@ -16,6 +16,7 @@ use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::traffic::{Bypass, Traffic};
 use trialnet_model::{NodeName, Plan, Stress, quorum};
 
+use crate::gasper::Branch;
 use crate::{Flaw, NodeDefect, Route, Tamper};
 
 /// The first simulated PID.
@@ -62,6 +63,8 @@ pub(crate) struct MemoryNode {
     pub(crate) version: String,
     pub(crate) generation: u32,
     pub(crate) height: u64,
+    /// Its blocks, if the consensus model is Gasper.
+    pub(crate) branch: Branch,
     /// The height after which it exits.
     pub(crate) last: Option<u64>,
     pub(crate) run: watch::Sender<RunState>,
@@ -89,6 +92,9 @@ pub(crate) struct MemoryNode {
 impl World {
     /// Commits one block if a quorum exists. Every node connected to the quorum gets it.
     pub(crate) fn step(&mut self) {
+        if let ConsensusModel::Gasper { slots_per_epoch } = self.plan.network.consensus {
+            return self.step_gasper(slots_per_epoch);
+        }
         let (net, effects) = self.quorum_inputs();
         let must =
             || self.ignores_quorum || quorum::evaluate(&net, &effects).liveness == ExpectedLiveness::MustProgress;

@@ -203,3 +203,98 @@ fn a_node_that_stops_finalizing_has_not_recovered() {
         "{waiting}"
     );
 }
+
+/// Starts a proof-of-stake network with this plan, runs it for three seconds, and finalizes height 10.
+fn gasper(mut plan: Plan) -> Sim {
+    plan.network.consensus = ConsensusModel::Gasper { slots_per_epoch: 4 };
+    plan.invariants.max_finality_stall = Some(Ms::secs(20));
+    let mut sim = Sim::begin(&plan);
+    sim.finalized = Some(10);
+    sim.ready();
+    sim.run(3000);
+    sim
+}
+
+#[test]
+fn a_finalized_block_may_be_lost_but_not_replaced() {
+    for is_replaced in [false, true] {
+        let mut sim = gasper(plan(4));
+        sim.at += 1;
+        sim.sample(2, 3);
+        if is_replaced {
+            sim.wrong_hashes.insert((2, 8), "OTHER".to_owned());
+        }
+        sim.headers(2, 4, 10);
+        sim.finalized = Some(u64::MAX);
+        let report = sim.finish();
+        if is_replaced {
+            assert_finding(&report, "safety/hash-change", Class::SafetyViolated, Some(2));
+        } else {
+            assert_passed(&report);
+        }
+    }
+}
+
+#[test]
+fn earlier_votes_do_not_count_as_advancing_finality() {
+    let mut plan = plan(4);
+    let stalls = plan.with_expect(Condition::Finality(Finality::Stalls), None, Window::For(Ms(3000)));
+    let advances = plan.with_expect(
+        Condition::Finality(Finality::Advances(2)),
+        None,
+        Window::Within(Ms(9000)),
+    );
+    let mut sim = gasper(plan);
+    sim.finalized = Some(sim.tip);
+    assert!(matches!(sim.expect(stalls, 4000), StepOutcome::Met(_)));
+    let head = sim.tip;
+    sim.finalized = Some(head + 1);
+    assert!(matches!(sim.expect(advances, 2000), StepOutcome::Pending(_)));
+    sim.finalized = Some(head + 2);
+    sim.run(400);
+    assert!(matches!(sim.judge.step_outcome(advances), StepOutcome::Met(_)));
+}
+
+#[test]
+fn recovery_needs_finality_only_if_a_quorum_is_back() {
+    for others in [&[][..], &[1, 2]] {
+        let mut plan = plan(4);
+        let kill = plan.with_fault("k", sample::KILL, &[3], FaultDuration::UntilHealed);
+        let rest = plan.with_fault("rest", sample::PAUSE, others, FaultDuration::UntilHealed);
+        let recovery = plan.with_expect(
+            Condition::Recovery { of: "k".to_owned() },
+            None,
+            Window::Within(Ms(9000)),
+        );
+        let mut sim = gasper(plan);
+        sim.kill(kill, 3);
+        if !others.is_empty() {
+            sim.inject(rest);
+        }
+        sim.restart("k", 3);
+        let outcome = sim.expect(recovery, 3000);
+        assert_eq!(
+            matches!(outcome, StepOutcome::Pending(_)),
+            others.is_empty(),
+            "{outcome:?}"
+        );
+        sim.finalized = Some(sim.tip);
+        sim.run(1000);
+        assert!(matches!(sim.judge.step_outcome(recovery), StepOutcome::Met(_)));
+    }
+}
+
+#[test]
+fn the_blocks_of_the_steps_must_be_finalized_after_the_last_step() {
+    let mut sim = gasper(plan(4));
+    sim.push(Record::Phase(Phase::Settling));
+    sim.run(6000);
+    let report = sim.tear_down();
+    assert_eq!(report.verdict, Verdict::LivenessFailed);
+    assert!(
+        report.findings[0]
+            .observed
+            .contains("to finalize height 17 (it is at 10)"),
+        "{report:?}"
+    );
+}

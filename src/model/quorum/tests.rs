@@ -430,7 +430,7 @@ fn has_quorum(net: &NetworkModel, cuts: &BTreeSet<(usize, usize)>, off: u32) -> 
             ConsensusModel::Bft => 3 * power > 2 * net.powers.iter().sum::<u64>(),
             ConsensusModel::Clique | ConsensusModel::Raft => 2 * heads > members,
             ConsensusModel::LongestChain { .. } => heads > 0,
-            ConsensusModel::Unknown => unreachable!("the unknown model is never generated"),
+            ConsensusModel::Gasper { .. } | ConsensusModel::Unknown => unreachable!("this model is never generated"),
         }
     })
 }
@@ -592,7 +592,7 @@ proptest! {
         let weigh = |nodes: &[usize]| nodes.iter().map(|node| weight(&net, *node)).sum::<u64>();
         let total = weigh(&Vec::from_iter(0..net.powers.len()));
         let is_quorum = |power: u64| match net.consensus {
-            ConsensusModel::Bft => 3 * power > 2 * total,
+            ConsensusModel::Bft | ConsensusModel::Gasper { .. } => 3 * power > 2 * total,
             ConsensusModel::Clique | ConsensusModel::Raft => 2 * power > total,
             ConsensusModel::LongestChain { .. } | ConsensusModel::Unknown => power > 0,
         };
@@ -608,4 +608,18 @@ proptest! {
         prop_assert_eq!(all.len(), if size <= items.len() { combinations(items.len(), size) } else { 0 });
         prop_assert!(all.iter().all(|set| set.len() == size));
     }
+}
+
+#[test]
+fn gasper_finalizes_with_two_thirds_and_builds_blocks_with_any_share() {
+    let gasper = |powers: &[u64]| mesh(ConsensusModel::Gasper { slots_per_epoch: 8 }, powers);
+    let liveness = |powers: &[u64]| evaluate(&gasper(powers), &[down(&[0])]).liveness;
+    assert_eq!(liveness(&[10, 21]), ExpectedLiveness::MustProgress);
+    assert_eq!(liveness(&[10, 20]), ExpectedLiveness::Undetermined);
+    assert_eq!(liveness(&[10, 19]), ExpectedLiveness::MustHalt);
+    let time = |nodes: &[usize]| time_at_reduced_pace(&gasper(&[30, 10]), &[down(nodes)], Ms(100));
+    assert_eq!(
+        [time(&[]), time(&[0]), time(&[0, 1])],
+        [Some(Ms(100)), Some(Ms(400)), None]
+    );
 }

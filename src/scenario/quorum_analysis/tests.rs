@@ -2,6 +2,7 @@
 
 mod expectations;
 mod faults;
+mod finality;
 mod simulation;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -270,7 +271,7 @@ impl PlanBuilder {
     }
 
     pub(super) fn analyze(&self) -> PlanAnalysis {
-        let analysis = analyze_plan(&self.0, ConsensusModel::Bft);
+        let analysis = analyze_plan(&self.0, self.0.network.consensus);
         assert_eq!(analysis.steps.len(), self.0.steps.len());
         analysis
     }
