@@ -185,7 +185,7 @@ mod tests {
         for _ in 0..2 {
             link(&stored, &genesis).unwrap();
             assert_eq!(fs::read_to_string(&genesis).unwrap(), "state");
-            snapshots::wipe(volume.path()).unwrap();
+            snapshots::wipe(volume.path(), &[]).unwrap();
             assert!(!genesis.exists());
         }
     }
