@@ -192,7 +192,11 @@ impl Checker<'_> {
             let label = "missing `count` or `powers`";
             self.report(code::BOUNDS, &validators.key, message, label, help);
         }
-        let max = self.plan.network.nodes.len().max(1) as u64;
+        let max = match self.plan.network.definition {
+            // A node of a defined chain may run many validators, as on Ethereum.
+            Some(_) => u64::from(u32::MAX),
+            None => self.plan.network.nodes.len().max(1) as u64,
+        };
         let counted = match count {
             Some(_) if self.nodes_known => self.number_in_range(count.as_ref(), "count", 1, max).map(Some),
             _ => Some(None),

@@ -44,6 +44,13 @@ fn a_wipe_keeps_the_signing_state_unless_the_step_gives_it_up() {
 }
 
 #[test]
+fn a_defined_chain_may_have_more_validators_than_nodes() {
+    let text = scenario("[[steps]]\nexpect.validators = { count = 64, within = \"1m\" }");
+    assert!(load(&text).is_err());
+    load(&text.replace("devnode", "ethereum")).unwrap();
+}
+
+#[test]
 fn the_delay_of_a_background_step_does_not_end_earlier_faults() {
     let text = scenario(
         r#"

@@ -162,6 +162,10 @@ impl Checker<'_> {
         count: Option<u64>,
         powers: &BTreeMap<NodeName, u64>,
     ) -> Option<(String, String)> {
+        // The validators of a defined chain need not correspond to its nodes.
+        if self.plan.network.definition.is_some() {
+            return None;
+        }
         for (name, power) in powers {
             let known = self.possible_powers(self.plan.node_index(name)?);
             if !known.contains(power) {

@@ -114,7 +114,7 @@ impl Checker<'_> {
         let mut chains = Registry::current().chains();
         match chains.find(|chain| chain.info().former_name == Some(name) && accepts(*chain)) {
             Some(chain) => format!(
-                "if this scenario is for the chain that used to be called `{name}`, write `chain = \"{}\"`\n{help}",
+                "if you mean the chain that used to be called `{name}`, write `chain = \"{}\"`; {help}",
                 chain.info().name
             ),
             None => help,
