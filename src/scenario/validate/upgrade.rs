@@ -292,6 +292,10 @@ impl Checker<'_> {
             return self.reject(code::UPGRADE, &expedited.key, message, "no effect", help);
         }
         let height = upgrade.height.as_ref();
+        // A `height` with a parse error must not also be reported as missing.
+        if height.is_none() && upgrade.present.has("height") {
+            return None;
+        }
         let (halt, proposal) = match (strategy, height, &upgrade.plan) {
             (_, _, Some(plan)) => (None, Some(self.proposal(ctx, strategy, upgrade, plan)?)),
             (Strategy::AtHeight, _, None) => (Some(self.halt_height(ctx, height, upgraded)?), None),
