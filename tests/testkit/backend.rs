@@ -31,7 +31,7 @@ use crate::world::MemoryNode;
 use crate::{Memory, Tamper, unknown};
 
 /// The genesis that a Cosmos SDK binary prints, with the modules that rendering needs.
-const GENESIS: &str = r#"{ "app_message": { "auth": {}, "bank": {}, "genutil": {} } }"#;
+const GENESIS: &str = r#"{ "app_state": { "auth": {}, "bank": {}, "genutil": {} } }"#;
 
 /// The duration of a link probe.
 const LINK_PROBE_TIME: Ms = Ms(10);
@@ -80,10 +80,10 @@ impl Deployer for Memory {
     }
 
     async fn run_job(&self, _job: &Job) -> Result<JobOutput, InfraError> {
-        // Only the genesis job's output is used for rendering.
-        let stdout = GENESIS.as_bytes().to_vec();
+        // Only the output of the Cosmos SDK's setup job is used for rendering.
         Ok(JobOutput {
-            stdout,
+            stdout: b"cosmos17rnc8x42rqcxek6ra204puff709wlzn97wn7d3".to_vec(),
+            files: [("genesis/config/genesis.json".to_owned(), GENESIS.as_bytes().to_vec())].into(),
             ..JobOutput::default()
         })
     }
