@@ -246,6 +246,7 @@ pub fn explanation(cause: Option<&str>, tail: &[String]) -> String {
     // A process may survive an error and exit for another reason, which its last line then tends to state.
     let may_be_unrelated = |cause: &str, last: &str| {
         let kind = MATCHER.matches(cause.as_bytes()).iter().next().map(|at| PATTERNS[at].1);
+        let last = anstream::adapter::strip_str(last).to_string();
         kind == Some(Error) && !last.starts_with([' ', '\t']) && !cause.contains(last.trim())
     };
     match (cause, tail) {

@@ -30,7 +30,7 @@ use crate::rpc::Rpc;
 use crate::world::MemoryNode;
 use crate::{Memory, Tamper, unknown};
 
-/// The genesis that a Cosmos SDK binary prints, with the modules that rendering needs.
+/// The genesis that a Cosmos SDK binary writes, with the modules that rendering needs.
 const GENESIS: &str = r#"{ "app_state": { "auth": {}, "bank": {}, "genutil": {} } }"#;
 
 /// The duration of a link probe.
