@@ -44,6 +44,8 @@ pub enum HaltStatus {
 pub(crate) struct Upgrades {
     /// Passed upgrade proposals whose height has not been reached, as (step ID, height).
     pub(crate) proposals: Vec<(String, u64)>,
+    /// The heights of the passed proposals that the chain has reached.
+    reached: Vec<u64>,
     nodes: Vec<NodeUpgrade>,
     /// The periods during an upgrade in which the network ran more than one version.
     pub(crate) mixed_periods: Vec<MixedReport>,
@@ -305,12 +307,25 @@ impl Judge {
     /// Whether node `i` has logged that it refuses to execute the block at `height`. A node that does so in consensus
     /// keeps running. One that does so while it starts or syncs exits with an error, every time that it is started.
     fn has_logged_halt(&self, i: usize, height: u64) -> bool {
+        let mut lines = self.logs.last_matches(i).chain(self.nodes[i].exit.as_deref());
+        lines.any(|line| self.reports_halt(line, height))
+    }
+
+    /// Returns the upgrade height at which `node` has exited after a restart; `None` if it runs, or exited for another
+    /// reason.
+    #[must_use]
+    pub fn halted_at_start(&self, node: &str) -> Option<u64> {
+        let node = &self.nodes[self.node_index(node)?];
+        let exit = (node.exit.as_ref()).filter(|_| node.restarted && node.exit_code.is_some())?;
+        let configured = self.plan.upgrades().filter_map(|(_, upgrade)| upgrade.halt);
+        let mut heights = configured.chain(self.upgrades.reached.iter().copied());
+        heights.find(|height| self.reports_halt(exit, *height))
+    }
+
+    /// Whether `text` contains one of the chain's messages about a halt at `height`.
+    fn reports_halt(&self, text: &str, height: u64) -> bool {
         let mut messages = self.plan.upgrades().flat_map(|(_, upgrade)| &upgrade.halt_messages);
-        messages.any(|message| {
-            let message = message.replace("{height}", &height.to_string());
-            let mut lines = self.logs.last_matches(i).chain(self.nodes[i].exit.as_deref());
-            lines.any(|line| line.contains(&message))
-        })
+        messages.any(|message| text.contains(&message.replace("{height}", &height.to_string())))
     }
 
     /// Classifies an exit that is not the expected upgrade halt: `Waiting` if a fault stopped node `i`, else
@@ -328,7 +343,8 @@ impl Judge {
     pub(crate) fn attribute_plan_halts(&mut self) {
         let is_reached = |(_, height): &mut (String, u64)| *height <= self.heights.max;
         let reached: Vec<_> = self.upgrades.proposals.extract_if(.., is_reached).collect();
-        for (id, _) in reached {
+        for (id, height) in reached {
+            self.upgrades.reached.push(height);
             let upgrades = self.plan.upgrades().filter(|(_, upgrade)| upgrade.id == id);
             let batches = upgrades.flat_map(|(_, upgrade)| &upgrade.batches);
             let mut stopped: Vec<String> = batches.map(|batch| batch.forward.id.clone()).collect();

@@ -61,6 +61,8 @@ pub enum Evidence {
     },
     /// `nodes` nodes have halted at the `height` of an upgrade plan, and still respond to RPC.
     Halted { nodes: usize, height: u64 },
+    /// The node's process was started again, and exited because it is at the upgrade height `height`.
+    HaltedAtStart { node: NodeName, height: u64 },
     /// No data passed over the cut links for `duration`. The probe tried a new connection on each link, and watched the
     /// nodes' existing connections; `links` and `open_connections` are their numbers.
     Cut {
@@ -177,6 +179,7 @@ impl fmt::Display for Evidence {
                     "{node} accepted the request to misbehave ({behavior}) at height {height}"
                 )
             }
+            Self::HaltedAtStart { node, height } => write!(f, "{node} started and exited at upgrade height {height}"),
             Self::Halted { nodes, height } => {
                 write!(f, "{nodes} nodes have halted at height {height} and still respond")
             }

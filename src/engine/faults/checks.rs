@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
+use trialnet_model::evidence::Evidence;
 use trialnet_model::link::{LinkId, PacketShape, TYPICAL_MTU, rate_queue};
 use trialnet_model::{
     BackendKind, Disruption, FaultDuration, Impairment, KubeNodeAction, Ms, NodeName, Plan, ProcessAction, Stress,
@@ -355,6 +356,19 @@ impl FaultController {
         Ok(try_join_all(probes).await?.concat())
     }
 
+    /// Waits until a node responds, or until it has exited at an upgrade height: it then cannot start before its
+    /// upgrade. Calls `on_down` whenever a component is down.
+    async fn wait_for_start(&self, node: &str, on_down: impl Fn(&str)) -> Probed {
+        let name = node.to_owned();
+        tokio::select! {
+            biased;
+            probed = self.prober.wait_for_rpc(node, self.plan.timeouts.start, on_down) => probed,
+            height = self.engine.wait_for(move |judge| judge.halted_at_start(&name)) => {
+                Ok(vec![Evidence::HaltedAtStart { node: node.to_owned(), height }])
+            }
+        }
+    }
+
     async fn verify_node(self: &Arc<Self>, node: &str, check: &NodeCheck, timeout: Ms) -> Probed {
         let (prober, timeouts) = (&self.prober, &self.plan.timeouts);
         let start_components = |node: &str| self.start_components(node);
@@ -363,8 +377,8 @@ impl FaultController {
             NodeCheck::Paused => poll_probe(timeout, || prober.check_paused(node)).await,
             NodeCheck::Resumed => poll_probe(timeout, || prober.check_resumed(node)).await,
             NodeCheck::Unreachable => poll_probe(timeout, || prober.check_unreachable(node, false)).await,
-            NodeCheck::Responds => prober.wait_for_rpc(node, timeouts.start, |_| {}).await,
-            NodeCheck::Recovers => prober.wait_for_rpc(node, timeouts.start, start_components).await,
+            NodeCheck::Responds => self.wait_for_start(node, |_| {}).await,
+            NodeCheck::Recovers => self.wait_for_start(node, start_components).await,
             NodeCheck::Stressed(fault, stress) => prober.verify_stress(node, fault, *stress, timeout).await,
             NodeCheck::Unstressed(fault) => poll_probe(timeout, || prober.check_unstressed(node, fault)).await,
             NodeCheck::ReadOnly(read_only) => poll_probe(timeout, || prober.check_volume(node, *read_only)).await,

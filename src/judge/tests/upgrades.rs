@@ -523,7 +523,10 @@ fn a_crash_loop_is_a_halt_if_its_cause_is_the_halt_height() {
                 tail: Vec::new(),
                 cause: Some(cause.to_owned()),
             };
+            assert_eq!(sim.judge.halted_at_start("validator-1"), None);
             sim.node(1, event);
+            let expected = (is_halt && generation > 1).then_some(12);
+            assert_eq!(sim.judge.halted_at_start("validator-1"), expected);
         }
         for check in [Judge::check_configured_halt, Judge::check_plan_halt] {
             assert_eq!(check(&sim.judge, "validator-1", 12) == HaltStatus::Halted, is_halt);
