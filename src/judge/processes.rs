@@ -50,6 +50,7 @@ impl Judge {
 
     fn on_unrequested_exit(&mut self, i: usize, exit: &str) {
         self.attribute_configured_halt(i);
+        self.attribute_plan_exit(i, exit);
         // A corrupted node that fails to start counts against the chain, even while the fault that held it down is
         // being reverted.
         if self.is_exit_excused(i) && self.nodes[i].corruption != Corruption::Started {

@@ -279,6 +279,24 @@ impl Judge {
         self.mark_started(&ids);
     }
 
+    /// If node `i` exited because it synced to the height of an upgrade plan, marks the node's next upgrade as begun, so
+    /// that the exit is not reported as a crash. Without such an upgrade, the exit is reported.
+    pub(crate) fn attribute_plan_exit(&mut self, i: usize, exit: &str) {
+        if !self
+            .upgrades
+            .reached
+            .iter()
+            .any(|height| self.reports_halt(exit, *height))
+        {
+            return;
+        }
+        let batches = self.plan.upgrades().flat_map(|(_, upgrade)| &upgrade.batches);
+        let is_next = |tracked: &&FaultTrack| tracked.targets.contains(&i) && tracked.gated.is_none();
+        let mut tracks = batches.filter_map(|batch| Some(&self.faults[self.fault_index(&batch.forward.id)?]));
+        let next = Vec::from_iter(tracks.find(is_next).map(|tracked| tracked.fault.id.clone()));
+        self.mark_started(&next);
+    }
+
     /// Marks the upgrade batches with these fault IDs as begun, because their nodes have halted at the upgrade height.
     fn mark_started(&mut self, ids: &[String]) {
         for tracked in self.faults.iter_mut().filter(|tracked| ids.contains(&tracked.fault.id)) {

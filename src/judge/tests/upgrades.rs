@@ -535,6 +535,40 @@ fn a_crash_loop_is_a_halt_if_its_cause_is_the_halt_height() {
     }
 }
 
+/// A node that missed an upgrade exits when it syncs to the plan's height.
+#[test]
+fn an_exit_at_the_height_of_a_plan_is_expected_if_the_node_is_upgraded_later() {
+    for (upgraded, cause, codes) in [
+        (1, "panic: halt at 1.", vec![]),
+        (2, "panic: halt at 1.", vec!["liveness/exit"]),
+        (1, "panic: halt at 2.", vec!["liveness/exit"]),
+    ] {
+        let mut upgrade = upgrade(&[&[upgraded]]);
+        upgrade.halt_messages = vec!["halt at {height}.".to_owned()];
+        let mut plan = plan(4);
+        plan.step(Some("roll"), Action::Upgrade(upgrade));
+        let mut sim = Sim::up(&plan);
+        sim.push(Record::Proposal {
+            id: "earlier".to_owned(),
+            plan: "v2".to_owned(),
+            height: 1,
+            state: ProposalState::Passed,
+        });
+        let event = NodeEvent::Exited {
+            component: "node".to_owned(),
+            pid: 101,
+            generation: 1,
+            code: Some(2),
+            signal: None,
+            requested: false,
+            tail: Vec::new(),
+            cause: Some(cause.to_owned()),
+        };
+        sim.node(1, event);
+        assert_eq!(sim.codes(), codes, "{upgraded} {cause}");
+    }
+}
+
 #[test]
 fn a_migration_is_timed_from_the_start_of_the_new_process() {
     let mut sim = Sim::up(&rolling(&[&[0, 1]]));
