@@ -128,6 +128,10 @@ impl Details {
             self.first = self.find_first(view).await?;
         }
         view.earliest = view.earliest.max(self.first.unwrap_or(view.height));
+        // A finalized height grows by many blocks at once, and the run may end as soon as their headers are compared.
+        if view.head.is_some() {
+            self.poll_states(view).await?;
+        }
         if self.first.is_some() {
             self.poll_headers(view).await?;
         }
