@@ -26,6 +26,7 @@ use trialnet_model::upgrade::{Proposal, Upgrade};
 use trialnet_model::{Action, Fault, FaultDuration, Impact, Ms, Plan, Step, StepQuorum, Targets};
 
 pub(super) use self::durations::{max_injection_time, step_durations};
+pub(super) use self::finality::EPOCHS_TO_FINALIZE;
 use self::timeline::{Activity, Outlook, Timeline, Viewpoint};
 use crate::Severity;
 

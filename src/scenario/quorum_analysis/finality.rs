@@ -7,12 +7,18 @@ use trialnet_model::quorum::{Effect, NetworkModel, connected_components, evaluat
 use trialnet_model::{Action, Condition, Expect, Finality, Ms, Step, Window};
 
 use super::timeline::Viewpoint;
-use super::{Analyzer, PlanAnalysis, Problem};
+use super::{Analyzer, PlanAnalysis, Problem, step_durations};
+
+/// The most epochs that a healthy chain takes to finalize a new block: the rest of the block's epoch, one to justify
+/// the next checkpoint, and one to finalize it.
+pub(crate) const EPOCHS_TO_FINALIZE: u64 = 3;
+/// The most epochs from the genesis to the first finalized block. The first two epochs justify no checkpoint.
+const EPOCHS_TO_FIRST_FINALITY: u64 = EPOCHS_TO_FINALIZE + 2;
 
 impl Analyzer<'_> {
     /// Adds the problems with finality to the result of the first pass, and explains each step by the stake online.
     pub(super) fn add_finality(mut self, analysis: &mut PlanAnalysis) {
-        let plan = self.plan;
+        let (plan, durations) = (self.plan, step_durations(self.plan));
         for (step, quorum) in plan.steps.iter().zip(&mut analysis.steps) {
             let finality = self.step_quorum(step.index);
             quorum.reason = finality.reason;
@@ -37,6 +43,7 @@ impl Analyzer<'_> {
                 },
                 _ => {}
             }
+            self.check_time_to_finalize(step, &durations);
         }
         let key = |problem: &Problem| (problem.step, problem.code);
         (analysis.problems).retain(|first| self.problems.iter().all(|second| key(first) != key(second)));
@@ -108,6 +115,53 @@ impl Analyzer<'_> {
             };
             let message = format!("`{key}` {verdict}{on}: {reason}{causes}");
             return self.report(step.index, code, message, help);
+        }
+    }
+
+    /// Warns of an expectation that needs a finalized block, but times out before a healthy chain is sure to have one.
+    /// `durations` are the minimum and maximum durations of all steps.
+    fn check_time_to_finalize(&mut self, step: &Step, durations: &[(Ms, Ms)]) {
+        let (Action::Expect(expect), Some(epoch)) = (&step.action, self.plan.network.epoch()) else {
+            return;
+        };
+        let (Window::Within(within), false) = (expect.window, step.background) else {
+            return;
+        };
+        let mut earlier = self.plan.steps[..step.index].iter();
+        // The first step during which the block can have been built.
+        let first = match &expect.condition {
+            Condition::Finality(_) => Some(step.index),
+            Condition::Tx { of } | Condition::Recovery { of } => {
+                let is_cause = |other: &Step| match &other.action {
+                    Action::Heal { faults } => faults.contains(of),
+                    _ => other.id.as_ref() == Some(of),
+                };
+                earlier.rposition(is_cause).map(|index| index + 1)
+            }
+            _ => None,
+        };
+        let Some(first) = first else { return };
+        let shortfall = |first: usize, epochs: u64| {
+            let available = durations[first..=step.index]
+                .iter()
+                .fold(Ms(0), |sum, time| sum + time.1);
+            (epoch * epochs).since(available)
+        };
+        let since_genesis = self
+            .plan
+            .network
+            .attach
+            .is_none()
+            .then(|| shortfall(0, EPOCHS_TO_FIRST_FINALITY));
+        let missing = shortfall(first, EPOCHS_TO_FINALIZE).max(since_genesis.unwrap_or_default());
+        if missing > Ms(0) && self.problems.iter().all(|problem| problem.step != step.index) {
+            let message = format!(
+                "this expectation may fail: it needs a finalized block, which takes up to {}, or {} after the genesis",
+                epoch * EPOCHS_TO_FINALIZE,
+                epoch * EPOCHS_TO_FIRST_FINALITY
+            );
+            let help = format!("set `within` to {} or more", within + missing);
+            self.report(step.index, code::UNDETERMINED, message, help);
         }
     }
 

@@ -5,11 +5,9 @@ use trialnet_model::{Condition, Expect, Finality, Ms};
 
 use super::{Checker, StepContext};
 use crate::diag::Span;
+use crate::quorum_analysis::EPOCHS_TO_FINALIZE;
 use crate::raw::{self, At, OptionalKey as _, WindowKeys};
 
-/// The most epochs that a healthy chain takes to finalize a new block: the rest of the block's epoch, one to justify
-/// the next checkpoint, and one to finalize it.
-const EPOCHS_TO_FINALIZE: u64 = 3;
 /// The default number of epochs to wait for finality. With little more than two thirds of the stake online, a few late
 /// votes are enough for an epoch not to count.
 const TIMEOUT_EPOCHS: u64 = 12;
@@ -54,10 +52,7 @@ impl Checker<'_> {
         let least = epoch * EPOCHS_TO_FINALIZE;
         if time.value < least {
             let message = format!("{time} is too short: a healthy chain takes up to {least} to finalize a new block");
-            let help = format!(
-                "use {least} or more; the first block of a network needs {}",
-                epoch * (EPOCHS_TO_FINALIZE + 2)
-            );
+            let help = format!("use {least} or more");
             return self.reject(code::BOUNDS, &time.at, message, "less than three epochs", help);
         }
         Some(time.value)

@@ -64,3 +64,20 @@ fn a_stall_must_not_outlast_its_fault() {
         .stalls()
         .assert_codes(&[(1, code::UNDETERMINED)]);
 }
+
+#[test]
+fn an_expectation_must_leave_time_to_finalize() {
+    let epochs = |count: u64| (gasper().0.network.epoch().unwrap() * count).0 / 1000;
+    let finalizes = |builder: PlanBuilder, count| {
+        let window = Window::Within(secs(epochs(count)));
+        builder.expect(Condition::Finality(Finality::Advances(1)), window)
+    };
+    finalizes(gasper(), 3).assert_codes(&[(0, code::UNDETERMINED)]);
+    finalizes(gasper(), 5).assert_accepted();
+    finalizes(gasper().advances(), 3).assert_accepted();
+
+    let healed = || gasper().advances().kill("one", &[0], HELD).wait(60).heal(&["one"]);
+    (healed().recovery("one", epochs(2))).assert_codes(&[(4, code::UNDETERMINED)]);
+    healed().recovery("one", epochs(3)).assert_accepted();
+    healed().wait(epochs(1)).recovery("one", epochs(2)).assert_accepted();
+}
