@@ -62,8 +62,11 @@ const APP: &str = "app.";
 /// The snapshot interval in blocks, used if any node state-syncs.
 const SNAPSHOT_INTERVAL: i64 = 5;
 /// The SDK's errors about the parts of a transaction that trialnet chooses.
-const MALFORMED: [&str; 7] = [
+const MALFORMED: [&str; 9] = [
     "insufficient fee",
+    // The sender cannot pay the fee. A transfer that exceeds the balance has this text only once.
+    "insufficient funds: insufficient funds",
+    "account sequence mismatch",
     "out of gas",
     "exceeds block max gas",
     "signature verification failed",
@@ -309,8 +312,14 @@ fn account(plan: &Plan, name: &str) -> Account {
 
 /// Returns the denomination of the staking token. Until it has been detected, that is the SDK's default.
 fn denom(plan: &Plan) -> &str {
-    let given = [DENOM, BOND_DENOM].map(|key| plan.network.config.get(key).and_then(Value::as_str));
-    given[0].or(given[1]).unwrap_or(STAKE)
+    configured_denom(&plan.network).unwrap_or(STAKE)
+}
+
+/// Returns the staking token that the network's `config` names, either as `denom` or in the genesis.
+fn configured_denom(network: &Network) -> Option<&str> {
+    [DENOM, BOND_DENOM]
+        .into_iter()
+        .find_map(|key| network.config.get(key)?.as_str())
 }
 
 /// Returns the output of the definition's only job.
@@ -367,13 +376,21 @@ fn set_app_key(document: &mut Value, key: &str, value: &Value) -> Result<(), Pat
 }
 
 /// Sends the transaction that `make` builds for the account sequence number (nonce) `sequence`. If the node rejects it
-/// and names the sequence number that it expects, retries once with the expected number.
+/// and names the sequence number that it expects, retries once with the expected number. If the node then expects yet
+/// another number, the error is not one of [`MALFORMED`], because faults cause that too.
 async fn send_with_sequence(rpc: &Rpc, sequence: u64, make: impl Fn(u64) -> Vec<u8>) -> Result<String, RpcError> {
     let sent = rpc.send_tx(&make(sequence)).await;
-    match sent.as_ref().err().and_then(expected_sequence) {
-        Some(sequence) => rpc.send_tx(&make(sequence)).await,
-        None => sent,
-    }
+    let Some(sequence) = sent.as_ref().err().and_then(expected_sequence) else {
+        return sent;
+    };
+    let sent = rpc.send_tx(&make(sequence)).await;
+    sent.map_err(|error| match (expected_sequence(&error), error) {
+        (Some(next), RpcError::Refused { code, .. }) => {
+            let message = format!("the node expected the sequence number {sequence}, and then {next}");
+            RpcError::Refused { code, message }
+        }
+        (_, error) => error,
+    })
 }
 
 /// Parses the expected sequence from an `ErrWrongSequence`: `account sequence mismatch, expected 5, got 4`.
@@ -723,6 +740,8 @@ mod tests {
     fn only_errors_about_trialnets_choices_are_malformed() {
         let signature = |number| format!("signature verification failed; please verify account number ({number})");
         assert!(CosmosSdk.is_malformed("insufficient fees; got:  required: 12502stake: insufficient fee"));
+        assert!(CosmosSdk.is_malformed("1stake is smaller than 2stake: insufficient funds: insufficient funds"));
+        assert!(CosmosSdk.is_malformed("account sequence mismatch, expected 2, got 1: incorrect account sequence"));
         assert!(CosmosSdk.is_malformed(&signature(3)));
         assert!(!CosmosSdk.is_malformed(&signature(0)));
         assert!(!CosmosSdk.is_malformed("spendable balance 1stake is smaller than 2stake: insufficient funds"));

@@ -104,9 +104,9 @@ infra_codes! {
          error. An `expect.rpc` or `expect.metric` step also reports a response that is too large for trialnet.";
     InvalidTx = "infra/invalid-tx", "trialnet could not build a valid transaction",
         "The chain's binary cannot encode the `message` of a `tx` step, or a node rejected a transaction because of its \
-         fee, gas limit, signature or encoding. An upgrade proposal or a vote that the chain refuses counts too. The \
-         finding has the reason. On a Cosmos SDK chain, correct the message, or set `gas_price`, `denom` or \
-         `bech32_prefix` in `[network.config]`.";
+         fee, gas limit, sequence number, signature or encoding. An upgrade proposal or a vote that the chain refuses \
+         counts too. The finding has the reason. On a Cosmos SDK chain, correct the message, fund its sender, or set \
+         `gas_price`, `denom` or `bech32_prefix` in `[network.config]`.";
     FaultFailed = "infra/fault-failed", "a fault could not be injected or verified",
         "The step fails at that point. The finding has the last result of the injector or the probe.";
     KeyNotMoved = "infra/key-not-moved", "a validator's key could not be moved to another node",
