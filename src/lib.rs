@@ -122,10 +122,10 @@ pub mod chain {
     pub use trialnet_chain::{
         Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables,
         ConfigProblem, Configuration, Contracts, GenesisReports, Governance, HOME, Jailing, JobOutputs,
-        MembershipMethod, P2P, PathError, PowerTransactions, ProposalStatus, Queries, RPC, Registry, RpcFuture,
-        StateSync, Transactions, TrustOptions, ValidatorKey, ValidatorVotes, chain_id, parse_definition,
+        MembershipMethod, Messages, P2P, PathError, PowerTransactions, ProposalStatus, Queries, RPC, Registry,
+        RpcFuture, StateSync, Transactions, TrustOptions, ValidatorKey, ValidatorVotes, chain_id, parse_definition,
     };
-    pub use trialnet_model::command::CommandLine;
+    pub use trialnet_model::command::{CommandLine, Exec};
     pub use trialnet_model::definition::{Component, Definition, Executable, Handshake, Job, Port};
     pub use trialnet_model::membership::PowerChange;
     pub use trialnet_model::quorum::ConsensusModel;

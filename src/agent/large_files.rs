@@ -1,7 +1,7 @@
 //! Stores large files, and receives them in a pod.
 //!
 //! A large file is stored once, read-only, and the node's file is a symbolic link to it. A restart, a wipe or a
-//! snapshot therefore never copies it, and a `corrupt` fault never changes it.
+//! snapshot therefore never copies it, and a `corrupt_files` step never changes it.
 //!
 //! In a pod, an init container runs [`receive`]. For each file that is missing, it sends the name and a newline to its
 //! client, which responds with exactly the file's bytes. The protocol needs no token, because only a port-forward can

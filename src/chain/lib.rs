@@ -186,8 +186,8 @@ pub struct ChainInfo {
     /// The configuration key that sets a block height at which a node halts; `None` if the chain has none. The node
     /// must exit with code 0, or log one of [`Self::halt_messages`].
     pub halt_key: Option<&'static str>,
-    /// The texts of which a node logs one when it refuses to execute the block at its halt height or at the height of
-    /// an upgrade plan. `{height}` stands for that height. The line must also match [`Self::fatal_log_patterns`].
+    /// Log messages with which a node refuses to execute the block at its halt height or at the height of an
+    /// upgrade plan. `{height}` stands for that height. The line must also match [`Self::fatal_log_patterns`].
     pub halt_messages: &'static [&'static str],
     /// The boolean configuration key that turns on the port [`prometheus::METRICS`]. An `expect.metric` sets it.
     pub metrics_key: Option<&'static str>,

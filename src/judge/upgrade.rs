@@ -292,8 +292,8 @@ impl Judge {
         }
         let batches = self.plan.upgrades().flat_map(|(_, upgrade)| &upgrade.batches);
         let is_next = |tracked: &&FaultTrack| tracked.targets.contains(&i) && tracked.gated.is_none();
-        let mut tracks = batches.filter_map(|batch| Some(&self.faults[self.fault_index(&batch.forward.id)?]));
-        let next = Vec::from_iter(tracks.find(is_next).map(|tracked| tracked.fault.id.clone()));
+        let tracks = batches.filter_map(|batch| Some(&self.faults[self.fault_index(&batch.forward.id)?]));
+        let next = Vec::from_iter(tracks.filter(is_next).take(1).map(|tracked| tracked.fault.id.clone()));
         self.mark_started(&next);
     }
 

@@ -683,7 +683,8 @@ pub enum TxEvent {
         /// The application's result code; 0 is success.
         code: u64,
     },
-    /// The transaction is in a block, but its execution failed. For a `load` step, this is its first such transaction.
+    /// The transaction is in a block, but its execution failed. A `load` step records its first failure if nothing has
+    /// succeeded yet, and otherwise the third in a row.
     Failed {
         /// The height, the result code and the application's log.
         reason: String,

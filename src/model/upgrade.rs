@@ -26,8 +26,8 @@ pub struct Upgrade {
     /// The height at which the nodes are configured to halt for the upgrade; `None` if trialnet stops them instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub halt: Option<u64>,
-    /// The texts of which a node logs one when it refuses to execute the block at the upgrade height. `{height}` stands
-    /// for that height.
+    /// Log messages with which a node refuses to execute the block at the upgrade height. `{height}` stands for that
+    /// height.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub halt_messages: Vec<String>,
     /// The governance proposal that must pass before the upgrade, if any. The nodes then halt at the proposal's height

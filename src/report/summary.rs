@@ -36,8 +36,8 @@ const TEXT: usize = WIDTH - LABEL - 4;
 const MAX_STEPS: usize = 8;
 /// Maximum number of faults listed in the run summary.
 const MAX_FAULTS: usize = 9;
-/// Maximum number of chain halts listed in the run summary.
-const MAX_HALTS: usize = 2;
+/// Maximum number of chain halts, and of migrations, listed in the run summary.
+const MAX_LIST_LINES: usize = 2;
 /// Number of lines from the end of a node's logs that the summary of a failed run shows.
 const TAIL_LINES: usize = 5;
 /// Maximum number of a node's log files that the summary of a failed run lists.
@@ -204,7 +204,7 @@ impl Summary<'_> {
         self.push_list("finality", report.finality.map(format_finality).into_iter());
         let succeeded = report.steps.iter().filter(|step| step.state == StepEnd::Ok).count();
         self.push_row("steps", &format!("{succeeded} of {} passed", report.steps.len()), 1);
-        self.push_list("halted", undeclared_halts(report, self.plan).take(MAX_HALTS));
+        self.push_list("halted", undeclared_halts(report, self.plan).take(MAX_LIST_LINES));
         self.push_upgrades();
         // Upgrades have their own rows.
         let is_listed = |fault: &&FaultReport| !self.plan.upgrade_faults().any(|batch| batch.id == fault.id);
@@ -292,7 +292,7 @@ impl Summary<'_> {
         }
     }
 
-    /// Adds the result of each upgrade, and how long mixed versions ran, and how long the migrations took.
+    /// Adds each upgrade's result, the periods with mixed versions, and the migration times.
     fn push_upgrades(&mut self) {
         let (report, plan) = (self.report, self.plan);
         // A key move is a validator change, which its step already reports.
@@ -311,7 +311,11 @@ impl Summary<'_> {
         }
         self.push_list(
             "migration",
-            report.upgrades.iter().filter_map(format_migrations).take(MAX_HALTS),
+            report
+                .upgrades
+                .iter()
+                .filter_map(format_migrations)
+                .take(MAX_LIST_LINES),
         );
     }
 

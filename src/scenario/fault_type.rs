@@ -132,7 +132,7 @@ tables! {
         /// Duration of the fault. Default: until a `heal` step or the end of the run.
         r#for: Ms,
         /// Deletes the targets' data. Required with `persistence = "ephemeral"`, and with `persistence = "memory"` if
-        /// the fault removes the pod. Wiping a validator also requires `unsafe_double_sign`.
+        /// the fault removes the pod. Keeps the signing state; see `unsafe_double_sign`.
         wipe: bool,
         /// Makes `wipe` also delete the signing state, so that a validator may double-sign. Required to wipe a
         /// validator whose signing state cannot be kept.

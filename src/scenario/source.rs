@@ -39,7 +39,7 @@ impl Source {
         &self.file.text
     }
 
-    /// Returns the text after as many spaces as make a parser's spans point into this file.
+    /// Returns the text, prefixed with `start` spaces so that a parser's spans are offsets into the combined sources.
     pub(crate) fn padded_text(&self) -> &str {
         self.padded.get_or_init(|| " ".repeat(self.start) + self.text())
     }

@@ -682,12 +682,14 @@ fn peak_memory(mut child: Child) -> u64 {
 const COVERED_ELSEWHERE: &[(&str, &str, &str)] = &[
     ("expect/balances", "tests/it/detection.rs", "balances_above_the_total_supply_are_detected"),
     ("expect/command", "tests/it/engine/commands.rs", "a_failure_shows_the_rendered_command_and_its_cause"),
+    ("expect/finality", "tests/it/engine/finality.rs", "finality_continues_with_one_of_four_down"),
     ("expect/metric", "src/judge/tests/readings.rs", "one_node_decides_each_window"),
     ("expect/rpc", "src/judge/tests/readings.rs", "a_value_in_a_response_is_judged_like_a_metric"),
     // Validation rejects an expected halt while a quorum remains, and progress without a quorum is a safety violation.
     ("expect/halt", "src/judge/tests/expectations/halts_and_recoveries.rs", "a_halt_where_a_quorum_is_left_is_a_wrong_expectation"),
     ("expect/load", "tests/it/engine/run_outcomes.rs", "a_fully_rejected_load_skips_later_steps_unless_continue_is_set"),
     ("expect/not-blocked", "tests/it/engine/pod_faults.rs", "eviction_refusal_must_match_the_expectation"),
+    ("liveness/finality", "tests/it/engine/finality.rs", "finality_must_advance_only_while_a_quorum_is_online"),
     ("liveness/restart", "src/judge/tests/invariants.rs", "an_unexpected_restart_is_reported"),
     ("membership/refused", "tests/it/engine/membership.rs", "removing_an_unconfirmed_validator_is_refused"),
     ("run/incomplete", "tests/it/detection.rs", "truncated_records_can_be_judged"),

@@ -37,8 +37,8 @@ pub(super) fn detect(plan: &Plan, job: &JobOutput) -> Result<BTreeMap<String, Va
     let given = |key: &str| network.config.get(key).and_then(Value::as_str).map(str::to_owned);
     let prefix = given(BECH32_PREFIX).or_else(|| printed_prefix(job));
     let prefix = prefix.ok_or_else(|| genesis::error("`keys add` printed no address; set `bech32_prefix`"))?;
-    let denom = given(DENOM).or_else(|| given(BOND_DENOM));
-    let denom = denom.unwrap_or_else(|| genesis::bond_denom(&defaults["app_state"]).to_owned());
+    let denom = super::configured_denom(network).unwrap_or_else(|| genesis::bond_denom(&defaults["app_state"]));
+    let denom = denom.to_owned();
     // The module has one table of parameters since SDK 0.47.
     let is_v1 = defaults["app_state"]["gov"]["params"].is_object();
     let gov_version = given(GOV_VERSION).unwrap_or_else(|| if is_v1 { "v1" } else { "v1beta1" }.to_owned());

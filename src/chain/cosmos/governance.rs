@@ -3,15 +3,13 @@
 //! An upgrade can change the version of the `gov` module, and a genesis can have any deposit and earlier proposals. The
 //! version, the deposit and the proposal's ID are therefore read from the running chain.
 
-use bech32::{Bech32, Hrp};
 use prost::Message;
-use sha2::{Digest as _, Sha256};
 use trialnet_model::upgrade::Proposal;
 use trialnet_model::{Ms, Network, Plan};
 
 use super::detect::GOV_VERSION;
 use super::proto::{self, Any, any};
-use super::tx::Account;
+use super::tx::{Account, module_address};
 use super::{GENESIS, account, has_stake, operator, send_with_sequence, sign};
 use crate::rpc::{CometClient, Rpc, RpcError};
 use crate::{Governance, ProposalStatus, RpcFuture};
@@ -172,12 +170,6 @@ fn build_submission(
         }
     }
     Ok(any(&format!("/cosmos.gov.{version}.MsgSubmitProposal"), &submit))
-}
-
-/// Returns the address of the account of `module`, with the same Bech32 prefix as the address `other`.
-fn module_address(other: &str, module: &str) -> String {
-    let (prefix, _) = other.rsplit_once('1').unwrap_or_default();
-    bech32::encode::<Bech32>(Hrp::parse_unchecked(prefix), &Sha256::digest(module)[..20]).unwrap_or_default()
 }
 
 /// Builds the message that votes yes on a proposal.

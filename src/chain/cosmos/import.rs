@@ -6,18 +6,19 @@
 
 use std::path::Path;
 
-use bech32::Bech32;
 use memchr::memmem::Finder;
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 use trialnet_model::Network;
 
+use super::tx::module_address;
 use super::{BOND_DENOM, DENOM};
 use crate::genesis;
 
-/// The addresses of the module accounts that hold the bonded and the other staked tokens, without prefix and checksum.
+/// The addresses of the modules `bonded_tokens_pool` and `not_bonded_tokens_pool`, without prefix and checksum.
 const POOLS: [&str; 2] = ["1fl48vsnmsdzcv85q5d2q4z5ajdha8yu3", "1tygms3xhhs3yv487phx3dw4a95jn7t7l"];
 const BONDED: &str = "BOND_STATUS_BONDED";
+/// An offset to the numbers of trialnet's accounts that sorts them after the file's accounts.
+const SORT_LAST: u64 = 1 << 62;
 
 /// Reads the genesis file at `path` into `network`, and unbonds the file's validators.
 pub(super) fn load(path: &Path, network: &mut Network) -> Result<(), String> {
@@ -66,7 +67,7 @@ fn renumbers_accounts(state: &Value) -> bool {
 /// Returns the number to list in `state` for one of trialnet's accounts, so that the chain assigns it `number`.
 pub(super) fn listed_account_number(state: &Value, network: &Network, number: u64) -> u64 {
     let must_sort_last = network.overrides.first_account_number.is_some() && renumbers_accounts(state);
-    number.saturating_add(if must_sort_last { 1 << 62 } else { 0 })
+    number.saturating_add(if must_sort_last { SORT_LAST } else { 0 })
 }
 
 /// Sets the network's `denom` to the staking token of the genesis `file`. Fails if the scenario names another one.
@@ -107,7 +108,7 @@ fn unbond_validators(state: &mut Value) {
 }
 
 /// Moves the tokens of the bonded pool to the other pool, because the staking module compares each pool with its
-/// validators' stake. Returns `None` if an address or an amount is invalid.
+/// validators' stake. Returns `None` if a balance is invalid.
 fn merge_pools(state: &mut Value) -> Option<()> {
     let denom = state["staking"]["params"]["bond_denom"].clone();
     let Some(balances) = state.pointer_mut("/bank/balances").and_then(Value::as_array_mut) else {
@@ -117,15 +118,14 @@ fn merge_pools(state: &mut Value) -> Option<()> {
         let address = balance["address"].as_str().unwrap_or_default();
         POOLS.iter().any(|pool| address.contains(pool))
     };
-    let (mut total, mut prefix) = (0_u128, None);
+    let (mut total, mut address) = (0_u128, None);
     for pool in balances.extract_if(.., is_pool) {
-        prefix = Some(bech32::decode(pool["address"].as_str()?).ok()?.0);
+        address = Some(module_address(pool["address"].as_str()?, "not_bonded_tokens_pool"));
         for coin in pool["coins"].as_array()? {
             total = total.checked_add(coin["amount"].as_str()?.parse().ok()?)?;
         }
     }
-    if let Some(prefix) = prefix.filter(|_| total > 0) {
-        let address = bech32::encode::<Bech32>(prefix, &Sha256::digest("not_bonded_tokens_pool")[..20]).ok()?;
+    if let Some(address) = address.filter(|_| total > 0) {
         balances.push(json!({ "address": address, "coins": [{ "denom": denom, "amount": total.to_string() }] }));
     }
     Some(())

@@ -75,6 +75,12 @@ pub(crate) fn bech32_address(public_key: &[u8], prefix: &str) -> String {
     bech32::encode::<Bech32>(prefix, &hash).expect("a 20-byte address fits the Bech32 length limit")
 }
 
+/// Returns the address of the account of `module`, with the same Bech32 prefix as the address `other`.
+pub(super) fn module_address(other: &str, module: &str) -> String {
+    let (prefix, _) = other.rsplit_once('1').unwrap_or_default();
+    bech32::encode::<Bech32>(Hrp::parse_unchecked(prefix), &Sha256::digest(module)[..20]).unwrap_or_default()
+}
+
 /// The chain and account state that a signature covers.
 #[derive(Clone, Debug)]
 pub(super) struct SignerData<'a> {

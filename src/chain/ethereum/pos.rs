@@ -105,7 +105,7 @@ impl Configuration for ProofOfStake {
             return Err(problem.with_help(format!("set `{later}_epoch` to a later epoch, or to `false`")));
         }
         let differs = |(fork, other): &(&Fork, &Fork)| {
-            (fork.epoch == 0) != (other.epoch == 0) || (fork.epoch == 0 && !fork.is_told)
+            (fork.epoch == 0) != (other.epoch == 0) || (fork.epoch == 0 && !fork.is_in_execution_genesis)
         };
         let Some((Fork { name, .. }, _)) = forks.iter().zip(&of_network).find(differs) else {
             return Ok(());
@@ -126,7 +126,7 @@ struct Fork {
     /// The epoch at which the fork activates; `u64::MAX` for never.
     epoch: u64,
     /// Whether the execution client's genesis has the fork.
-    is_told: bool,
+    is_in_execution_genesis: bool,
 }
 
 /// Returns the configurable forks, in order, for a node whose keys (`own`) override those of the network.
@@ -136,7 +136,7 @@ fn schedule(network: &Network, own: &BTreeMap<String, Value>) -> Vec<Fork> {
     let describe = |(index, name): (usize, &'static str)| Fork {
         name,
         epoch: (get(&format!("{name}_epoch")).and_then(Value::as_u64)).unwrap_or(u64::MAX),
-        is_told: last.is_none_or(|last| index <= last),
+        is_in_execution_genesis: last.is_none_or(|last| index <= last),
     };
     FORKS.into_iter().enumerate().skip(1).map(describe).collect()
 }

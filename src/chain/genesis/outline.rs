@@ -95,7 +95,7 @@ impl Scanner<'_> {
         let (start, referenced) = (self.position - 1, self.referenced);
         let limit = if depth <= 2 { MAX_MODULE } else { MAX_OBJECT };
         let (mut fields, mut fits) = (Map::new(), true);
-        let mut has_more = self.peek()? != b'}' || self.consume_one_of("}")? != b'}';
+        let mut has_more = !self.consume_if(b'}')?;
         while has_more {
             self.skip_value()?;
             self.consume_one_of(":")?;
@@ -122,7 +122,7 @@ impl Scanner<'_> {
         let (start, mut elements) = (self.position, Vec::new());
         // The elements since the last one that the outline includes.
         let mut run: Option<Range<u64>> = None;
-        let mut has_more = self.peek()? != b']' || self.consume_one_of("]")? != b']';
+        let mut has_more = !self.consume_if(b']')?;
         while has_more {
             let range = self.skip_value()?;
             let is_required = (self.filter)(path, &self.text);
@@ -205,6 +205,13 @@ impl Scanner<'_> {
         }
         self.advance(1);
         Ok(byte)
+    }
+
+    /// Consumes the next byte if it is `expected`, and returns whether it was.
+    fn consume_if(&mut self, expected: u8) -> io::Result<bool> {
+        let is_next = self.peek()? == expected;
+        self.advance(is_next.into());
+        Ok(is_next)
     }
 
     fn advance(&mut self, length: usize) {

@@ -130,9 +130,11 @@ impl QueryClient {
 
 /// Returns whether a node reports that it lacks the requested item, as opposed to the requested JSON-RPC method.
 fn is_not_found(error: &RpcError) -> bool {
-    matches!(error, RpcError::Refused { code, message }
-        if *code != METHOD_NOT_FOUND && 
-            ["not found", "unknown block"].iter().any(|text| message.to_lowercase().contains(text)))
+    let RpcError::Refused { code, message } = error else {
+        return false;
+    };
+    let message = message.to_lowercase();
+    *code != METHOD_NOT_FOUND && (message.contains("not found") || message.contains("unknown block"))
 }
 
 impl NodeClient for QueryClient {

@@ -18,23 +18,8 @@ pub(super) fn describe_identity(seed: u64, node: &str) -> Value {
 
 /// Returns the peer ID of a 37-byte public key message: its identity multihash, in base58.
 fn encode_peer_id(public: &[u8]) -> String {
-    const ALPHABET: &[u8; 58] = b"123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz";
-    // The digits in base 58, least significant first. The multihash is a zero byte, the length and the message.
-    let mut digits: Vec<usize> = vec![public.len()];
-    for byte in public {
-        let mut carry = usize::from(*byte);
-        for digit in &mut digits {
-            carry += *digit * 256;
-            (*digit, carry) = (carry % 58, carry / 58);
-        }
-        while carry > 0 {
-            digits.push(carry % 58);
-            carry /= 58;
-        }
-    }
-    // Base58 writes the leading zero byte as a digit of its own.
-    digits.push(0);
-    digits.iter().rev().map(|digit| char::from(ALPHABET[*digit])).collect()
+    // The multihash is a zero byte, the length and the message.
+    bs58::encode([&[0, 37], public].concat()).into_string()
 }
 
 #[cfg(test)]

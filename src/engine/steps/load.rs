@@ -317,7 +317,7 @@ impl Network {
             return false;
         };
         let sent = transactions.send_load(&self.plan, &tracker.load, &rpc, n).await;
-        let Ok(hash) = sent.map_err(|error| self.report_malformed(&tracker.load.id, &error.to_string())) else {
+        let Ok(hash) = sent.inspect_err(|error| self.report_if_malformed(&tracker.load.id, &error.to_string())) else {
             return false;
         };
         let tracked = tracked && self.plan.network.queries().is_none_or(Queries::can_find_tx);

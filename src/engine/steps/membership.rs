@@ -75,7 +75,8 @@ impl Network {
             let height = tokio::select! {
                 height = self.wait_for_change(membership, change, deadline) => height,
                 Some(tx) = OptionFuture::from(failure) => {
-                    return Err(self.blame_refusal(change, format!("the transaction failed {}", tx.describe_failure())));
+                    let reason = format!("the transaction failed {}", tx.describe_failure());
+                    return Err(self.refusal_failure(change, reason));
                 }
             };
             // Leftover votes would re-add a validator that is removed later.
@@ -154,11 +155,11 @@ impl Network {
             }
             None => Err(Refusal::Unsupported),
         };
-        result.map_err(|refusal| self.blame_refusal(change, refusal.to_string()))
+        result.map_err(|refusal| self.refusal_failure(change, refusal.to_string()))
     }
 
     /// Returns the failure of a step whose request was rejected, or failed in a block, for this `reason`.
-    fn blame_refusal(&self, change: &PowerChange, reason: String) -> StepFailure {
+    fn refusal_failure(&self, change: &PowerChange, reason: String) -> StepFailure {
         let expected = format!(
             "a node accepts the request to change the validator set so that {}",
             describe_change(change)

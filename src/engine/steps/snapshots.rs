@@ -14,28 +14,31 @@ impl Network {
     pub(super) async fn snapshot(&self, step: &Snapshot) -> Result<(), StepFailure> {
         let Snapshot { id, nodes, restore, .. } = step;
         for node in nodes {
-            let copied = self
-                .save_or_restore(node, id, *restore, !step.resets_signing_state)
-                .await;
+            let copied = if *restore {
+                self.restore_snapshot(node, id, !step.resets_signing_state).await
+            } else {
+                self.save_snapshot(node, id).await
+            };
             let expected = format!("the snapshot {id} of the data of {node} is saved or restored");
             copied.map_err(|error| StepFailure::infra(InfraCode::FaultFailed, expected, error))?;
         }
         Ok(())
     }
 
-    /// Saves a snapshot, replacing any older one of the same name. With `restore`, restores it instead. If that
-    /// is to `keep_signing_state`, verifies that the signing state is unchanged.
-    pub(super) async fn save_or_restore(
+    /// Saves a snapshot of a node's data, replacing any older one of the same name.
+    pub(super) async fn save_snapshot(&self, node: &str, name: &str) -> Result<(), InfraError> {
+        let name = name.to_owned();
+        self.ops.volumes()?.copy(node, &SnapshotOp::Save { name }).await
+    }
+
+    /// Restores a snapshot of a node's data. With `keep_signing_state`, verifies that the signing state is unchanged.
+    pub(super) async fn restore_snapshot(
         &self,
         node: &str,
         name: &str,
-        restore: bool,
         keep_signing_state: bool,
     ) -> Result<(), InfraError> {
         let (volumes, name) = (self.ops.volumes()?, name.to_owned());
-        if !restore {
-            return volumes.copy(node, &SnapshotOp::Save { name }).await;
-        }
         let mut files = self.chain.definition(&self.plan.network).signing_state;
         files.retain(|_| keep_signing_state);
         // A path is either a file or a directory.

@@ -1,4 +1,4 @@
-//! Builds the transactions of a scenario's own messages, and assigns a failed transaction to trialnet or to the chain.
+//! Signs the transactions of `tx.message`, and classifies a failed transaction as an infrastructure error or a finding.
 
 use trialnet_chain::rpc::{Committed, Rpc};
 use trialnet_chain::{ChainError, HOME, parse_messages};
@@ -57,15 +57,20 @@ impl Network {
     }
 
     /// Records an infrastructure error if `log` shows that trialnet built a transaction of the step `id` wrongly.
-    pub(super) fn report_malformed(&self, id: &str, log: &str) -> bool {
-        let message = format!("trialnet built an invalid transaction for {id}: {log}");
-        let error = (self.is_malformed(log)).then(|| InfraError::new(InfraCode::InvalidTx, message));
-        error.map(|error| self.engine.record(error)).is_some()
+    pub(super) fn report_if_malformed(&self, id: &str, log: &str) {
+        if self.is_malformed(log) {
+            let message = format!("trialnet built an invalid transaction for {id}: {log}");
+            self.engine.record(InfraError::new(InfraCode::InvalidTx, message));
+        }
     }
 
     /// Records why a transaction of the step `id` failed in its block, if it did.
     pub(super) fn record_tx_failure(&self, id: &str, tx: &Committed) {
-        if tx.code != 0 && !self.report_malformed(id, &tx.log) {
+        if tx.code == 0 {
+            return;
+        }
+        self.report_if_malformed(id, &tx.log);
+        if !self.is_malformed(&tx.log) {
             let (id, reason) = (id.to_owned(), tx.describe_failure());
             let event = TxEvent::Failed { reason };
             self.engine.record(Record::Tx { id, event });

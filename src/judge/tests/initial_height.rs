@@ -69,6 +69,7 @@ fn a_network_with_a_large_genesis_is_ready_once_every_node_has_the_second_block(
         sim.sample(i, height);
     }
     assert!(sim.judge.waiting_for_ready().unwrap().contains("second block"));
+    sim.at += BLOCK;
     sim.sample(3, FIRST + 1);
     assert!(sim.judge.is_ready());
 }

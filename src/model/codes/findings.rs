@@ -8,9 +8,9 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "two nodes reported different blocks at the same height",
         "Each height is compared as soon as two nodes have reported it, including nodes that were killed later. The \
          finding names a node in the smaller group and shows both headers. On a BFT chain, a fork requires more than a \
-         third of the voting power to be faulty, or a node that reports a block it did not commit. On Ethereum, a \
-         height is compared once it has enough confirmations to count as final (half of the sealers plus one); newer \
-         blocks may differ.",
+         third of the voting power to be faulty, or a node that reports a block it did not commit. On Clique, a \
+         height is compared once it has enough confirmations (half of the sealers plus one); with proof of stake, once \
+         it is finalized. Newer blocks may differ.",
     ),
     (
         "safety/app-state",
@@ -21,8 +21,8 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "safety/hash-change",
         "a node changed the hash that it reports for a height",
-        "A committed block was replaced on this node, or the node misreports its blocks. On Ethereum, this is a \
-         reorganization of blocks that count as final.",
+        "A committed block was replaced on this node, or the node misreports its blocks. On Clique and with proof of \
+         stake, this is a reorganization of final blocks.",
     ),
     (
         "safety/height-regression",

@@ -235,7 +235,7 @@ codes! {
          when the chain's validator set reflects the changes; from then on, the quorum analysis uses the new powers. \
          An added node must not already be a validator, and a removed node must be one: removing a key that is not a \
          validator halts every CometBFT node. At least one validator must remain. On a Cosmos SDK chain, one unit of \
-         power is a stake of one million tokens; on Ethereum, the sealers vote on the change and each has a power of \
+         power is a stake of one million tokens; on Clique, the sealers vote on the change and each has a power of \
          one. `move = { from = \"validator-0\", to = \"full-0\" }` moves a validator's key to a full node, which \
          requires stopping both.";
     KEYS_LOST = "scenario/keys-lost", "keys generated in place need a persistent volume",
@@ -299,8 +299,8 @@ codes! {
     TX = "scenario/tx", "a transaction would be rejected or would break the chain",
         "A `tx` step sends `value = \"key=value\"` or `power = { validator = …, to = … }`. On Ethereum, it can also \
          deploy a contract with `code = \"0x…\"`, or call the contract of an earlier step with `call = \"ID\"` and an \
-         `input`. Removing a key that is not a validator halts every CometBFT node; removing the last validator halts \
-         any chain.";
+         `input`. On a Cosmos SDK chain, it can send a `message` that the account `from` signs. Removing a key that is \
+         not a validator halts every CometBFT node; removing the last validator halts any chain.";
     CHAOS = "scenario/chaos", "a chaos schedule cannot be generated or executed",
         "`[chaos]` either generates a schedule from the seed, which requires `duration` and `every`, or takes an \
          explicit `[[chaos.schedule]]`, which cannot be combined with the generator's keys. Each scheduled fault is \

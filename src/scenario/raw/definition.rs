@@ -53,7 +53,7 @@ tables! {
         signing_state: Vec<At<String>>,
         /// Length of an epoch, in slots of one `block_time`. Only with `consensus = "gasper"`. Default: 32.
         slots_per_epoch: u64,
-        /// Texts that mark a fatal error in a node's log. An upgrade fails if a node logs one.
+        /// Texts that mark a fatal error in a node's log. Findings quote such lines, and an upgrade fails on one.
         fatal_log_patterns: Vec<At<String>>,
         /// A built-in client, which provides the data that has no query.
         client: BuiltinClient,

@@ -9,8 +9,9 @@ use trialnet_model::{Ms, Node};
 use super::Checker;
 use crate::raw::{self, At, Config, Named, OptionalKey as _};
 
-/// The time that a node may take to load each MiB of a genesis file, and the whole file.
+/// The time that a node may take to load each MiB of a genesis file.
 const LOAD_TIME_PER_MIB: Ms = Ms::secs(3);
+/// The limit for the whole file. With the default start timeout of 2 minutes, this makes one hour.
 const MAX_LOAD_TIME: Ms = Ms::secs(58 * 60);
 
 impl Checker<'_> {

@@ -61,18 +61,20 @@ async fn beacon_node(sync: Value) -> SocketAddr {
     .await
 }
 
-struct BeaconPort(SocketAddr);
+struct Ports {
+    execution: SocketAddr,
+    beacon: SocketAddr,
+}
 
-impl NodeAccess for BeaconPort {
+impl NodeAccess for Ports {
     fn endpoint(&self, port: &str) -> Result<Endpoint, String> {
-        assert_eq!(port, BEACON);
-        Ok(self.0.into())
+        Ok(if port == BEACON { self.beacon } else { self.execution }.into())
     }
 }
 
 fn connect(execution: SocketAddr, beacon: SocketAddr) -> Rpc {
     let endpoint = Endpoint {
-        node: Some(Arc::new(BeaconPort(beacon))),
+        node: Some(Arc::new(Ports { execution, beacon })),
         ..execution.into()
     };
     Client::new()

@@ -44,9 +44,11 @@ impl Network {
         let gone = faults.stop_targets(&fault, &names).await??;
         engine.record_evidence(id, FaultState::Verified, &names, gone);
 
-        for node in &nodes {
-            if node.snapshot {
-                self.save_or_restore(&node.node, &node.id, node.rollback, true).await?;
+        for node in nodes.iter().filter(|node| node.snapshot) {
+            if node.rollback {
+                self.restore_snapshot(&node.node, &node.id, true).await?;
+            } else {
+                self.save_snapshot(&node.node, &node.id).await?;
             }
         }
         let started = match &nodes[..] {
