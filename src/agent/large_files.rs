@@ -3,7 +3,7 @@
 //! A large file is stored once, read-only, and the node's file is a symbolic link to it. A restart, a wipe or a
 //! snapshot therefore never copies it, and a `corrupt_files` step never changes it.
 //!
-//! In a pod, an init container runs [`receive`]. For each file that is missing, it sends the name and a newline to its
+//! In a pod, an init container runs `receive`. For each file that is missing, it sends the name and a newline to its
 //! client, which responds with exactly the file's bytes. The protocol needs no token, because only a port-forward can
 //! reach the port before the node's containers start.
 
