@@ -20,12 +20,12 @@ use crate::objects::pod::volume_path;
 /// Delay before making a volume read-only again, after its container was replaced or an attempt failed.
 const REMOUNT_DELAY: Duration = Duration::from_secs(1);
 
+/// All containers of a pod mount the same volumes, so one supervisor handles each request.
 #[async_trait]
 impl Volumes for Network {
     async fn wipe(&self, node: &str, keep: &[String]) -> Result<(), InfraError> {
-        self.node(node)?
-            .request_all(SupervisorRequest::Wipe(keep.to_vec()))
-            .await
+        let request = SupervisorRequest::Wipe(keep.to_vec());
+        self.node(node)?.first().request(request).await
     }
 
     async fn corrupt(&self, node: &str, damages: &[Damage]) -> Result<(), InfraError> {

@@ -18,6 +18,7 @@ use trialnet_model::error::InfraError;
 use trialnet_model::link::LinkId;
 use trialnet_model::process::{ComponentState, RunState};
 use trialnet_model::spec::{Component, Content, File, NodeRequest, NodeSpec, Port, Program, WritePolicy};
+use trialnet_model::volume::SnapshotOp;
 use trialnet_model::{Ms, Persistence, Removal, Resources};
 
 use super::cluster::wait_until;
@@ -123,6 +124,22 @@ async fn deploy_network(backend: &Kubernetes) -> Result<NodeOps, InfraError> {
     backend.apply(&specs).await
 }
 
+/// Kills a node, and wipes so many files that supervisors would race if each of them removed the files.
+async fn assert_wipe_empties_shared_volume(ops: &NodeOps, node: &str) {
+    ops.nodes.control(node, ProcessOp::Kill(None)).await.unwrap();
+    wait_until("all components have exited", async || {
+        components(ops, node).await.iter().all(|one| one.run == RunState::Gone)
+    })
+    .await;
+    let volumes = ops.volumes().unwrap();
+    for index in 0..100 {
+        let (file, text) = (format!("file-{index}"), "data".to_owned());
+        volumes.copy(node, &SnapshotOp::Write { file, text }).await.unwrap();
+    }
+    volumes.wipe(node, &[]).await.unwrap();
+    assert_eq!(volumes.digests(node, "*").await.unwrap().len(), 0);
+}
+
 #[tokio::test]
 #[ignore = "needs a cluster"]
 async fn killing_and_restarting_one_component_does_not_affect_the_others() {
@@ -198,6 +215,8 @@ async fn killing_and_restarting_one_component_does_not_affect_the_others() {
             .map(|component| component.generation)
             .collect();
         assert_eq!(generations, [1, 1, 2, 2, 1, 1]);
+
+        assert_wipe_empties_shared_volume(&ops, "node-0").await;
     })
     .catch_unwind()
     .await;
