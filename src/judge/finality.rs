@@ -106,6 +106,12 @@ impl Judge {
         })
     }
 
+    /// Returns the highest finalized height that a node has reported; `None` if it has reported none.
+    #[must_use]
+    pub fn finalized_height(&self, node: &str) -> Option<u64> {
+        self.nodes[self.node_index(node)?].finalized
+    }
+
     /// Returns the highest final height on a node whose tip is at `height`.
     pub(crate) const fn final_height(&self, height: u64) -> u64 {
         height.saturating_sub(self.finality_depth)

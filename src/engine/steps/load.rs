@@ -11,6 +11,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::rpc::{Committed, METHOD_NOT_FOUND, Rpc, RpcError};
 use trialnet_chain::{Balances, Queries, SENDERS, tx_bytes};
+use trialnet_judge::Judge;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::{BalancesResult, Record, RpcFailure, TxEvent};
 use trialnet_model::sync::lock;
@@ -22,7 +23,8 @@ use crate::network::Network;
 
 /// The interval for asking a node whether it has committed a transaction.
 pub(super) const POLL_INTERVAL: Ms = Ms(100);
-/// The interval for checking that a node still reports a committed transaction, which it could lose in a crash.
+/// The interval for checking that a node still reports a committed transaction, which it could lose in a crash, and
+/// for asking whether it has finalized one.
 const RECHECK_INTERVAL: Ms = Ms::secs(2);
 /// How long after its scheduled end a transaction load may still send transactions that a slow host has delayed.
 const CATCH_UP: Ms = Ms::secs(2);
@@ -186,7 +188,8 @@ impl Network {
                 }
                 _ => {}
             }
-            let wait = committed.map_or(POLL_INTERVAL, |_| RECHECK_INTERVAL);
+            let is_imminent = committed.is_none() && !self.reports_finalized();
+            let wait = if is_imminent { POLL_INTERVAL } else { RECHECK_INTERVAL };
             tokio::time::sleep(wait.duration()).await;
         }
     }
@@ -283,7 +286,7 @@ impl Network {
         };
         lock(&self.loads).push(tracker.clone());
         let mut last_report = Instant::now();
-        let targets: Vec<&Rpc> = load.nodes.iter().filter_map(|node| self.rpc.get(node)).collect();
+        let targets: Vec<&NodeName> = load.nodes.iter().filter(|node| self.rpc.contains_key(*node)).collect();
         let mut assigner = TxAssigner::new(load.rate, targets.len());
         while !targets.is_empty() && self.wait_until_due(&mut tick, &mut end).await {
             while sending.len() >= IN_FLIGHT
@@ -295,8 +298,8 @@ impl Network {
                 counts.add(done);
             }
             let (target, tracked) = assigner.assign(counts.sent);
-            let rpc = targets[target].clone();
-            sending.spawn(Arc::clone(self).send_load_tx(tracker.clone(), rpc, counts.sent, tracked));
+            let node = targets[target].clone();
+            sending.spawn(Arc::clone(self).send_load_tx(tracker.clone(), node, counts.sent, tracked));
             counts.sent += 1;
             if last_report.elapsed() >= Ms::secs(1).duration() {
                 last_report = Instant::now();
@@ -311,12 +314,14 @@ impl Network {
 
     /// Sends the `n`th transaction of a load, and returns whether the node accepted it. If `tracked`, spawns a task
     /// that polls until the transaction is committed.
-    async fn send_load_tx(self: Arc<Self>, tracker: LoadTracker, rpc: Rpc, n: u64, tracked: bool) -> bool {
+    async fn send_load_tx(self: Arc<Self>, tracker: LoadTracker, node: NodeName, n: u64, tracked: bool) -> bool {
         let begun = Instant::now();
         let Some(transactions) = self.chain.capabilities().transactions else {
             return false;
         };
-        let sent = transactions.send_load(&self.plan, &tracker.load, &rpc, n).await;
+        let sent = transactions
+            .send_load(&self.plan, &tracker.load, &self.rpc[&node], n)
+            .await;
         let Ok(hash) = sent.inspect_err(|error| self.report_if_malformed(&tracker.load.id, &error.to_string())) else {
             return false;
         };
@@ -324,7 +329,7 @@ impl Network {
         if tracked && let Ok(slot) = Arc::clone(&tracker.slots).try_acquire_owned() {
             let network = Arc::clone(&self);
             self.spawn(async move {
-                network.track_load_tx(&tracker, &hash, &rpc, begun).await;
+                network.track_load_tx(&tracker, &hash, &node, begun).await;
                 drop(slot);
             });
         }
@@ -332,13 +337,15 @@ impl Network {
     }
 
     /// Polls the node that accepted a load transaction until the commit is final, and records the time since `begun`.
-    async fn track_load_tx(&self, tracker: &LoadTracker, hash: &str, rpc: &Rpc, begun: Instant) {
+    async fn track_load_tx(&self, tracker: &LoadTracker, hash: &str, node: &NodeName, begun: Instant) {
         let (id, mut counted) = (tracker.load.id.clone(), false);
         let blocks = if self.reports_finalized() { FINALITY_BLOCKS } else { 0 };
         let timeout = TRACK_TIMEOUT + Ms(blocks * self.plan.network.block_time.0);
+        // The highest block that is known not to include the transaction.
+        let mut excluded = self.quorum_height().await;
         // A load may be sent into a halt of any length.
         while begun.elapsed() < timeout.duration() || counted && !tracker.first_commit.is_cancelled() {
-            let response = rpc.tx(hash).await;
+            let response = self.rpc[node].tx(hash).await;
             // Tracking is impossible on a node without a transaction index.
             if response.is_ok() && !counted {
                 counted = true;
@@ -362,9 +369,21 @@ impl Network {
                 }
                 return;
             }
-            // Back off: 10 % precision is enough, and a halted chain is not flooded with queries.
-            tokio::time::sleep(POLL_INTERVAL.duration().max(begun.elapsed() / 10)).await;
+            if self.reports_finalized() && counted {
+                // Hundreds of transactions wait for finality at once, and polling for each would overload the nodes.
+                excluded = self.wait_for_finalized_above(node, excluded).await.unwrap_or(excluded);
+            } else {
+                // Back off: 10 % precision is enough, and a halted chain is not flooded with queries.
+                tokio::time::sleep(POLL_INTERVAL.duration().max(begun.elapsed() / 10)).await;
+            }
         }
+    }
+
+    /// Waits until a node reports a finalized height above `height`, and returns it; `None` after [`TRACK_TIMEOUT`].
+    async fn wait_for_finalized_above(&self, node: &NodeName, height: u64) -> Option<u64> {
+        let node = node.clone();
+        let above = move |judge: &Judge| judge.finalized_height(&node).filter(|finalized| *finalized > height);
+        self.engine.wait_within(TRACK_TIMEOUT, above).await
     }
 
     /// Waits up to `timeout` until each load has seen one of its transactions committed, or has stopped polling.
