@@ -30,8 +30,10 @@ use crate::backend::NodeOps;
 /// restoring links or resuming paused processes.
 pub(crate) const VERIFY_TIMEOUT: Ms = Ms::secs(5);
 
-/// The interval between the attempts of a probe.
+/// The interval between the first attempts of a probe.
 const POLL_INTERVAL: Ms = Ms(20);
+/// The interval between the attempts of a probe that has run for a long time.
+const MAX_POLL_INTERVAL: Ms = Ms::secs(1);
 /// The number of consecutive attempts that must contradict the expected state for a probe's failure to be conclusive.
 const CONCLUSIVE_ATTEMPTS: u32 = 3;
 
@@ -168,7 +170,9 @@ impl Attempts {
         if decided && Instant::now() + POLL_INTERVAL.duration() > deadline {
             return false;
         }
-        tokio::time::sleep(POLL_INTERVAL.duration()).await;
+        // Back off, because each attempt may open port-forwards, which takes CPU time from a node that is starting.
+        let interval = (self.begun.elapsed() / 20).min(deadline.saturating_duration_since(Instant::now()));
+        tokio::time::sleep(interval.clamp(POLL_INTERVAL.duration(), MAX_POLL_INTERVAL.duration())).await;
         self.attempt_begun = Instant::now();
         true
     }
@@ -288,5 +292,17 @@ mod tests {
         };
         assert_eq!(result(2).await, Ok(()));
         assert_eq!(result(9).await, Err("no answer within 5s (after 5s)".to_owned()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_probe_backs_off_and_ends_on_time() {
+        let (begun, mut attempts) = (Instant::now(), 0);
+        let attempt = || {
+            attempts += 1;
+            std::future::ready(Err::<(), _>("not yet"))
+        };
+        poll_until(Ms::secs(60), attempt).await.unwrap_err();
+        assert!(attempts < 200, "{attempts} attempts");
+        assert!((59_980..=60_020).contains(&begun.elapsed().as_millis()));
     }
 }
