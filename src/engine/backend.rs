@@ -199,13 +199,15 @@ pub trait Nodes: Send + Sync {
 pub enum ProcessOp<'a> {
     /// Starts the components that are down. Fails if all are running.
     Start,
-    /// Starts a stopped node with a new spec. The node's write-once files, such as its signing state, are kept.
+    /// Starts a stopped node, or its one stopped component, with a new spec. The node's write-once files, such as its
+    /// signing state, are kept.
     ///
     /// The spec must have the same name, volumes and components as the old one, and must have been passed to
-    /// [`Deployer::prepare_replacements`].
-    Replace(&'a NodeSpec),
-    /// Sends SIGTERM, then SIGKILL after this grace period, and prevents a restart. A paused node is resumed first.
-    Stop(Ms),
+    /// [`Deployer::prepare_replacements`]. If a component is named, the node's files must be the same too.
+    Replace(&'a NodeSpec, Option<&'a str>),
+    /// Sends SIGTERM to all components, or the named one, then SIGKILL after this grace period, and prevents a restart.
+    /// A paused node is resumed first.
+    Stop(Ms, Option<&'a str>),
     /// Kills all components, or the named one, with SIGKILL and prevents their restart.
     Kill(Option<&'a str>),
     /// Kills all components, or the named one, as if they had crashed. On Kubernetes the kubelet then restarts the

@@ -204,7 +204,7 @@ pub fn node_requests(plan: &Plan, chain: &dyn Chain) -> Vec<NodeRequest> {
 /// `render` generates the node specs of a plan. `halt_key` is the chain's configuration key for a halt height.
 ///
 /// # Errors
-/// `render` fails.
+/// `render` fails, or an upgrade of one component would change anything but that component's command.
 pub fn render_upgrades(
     plan: &Plan,
     rendered: &Rendered,
@@ -226,6 +226,7 @@ pub fn render_upgrades(
     }
     let mut now = plan.clone();
     let mut before = BTreeMap::new();
+    let mut previous = rendered.nodes.clone();
     for (step, upgrade) in plan.upgrades() {
         let extra = &mut now.network.overrides.upgrades;
         before.insert(&upgrade.id, (now.network.nodes.clone(), extra.clone()));
@@ -265,11 +266,40 @@ pub fn render_upgrades(
             let keys = (nodes[from].key_owner().clone(), nodes[to].key_owner().clone());
             (nodes[to].signs_as, nodes[from].signs_as) = (Some(keys.0), Some(keys.1));
         }
-        for spec in render(&now)?.nodes.iter().filter(|spec| includes(upgrade, &spec.name)) {
-            store(&upgrade.id, spec);
+        for (spec, old) in render(&now)?.nodes.into_iter().zip(&mut previous) {
+            if includes(upgrade, &spec.name) {
+                if let Some(component) = upgrade.component() {
+                    require_same_rest(old, &spec, component)?;
+                }
+                store(&upgrade.id, &spec);
+                *old = spec;
+            }
         }
     }
     Ok(specs)
+}
+
+/// Checks that two specs of a node differ only in the program, arguments and environment of `component`.
+fn require_same_rest(old: &NodeSpec, new: &NodeSpec, component: &str) -> Result<(), ChainError> {
+    for (old, changed) in old.components.iter().zip(&new.components) {
+        let is_same_command = || old.args == changed.args && old.env == changed.env;
+        let difference = if old.files != changed.files {
+            "the node's files".to_owned()
+        } else if old.user != changed.user {
+            format!("the user of {}", old.name)
+        } else if old.name != component && !is_same_command() {
+            format!("the command line or environment of {}", old.name)
+        } else {
+            continue;
+        };
+        return Err(ChainError {
+            subject: new.name.clone(),
+            reason: format!(
+                "the upgrade of {component} also changes {difference}; remove `component` to restart the whole node"
+            ),
+        });
+    }
+    Ok(())
 }
 
 /// Returns the configuration of the in-cluster observer; `None` if the scenario observes the nodes from the host.

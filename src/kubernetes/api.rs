@@ -245,6 +245,13 @@ impl Api {
         Ok(if_found(self.call(&on_kind::<K>(verb, namespace, name), request).await)?.is_some())
     }
 
+    /// Applies a strategic merge patch to a pod, which merges its containers by name.
+    pub(crate) async fn patch_pod(&self, namespace: &str, name: &str, patch: &Value) -> Result<(), Failure> {
+        let request = |path: Path| path.patch(name, &PatchParams::default(), &Patch::Strategic(patch));
+        let operation = on_kind::<Pod>(Verb::Merge, Some(namespace), name);
+        self.call(&operation, request).await.map(drop)
+    }
+
     /// Deletes or evicts a pod. The request names the pod's UID, so it cannot affect a later pod of the same name.
     pub(crate) async fn remove_pod(&self, pod: &watch::Pod, how: Removal) -> Result<(), Failure> {
         let whole_seconds = |grace: Ms| u32::try_from(grace.0.div_ceil(1000)).unwrap_or(u32::MAX).max(1);

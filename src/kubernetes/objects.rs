@@ -27,7 +27,7 @@ use trialnet_model::link::{LinkId, LinkShape};
 use trialnet_model::spec::{Addresses, Component, NodeAddresses, NodeRequest, NodeSpec, Port, Program};
 use trialnet_model::{Kubernetes, LinkFaults, Ms, NodeName, Persistence, PullPolicy, PullSecret};
 
-pub(crate) use self::files::select_uploads;
+pub(crate) use self::files::{find_supervisor_spec, select_uploads};
 use self::manifest::with;
 pub use self::manifest::{Kind, Manifest};
 

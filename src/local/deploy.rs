@@ -33,17 +33,25 @@ impl Local {
         }
     }
 
-    /// Writes the files of nodes that are new or stopped, and registers their commands with the local supervisor.
+    /// Writes the files of new or replaced nodes, and registers their commands with the local supervisor.
     pub(super) async fn install(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
         home::check_binaries(specs, &self.shared.options.exe)?;
         let defs = specs.iter().map(|spec| self.define(spec)).collect::<Result<_, _>>()?;
-        for spec in specs.iter().cloned() {
-            self.write_home(&spec.name.clone(), move |dir| home::write(dir, &spec))
-                .await?;
+        for spec in specs {
+            self.write_files(spec.clone()).await?;
         }
         self.command(LocalRequest::Define(defs)).await?;
         self.track(specs);
         Ok(())
+    }
+
+    /// Writes the files of a node's components that are down. Those of a running component include its socket.
+    pub(super) async fn write_files(&self, mut spec: NodeSpec) -> Result<(), InfraError> {
+        if let Some(tracked) = lock(&self.shared.nodes).get(&spec.name) {
+            (spec.components).retain(|component| tracked.live_processes().all(|(name, _)| *name != component.name));
+        }
+        self.write_home(&spec.name.clone(), move |dir| home::write(dir, &spec))
+            .await
     }
 
     /// Calls `write` with the home directory of a node, unless the run was torn down.

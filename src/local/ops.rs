@@ -58,21 +58,16 @@ impl Nodes for Local {
         let (mut component, mut timeout) = (None, REQUEST_TIMEOUT);
         let request = match op {
             ProcessOp::Start => {
-                let spec = self.with_node(node, |tracked| {
-                    let mut spec = tracked.spec.clone();
-                    // Skip running components: rewriting their files would remove their sockets.
-                    (spec.components)
-                        .retain(|component| tracked.live_processes().all(|(name, _)| *name != component.name));
-                    spec
-                })?;
-                self.write_home(node, move |dir| home::write(dir, &spec)).await?;
+                let spec = self.with_node(node, |tracked| tracked.spec.clone())?;
+                self.write_files(spec).await?;
                 SupervisorRequest::Start
             }
-            ProcessOp::Replace(spec) => {
+            ProcessOp::Replace(spec, _) => {
                 self.install(std::slice::from_ref(spec)).await?;
                 SupervisorRequest::Start
             }
-            ProcessOp::Stop(grace) => {
+            ProcessOp::Stop(grace, target) => {
+                component = target;
                 timeout += grace.duration();
                 SupervisorRequest::Stop(grace)
             }

@@ -179,6 +179,12 @@ crate::keywords! {
 }
 
 impl Upgrade {
+    /// Returns the only component that the upgrade restarts; `None` if it restarts whole nodes.
+    #[must_use]
+    pub fn component(&self) -> Option<&str> {
+        self.batches.first()?.forward.component.as_deref()
+    }
+
     /// Returns all nodes in batch order.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeName> {
         self.batches.iter().flat_map(Batch::nodes)

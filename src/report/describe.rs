@@ -329,7 +329,10 @@ fn describe_upgrade(upgrade: &Upgrade) -> String {
     }
     let subject = match &upgrade.undoes {
         Some(of) => format!("roll back {of}: {}", format_node_names(&nodes)),
-        None => format!("upgrade {}", format_node_names(&nodes)),
+        None => {
+            let part = upgrade.component().map(|name| format!("{name} of "));
+            format!("upgrade {}{}", part.unwrap_or_default(), format_node_names(&nodes))
+        }
     };
     format!("{subject} to {}{settings}, {how}{failed}", upgrade.to)
 }

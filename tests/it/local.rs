@@ -347,7 +347,10 @@ async fn nodes_are_killed_stopped_paused_and_started() {
     // `stop` resumes a paused node, so that it can exit gracefully.
     ops.nodes.control("n-0", ProcessOp::Pause).await.unwrap();
     ops.nodes
-        .control("n-0", ProcessOp::Stop(Ms(TIMEOUT.as_millis().try_into().unwrap())))
+        .control(
+            "n-0",
+            ProcessOp::Stop(Ms(TIMEOUT.as_millis().try_into().unwrap()), None),
+        )
         .await
         .unwrap();
     assert_eq!(net.run_state(0).await, RunState::Gone);
@@ -379,7 +382,7 @@ fn listen_args() -> Vec<String> {
 }
 
 /// Deploys a node with two components, a volume and one file for each write mode.
-async fn deploy_two_components(net: &Net) {
+async fn deploy_two_components(net: &Net) -> NodeSpec {
     let file = |path: &str, write| File {
         volume: "data".to_owned(),
         path: path.into(),
@@ -402,7 +405,8 @@ async fn deploy_two_components(net: &Net) {
         volumes: vec!["data".to_owned()],
         started: true,
     };
-    net.local.apply(&[spec]).await.unwrap();
+    net.local.apply(std::slice::from_ref(&spec)).await.unwrap();
+    spec
 }
 
 #[tokio::test]
@@ -501,7 +505,7 @@ async fn a_node_that_ignores_sigterm_is_killed_after_the_grace_period() {
     })
     .await;
     let start = Instant::now();
-    net.local.control("n-0", ProcessOp::Stop(Ms(150))).await.unwrap();
+    net.local.control("n-0", ProcessOp::Stop(Ms(150), None)).await.unwrap();
     assert!(start.elapsed() >= Duration::from_millis(150));
     assert_eq!(net.run_state(0).await, RunState::Gone);
     // This includes the child that left the process group and the session.
@@ -517,7 +521,10 @@ async fn every_process_under_a_launcher_gets_the_grace_period() {
     net.local.apply(&[shell_node(LAUNCHER)]).await.unwrap();
     let count = |text: &str| net.log(0).matches(text).count();
     wait_until("the children", async || count("listening") == 2).await;
-    net.local.control("n-0", ProcessOp::Stop(Ms::secs(30))).await.unwrap();
+    net.local
+        .control("n-0", ProcessOp::Stop(Ms::secs(30), None))
+        .await
+        .unwrap();
     assert_eq!(count("closed"), 2, "stop");
 
     net.local.control("n-0", ProcessOp::Start).await.unwrap();
@@ -566,7 +573,7 @@ async fn teardown_shortens_the_grace_period_of_a_child_whose_launcher_has_exited
     let launcher = process_table::group_of(child).unwrap();
     let is_alive = |pid| process_table::process_status(pid).is_some_and(|status| status.run != RunState::Gone);
     tokio::select! {
-        stopped = net.local.control("n-0", ProcessOp::Stop(Ms::secs(300))) => panic!("{stopped:?}"),
+        stopped = net.local.control("n-0", ProcessOp::Stop(Ms::secs(300), None)) => panic!("{stopped:?}"),
         () = wait_until("the launcher exits", async || !is_alive(launcher)) => {}
     }
     let brief = Teardown {

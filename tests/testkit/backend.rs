@@ -228,8 +228,8 @@ impl Nodes for Memory {
     async fn control(&self, node: &str, op: ProcessOp<'_>) -> Result<(), InfraError> {
         match op {
             ProcessOp::Start => self.start(node).await,
-            ProcessOp::Replace(spec) => self.replace(spec).await,
-            ProcessOp::Stop(_) => self.with(node, |node| node.exit(&self.events, Some(0), true)),
+            ProcessOp::Replace(spec, _) => self.replace(spec).await,
+            ProcessOp::Stop(..) => self.with(node, |node| node.exit(&self.events, Some(0), true)),
             ProcessOp::Crash(_) if self.has_pods() => self.exit_and_restart(node, |node| node.restarts += 1),
             // Only trialnet restarts a local process.
             ProcessOp::Kill(_) | ProcessOp::Crash(_) => self.kill(node),

@@ -59,6 +59,10 @@ const CANNOT_RUN: u8 = 125;
 /// The exit code that a shell reports for SIGKILL.
 const KILLED: u8 = 137;
 
+/// The file in the state directory that holds the configuration of a [`SupervisorRequest::Redefine`]. The kubelet
+/// updates the mounted configuration file only some time after its ConfigMap.
+const REDEFINED_SPEC: &str = "redefined.spec";
+
 /// Runs the supervisor until SIGTERM or a crash request.
 #[must_use]
 pub fn run(SuperviseArgs { spec }: &SuperviseArgs) -> ExitCode {
@@ -92,6 +96,10 @@ fn log(message: impl std::fmt::Display) {
 
 fn try_run(spec: &Path) -> io::Result<u8> {
     let mut spec: Spec = serde_json::from_slice(&fs_err::read(spec)?)?;
+    let redefined = spec.state.join(REDEFINED_SPEC);
+    if redefined.try_exists()? {
+        spec = serde_json::from_slice(&fs_err::read(redefined)?)?;
+    }
     if spec.protocol != wire::VERSION {
         return Err(io::Error::other(format!(
             "the supervisor's spec file has protocol version {}, but this binary uses version {}",
@@ -229,6 +237,7 @@ impl ContainerSupervisor {
                 self.exit_container();
                 return self.node().respond_after_exit(None, responder);
             }
+            SupervisorRequest::Redefine(spec) => result = self.redefine(&spec),
             SupervisorRequest::SiblingDown => {
                 self.sibling_down = true;
                 core.acquire_lease();
@@ -250,6 +259,17 @@ impl ContainerSupervisor {
         }
         let node = &self.core.platform.spec.node;
         responder.respond(result.map_err(|error| error.on_node(node)));
+    }
+
+    /// Saves `spec` for the next container, and lets that container start the process.
+    fn redefine(&mut self, spec: &Spec) -> Result<(), InfraError> {
+        let path = self.core.platform.spec.state.join(REDEFINED_SPEC);
+        let text = serde_json::to_vec(spec).expect("a spec has only string keys");
+        files::write_atomically(&path, &text, 0o644).context(InfraCode::Io, "cannot save the new configuration")?;
+        self.node().processes[0].held_down = false;
+        let process = self.node().processes[0];
+        self.core.platform.save(&process);
+        Ok(())
     }
 
     /// Passes a request that verifies a fault to the prober process, and any other request to the [`Supervisor`].

@@ -218,16 +218,27 @@ impl Node {
         self.selected(which).iter_mut().for_each(Process::kill);
     }
 
-    /// Sends SIGTERM to all processes and starts the grace period.
-    pub(super) fn stop(&mut self, grace: Duration, members: &[Member], platform: &mut impl Platform) {
-        self.expect_exit(None, platform);
+    /// Sends SIGTERM to the process group of the component with index `which`, or to all of the node's processes if
+    /// `None`, and starts the grace period.
+    pub(super) fn stop(
+        &mut self,
+        which: Option<usize>,
+        grace: Duration,
+        members: &[Member],
+        platform: &mut impl Platform,
+    ) {
+        self.expect_exit(which, platform);
         let end = Instant::now() + grace;
         // An earlier grace period may still be running for the children of a leader that has exited.
         let is_alive = |process: &&mut Process| process.has_live_leader() || process.grace_end.is_some();
-        for process in self.processes.iter_mut().filter(is_alive) {
+        for process in self.selected(which).iter_mut().filter(is_alive) {
             process.grace_end = Some(process.grace_end.map_or(end, |earlier| earlier.min(end)));
         }
-        self.signal(Signal::SIGTERM, members);
+        match which.map(|index| self.processes[index].group()) {
+            Some(Some(group)) => process_table::signal_group(group, Signal::SIGTERM),
+            Some(None) => {}
+            None => self.signal(Signal::SIGTERM, members),
+        }
         // A paused process handles SIGTERM only after SIGCONT.
         self.resume(members);
     }

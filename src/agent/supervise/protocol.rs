@@ -191,6 +191,8 @@ pub enum SupervisorRequest {
     Renew,
     /// Kills the node's process and exits the supervisor with code 137, so that the kubelet restarts the container.
     Crash,
+    /// Saves a new configuration for the pod's later containers of this component. The next of them starts the process.
+    Redefine(Box<Spec>),
     /// Tells the supervisor that a fault has stopped another component of the node, which may make this component exit.
     /// If this component is down when the fault lease expires, the supervisor restarts it.
     SiblingDown,

@@ -82,8 +82,16 @@ impl<P: Platform> Supervisor<P> {
         }
     }
 
-    /// Adds a node, or replaces the definition of one that is down.
+    /// Adds a node, or replaces its definition. Components that are running get their new command at their next start.
+    /// A node whose list of components changes must be down.
     pub(super) fn define(&mut self, def: NodeDef) -> Result<(), InfraError> {
+        let names = |def: &NodeDef| Vec::from_iter(def.components.iter().map(|component| component.name.clone()));
+        if let Some(node) = self.nodes.get_mut(&def.name)
+            && names(&node.def) == names(&def)
+        {
+            node.def = def;
+            return Ok(());
+        }
         let previous = self.nodes.get(&def.name);
         previous.map_or(Ok(()), |node| require_down(node, "redefining it"))?;
         let node = Node::new(def, previous);
@@ -91,8 +99,8 @@ impl<P: Platform> Supervisor<P> {
         Ok(())
     }
 
-    /// Handles a request about the processes or files of node `name`. If `component` is set, a kill affects only that
-    /// component.
+    /// Handles a request about the processes or files of node `name`. If `component` is set, a kill or a stop affects
+    /// only that component.
     pub(super) fn handle(&mut self, name: &str, component: Option<&str>, request: SupervisorRequest, to: Responder) {
         let Some(node) = self.nodes.get_mut(name) else {
             return to.fail(InfraError::new(InfraCode::Io, "the supervisor has no node with this name").on_node(name));
@@ -109,7 +117,9 @@ impl<P: Platform> Supervisor<P> {
                     .iter_mut()
                     .for_each(|process| process.held_down = true);
                 match request {
-                    SupervisorRequest::Stop(grace) => node.stop(grace.duration(), &platform.members(&[]), platform),
+                    SupervisorRequest::Stop(grace) => {
+                        node.stop(which, grace.duration(), &platform.members(&[]), platform)
+                    }
                     _ => node.kill(which, platform),
                 }
                 node.respond_after_exit(which, to);
@@ -146,7 +156,7 @@ impl<P: Platform> Supervisor<P> {
         let members = self.platform.members(&[]);
         for node in self.nodes.values_mut() {
             match grace {
-                Some(grace) => node.stop(grace, &members, &mut self.platform),
+                Some(grace) => node.stop(None, grace, &members, &mut self.platform),
                 None => node.kill(None, &mut self.platform),
             }
         }

@@ -44,7 +44,9 @@ impl FaultController {
                     self.control(targets, ProcessOp::Crash(component)).await?
                 }
                 Disruption::Process(ProcessAction::Kill) => self.control(targets, ProcessOp::Kill(component)).await?,
-                Disruption::Process(ProcessAction::Stop) => self.control(targets, ProcessOp::Stop(STOP_GRACE)).await?,
+                Disruption::Process(ProcessAction::Stop) => {
+                    self.control(targets, ProcessOp::Stop(STOP_GRACE, None)).await?
+                }
                 // A target that another fault keeps down is paused when that fault restarts it.
                 Disruption::Process(ProcessAction::Pause) => {
                     self.control(&desired.select(targets, DesiredNode::is_paused), ProcessOp::Pause)
@@ -146,10 +148,10 @@ impl FaultController {
         for_each(nodes, |node| self.prober.ops.nodes.control(node, op)).await
     }
 
-    /// Starts a stopped node with a new spec.
-    pub(crate) async fn replace(&self, spec: &NodeSpec) -> Result<(), InfraError> {
+    /// Starts a stopped node, or its stopped `component`, with a new spec.
+    pub(crate) async fn replace(&self, spec: &NodeSpec, component: Option<&str>) -> Result<(), InfraError> {
         let nodes = &self.prober.ops.nodes;
-        nodes.control(&spec.name, ProcessOp::Replace(spec)).await
+        nodes.control(&spec.name, ProcessOp::Replace(spec, component)).await
     }
 
     /// Starts a node unless it is already running, and then pauses it if an active fault requires it to be paused.
@@ -196,7 +198,9 @@ impl FaultController {
         let processes = &self.prober.ops.nodes;
         for_each(nodes, |node| async move {
             if self.set_misbehavior(node, None).await.is_err() {
-                processes.control(node, ProcessOp::Stop(MISBEHAVIOR_GRACE)).await?;
+                processes
+                    .control(node, ProcessOp::Stop(MISBEHAVIOR_GRACE, None))
+                    .await?;
                 processes.control(node, ProcessOp::Start).await?;
             }
             Ok(())

@@ -288,10 +288,12 @@ impl FaultController {
         fault: &Fault,
         targets: &[NodeName],
     ) -> Result<Result<Vec<Evidence>, FaultError>, FaultError> {
-        let stopped = self.control(targets, ProcessOp::Stop(STOP_GRACE)).await;
+        let stop = ProcessOp::Stop(STOP_GRACE, fault.component.as_deref());
+        let stopped = self.control(targets, stop).await;
         stopped.map_err(|error| self.report(error))?;
         self.engine.record_fault(&fault.id, FaultState::Injected, targets, "");
-        let gone = self.verify_nodes(targets, &NodeCheck::Gone(None), VERIFY_TIMEOUT).await;
+        let check = NodeCheck::Gone(fault.component.clone());
+        let gone = self.verify_nodes(targets, &check, VERIFY_TIMEOUT).await;
         Ok(gone.map_err(|failure| self.report_unverified(fault, targets, failure)))
     }
 

@@ -276,7 +276,7 @@ impl FaultController {
                 this.record(fault, FaultState::Reverted, "");
             }
             // On Kubernetes each gets a new pod, which other changes need not wait for.
-            let replaced = try_join_all(specs.iter().map(|spec| this.replace(spec))).await;
+            let replaced = try_join_all(specs.iter().map(|spec| this.replace(spec, None))).await;
             replaced.map_err(|error| this.report(error))?;
             let checks = [
                 Check::Nodes(desired.select(&nodes, DesiredNode::is_paused), NodeCheck::Paused),

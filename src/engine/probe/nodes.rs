@@ -197,18 +197,23 @@ impl Prober {
         Ok(poll_until(timeout, attempt).await?)
     }
 
-    /// Waits until a node has restarted since its state was `before`, and responds to RPC. Returns the evidence and the
-    /// version that the node reports.
+    /// Waits until a node, or only its `component`, has restarted since its state was `before`, and the node responds
+    /// to RPC. Returns the evidence and the version that the node reports.
     pub(crate) async fn wait_for_restart(
         &self,
         node: &str,
+        component: Option<&str>,
         before: &NodeState,
         timeout: Ms,
     ) -> Result<(Vec<Evidence>, String), StartFailure> {
-        let is_old = |now: &&ComponentState| {
+        let is_target = |now: &ComponentState| component.is_none_or(|name| name == now.name);
+        let has_restarted = |now: &ComponentState| {
             let mut old = before.components.iter();
-            old.any(|old| old.name == now.name && now.generation <= old.generation)
+            !old.any(|old| old.name == now.name && now.generation <= old.generation)
         };
+        let is_old = |now: &&ComponentState| is_target(now) && !has_restarted(now);
+        // A target was started, so it is gone only if it has exited on its own.
+        let has_exited = |now: &&ComponentState| now.run == RunState::Gone || (!is_target(now) && has_restarted(now));
         let outcome = poll_until(timeout, || async {
             let state = self.ops.nodes.state(node).await?;
             if let Some(old) = state.components.iter().find(is_old) {
@@ -217,8 +222,7 @@ impl Prober {
                     old.name, old.generation
                 )));
             }
-            // It was started, so it must have exited on its own.
-            if let Some(exited) = find_in_state(&state, RunState::Gone) {
+            if let Some(exited) = state.components.iter().find(has_exited) {
                 return Ok(Err(StartFailure::Exited {
                     node: node.to_owned(),
                     component: exited.name.clone(),

@@ -21,7 +21,7 @@ impl Network {
             // The backend starts the others together with the nodes.
             if when == ServiceStart::Auto {
                 let replacement = self.render_replacement(service).await?;
-                let op = replacement.as_ref().map_or(ProcessOp::Start, ProcessOp::Replace);
+                let op = (replacement.as_ref()).map_or(ProcessOp::Start, |spec| ProcessOp::Replace(spec, None));
                 self.ops.nodes.control(name, op).await?;
             }
             let ready = self

@@ -41,7 +41,7 @@ struct Tracker {
     live: BTreeMap<String, Pod>,
     /// The UIDs of the pods that scenario steps delete on purpose.
     expected: BTreeSet<String>,
-    /// The nodes that a step is upgrading, so that the StatefulSet controller is expected to delete their pods.
+    /// The nodes that a step is upgrading, so that their pods are expected to be deleted.
     replacing: BTreeSet<NodeName>,
     /// Whether an external deletion or eviction of a pod has been detected.
     detected: bool,

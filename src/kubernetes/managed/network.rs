@@ -90,21 +90,24 @@ impl Node {
         errors.into_iter().find(is_fatal).map_or(Ok(()), Err)
     }
 
-    /// Sends a kill or crash `request` to the supervisor of `component`, or of every component if that is `None`.
+    /// Sends a stop, kill or crash `request` to the supervisor of `component`, or of every component if that is `None`.
     ///
     /// First notifies the other components' supervisors, because their processes may exit as a result.
     async fn terminate(&self, component: Option<&str>, request: SupervisorRequest) -> Result<(), InfraError> {
         let Some(component) = component else {
             return self.request_all(request).await;
         };
-        let (targets, others): (Vec<_>, Vec<_>) =
-            (self.supervisors.iter()).partition(|one| one.component.name == component);
-        let [target] = targets[..] else {
-            return Err(unknown_component(&self.spec.name, component));
-        };
-        let warnings = others.into_iter().map(|one| one.set(SupervisorRequest::SiblingDown));
+        let target = self.supervisor(component)?;
+        let others = self.supervisors.iter().filter(|one| one.component.name != component);
+        let warnings = others.map(|one| one.set(SupervisorRequest::SiblingDown));
         try_join_all(warnings).await?;
         target.request(request).await
+    }
+
+    /// Returns the supervisor of a component.
+    pub(super) fn supervisor(&self, component: &str) -> Result<&Supervisor, InfraError> {
+        let found = self.supervisors.iter().find(|one| one.component.name == component);
+        found.ok_or_else(|| unknown_component(&self.spec.name, component))
     }
 
     pub(super) fn component_names(&self) -> Vec<String> {
@@ -321,8 +324,8 @@ impl Nodes for Network {
         let node = self.node(node)?;
         match op {
             ProcessOp::Start => node.start().await,
-            ProcessOp::Replace(spec) => self.replace(node, spec).await,
-            ProcessOp::Stop(grace) => node.request_all(SupervisorRequest::Stop(grace)).await,
+            ProcessOp::Replace(spec, component) => self.replace(node, spec, component).await,
+            ProcessOp::Stop(grace, component) => node.terminate(component, SupervisorRequest::Stop(grace)).await,
             ProcessOp::Kill(component) => node.terminate(component, SupervisorRequest::Kill).await,
             ProcessOp::Crash(component) => {
                 node.expect_restart();
@@ -355,8 +358,7 @@ impl Nodes for Network {
     }
 
     async fn exec(&self, node: &str, component: &str, exec: &Exec) -> Result<ExecOutput, InfraError> {
-        let found = (self.node(node)?.supervisors.iter()).find(|one| one.component.name == component);
-        let supervisor = found.ok_or_else(|| unknown_component(node, component))?;
+        let supervisor = self.node(node)?.supervisor(component)?;
         supervisor.exec(exec).await.map_err(|error| error.on_node(node))
     }
 

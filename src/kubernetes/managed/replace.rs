@@ -1,5 +1,5 @@
-//! Replaces a node, for example in an upgrade: updates its StatefulSet and related objects, and waits for a pod of the
-//! new revision.
+//! Replaces a node, for example in an upgrade: updates its StatefulSet and related objects, and then replaces its pod or
+//! one container of the pod.
 //!
 //! A pod has the new revision if its `controller-revision-hash` label equals the StatefulSet's `updateRevision`;
 //! `currentRevision` is updated only later. An old pod is replaced even if it is not running.
@@ -9,7 +9,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1;
+use serde_json::{Value, json};
 use tokio::time::Instant;
+use trialnet_agent::supervise::protocol::SupervisorRequest;
+use trialnet_engine::backend::unknown_component;
 use trialnet_model::Removal;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::LinkId;
@@ -18,15 +22,16 @@ use trialnet_model::sync::lock;
 
 use super::network::{Network, Node};
 use super::upload;
-use crate::api::watch::{NamespaceView, Pod};
+use crate::api::Cause;
+use crate::api::watch::Pod;
 use crate::objects::images::ComponentImages;
 use crate::objects::{self, Manifest, NODE};
 use crate::run::Environment;
 
-/// How long to wait for the StatefulSet controller to start deleting a node's old pod before trialnet deletes it.
-const ROLLOUT_GRACE: Duration = Duration::from_secs(5);
 /// The interval for polling the StatefulSet's revision.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The errors that show that a new container cannot start.
+const CANNOT_START: [InfraCode; 3] = [InfraCode::Image, InfraCode::Container, InfraCode::BinaryNotFound];
 /// The pod annotation that counts a node's replacements. It forces a new pod even if the spec is the same as before.
 const REPLACED: &str = "trialnet.dev/replaced";
 
@@ -40,9 +45,14 @@ pub(super) struct Deployment {
 }
 
 impl Network {
-    /// Replaces a node with `spec`, and waits up to the start timeout until its pod has the new revision and its
-    /// processes have started. Fails early if the pod cannot run.
-    pub(super) async fn replace(&self, node: &Node, spec: &NodeSpec) -> Result<(), InfraError> {
+    /// Replaces a node, or only its `component`, with `spec`, and waits up to the start timeout until the new processes
+    /// have started. Fails early if the pod cannot run.
+    pub(super) async fn replace(
+        &self,
+        node: &Node,
+        spec: &NodeSpec,
+        component: Option<&str>,
+    ) -> Result<(), InfraError> {
         let name = &spec.name;
         if !spec.components.iter().map(|one| &one.name).eq(&node.component_names()) {
             return Err(not_replaced(name, "the new version has different components"));
@@ -59,12 +69,16 @@ impl Network {
         options.shapes = node.supervisors.iter().flat_map(|one| one.control.shapes()).collect();
         let mut objects = objects::nodes(std::slice::from_ref(spec), &self.pods.addresses, links, &options)?;
         set_replacement_count(&mut objects, node.replacements.fetch_add(1, Ordering::Relaxed) + 1);
+        let deadline = Instant::now() + env.options.start.duration();
+        if let Some(component) = component {
+            env.api.apply(&objects).await?;
+            return self.replace_container(env, node, component, &objects, deadline).await;
+        }
         let generations: Vec<u32> = node
             .supervisors
             .iter()
             .map(|one| one.control.status().generation)
             .collect();
-        let deadline = Instant::now() + env.options.start.duration();
         *lock(&node.uploader) = upload::spawn(&self.pods, spec);
         self.pods.deletions.set_replacing(name, true);
         node.expect_deletion(async {
@@ -85,7 +99,58 @@ impl Network {
         Ok(())
     }
 
-    /// Waits until a node's pod has the StatefulSet revision `revision` and all its containers are running.
+    /// Restarts the container of a stopped component as the node's new `objects` describe it, in the same pod.
+    async fn replace_container(
+        &self,
+        env: &Environment,
+        node: &Node,
+        component: &str,
+        objects: &[Manifest],
+        deadline: Instant,
+    ) -> Result<(), InfraError> {
+        let (name, supervisor) = (&node.spec.name, node.supervisor(component)?);
+        let pod_name = objects::pod_name(name);
+        let find_image = |pod_spec: &Value| {
+            let mut containers = pod_spec["containers"].as_array()?.iter();
+            Some(containers.find(|container| container["name"] == component)?["image"].clone())
+        };
+        let image = (objects.iter()).find_map(|object| find_image(&object.value["spec"]["template"]["spec"]));
+        let (Some(spec), Some(image)) = (objects::find_supervisor_spec(objects, component), image) else {
+            return Err(unknown_component(name, component));
+        };
+        let pod: Option<v1::Pod> = env.api.get(Some(&env.namespace), &pod_name).await?;
+        let before = supervisor.control.status().generation;
+        let redefine = SupervisorRequest::Redefine(Box::new(spec));
+        supervisor.request::<()>(redefine).await?;
+        node.expect_restart();
+        if find_image(&json!(pod)["spec"]).as_ref() == Some(&image) {
+            supervisor.request::<()>(SupervisorRequest::Crash).await?;
+        } else {
+            // The kubelet restarts a container whose image has changed.
+            let patch = json!({ "spec": { "containers": [{ "name": component, "image": image }] } });
+            env.api.patch_pod(&env.namespace, &pod_name, &patch).await?;
+        }
+        let mut watcher = self.pods.watcher.clone();
+        while supervisor.control.status().generation <= before {
+            // The old container's exit is not an error.
+            let error = self.pod_error(env, name).await;
+            if let Some(error) = error.filter(|error| CANNOT_START.contains(&error.code())) {
+                return Err(error);
+            }
+            if Instant::now() > deadline {
+                return Err(timed_out(
+                    env,
+                    name,
+                    &format!("{component} has not started in a new container"),
+                ));
+            }
+            watcher.tick().await;
+        }
+        Ok(())
+    }
+
+    /// Deletes a node's old pod, and waits until it has one of the StatefulSet revision `revision` whose containers are
+    /// all running.
     async fn wait_for_new_pod(
         &self,
         env: &Environment,
@@ -95,16 +160,14 @@ impl Network {
     ) -> Result<(), InfraError> {
         let mut watcher = self.pods.watcher.clone();
         let is_old = |pod: &Pod| pod.revision.as_deref() != Some(revision);
-        let has_begun = |view: &NamespaceView| match view.pod_of(node) {
-            Some(pod) if is_old(pod) && !pod.deleting => Err("the old pod is not terminating"),
-            _ => Ok(()),
-        };
-        if watcher.wait_until(ROLLOUT_GRACE, has_begun).await.is_err()
-            && let Some(pod) = watcher.pod_of(node).filter(is_old)
-        {
-            env.api.remove_pod(&pod, Removal::Delete { grace: None }).await?;
-        }
         loop {
+            // The controller may have created another old pod just before it saw the update.
+            if let Some(pod) = watcher.pod_of(node).filter(|pod| is_old(pod) && !pod.deleting) {
+                match env.api.remove_pod(&pod, Removal::Delete { grace: None }).await {
+                    Err(failure) if failure.cause != Cause::Conflict => return Err(failure.into()),
+                    _ => {}
+                }
+            }
             let state = match watcher.pod_of(node) {
                 Some(pod) if is_old(&pod) => format!("its pod {} still runs the old revision", pod.name),
                 Some(pod) if pod.is_running() => return Ok(()),
@@ -168,8 +231,6 @@ fn has_same_binaries(one: &NodeSpec, other: &NodeSpec) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

@@ -194,6 +194,13 @@ pub(super) fn spec_file(component: &str) -> String {
     format!("{component}.json")
 }
 
+/// Returns the configuration of a component's supervisor from the ConfigMap among a node's `objects`.
+pub(crate) fn find_supervisor_spec(objects: &[Manifest], component: &str) -> Option<Spec> {
+    let file = spec_file(component);
+    let text = objects.iter().find_map(|object| object.value["data"][&file].as_str())?;
+    serde_json::from_str(text).ok()
+}
+
 /// Returns the home and working directory of a node's processes: the mount path of its first volume or, if it has no
 /// volume, the supervisors' state directory.
 fn home(spec: &NodeSpec) -> PathBuf {

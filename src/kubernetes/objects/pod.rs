@@ -128,6 +128,8 @@ pub(super) fn node_stateful_set(
         &pod_labels,
         &pod,
     );
+    // An upgrade deletes the pod itself, or keeps it and replaces one container.
+    set["spec"]["updateStrategy"] = json!({ "type": "OnDelete" });
     if options.persistence == Persistence::Volume {
         let template = |volume| claim(&json!({ "name": volume, "labels": labels(options) }), options).value;
         set["spec"]["volumeClaimTemplates"] = spec.volumes.iter().map(template).collect();

@@ -172,6 +172,9 @@ tables! {
         args: Vec<At<String>>,
         /// Nodes to upgrade. Default: all started nodes that have no active fault and run a different version.
         nodes: Selectors,
+        /// Restarts only this component of each node, for example "execution", while the others keep running. `to` must
+        /// change only this component's program. Default: all components.
+        component: String,
         /// How the nodes are divided into batches. Default: "rolling".
         strategy: Strategy,
         /// The height at which the nodes halt. Only with `strategy = "at-height"`. With `plan`, it can be relative:

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::upgrade::{Batch, Gate, OnFailure, Proposal, Settings, Strategy, Upgrade};
-use trialnet_model::{Action, Disruption, Fault, FaultDuration, Ms, NodeName, ProcessAction, RpcData, Targets};
+use trialnet_model::{
+    Action, Disruption, Fault, FaultDuration, Ms, NodeName, ProcessAction, RpcData, Targets, Version,
+};
 
 use super::repeat::Repetition;
 use super::{Checker, MAX_DURATION, RefKind, StepContext};
@@ -56,11 +58,15 @@ impl Checker<'_> {
         let settings = self.upgrade_settings(&upgrade.value, &to, &upgraded);
         let (halt, proposal, on_failure) = self.halt_and_failure_policy(ctx, strategy, upgrade, &upgraded)?;
         let names = self.names(&upgraded);
+        let component = self.upgraded_component(upgrade, &to, &upgraded);
         for node in upgraded {
             let from = std::mem::replace(&mut self.node_versions[node], to.value.clone());
             self.check_kept_components(&from, &to);
         }
-        let batches = batches(&ctx.id, strategy, &names, size?);
+        let mut batches = batches(&ctx.id, strategy, &names, size?);
+        for batch in &mut batches {
+            batch.forward.component.clone_from(&component);
+        }
         let upgrade = Upgrade {
             id: ctx.id.clone(),
             to: to.value.clone(),
@@ -91,6 +97,37 @@ impl Checker<'_> {
             self.report(code::UPGRADE, &max.at, message, "smaller than the batch size", help);
         }
         valid.map(|()| Action::Upgrade(upgrade))
+    }
+
+    /// Validates an upgrade's `component`. Returns `None` if the upgrade restarts whole nodes.
+    fn upgraded_component(&mut self, upgrade: &raw::Upgrade, to: &At<String>, upgraded: &Nodes) -> Option<String> {
+        let name = upgrade.component.as_ref()?;
+        let components = self.chain?.definition(&self.plan.network).components;
+        let known: Vec<String> = components.iter().map(|component| component.name.clone()).collect();
+        let component = self.find_component(Some(name), &known).filter(|_| known.len() > 1)?;
+        let help = "remove `component` to restart whole nodes";
+        if let Some(key) = ["config", "env", "args", "height"]
+            .iter()
+            .find(|key| upgrade.present.has(key))
+        {
+            let message = format!("`component` cannot be combined with `{key}`, which applies to the whole node");
+            return self.reject(code::UPGRADE, &name.key, message, "restarts only one component", help);
+        }
+        let plan = &self.plan;
+        let changed = components.iter().find(|other| {
+            let program = |version: &str| {
+                let resolved = other.at_version(plan, version);
+                let of_node = plan.versions.get(version).filter(|_| resolved.runs_node_version());
+                of_node.map_or(resolved.executable, Version::executable)
+            };
+            let differs = |node: &usize| program(&self.node_versions[*node]) != program(to);
+            other.name != component && upgraded.iter().any(differs)
+        });
+        if let Some(other) = changed {
+            let message = format!("version \"{to}\" also changes the program of `{}`", other.name);
+            return self.reject(code::UPGRADE, &name.at, message, "restarts only this component", help);
+        }
+        Some(component)
     }
 
     /// Validates the `config`, `env` and `args` that the upgraded nodes receive.

@@ -64,6 +64,31 @@ async fn restarting_one_component_leaves_the_other_running() {
 
 #[tokio::test]
 #[ignore = "starts node processes"]
+async fn replacing_one_component_leaves_the_other_running() {
+    let dir = tempfile::tempdir().unwrap();
+    let net = Net::up(dir.path(), NetConfig::default()).await;
+    let mut spec = deploy_two_components(&net).await;
+    let states = async || {
+        let components = net.local.state("two").await.unwrap().components;
+        Vec::from_iter(components.iter().map(|one| (one.run, one.generation)))
+    };
+    let socket = dir.path().join("run/homes/two/data/absent");
+    std::fs::write(&socket, "of the app that runs").unwrap();
+    let stop = ProcessOp::Stop(Ms::secs(30), Some("core"));
+    net.local.control("two", stop).await.unwrap();
+    assert_eq!(states().await, [(RunState::Running, 1), (RunState::Gone, 1)]);
+    "2".clone_into(&mut spec.components[1].version);
+    let replace = ProcessOp::Replace(&spec, Some("core"));
+    net.local.control("two", replace).await.unwrap();
+    assert_eq!(states().await, [(RunState::Running, 1), (RunState::Running, 2)]);
+    assert!(socket.exists(), "the files of a running component must not change");
+    let log = std::fs::read_to_string(net.local.log("two", "core")).unwrap();
+    assert!(log.contains("core 2, generation 2"), "{log}");
+    net.down().await;
+}
+
+#[tokio::test]
+#[ignore = "starts node processes"]
 async fn an_unexpected_exit_is_recorded_with_the_log_tail() {
     let dir = tempfile::tempdir().unwrap();
     let args = BTreeMap::from([(0, vec!["--exit=7", "--spam=8388608"])]);
@@ -179,7 +204,10 @@ async fn a_node_whose_grace_period_outlasts_the_lease_is_restarted_later() {
         tokio::net::TcpStream::connect(address).await.is_ok()
     })
     .await;
-    net.local.control("n-0", ProcessOp::Stop(Ms::secs(2))).await.unwrap();
+    net.local
+        .control("n-0", ProcessOp::Stop(Ms::secs(2), None))
+        .await
+        .unwrap();
     wait_until("the node is restarted", async || net.generation(0).await == 2).await;
     net.down().await;
 }

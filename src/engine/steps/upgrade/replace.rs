@@ -17,7 +17,8 @@ use crate::probe::{ProbeFailure, StartFailure, VERIFY_TIMEOUT, poll_until};
 
 impl Network {
     /// Stops a batch's nodes, starts them with their new specs, and waits until they respond and report their new
-    /// version. With `halt`, first waits until they halt. The restart is recorded as the fault `fault`.
+    /// version. With `halt`, first waits until they halt. The restart is recorded as the fault `fault`; if that names a
+    /// component, the other components keep running.
     pub(super) async fn restart_batch(
         self: Arc<Self>,
         fault: Fault,
@@ -25,6 +26,7 @@ impl Network {
         halt: Option<ExpectedHalt>,
     ) -> Result<(), BatchError> {
         let (id, engine, faults) = (&fault.id, &self.engine, &self.faults);
+        let component = fault.component.as_deref();
         let names: Vec<NodeName> = nodes.iter().map(|node| node.node.clone()).collect();
         let record_all = |state: UpgradeState| nodes.iter().for_each(|node| node.record(engine, state.clone()));
         // Until the nodes halt, the chain is judged as usual.
@@ -53,7 +55,7 @@ impl Network {
         }
         let started = match &nodes[..] {
             [from, to] if from.key_files.is_some() => swap_keys(faults, from, to).await,
-            _ => try_join_all(nodes.iter().map(|node| faults.replace(&node.spec)))
+            _ => try_join_all(nodes.iter().map(|node| faults.replace(&node.spec, component)))
                 .await
                 .map(drop),
         };
@@ -63,7 +65,8 @@ impl Network {
 
         // Wait for every node even if one has failed, so that the state of the whole batch is known.
         let restarted = nodes.iter().zip(&before);
-        let verified = join_all(restarted.map(|(node, before)| self.verify_upgraded(node, before, halt))).await;
+        let verify = |(node, before)| self.verify_upgraded(node, component, before, halt);
+        let verified = join_all(restarted.map(verify)).await;
         require_none(verified.iter().filter_map(|result| result.as_ref().err().cloned()))?;
         let evidence = verified.into_iter().flatten().flatten().collect();
         engine.record_evidence(id, FaultState::RevertVerified, &names, evidence);
@@ -75,11 +78,13 @@ impl Network {
     async fn verify_upgraded(
         &self,
         node: &NodeUpgrade,
+        component: Option<&str>,
         before: &NodeState,
         halt: Option<ExpectedHalt>,
     ) -> Result<Vec<Evidence>, FailedCheck> {
         let timeout = self.plan.timeouts.start;
-        let restarted = self.faults.prober.wait_for_restart(&node.node, before, timeout).await;
+        let prober = &self.faults.prober;
+        let restarted = prober.wait_for_restart(&node.node, component, before, timeout).await;
         let (evidence, reported_version) = restarted.map_err(|failure| {
             let code = match failure {
                 StartFailure::Exited { .. } => EXITED,
@@ -150,7 +155,7 @@ async fn swap_keys(faults: &FaultController, from: &NodeUpgrade, to: &NodeUpgrad
             return Err(refused(format!("{file} differs on {}", to.node)));
         }
     }
-    faults.replace(&from.spec).await?;
+    faults.replace(&from.spec, None).await?;
     let starts = poll_until(VERIFY_TIMEOUT, || async {
         match prober.generation(&from.node).await?.saturating_sub(before) {
             0 => Err(ProbeFailure::mismatch(format!("{} has not started", from.node))),
@@ -158,7 +163,7 @@ async fn swap_keys(faults: &FaultController, from: &NodeUpgrade, to: &NodeUpgrad
         }
     });
     match starts.await.map_err(|error| refused(error.to_string()))? {
-        1 => faults.replace(&to.spec).await,
+        1 => faults.replace(&to.spec, None).await,
         starts => Err(refused(format!(
             "the key's old owner started {starts} times instead of once, so it may have signed with that key again"
         ))),
