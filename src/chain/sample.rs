@@ -20,6 +20,7 @@ pub fn set_tx_steps(plan: &mut Plan, all: &[Tx]) {
             id: Some(tx.id.clone()),
             name: None,
             when: None,
+            change: None,
             continue_on_failure: false,
             background: false,
             line: 1,

@@ -2,6 +2,7 @@
 
 mod libp2p;
 mod network;
+mod objects;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use serde_json::Value as Json;
 use trialnet_model::command::CommandLine;
 
 pub use self::network::{NetworkVariables, placeholder_addresses};
+pub use self::objects::RenderedGroup;
 
 /// The text that stands for a value that is known only during a run, such as the output of a job. A template that
 /// reads it cannot be checked completely before the run.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc::UnboundedSender;
 use trialnet_engine::backend::Deployer;
 use trialnet_kubernetes::attach::Attached;
-use trialnet_kubernetes::{Kubernetes, KubernetesOptions};
+use trialnet_kubernetes::{Clusters, Kubernetes, KubernetesOptions};
 use trialnet_local::{Local, LocalOptions};
 use trialnet_model::effects::nets_of;
 use trialnet_model::quorum::ConsensusModel;
@@ -20,6 +20,7 @@ use crate::run::RunOptions;
 pub(crate) enum Backend {
     Local(Local),
     Kubernetes(Kubernetes),
+    Clusters(Arc<Clusters>),
     Attached(Arc<Attached>),
 }
 
@@ -57,6 +58,10 @@ impl Backend {
             outages: plan.has_cluster_outage(),
         };
         match plan.network.attach.clone() {
+            None if !plan.kubernetes.contexts.is_empty() => {
+                let nodes: Vec<NodeName> = plan.target_names().cloned().collect();
+                Self::Clusters(Arc::new(Clusters::new(&options, &nodes, &records)))
+            }
             None => Self::Kubernetes(Kubernetes::new(options, records)),
             Some(attach) => Self::Attached(Arc::new(Attached::new(options, attach, records))),
         }
@@ -66,13 +71,14 @@ impl Backend {
         match self.clone() {
             Self::Local(local) => Arc::new(local),
             Self::Kubernetes(kubernetes) => Arc::new(kubernetes),
+            Self::Clusters(clusters) => clusters,
             Self::Attached(attached) => attached,
         }
     }
 }
 
 /// Returns the validators that the PodDisruptionBudget covers, and its `minAvailable`; `None` if there are no
-/// validators or the consensus model is unknown.
+/// validators, the consensus model is unknown, or one budget cannot cover all validators.
 ///
 /// `minAvailable` preserves a quorum even if the validators with the most voting power are evicted, in every validator
 /// set that the steps produce. A validator that only a later step starts counts as unavailable.
@@ -84,7 +90,9 @@ pub(crate) fn min_available(plan: &Plan) -> Option<(Vec<NodeName>, u32)> {
     }
     let votes = |index: &usize| plan.ever_validates(&nodes[*index]) && nodes[*index].start == Start::Auto;
     let voting: Vec<usize> = (0..nodes.len()).filter(votes).collect();
-    if voting.is_empty() {
+    // The user's objects may have a budget of their own, and Kubernetes refuses to evict a pod that has two.
+    let is_deployed = |index: &usize| plan.kubernetes.is_deployed(&nodes[*index].name);
+    if voting.is_empty() || voting.iter().any(is_deployed) || !plan.kubernetes.contexts.is_empty() {
         return None;
     }
     let nets = nets_of(plan, plan.network.consensus);

@@ -125,6 +125,7 @@ impl Failure {
                 id: None,
                 name: None,
                 when: None,
+                change: None,
                 continue_on_failure: false,
                 background: false,
                 line: 1,

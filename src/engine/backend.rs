@@ -18,6 +18,7 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{
     LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketEvidence, PacketShape, ProbeBurst,
 };
+use trialnet_model::objects::{Change, ComponentImage};
 use trialnet_model::process::{KubeNodeEvidence, NodeState, Replacement, StressEvidence};
 use trialnet_model::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::traffic::Traffic;
@@ -42,6 +43,23 @@ pub trait Deployer: Send + Sync {
     /// Checks in advance that the binaries exist for the specs that nodes may get later through [`ProcessOp::Replace`].
     async fn prepare_replacements(&self, _specs: &[NodeSpec]) -> Result<(), InfraError> {
         Ok(())
+    }
+
+    /// Returns the name of the Kubernetes namespace of the nodes; empty if they are in none.
+    #[expect(clippy::unnecessary_literal_bound, reason = "other backends return a field")]
+    fn namespace(&self) -> &str {
+        ""
+    }
+
+    /// Builds the images that these specs need, for use in the user's own objects. Returns the image of each component
+    /// of each spec, by component name.
+    async fn prepare_images(&self, _specs: &[NodeSpec]) -> Result<Vec<BTreeMap<String, ComponentImage>>, InfraError> {
+        Err(unsupported("build images"))
+    }
+
+    /// Checks a rendered change that creates the objects of a deployed group, and makes `apply` perform it.
+    async fn add_objects(&self, _change: &Change) -> Result<(), InfraError> {
+        Err(unsupported("create Kubernetes objects"))
     }
 
     /// Makes `apply` also deploy an observer (RPC poller) next to the nodes, and returns a way to connect to it once it
@@ -97,6 +115,8 @@ pub struct NodeOps {
     pub pods: Option<Arc<dyn Pods>>,
     /// Disrupts cluster nodes and the API server.
     pub cluster: Option<Arc<dyn ClusterFaults>>,
+    /// Reads and changes the Kubernetes objects in the nodes' namespace.
+    pub objects: Option<Arc<dyn Objects>>,
 }
 
 impl NodeOps {
@@ -110,6 +130,7 @@ impl NodeOps {
             stressors: None,
             pods: None,
             cluster: None,
+            objects: None,
         }
     }
 
@@ -136,6 +157,11 @@ impl NodeOps {
     /// Returns the backend's [`ClusterFaults`] implementation, or an `infra/unsupported` error if it has none.
     pub fn cluster(&self) -> Result<&dyn ClusterFaults, InfraError> {
         self.cluster.as_deref().ok_or_else(|| unsupported("disrupt a cluster"))
+    }
+
+    /// Returns the backend's [`Objects`] implementation, or an `infra/unsupported` error if it has none.
+    pub fn objects(&self) -> Result<&dyn Objects, InfraError> {
+        (self.objects.as_deref()).ok_or_else(|| unsupported("access Kubernetes objects"))
     }
 }
 
@@ -305,6 +331,21 @@ pub trait Pods: Send + Sync {
 
     /// Resolves when the node's pod UID or a container ID changes, or the pod is deleted.
     async fn wait_for_replacement(&self, node: &str) -> Result<Replacement, InfraError>;
+}
+
+/// Reads and changes the Kubernetes objects in the nodes' namespace.
+#[async_trait]
+pub trait Objects: Send + Sync {
+    /// Reads the object `KIND/NAME`; `None` if it does not exist.
+    async fn read(&self, object: &str) -> Result<Option<serde_json::Value>, InfraError>;
+
+    /// Makes a rendered change, without waiting for controllers to act on it.
+    async fn change(&self, _change: &Change) -> Result<(), InfraError> {
+        Err(unsupported("change Kubernetes objects"))
+    }
+
+    /// Sets whether a controller is expected to create, replace or remove the pods of these nodes of a deployed group.
+    fn set_replacing(&self, _nodes: &[NodeName], _is_replacing: bool) {}
 }
 
 /// Disrupts the cluster that hosts the nodes.

@@ -278,7 +278,10 @@ impl RunDriver {
             .wait_until(limit.since(self.clock.now().since(begun)), Judge::is_ready)
             .await
         {
-            let error = late(&engine.call(|dispatcher| dispatcher.describe_unready()).await);
+            let mut error = late(&engine.call(|dispatcher| dispatcher.describe_unready()).await);
+            if let Err(cause) = Box::pin(network.faults.check_cluster_links()).await {
+                error = error.caused_by(cause);
+            }
             return Err(match first_tx.borrow().clone() {
                 Ok(()) => error,
                 Err(cause) => error.caused_by(no_blocks(cause)),
@@ -286,6 +289,7 @@ impl RunDriver {
         }
         drop(timeout(self.plan.timeouts.settle.duration(), first_tx.wait_for(Result::is_ok)).await);
         first_tx.borrow().clone().map_err(no_blocks)?;
+        Box::pin(network.faults.check_cluster_links()).await?;
         // Allow the same time as for a node that a step starts. The judge reports nodes that still lag.
         engine.wait_until(self.plan.timeouts.settle, Judge::is_caught_up).await;
         Box::pin(network.faults.check_peer_ports()).await?;

@@ -103,6 +103,14 @@ impl FaultController {
         lock(&self.state).to_fault_set()
     }
 
+    /// Sets whether `nodes` are part of the network, after a controller has added or removed their pods.
+    pub(crate) fn set_present(&self, nodes: &[NodeName], is_present: bool) {
+        self.update(|state| match is_present {
+            true => state.present.extend(nodes.iter().cloned()),
+            false => state.present.retain(|node| !nodes.contains(node)),
+        });
+    }
+
     /// Runs `change` under the state's lock, and then updates which faults are masked (hidden by other faults).
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = lock(&self.state);

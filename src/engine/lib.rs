@@ -13,6 +13,7 @@ mod driver;
 mod faults;
 mod logs;
 mod network;
+mod objects;
 mod prepare;
 mod probe;
 mod session;

@@ -22,6 +22,7 @@ use trialnet_model::{Attach, Ms, NodeName, ObserveFrom, Plan, SyncMode, effects}
 
 use crate::backend::{Deployer, Observer};
 use crate::faults::all_links;
+use crate::objects::ObjectVariables;
 
 /// The spec of a node after an upgrade, by node and upgrade ID. The ID [`INITIAL`] selects the original spec.
 pub(crate) type UpgradeSpecs = BTreeMap<(NodeName, String), NodeSpec>;
@@ -38,6 +39,7 @@ pub(crate) struct Prepared {
     /// The inputs from which the nodes' files were generated; `None` if the run attaches to existing pods.
     pub(crate) inputs: Option<RenderInputs>,
     pub(crate) upgrade_specs: UpgradeSpecs,
+    pub(crate) objects: ObjectVariables,
 }
 
 /// The inputs that, together with the plan, reproduce a network's files byte for byte.
@@ -113,7 +115,9 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     let later = state_sync.chain(&rendered.nodes[plan.network.nodes.len()..]);
     let replacements: Vec<NodeSpec> = upgrade_specs.values().chain(later).cloned().collect();
     deployer.prepare_replacements(&replacements).await?;
+    let objects = ObjectVariables::prepare(plan, chain, deployer, &addresses, &inputs.outputs).await?;
     Ok(Prepared {
+        objects,
         rendered,
         inputs: Some(inputs),
         upgrade_specs,

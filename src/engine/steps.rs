@@ -8,6 +8,7 @@ mod load;
 pub(crate) mod manual_heal;
 mod membership;
 mod networks;
+mod objects;
 mod readings;
 mod repeat;
 mod run;
@@ -201,8 +202,8 @@ impl Network {
             return self.fail_step(step, failure);
         }
         self.record_step(step.index, StepState::Ended);
-        // The judge decides the result of a load after it has ended.
-        if matches!(step.action, Action::Load(_)) && !step.continue_on_failure {
+        // The judge decides the result of a load or a rollout after it has ended.
+        if (matches!(step.action, Action::Load(_)) || step.change.is_some()) && !step.continue_on_failure {
             passed = self.wait_for_judgment(step.index).await;
         }
         let continues = passed || step.continue_on_failure;
@@ -263,6 +264,8 @@ impl Network {
     /// Performs the action of a step. Does nothing for `join` and `expect`, which only wait.
     pub(crate) async fn act(self: &Arc<Self>, step: &Step) -> Result<(), StepFailure> {
         match &step.action {
+            _ if let Some(change) = &step.change => Box::pin(self.change_objects(step, change)).await?,
+            Action::Resource(check) => Box::pin(self.check_resource(step.index, check)).await?,
             Action::Fault(fault) => self.inject(fault).await?,
             Action::Start { nodes } => {
                 let expected = format!("the started nodes or services ({}) respond", nodes.join(", "));

@@ -58,9 +58,9 @@ impl Judge {
     }
 
     /// Whether `code` reports a pod deletion that the scenario tolerates. A scenario tolerates pod deletions if it
-    /// attaches to existing pods and disables the `restarts` invariant.
+    /// has attached pods and disables the `restarts` invariant.
     fn accepts_deletion(&self, code: InfraCode) -> bool {
-        code == InfraCode::PodDeleted && self.plan.network.attach.is_some() && self.is_disabled(Invariant::Restarts)
+        code == InfraCode::PodDeleted && self.plan.has_attached_nodes() && self.is_disabled(Invariant::Restarts)
     }
 
     /// Whether the finding is a consequence of the external deletion or eviction of a pod, and so is not reported.

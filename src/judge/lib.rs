@@ -30,6 +30,7 @@ mod membership;
 mod nodes;
 mod processes;
 mod report;
+mod rollout;
 mod settle;
 mod steps;
 mod txs;

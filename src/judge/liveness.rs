@@ -119,6 +119,7 @@ impl Judge {
             Some(streak) if forward_failure(streak.cause) == forward_failure(cause) => streak,
             other => other.insert(FailureStreak {
                 since: sent,
+                first_seen: self.now,
                 last: sent,
                 cause,
                 detail: String::new(),
@@ -132,6 +133,7 @@ impl Judge {
             streak.since = sent;
         }
         self.check_rpc_failure(i);
+        self.check_rollouts();
     }
 
     fn check_rpc_failure(&mut self, i: usize) {

@@ -96,7 +96,8 @@ impl Judge {
     /// Reports an attached network whose voting powers differ from the scenario's, which invalidates the quorum
     /// analysis. The number of validators must be equal, and each share of the total may differ by 1%.
     fn check_attached_powers(&mut self, i: usize, reported: &BTreeMap<String, u64>) {
-        if self.plan.network.attach.is_none() || self.run.power_mismatch {
+        let network = &self.plan.network;
+        if network.attach.is_none() || network.has_external_validators() || self.run.power_mismatch {
             return;
         }
         let voting = |powers: &mut dyn Iterator<Item = u64>| {

@@ -97,6 +97,8 @@ pub(crate) enum Corruption {
 pub(crate) struct FailureStreak {
     /// When the failures began: the time of the first failed request, or of the latest failure that a fault explains.
     pub(crate) since: Ms,
+    /// When the first failure was recorded, by which time the node was certainly unavailable.
+    pub(crate) first_seen: Ms,
     /// When the last failed request was sent.
     pub(crate) last: Ms,
     pub(crate) cause: RpcFailure,

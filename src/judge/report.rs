@@ -129,7 +129,7 @@ impl Judge {
     /// not be reverted. `None` if the result is valid.
     pub(crate) fn taint_reason(&self, step: usize) -> Option<String> {
         let track = self.steps.get(step)?;
-        let is_run = matches!(self.plan.steps[step].action, Action::Run(_));
+        let is_run = matches!(self.plan.steps[step].action, Action::Run(_) | Action::Resource(_));
         let began = track.began.filter(|_| is_run || self.is_expect(step))?;
         let decided = track
             .decided
@@ -159,6 +159,8 @@ impl Judge {
         }
         let list = |names: &[String]| join_list(names.iter().cloned());
         match &step.action {
+            _ if let Some(change) = &step.change => change.change.to_string(),
+            Action::Resource(check) => format!("expect {check}"),
             Action::Fault(fault) => fault.keyword().to_owned(),
             Action::Start { nodes } => format!("start {}", list(nodes)),
             Action::Heal { faults } => format!("heal {}", list(faults)),

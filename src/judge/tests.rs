@@ -19,6 +19,7 @@ mod invariants;
 mod logs;
 mod properties;
 mod readings;
+mod rollouts;
 mod services;
 mod topology;
 mod upgrades;
@@ -169,6 +170,7 @@ impl PlanExt for Plan {
             id: id.map(str::to_owned),
             name: None,
             when: None,
+            change: None,
             continue_on_failure: false,
             background: false,
             line: 1 + index,

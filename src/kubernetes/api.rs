@@ -6,6 +6,7 @@
 
 pub mod access;
 pub(crate) mod deletions;
+pub(crate) mod dynamic;
 mod failure;
 pub mod inspect;
 pub mod logs;
@@ -128,7 +129,7 @@ impl Api {
                 pending.push(async move {
                     match object.kind() {
                         "Namespace" => self.claim_namespace(object).await,
-                        _ => self.apply_one(object).await,
+                        _ => self.apply_one(object).await.map(drop),
                     }
                 });
             }
@@ -138,11 +139,11 @@ impl Api {
         Ok(())
     }
 
-    /// Creates or updates one object with forced server-side apply.
-    pub(crate) async fn apply_one(&self, object: &Manifest) -> Result<(), Failure> {
+    /// Creates or updates one object with forced server-side apply, and returns the server's version of it.
+    pub(crate) async fn apply_one(&self, object: &Manifest) -> Result<Value, Failure> {
         let params = PatchParams::apply(MANAGER).force();
         let request = |path: Path| path.patch(object.name(), &params, &Patch::Apply(&object.value));
-        self.call(&on_object(Verb::Apply, object), request).await.map(drop)
+        self.call(&on_object(Verb::Apply, object), request).await
     }
 
     /// Creates a namespace. If it exists, updates it if its labels name the same run, and fails otherwise.
@@ -157,7 +158,7 @@ impl Api {
         };
         let same = |label: &str| existing.labels().get(label).map(String::as_str) == object.label(label);
         if [objects::MANAGED_BY, objects::RUN].into_iter().all(same) {
-            return self.apply_one(object).await;
+            return self.apply_one(object).await.map(drop);
         }
         let message = "a namespace with this name exists and does not belong to this run; it was not modified";
         Err(on_object(Verb::Create, object).failure(self.context(), Cause::Conflict, message))
@@ -243,13 +244,6 @@ impl Api {
         };
         let request = |path: Path| path.patch(name, &params, &Patch::Merge(patch));
         Ok(if_found(self.call(&on_kind::<K>(verb, namespace, name), request).await)?.is_some())
-    }
-
-    /// Applies a strategic merge patch to a pod, which merges its containers by name.
-    pub(crate) async fn patch_pod(&self, namespace: &str, name: &str, patch: &Value) -> Result<(), Failure> {
-        let request = |path: Path| path.patch(name, &PatchParams::default(), &Patch::Strategic(patch));
-        let operation = on_kind::<Pod>(Verb::Merge, Some(namespace), name);
-        self.call(&operation, request).await.map(drop)
     }
 
     /// Deletes or evicts a pod. The request names the pod's UID, so it cannot affect a later pod of the same name.

@@ -26,13 +26,13 @@ use trialnet_model::spec::{Addresses, Job, JobOutput, NodeAddresses, NodeRequest
 use trialnet_model::{Attach, AttachGroup, Ms, NodeName, labels};
 
 use self::claim::{CLAIM_ANNOTATION, Claim};
-use self::network::AttachedNetwork;
+pub(crate) use self::network::AttachedNetwork;
 use crate::api::access::{self, Need};
 use crate::api::watch::bindings::natural_key;
 use crate::api::watch::{self, Pod, PodBindings, PodWatcher};
 use crate::api::{Api, Cause};
 use crate::faults::agents::NodeAgents;
-use crate::run::{KubernetesOptions, Run, RunPods};
+use crate::run::{KubernetesOptions, Run, RunPods, UserObjects};
 use crate::{objects, provider};
 
 /// Timeout for the initial pod listing.
@@ -181,13 +181,16 @@ impl Deployer for Attached {
         let options = &self.run.options;
         let mut agents = None;
         if options.agent_requirements.any() {
-            let agents = agents.insert(self.join_agents(&pods).await?);
+            let agents = agents.insert(Arc::new(self.join_agents(&pods).await?));
             if options.agent_requirements.packets {
                 self.check_connectivity(agents, &found.sample_links).await?;
             }
         }
         let network = Arc::new(AttachedNetwork::new(pods, agents, specs, options.persistence));
-        Ok(network.start())
+        Ok(NodeOps {
+            objects: Some(Arc::new(UserObjects::new(&found.api, namespace))),
+            ..network.start()
+        })
     }
 
     async fn exhausted_resource(&self) -> Option<InfraError> {

@@ -9,10 +9,11 @@
 //! 4. `lifecycle` removes what a run holds in a cluster, also after trialnet has died ([`reaper`], [`gc`]).
 //! 5. `faults` injects and probes faults, through the supervisors, the node agents and the cluster nodes.
 //! 6. `run` has what the two backends share.
-//! 7. `managed` and [`attach`] are the backends.
+//! 7. [`attach`] and `managed` are the backends, and [`Clusters`] combines one `managed` backend per cluster.
 
 pub mod api;
 pub mod attach;
+mod clusters;
 mod command;
 pub mod credentials;
 mod faults;
@@ -23,6 +24,7 @@ mod local_cluster;
 mod managed;
 pub mod objects;
 pub mod provider;
+mod router;
 mod run;
 
 #[cfg(test)]
@@ -36,6 +38,7 @@ pub use kube::Client;
 use trialnet_model::spec::Capabilities;
 
 pub use self::api::{access, inspect, logs, port_forward, storage, watch};
+pub use self::clusters::Clusters;
 pub use self::faults::capabilities;
 pub use self::lifecycle::{gc, kube_nodes, node_agents, reaper, teardown};
 pub use self::managed::{Kubernetes, session};

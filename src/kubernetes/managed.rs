@@ -4,6 +4,7 @@
 //! startup failures come from the API server, not from the injector.
 
 mod cluster_faults;
+mod groups;
 mod job;
 mod links;
 mod network;
@@ -13,26 +14,32 @@ mod supervisor;
 mod upload;
 mod volumes;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use k8s_openapi::api::core::v1;
 use tokio::sync::mpsc;
+use trialnet_agent::binary::AGENT_PATH;
 use trialnet_chain::endpoint::{ByteStream, Dialer};
 use trialnet_engine::backend::{Deployer, NodeOps, Observer, Teardown, async_trait};
-use trialnet_model::Ms;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::link::LinkId;
+use trialnet_model::objects::{Change, ComponentImage};
 use trialnet_model::record::Record;
-use trialnet_model::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec, SCRATCH};
+use trialnet_model::spec::{Addresses, Component, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec, SCRATCH};
 use trialnet_model::sync::lock;
+use trialnet_model::{Ms, NodeName};
 
 use self::job::Jobs;
 use self::network::Network;
 use self::replace::Deployment;
 use crate::api::access::Need;
-use crate::api::port_forward;
 use crate::api::watch::{NamespaceView, PodWatcher};
+use crate::api::{Api, port_forward};
+use crate::attach::AttachedNetwork;
 use crate::lifecycle::kube_nodes::reserve_kube_nodes;
-use crate::objects::{self, observer};
+use crate::objects::images::ComponentImages;
+use crate::objects::{self, Image, observer};
 use crate::run::{Environment, KubernetesOptions, Run};
 
 /// The backend that deploys a network as StatefulSets in a new namespace. Clones share their state.
@@ -53,6 +60,8 @@ struct Blueprint {
     observer: Option<Observer>,
     /// The node specs that upgrades may switch to later in the run.
     replacements: Vec<NodeSpec>,
+    /// The rendered changes that create the objects of the deployed groups.
+    changes: Vec<Change>,
     /// Whether a node has files that trialnet uploads to its pod.
     has_uploads: bool,
 }
@@ -69,15 +78,56 @@ impl Kubernetes {
         }))
     }
 
-    /// Returns the name of the run's namespace, which may not exist yet.
-    #[must_use]
-    pub fn namespace(&self) -> &str {
-        &self.0.run.namespace
-    }
-
     async fn environment(&self) -> Result<&Arc<Environment>, InfraError> {
         self.0.run.environment(Need::Run(self.namespace())).await
     }
+
+    /// Makes the named ports of some nodes reachable from other clusters. Returns the addresses at which they are.
+    pub(crate) async fn expose(
+        &self,
+        ports: BTreeMap<NodeName, BTreeSet<String>>,
+    ) -> Result<BTreeMap<NodeName, NodeAddresses>, InfraError> {
+        if ports.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let env = self.environment().await?;
+        let (options, _) = env.object_options(&[], &[]).await?;
+        env.api.apply(&objects::shared(&options)).await?;
+        let host = find_external_address(&env.api).await?;
+        let mut exposed = lock(&self.0.blueprint).addresses.nodes.clone();
+        exposed.retain(|name, _| ports.contains_key(name));
+        for (name, node) in &mut exposed {
+            node.ports.retain(|port, _| ports[name].contains(port));
+            let own = node.ports.iter().map(|(port, number)| (port.as_str(), *number));
+            let Some(service) = objects::peer_service(name, own.collect(), &options) else {
+                continue;
+            };
+            let created = env.api.apply_one(&service).await?;
+            // The Service lists the ports in the same order.
+            for (index, number) in node.ports.values_mut().enumerate() {
+                let assigned = serde_json::from_value(created["spec"]["ports"][index]["nodePort"].clone());
+                *number = assigned.context(InfraCode::ClusterLink, "the cluster assigned no NodePort")?;
+            }
+            node.host.clone_from(&host);
+        }
+        Ok(exposed)
+    }
+
+    /// Makes the link proxies reach `nodes`, which run in another cluster, at these addresses.
+    pub(crate) fn add_remote_nodes(&self, nodes: &BTreeMap<NodeName, NodeAddresses>) {
+        lock(&self.0.blueprint).addresses.nodes.extend(nodes.clone());
+    }
+}
+
+/// Returns an address at which other clusters can reach this cluster's NodePorts: the external address of one of its
+/// cluster nodes, or else an internal one.
+async fn find_external_address(api: &Api) -> Result<String, InfraError> {
+    let nodes = api.list::<v1::Node>(None, "").await?.into_iter();
+    let addresses: Vec<_> = nodes.filter_map(|node| node.status?.addresses).flatten().collect();
+    let find = |kind: &str| addresses.iter().find(|address| address.type_ == kind);
+    let found = find("ExternalIP").or_else(|| find("InternalIP"));
+    let missing = || InfraError::new(InfraCode::ClusterLink, "no cluster node has an IP address");
+    Ok(found.ok_or_else(missing)?.address.clone())
 }
 
 #[async_trait]
@@ -89,9 +139,13 @@ impl Deployer for Kubernetes {
     async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
         let mut addresses = objects::addresses(requests, links)?;
         // The reaper, which is part of the environment, creates and removes the parent directory.
-        let scratch = self.environment().await?.options.run_dir.join("homes").join(SCRATCH);
+        let env = self.environment().await?;
+        let scratch = env.options.run_dir.join("homes").join(SCRATCH);
         fs_err::create_dir(&scratch).context(InfraCode::RunDirectory, "cannot create a directory for large files")?;
         addresses.scratch = Some(scratch);
+        if !env.options.settings.deployed.is_empty() {
+            groups::reserve_services(env, &mut addresses).await?;
+        }
         let mut blueprint = lock(&self.0.blueprint);
         (blueprint.addresses, blueprint.links) = (addresses.clone(), links.to_vec());
         Ok(addresses)
@@ -104,6 +158,31 @@ impl Deployer for Kubernetes {
     async fn prepare_replacements(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
         // Their images are built and loaded together with the others.
         lock(&self.0.blueprint).replacements = specs.to_vec();
+        Ok(())
+    }
+
+    fn namespace(&self) -> &str {
+        &self.0.run.namespace
+    }
+
+    async fn prepare_images(&self, specs: &[NodeSpec]) -> Result<Vec<BTreeMap<String, ComponentImage>>, InfraError> {
+        let (options, images) = self.environment().await?.object_options(&[], specs).await?;
+        let of_spec = |(spec, images): (&NodeSpec, ComponentImages)| {
+            let of_component = |component: &Component| {
+                let own = images.get(&(spec.name.clone(), component.name.clone()));
+                let Image { name, program, .. } = own.unwrap_or(&options.own_image).clone();
+                let program = program.unwrap_or_else(|| AGENT_PATH.to_owned());
+                (component.name.clone(), ComponentImage { image: name, program })
+            };
+            spec.components.iter().map(of_component).collect()
+        };
+        Ok(specs.iter().zip(images).map(of_spec).collect())
+    }
+
+    async fn add_objects(&self, change: &Change) -> Result<(), InfraError> {
+        let env = self.environment().await?;
+        env.user_objects.check(env, change).await?;
+        lock(&self.0.blueprint).changes.push(change.clone());
         Ok(())
     }
 
@@ -127,12 +206,17 @@ impl Deployer for Kubernetes {
 
     async fn apply(&self, specs: &[NodeSpec]) -> Result<NodeOps, InfraError> {
         let env = self.environment().await?;
+        let settings = &env.options.settings;
+        let (deployed, specs): (Vec<_>, Vec<_>) =
+            specs.iter().cloned().partition(|spec| settings.is_deployed(&spec.name));
+        let specs = &specs[..];
         lock(&self.0.blueprint).has_uploads = specs.iter().any(|spec| !objects::select_uploads(spec).is_empty());
         let Blueprint {
             addresses,
             links,
             observer,
             replacements,
+            changes,
             ..
         } = lock(&self.0.blueprint).clone();
         let (mut options, later_images) = env.object_options(specs, &replacements).await?;
@@ -145,12 +229,20 @@ impl Deployer for Kubernetes {
             objects.extend(observer::objects(observer, &addresses, &options)?);
         }
         let watcher = PodWatcher::spawn(&env.api, &env.namespace, None);
-        let pods = self.0.run.track(&env.api, watcher, addresses)?;
-        let mut network = Network::connect(pods, specs, &env.control_token, options.settings.link_faults);
-        env.api.apply(&objects).await?;
-        if env.options.agent_requirements.any() {
-            network.agents = Some(env.join_agents(&network.pods, &options).await?);
+        for group in &settings.deployed {
+            watcher.add_group(groups::to_pod_group(group)?);
         }
+        let pods = self.0.run.track(&env.api, watcher, addresses)?;
+        let mut network = Network::connect(Arc::clone(&pods), specs, &env.control_token, settings.link_faults);
+        env.api.apply(&objects).await?;
+        if !deployed.is_empty() {
+            Box::pin(groups::create(env, &pods, &changes)).await?;
+        }
+        if env.options.agent_requirements.any() {
+            network.agents = Some(Arc::new(env.join_agents(&pods, &options).await?));
+        }
+        let attached = AttachedNetwork::new(pods, network.agents.clone(), &deployed, env.options.persistence);
+        let attached = (!deployed.is_empty()).then(|| Arc::new(attached));
         network.has_observer = observer.is_some();
         network.deployment = Some(Deployment {
             env: Arc::clone(env),
@@ -158,7 +250,7 @@ impl Deployer for Kubernetes {
             links,
             replacements: replacements.into_iter().zip(later_images).collect(),
         });
-        network.start(env).await
+        Ok(groups::add_to(network.start(env).await?, env, attached))
     }
 
     fn pending_reason(&self) -> String {

@@ -244,11 +244,16 @@ fn proxy_address(index: usize, number: u16) -> Option<SocketAddr> {
     Some(SocketAddr::from(([127, 77, third, fourth], port)))
 }
 
-/// Builds the run's Namespace, which enforces the `restricted` Pod Security Standard.
+/// Builds the run's Namespace. It enforces the `restricted` Pod Security Standard, or `baseline` if the user's objects
+/// define pods.
 #[must_use]
 pub fn namespace(options: &Options) -> Manifest {
     let user = options.owner.as_deref().and_then(|owner| owner.split('@').next());
-    let own_labels = json!({ "pod-security.kubernetes.io/enforce": "restricted", OWNER: user.map(label_value) });
+    let standard = match options.settings.deployed.is_empty() {
+        true => "restricted",
+        false => "baseline",
+    };
+    let own_labels = json!({ "pod-security.kubernetes.io/enforce": standard, OWNER: user.map(label_value) });
     Manifest::new::<Namespace>(json!({ "metadata": {
         "name": options.namespace,
         "labels": with(labels(options), own_labels),
@@ -326,13 +331,20 @@ fn quota(specs: &[NodeSpec], options: &Options) -> Result<Manifest, InfraError> 
         "persistentvolumeclaims": claims.to_string(),
         "requests.storage": quantity::bytes(parse_quantity("storage", options.volume_size())? * claims as u128),
     });
+    // The needs of the user's own pods are unknown.
+    let hard = if options.settings.deployed.is_empty() {
+        hard
+    } else {
+        json!({})
+    };
     Ok(Manifest::new::<ResourceQuota>(json!({
         "metadata": meta("plan", options),
         "spec": { "hard": with(hard, json!(options.settings.quota)) },
     })))
 }
 
-/// Builds the objects of each node, in apply order.
+/// Builds the objects of each node, in apply order. Skips the nodes that the user's own objects deploy; if there are
+/// any, no pod has link proxies.
 ///
 /// # Errors
 /// If a spec cannot become a pod: a name is not a DNS label, the user is root, the files do not fit into its volume,
@@ -344,11 +356,17 @@ pub fn nodes(
     options: &Options,
 ) -> Result<Vec<Manifest>, InfraError> {
     let mut objects = Vec::new();
-    for spec in specs {
+    let links = if options.settings.deployed.is_empty() {
+        links
+    } else {
+        &[]
+    };
+    for spec in specs.iter().filter(|spec| !options.settings.is_deployed(&spec.name)) {
         validate_spec(spec, addresses)?;
         let mounted = files::MountedFiles::new(spec, addresses, links, options)?;
         objects.extend(mounted.objects(&node_meta(&spec.name, options)));
-        objects.extend(service(spec, addresses, options));
+        let all_ports = (spec.components.iter()).flat_map(|component| ports(spec, component, addresses));
+        objects.extend(node_service(&spec.name, all_ports.collect(), options));
         objects.push(pod::node_stateful_set(spec, addresses, &mounted, options)?);
     }
     Ok(objects)
@@ -372,10 +390,7 @@ pub fn network(
 
 /// Builds the Service that gives a node a stable address. It also routes to a pod that is not ready, since peers
 /// discover each other through it.
-fn service(spec: &NodeSpec, addresses: &Addresses, options: &Options) -> Option<Manifest> {
-    let ports: BTreeMap<&str, u16> = (spec.components.iter())
-        .flat_map(|component| ports(spec, component, addresses))
-        .collect();
+pub(crate) fn node_service(node: &str, ports: BTreeMap<&str, u16>, options: &Options) -> Option<Manifest> {
     // The API rejects a Service without ports, and such a node has no inbound connections.
     if ports.is_empty() {
         return None;
@@ -389,14 +404,22 @@ fn service(spec: &NodeSpec, addresses: &Addresses, options: &Options) -> Option<
         }
     }
     Some(Manifest::new::<Service>(json!({
-        "metadata": node_meta(&spec.name, options),
+        "metadata": node_meta(node, options),
         "spec": {
             "type": "ClusterIP",
             "publishNotReadyAddresses": true,
-            "selector": { NODE: spec.name },
+            "selector": { NODE: node },
             "ports": exposed,
         },
     })))
+}
+
+/// Builds the Service at which other clusters reach these peer ports of a node; `None` if there are none.
+pub(crate) fn peer_service(node: &str, ports: BTreeMap<&str, u16>, options: &Options) -> Option<Manifest> {
+    let mut service = node_service(node, ports, options)?;
+    service.value["metadata"]["name"] = format!("{node}-peers").into();
+    service.value["spec"]["type"] = "NodePort".into();
+    Some(service)
 }
 
 /// Returns the name and number of each of a component's ports.

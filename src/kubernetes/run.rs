@@ -1,6 +1,7 @@
 //! The state that the backends for deployed and for attached pods share: a run's cluster, namespace and pods.
 
 mod pods;
+mod user_objects;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -17,6 +18,7 @@ use trialnet_model::spec::{Addresses, NodeSpec};
 use trialnet_model::{AgentRequirements, Ms, NodeName, Persistence, Provider, env};
 
 pub(crate) use self::pods::RunPods;
+pub(crate) use self::user_objects::UserObjects;
 use crate::api::access::{self, Need};
 use crate::api::storage::Pin;
 use crate::api::watch::{Pod, PodError, PodWatcher};
@@ -96,6 +98,7 @@ pub(crate) struct Environment {
     pub(crate) reaper: Arc<Reaper>,
     /// The secret with which trialnet authenticates to the supervisors. The pods contain only its digest.
     pub(crate) control_token: String,
+    pub(crate) user_objects: UserObjects,
     /// Image pull credentials for the pods.
     credentials: Credentials,
     /// The cluster node that all pods must run on, if the storage class works only there; usually `None`.
@@ -154,6 +157,7 @@ impl Run {
             options,
             namespace: self.namespace.clone(),
             cluster,
+            user_objects: UserObjects::new(&api, &self.namespace),
             api,
             reaper,
             control_token: hex::encode(rand::random::<[u8; 32]>()),
@@ -317,7 +321,16 @@ impl Environment {
 
 /// Resolves with an error when the API server has stopped responding.
 pub(crate) async fn wait_until_unreachable(api: &Api) -> InfraError {
-    Box::pin(provider::wait_until_unreachable(api.client(), API_LOST_AFTER)).await
+    let error = Box::pin(provider::wait_until_unreachable(api.client(), API_LOST_AFTER)).await;
+    in_context(error, api.context())
+}
+
+/// Names the kubeconfig `context` in an error, unless it is unknown or the error names it already.
+pub(crate) fn in_context(error: InfraError, context: Option<&str>) -> InfraError {
+    match context.map(|context| format!("context {context}")) {
+        Some(prefix) if !error.message().contains(&prefix) => error.prefixed(&prefix),
+        _ => error,
+    }
 }
 
 /// Returns how long a namespace outlives its last renewal: [`EXPIRY`], unless an environment variable overrides it.

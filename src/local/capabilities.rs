@@ -67,6 +67,14 @@ pub fn capabilities() -> &'static Capabilities {
                 "there are no pods to attach to; remove `attach`, or use the kubernetes backend",
             ),
             (
+                "objects",
+                "Kubernetes objects need a cluster; use the kubernetes backend",
+            ),
+            (
+                "clusters",
+                "local nodes are in no cluster; remove `context`, or use the kubernetes backend",
+            ),
+            (
                 "packet-links",
                 "packet rules need a network namespace for each node, and local nodes share the host's; remove \
                  link_faults, or use the kubernetes backend",

@@ -13,8 +13,12 @@ pub fn effects_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Vec<Effect> 
     let impact = fault.impact();
     let nodes = || plan.nodes_down_with(targets);
     let spares_nodes = !targets.is_empty() && nodes().is_empty();
+    let down = || match fault.max_unavailable {
+        Some(count) => Effect::SomeDown { among: nodes(), count },
+        None => Effect::Down(nodes()),
+    };
     let effects = [
-        (impact.offline && !spares_nodes).then(|| Effect::Down(nodes())),
+        (impact.offline && !spares_nodes).then(down),
         impact.byzantine.then(|| Effect::Byzantine(nodes())),
         (impact.cuts_links).then(|| Effect::Cut(cut_links(plan, fault, &plan.node_names(targets)))),
     ];
@@ -72,11 +76,14 @@ fn sides(plan: &Plan, fault: &Fault) -> Vec<Vec<usize>> {
 }
 
 /// Returns the plan's network with its genesis powers and every node up.
+///
+/// If the validators are external, each node stands for them, because it gets their blocks whatever the others do.
 #[must_use]
 pub fn net_of(plan: &Plan, consensus: ConsensusModel) -> NetworkModel {
+    let least = u64::from(plan.network.has_external_validators());
     NetworkModel {
         consensus,
-        powers: plan.network.nodes.iter().map(|node| node.power).collect(),
+        powers: plan.network.nodes.iter().map(|node| node.power.max(least)).collect(),
         links: links(plan).collect(),
     }
 }

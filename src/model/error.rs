@@ -53,6 +53,13 @@ impl InfraError {
         self
     }
 
+    /// Puts `prefix` and a colon before the message, to say where the error occurred.
+    #[must_use]
+    pub fn prefixed(mut self, prefix: &str) -> Self {
+        self.message = format!("{prefix}: {}", self.message);
+        self
+    }
+
     /// Adds advice on how to fix the error.
     #[must_use]
     pub fn with_help(mut self, help: impl Into<String>) -> Self {

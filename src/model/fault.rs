@@ -32,9 +32,12 @@ pub struct Fault {
     pub targets: Targets,
     /// When the fault ends.
     pub duration: FaultDuration,
-    /// For a kill, the one component (process) to kill in each target; `None` for all.
+    /// For a kill or an upgrade, the one component (process) to act on in each target; `None` for all.
     #[serde(default)]
     pub component: Option<String>,
+    /// For a rollout, the most targets that may be down at once; `None` if all may.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_unavailable: Option<usize>,
     /// Whether the fault also deletes the targets' data (`wipe = true`).
     #[serde(default)]
     pub wipe: bool,
@@ -69,6 +72,7 @@ impl Fault {
             targets,
             duration,
             component: None,
+            max_unavailable: None,
             wipe: false,
             keep: Vec::new(),
             on_restart: OnRestart::Reapply,

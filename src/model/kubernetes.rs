@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::NodeName;
+use crate::objects::DeployedGroup;
 
 /// The settings in `[backend.kubernetes]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +37,20 @@ pub struct Kubernetes {
     /// Whether proxies or packet rules apply the faults that cut or delay links.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub link_faults: LinkFaults,
+    /// The groups whose pods come from the user's own objects.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub deployed: Vec<DeployedGroup>,
+    /// The kubeconfig context of each node whose group names one.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub contexts: BTreeMap<NodeName, String>,
+}
+
+impl Kubernetes {
+    /// Returns whether a node belongs to one of the [`Self::deployed`] groups.
+    #[must_use]
+    pub fn is_deployed(&self, node: &str) -> bool {
+        (self.deployed.iter()).any(|group| group.nodes.iter().any(|name| name == node))
+    }
 }
 
 crate::keywords! {

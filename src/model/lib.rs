@@ -18,6 +18,7 @@ pub mod link;
 pub mod membership;
 pub mod misbehave;
 pub mod networks;
+pub mod objects;
 pub mod overrides;
 pub mod process;
 pub mod progress;

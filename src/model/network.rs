@@ -138,6 +138,12 @@ impl Network {
         self.attach.is_none() && self.chain != Definition::CHAIN && self.definition.is_none()
     }
 
+    /// Returns whether the nodes are attached full nodes of a chain whose validators run elsewhere.
+    #[must_use]
+    pub fn has_external_validators(&self) -> bool {
+        self.attach.is_some() && self.nodes.iter().all(|node| node.power == 0)
+    }
+
     /// Returns the chain's name for messages and reports.
     #[must_use]
     pub fn chain_name(&self) -> &str {

@@ -297,9 +297,12 @@ impl Plan {
     /// Returns the operations that the plan's faults need from the node agent (trialnet's privileged DaemonSet).
     #[must_use]
     pub fn agent_requirements(&self) -> AgentRequirements {
-        let attached = self.network.attach.is_some();
         let mut needs = AgentRequirements::default();
-        for disruption in self.every_fault().flat_map(Fault::disruptions) {
+        let disruptions = self.every_fault().flat_map(|fault| {
+            let attached = fault.targets.nodes().iter().any(|node| self.is_attached(node));
+            fault.disruptions().iter().map(move |disruption| (disruption, attached))
+        });
+        for (disruption, attached) in disruptions {
             match *disruption {
                 Disruption::Link(_, impairment) => {
                     needs.packets |= impairment.drops_packets() || self.has_packet_links();

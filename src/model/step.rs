@@ -24,6 +24,10 @@ pub struct Step {
     pub line: usize,
     /// What the step does.
     pub action: Action,
+    /// For an `apply` or `patch` step, the change of objects. A controller then performs the `action`: a fault for a
+    /// rollout or a removal of pods, a start for new pods, or a wait of zero if no node is affected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change: Option<crate::objects::StepChange>,
 }
 
 /// A condition that delays a step.
@@ -84,6 +88,8 @@ pub enum Action {
     Load(Load),
     /// Runs a command and checks its exit code.
     Run(crate::command::Run),
+    /// Tests a field of a Kubernetes object.
+    Resource(crate::objects::ResourceCheck),
     /// Sends one transaction.
     Tx(Tx),
     /// Waits until an earlier step that runs in the background has finished.

@@ -6,11 +6,12 @@ use itertools::Itertools;
 use trialnet_model::command::Place;
 pub use trialnet_model::count;
 use trialnet_model::membership::ChangeMethod;
+use trialnet_model::objects::StepChange;
 use trialnet_model::upgrade::{KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
 use trialnet_model::verdict::{StepEnd, StepReport};
 use trialnet_model::{
-    Action, Call, Condition, Expect, Fault, FaultDuration, LinkSet, NodeName, OnRestart, Snapshot, StartCondition,
-    Step, Targets, TxBody, Window,
+    Action, Call, Condition, Expect, Fault, FaultDuration, LinkSet, NodeName, OnRestart, Plan, Snapshot,
+    StartCondition, Step, Targets, TxBody, Window,
 };
 
 /// Approximate maximum width of a node list, in characters.
@@ -177,8 +178,24 @@ pub fn wrap_indented(text: &str, indent: usize, width: usize, lines: usize) -> V
 pub fn title(step: &Step) -> String {
     match (&step.name, &step.id) {
         (Some(name), _) => name.clone(),
-        (None, Some(id)) => format!("{id}: {}", describe_action(&step.action)),
-        (None, None) => describe_action(&step.action),
+        (None, Some(id)) => format!("{id}: {}", describe_step(step)),
+        (None, None) => describe_step(step),
+    }
+}
+
+/// Describes a step's action or, for an `apply` or `patch` step, its change and the effect on the nodes.
+#[must_use]
+pub fn describe_step(step: &Step) -> String {
+    let Some(StepChange { change, .. }) = &step.change else {
+        return describe_action(&step.action);
+    };
+    match &step.action {
+        Action::Fault(fault) => {
+            let targets = format_node_names(fault.targets.nodes());
+            format!("{change}, for {}", fault.description.replace("{targets}", &targets))
+        }
+        Action::Start { nodes } => format!("{change}, to add {}", format_node_names(nodes)),
+        _ => change.to_string(),
     }
 }
 
@@ -240,6 +257,7 @@ pub fn describe_action(action: &Action) -> String {
                 run.describe_outcome()
             )
         }
+        Action::Resource(check) => format!("expect that {}", ellipsize(&check.to_string(), 2 * NAMES_WIDTH)),
         Action::Tx(tx) => match &tx.body {
             TxBody::Raw(text) => format!("send `{}` to {}", ellipsize(text, 40), tx.node),
             TxBody::Power { validator, power: 0 } => {
@@ -288,6 +306,19 @@ pub fn describe_action(action: &Action) -> String {
         }
         Action::Expect(expect) => describe_expectation(expect),
     }
+}
+
+/// Describes which nodes are in which cluster: `kind-east: a-0,1`. Empty if no group names a cluster.
+#[must_use]
+pub fn describe_clusters(plan: &Plan) -> Vec<String> {
+    let contexts = &plan.kubernetes.contexts;
+    let mut clusters: indexmap::IndexMap<&str, Vec<&NodeName>> = indexmap::IndexMap::new();
+    for node in plan.network.nodes.iter().filter(|_| !contexts.is_empty()) {
+        let context = contexts.get(&node.name).map_or("the default cluster", String::as_str);
+        clusters.entry(context).or_default().push(&node.name);
+    }
+    let describe = |(context, nodes): (&&str, &Vec<&NodeName>)| format!("{context}: {}", format_node_names(nodes));
+    clusters.iter().map(describe).collect()
 }
 
 /// Describes a change of a validator's voting power: `full-0 with power 10`, `validator-3 removed`.

@@ -148,6 +148,7 @@ fn steps(validators: &[NodeName]) -> Vec<Step> {
             id: id.map(str::to_owned),
             name: name.map(str::to_owned),
             when: (index == 5).then_some(StartCondition::After(Ms::secs(2))),
+            change: None,
             continue_on_failure: false,
             background: false,
             line: 10 + index,

@@ -200,6 +200,7 @@ impl Summary<'_> {
             self.lines.extend(lines.iter().map(|line| paint::dim(line)));
         }
         self.lines.push(String::new());
+        self.push_list("clusters", crate::describe::describe_clusters(self.plan).into_iter());
         self.push_row("heights", &format_coverage(report), 2);
         self.push_list("finality", report.finality.map(format_finality).into_iter());
         let succeeded = report.steps.iter().filter(|step| step.state == StepEnd::Ok).count();
@@ -241,6 +242,7 @@ impl Summary<'_> {
         if let Some(first) = first {
             self.push_evidence(first, if has_cause { TAIL_LINES - 1 } else { 0 });
         }
+        self.push_list("clusters", crate::describe::describe_clusters(self.plan).into_iter());
         self.push_row("heights", &format_coverage(report), 1);
         self.push_list("finality", report.finality.map(format_finality).into_iter());
         self.push_upgrades();

@@ -264,7 +264,7 @@ fn build_fault(plan: &Plan, id: &str, nodes: &BTreeSet<usize>, drawn: Drawn) -> 
     let (keyword, lowered) = match drawn.kind {
         Kind::Kill => {
             // Trialnet cannot keep a process down in an attached pod.
-            if plan.network.attach.is_some() {
+            if plan.has_attached_nodes() {
                 settings.insert("restart".to_owned(), "kubelet".into());
                 duration = FaultDuration::UntilKubeletRestart;
             }

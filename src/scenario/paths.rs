@@ -44,6 +44,10 @@ fn is_path(key: &str, value: &str) -> bool {
     let parts: Vec<&str> = key.split('.').collect();
     let is_user_data = parts.iter().any(|part| ["env", "config", "set"].contains(part)) && !parts.contains(&"files");
     match parts[..] {
+        [.., "deploy" | "apply", "manifests"] => !value.contains('\n'),
+        [.., "deploy", "chart"] => value.starts_with('.'),
+        ["steps", "patch", ..] => false,
+        _ if parts.windows(2).any(|pair| pair == ["deploy", "values"]) => false,
         ["network" | "matrix", "chain"] | ["networks" | "matrix", _, "chain"] => raw::Chain::is_path(value),
         [.., "env", _]
             if !parts

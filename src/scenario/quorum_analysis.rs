@@ -179,6 +179,7 @@ impl<'a> Analyzer<'a> {
             | Action::Remote(_)
             | Action::Load(_)
             | Action::Run(_)
+            | Action::Resource(_)
             | Action::Join { .. }
             | Action::Evict { .. }
             | Action::CorruptFiles(_)

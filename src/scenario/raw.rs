@@ -10,6 +10,7 @@ mod expect;
 mod matrix;
 mod network;
 mod networks;
+mod objects;
 mod overrides;
 mod query;
 mod read;
@@ -27,6 +28,7 @@ pub(crate) use self::expect::*;
 pub(crate) use self::matrix::{Case, Matrix, cases};
 pub(crate) use self::network::*;
 pub(crate) use self::networks::{NamedNetwork, split_networks};
+pub(crate) use self::objects::*;
 pub(crate) use self::overrides::*;
 pub(crate) use self::query::*;
 pub(crate) use self::read::*;
@@ -36,8 +38,8 @@ pub(crate) use self::steps::*;
 pub(crate) use self::table::*;
 pub(crate) use self::value::*;
 
-/// A list of node selectors: `"validator-0"`, `"group:validator"`, `"role:full"`, `"all"` or `"@id"` (the targets of an
-/// earlier fault). A leading `!` excludes the matching nodes.
+/// A list of node selectors: `"validator-0"`, `"group:validator"`, `"role:full"`, `"cluster:CONTEXT"`, `"all"` or
+/// `"@id"` (the targets of an earlier fault). A leading `!` excludes the matching nodes.
 pub(crate) type Selectors = Vec<At<String>>;
 
 tables! {

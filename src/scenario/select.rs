@@ -211,6 +211,15 @@ impl Checker<'_> {
         let (found, message, help) = if let Some(group) = text.strip_prefix("group:") {
             let found = self.nodes_where(|node| node.group == group);
             (found, format!("unknown group `{group}`"), did_you_mean(group, groups))
+        } else if let Some(context) = text.strip_prefix("cluster:") {
+            let contexts = &self.plan.kubernetes.contexts;
+            let found = self.nodes_where(|node| contexts.get(&node.name).is_some_and(|own| own == context));
+            let known: BTreeSet<&str> = contexts.values().map(String::as_str).collect();
+            (
+                found,
+                format!("no group has the context `{context}`"),
+                did_you_mean(context, known),
+            )
         } else if let Some(keyword @ ("validator" | "full")) = text.strip_prefix("role:") {
             let role = if keyword == "full" { Role::Full } else { Role::Validator };
             let (found, help) = (self.nodes_where(|node| node.role == role), list(&groups, 12));

@@ -14,6 +14,7 @@ mod membership;
 mod move_key;
 mod network;
 mod networks;
+mod objects;
 mod overrides;
 mod query;
 mod readings;
@@ -128,6 +129,10 @@ fn check<'a>(
     });
     for (index, (_, service)) in services.iter().enumerate() {
         check.complete_service(index, service);
+    }
+    if let Some(groups) = raw.network.as_ref().and_then(|network| network.groups.as_ref()) {
+        check.check_deploy_templates(groups);
+        check.check_across_clusters(groups);
     }
     check
 }

@@ -683,6 +683,9 @@ const COVERED_ELSEWHERE: &[(&str, &str, &str)] = &[
     ("expect/balances", "tests/it/detection.rs", "balances_above_the_total_supply_are_detected"),
     ("expect/command", "tests/it/engine/commands.rs", "a_failure_shows_the_rendered_command_and_its_cause"),
     ("expect/finality", "tests/it/engine/finality.rs", "finality_continues_with_one_of_four_down"),
+    ("expect/max-unavailable", "src/judge/tests/rollouts.rs", "a_rollout_beyond_its_limit_fails_and_names_the_nodes"),
+    ("expect/resource", "tests/it/kubernetes/deployed.rs", "a_wrong_field_fails_its_step"),
+    ("expect/rollout", "tests/it/kubernetes/deployed.rs", "a_rollout_that_does_not_happen_fails_its_step"),
     ("expect/metric", "src/judge/tests/readings.rs", "one_node_decides_each_window"),
     ("expect/rpc", "src/judge/tests/readings.rs", "a_value_in_a_response_is_judged_like_a_metric"),
     // Validation rejects an expected halt while a quorum remains, and progress without a quorum is a safety violation.

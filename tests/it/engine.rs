@@ -59,6 +59,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         id: (!id.is_empty()).then(|| id.to_owned()),
         name: None,
         when: None,
+        change: None,
         continue_on_failure: false,
         background: false,
         line: index + 1,

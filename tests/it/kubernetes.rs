@@ -12,6 +12,7 @@ mod components;
 mod concurrent;
 mod containers;
 mod created_cluster;
+mod deployed;
 mod existing_cluster;
 mod fail_fast;
 mod harness;

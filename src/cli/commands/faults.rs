@@ -450,7 +450,9 @@ mod tests {
     }
 
     /// Step keys that are not faults.
-    const NON_FAULT_KEYS: [&str; 18] = [
+    const NON_FAULT_KEYS: [&str; 20] = [
+        "apply",
+        "patch",
         "start",
         "scale",
         "upgrade",

@@ -7,8 +7,8 @@ use itertools::Itertools;
 use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::{Chaos, Keys, Network, Node, Outcome, Persistence, Plan, Role, ScheduledFault, Start, Step, env};
 use trialnet_report::describe::{
-    count, describe_action, describe_fault, describe_when, format_node_names, keyword, prefixed, table,
-    table_with_header, title, wrap_indented,
+    count, describe_clusters, describe_fault, describe_step, describe_when, format_node_names, keyword, prefixed,
+    table, table_with_header, title, wrap_indented,
 };
 use trialnet_report::ui::{Ui, paint};
 
@@ -123,6 +123,11 @@ fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
             rows.push(("nodes", format!("{nodes}: pods{pods}")));
         }
     }
+    for group in &plan.kubernetes.deployed {
+        let nodes = format_node_names(&group.nodes);
+        rows.push(("nodes", format!("{nodes}: your own pods matching {}", group.selector)));
+    }
+    rows.extend(describe_clusters(plan).into_iter().map(|text| ("cluster", text)));
     if let Some(app) = &network.app {
         let own = &app.executable;
         let program = own.binary.as_deref().or(own.program.as_deref()).unwrap_or_default();
@@ -210,8 +215,8 @@ fn render_steps(plan: &Plan) -> String {
 /// Returns the lines printed below a step's title, such as its start condition and its repetitions.
 fn step_details(plan: &Plan, step: &Step) -> impl Iterator<Item = String> {
     let action = step.name.as_ref().map(|name| match &step.id {
-        Some(id) if id != name => format!("{id}: {}", describe_action(&step.action)),
-        _ => describe_action(&step.action),
+        Some(id) if id != name => format!("{id}: {}", describe_step(step)),
+        _ => describe_step(step),
     });
     let next = plan.repeats.iter().find(|repeat| repeat.step == step.index);
     let repetitions = plan.repetitions(step.index).zip(next).map(|((more, last), next)| {

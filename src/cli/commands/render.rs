@@ -71,6 +71,16 @@ pub(super) fn run(args: &RenderArgs, ui: &Ui, exe: &Path) -> Result<u8, CommandE
         }
     };
     ui.out(&yaml?);
+    for group in plan.kubernetes.deployed.iter().filter(|_| !args.agents) {
+        let reason = "they depend on addresses that the cluster assigns";
+        ui.err(&format!(
+            "the objects of the group {} are not shown: {reason}",
+            group.name
+        ));
+    }
+    if !plan.kubernetes.contexts.is_empty() && !args.agents {
+        ui.err("the objects are shown as for one cluster, without the Services that connect the clusters");
+    }
     if needs_agents && !args.agents {
         ui.err("this scenario also needs node agents in a separate namespace; print them with `--agents`");
     }

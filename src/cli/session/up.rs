@@ -35,6 +35,10 @@ pub(crate) async fn up(
         let message = "the scenario attaches to existing pods, so there is no network to start";
         return Err(CommandError::usage(message));
     }
+    if loaded.plan.has_attached_nodes() || !loaded.plan.kubernetes.contexts.is_empty() {
+        let message = "a session cannot have a group with `deploy` or `context`; use `trialnet run`";
+        return Err(CommandError::usage(message));
+    }
     let plan = Plan {
         steps: Vec::new(),
         repeats: Vec::new(),
@@ -97,6 +101,6 @@ async fn detach(backend: &Backend, state: &SessionState, run_dir: &Path, lifetim
             let namespace = kubernetes.detach(&state.to_json(), lifetime).await?;
             Ok(Session::Cluster(Box::new(namespace)))
         }
-        Backend::Attached(_) => unreachable!("`up` rejects attached pods"),
+        Backend::Clusters(_) | Backend::Attached(_) => unreachable!("`up` rejects these networks"),
     }
 }

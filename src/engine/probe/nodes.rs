@@ -74,6 +74,19 @@ impl Prober {
         Ok(evidence)
     }
 
+    /// Checks that all containers of a node were replaced since `before`, and that the node responds and reports
+    /// `version`, if that is set.
+    pub(crate) async fn check_rolled_out(&self, node: &str, before: &NodeState, version: Option<&str>) -> Probed {
+        self.check_replaced(node, before, false, None).await?;
+        let state = self.ops.nodes.state(node).await?;
+        require_state(node, &state, RunState::Running)?;
+        let reported = self.read_version(node).await?;
+        if version.is_some_and(|version| !trialnet_model::Version::matches(&reported, version)) {
+            return Err(ProbeFailure::mismatch(format!("{node} reports version {reported}")));
+        }
+        Ok(processes(node, &state, RunState::Running, Some(RpcState::Responds)))
+    }
+
     /// Checks that the cluster nodes that a fault targets are disrupted or, once it is reverted, schedulable again.
     pub(crate) async fn check_kube_nodes(&self, fault: &str) -> Probed {
         match self.ops.cluster()?.probe_kube_nodes(fault).await {

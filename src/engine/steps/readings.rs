@@ -109,7 +109,7 @@ async fn scrape_all(connection: &Connection, metrics: Vec<&MetricSelector>) -> V
 }
 
 /// Returns the value at a JSON pointer. If there is none, the reading quotes the deepest value on the way to it.
-fn select_value(response: &Value, pointer: &str) -> Reading {
+pub(super) fn select_value(response: &Value, pointer: &str) -> Reading {
     let mut parents = pointer.rmatch_indices('/').map(|(end, _)| &pointer[..end]);
     let Some(value) = response.pointer(pointer) else {
         let parent = parents.find_map(|parent| response.pointer(parent)).unwrap_or(response);
@@ -136,7 +136,7 @@ fn is_rounded(value: &Value) -> bool {
 }
 
 /// Renders the templates of a predicate, and checks the results.
-fn render_predicate(planned: &Predicate, variables: &Variables) -> Result<Box<Predicate>, BoxError> {
+pub(super) fn render_predicate(planned: &Predicate, variables: &Variables) -> Result<Box<Predicate>, BoxError> {
     let predicate: Box<Predicate> = serde_json::from_value(variables.render_json(&json!(planned))?)?;
     for bound in predicate.at_least.iter().chain(&predicate.at_most) {
         parse_number(bound).ok_or_else(|| format!("the bound {bound} is not a number"))?;

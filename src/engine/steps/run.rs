@@ -18,7 +18,7 @@ use super::StepFailure;
 use crate::network::Network;
 use crate::prepare::RenderInputs;
 
-/// The pause between two executions of a command that has `within`, `for` or `never`.
+/// The pause between two attempts of a step that has `within`, `for` or `never`.
 const REPEAT_INTERVAL: Ms = Ms(500);
 
 impl Network {
@@ -57,36 +57,63 @@ impl Network {
 
     /// Runs the command of a `run` step as often as its window requires.
     pub(super) async fn run_command(self: &Arc<Self>, step: &Step, run: &Run) -> Result<(), StepFailure> {
-        let began = Instant::now();
         let exec = self.render_command(run).map_err(|error| {
             StepFailure::infra(InfraCode::Render, format!("`{}` can be rendered", run.command), error)
         })?;
-        if let Window::Within(within) = run.window {
-            let mut observed = "the command was still running".to_owned();
+        let inputs = Arc::new((Arc::clone(self), step.clone(), run.clone(), exec.clone()));
+        let attempt = move || {
+            let inputs = Arc::clone(&inputs);
+            async move {
+                let (network, step, run, exec) = &*inputs;
+                network.attempt(step, run, exec).await
+            }
+        };
+        let late = |observed: Option<String>| {
+            let observed = observed.unwrap_or_else(|| "the command was still running".to_owned());
+            self.blame(run, &exec, observed)
+        };
+        self.check_in_window(step.index, run.window, attempt, late).await
+    }
+
+    /// Repeats the `attempt` of a step as its window requires. With `never`, the attempts continue in the background,
+    /// and each must succeed. If `within` expires, `late` gets what the last completed attempt observed.
+    pub(super) async fn check_in_window<Attempt>(
+        self: &Arc<Self>,
+        step: usize,
+        window: Window,
+        attempt: impl Fn() -> Attempt + Send + Sync + 'static,
+        late: impl FnOnce(Option<String>) -> StepFailure,
+    ) -> Result<(), StepFailure>
+    where
+        Attempt: Future<Output = Result<(), StepFailure>> + Send,
+    {
+        let began = Instant::now();
+        if let Window::Within(within) = window {
+            let mut observed = None;
             let retry = async {
                 loop {
-                    match self.attempt(step, run, &exec).await {
-                        Err(failure) if !failure.is_infra() => observed = failure.observed,
+                    match attempt().await {
+                        Err(failure) if !failure.is_infra() => observed = Some(failure.observed),
                         result => return result,
                     }
                     sleep(REPEAT_INTERVAL.duration()).await;
                 }
             };
             let result = timeout(within.duration(), retry).await;
-            return result.unwrap_or_else(|_| Err(self.blame(run, &exec, observed)));
+            return result.unwrap_or_else(|_| Err(late(observed)));
         }
-        self.attempt(step, run, &exec).await?;
-        while matches!(run.window, Window::For(time) if began.elapsed() < time.duration()) {
+        attempt().await?;
+        while matches!(window, Window::For(time) if began.elapsed() < time.duration()) {
             sleep(REPEAT_INTERVAL.duration()).await;
-            self.attempt(step, run, &exec).await?;
+            attempt().await?;
         }
-        if run.window == Window::Never {
-            let (network, step, run) = (Arc::clone(self), step.clone(), run.clone());
+        if window == Window::Never {
+            let network = Arc::clone(self);
             self.spawn(async move {
                 loop {
                     sleep(REPEAT_INTERVAL.duration()).await;
-                    if let Err(failure) = network.attempt(&step, &run, &exec).await {
-                        return network.record_step(step.index, failure.into());
+                    if let Err(failure) = attempt().await {
+                        return network.record_step(step, failure.into());
                     }
                 }
             });

@@ -30,7 +30,7 @@ impl Judge {
         let applies = |tracked: &FaultTrack| {
             tracked.impact.pauses && tracked.may_be_in_effect(self.now) && tracked.explains(i, self.now)
         };
-        self.plan.network.attach.is_some() && self.faults.iter().any(applies)
+        self.plan.is_attached(&self.nodes[i].name) && self.faults.iter().any(applies)
     }
 
     /// Whether a step that expects Kubernetes to refuse an eviction (`expect_blocked`) may have evicted node `i` after

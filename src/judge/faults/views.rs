@@ -140,11 +140,16 @@ impl Judge {
         (0..self.nodes.len()).map(|i| members.contains(&i)).collect()
     }
 
-    /// Whether the run attaches to existing pods, and some node has never been connected to all other nodes. The quorum
-    /// analysis assumes a full mesh, so such a network may split under a fault that the analysis considers harmless.
+    /// Whether an attached pod has never had as many peers as the quorum analysis assumes. Such a network may split under
+    /// a fault that the analysis considers harmless.
     fn may_lack_links(&self) -> bool {
-        let others = self.nodes.len() as u64 - 1;
-        self.plan.network.attach.is_some() && self.nodes.iter().any(|node| node.max_peers < Some(others))
+        let lacks_links = |i: usize| {
+            let links = self.net.links.iter().filter(|(a, b)| *a == i || *b == i);
+            let peers = links.filter(|(a, b)| self.nodes[*a].started && self.nodes[*b].started);
+            self.nodes[i].max_peers < Some(peers.count() as u64)
+        };
+        let is_attached = |i: usize| self.nodes[i].started && self.plan.is_attached(&self.nodes[i].name);
+        (0..self.chain_nodes().len()).any(|i| is_attached(i) && lacks_links(i))
     }
 
     /// Updates `liveness_view` (the faults that may be in effect) and `safety_view` (the faults that certainly are).

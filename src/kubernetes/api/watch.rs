@@ -19,13 +19,14 @@ use kube::{Api, Client};
 use tokio::sync::watch::{self, Receiver, Sender};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_model::Ms;
+use trialnet_model::{Ms, NodeName};
 
-pub use self::bindings::PodBindings;
+pub use self::bindings::{PodBindings, PodGroup};
 pub use self::diagnose::{CrashedContainer, PodError};
 pub use self::pod::{Container, Event, Pod, State, Terminated};
 pub(crate) use self::pod::{convert_pod, strip_runtime_prefix};
 use crate::api;
+use crate::objects::NODE;
 
 /// The maximum number of Kubernetes events that a [`NamespaceView`] keeps.
 const MAX_EVENTS: usize = 20_000;
@@ -43,6 +44,7 @@ const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
 #[derive(Clone, Debug)]
 pub struct PodWatcher {
     view: Receiver<NamespaceView>,
+    sender: Sender<NamespaceView>,
     _watching: Arc<AbortOnDropHandle<()>>,
 }
 
@@ -67,6 +69,8 @@ pub struct NamespaceView {
     pub watch_error: Option<String>,
     /// The assignment of attached pods to nodes; `None` if pod labels identify the nodes.
     pub bindings: Option<PodBindings>,
+    /// The groups whose pods the user's objects create in the run's own namespace. `bindings` covers only their nodes.
+    pub groups: Vec<PodGroup>,
 }
 
 impl PodWatcher {
@@ -92,11 +96,33 @@ impl PodWatcher {
         };
         let (sender, view) = watch::channel(empty);
         let (client, selector) = (cluster.client().clone(), selector.map(str::to_owned));
-        let watching = tokio::spawn(Box::pin(follow(client, namespace.to_owned(), selector, sender)));
+        let watching = tokio::spawn(Box::pin(follow(client, namespace.to_owned(), selector, sender.clone())));
         Self {
             view,
+            sender,
             _watching: Arc::new(AbortOnDropHandle::new(watching)),
         }
+    }
+
+    /// Starts assigning the pods of `group` to its nodes. Call it before the pods exist.
+    pub(crate) fn add_group(&self, group: PodGroup) {
+        self.sender.send_modify(|view| {
+            view.bindings.get_or_insert_default();
+            view.groups.push(group);
+        });
+    }
+
+    /// Assigns the next pods of their groups to those of `nodes` that have never had one.
+    pub(crate) fn await_pods(&self, nodes: &[NodeName]) {
+        self.sender.send_modify(|view| {
+            let is_new = |node: &&NodeName| view.bindings.iter().all(|bindings| bindings.get(node).is_none());
+            let new: Vec<&NodeName> = nodes.iter().filter(is_new).collect();
+            for group in &mut view.groups {
+                let own = new.iter().filter(|node| group.nodes.contains(node));
+                group.awaited.extend(own.map(|node| (*node).clone()));
+            }
+            view.assign_attached_pods();
+        });
     }
 
     /// Returns the pod with this name, if any.
@@ -114,10 +140,8 @@ impl PodWatcher {
     ///
     /// Cancel safe.
     pub async fn changed(&mut self) {
-        if self.view.changed().await.is_err() {
-            // The watch ends only with the runtime.
-            std::future::pending().await
-        }
+        // This cannot fail, because `self` owns a sender.
+        drop(self.view.changed().await);
     }
 
     /// Waits until a pod or event changes, but at most [`POLL_INTERVAL`], so that callers can re-check timeouts.
@@ -157,18 +181,30 @@ impl PodWatcher {
 }
 
 impl NamespaceView {
-    /// Returns the run's pods: all pods in the namespace or, in an attached run, only those that run a node.
+    /// Returns whether the namespace belongs to the user, as opposed to the run.
+    pub(crate) const fn is_attached(&self) -> bool {
+        self.bindings.is_some() && self.groups.is_empty()
+    }
+
+    /// Returns the run's pods: all pods in the namespace or, in an attached run, only those that run a node. A pod of a
+    /// group counts once it has its node.
     pub(crate) fn run_pods(&self) -> impl Iterator<Item = &Pod> {
-        let ours = |pod: &&Pod| self.bindings.is_none() || pod.node.is_some();
+        let is_in_group = |pod: &Pod| self.groups.iter().any(|group| group.selector.matches(&pod.labels));
+        let ours = move |pod: &&Pod| pod.node.is_some() || !self.is_attached() && !is_in_group(pod);
         self.pods.values().filter(ours)
+    }
+
+    /// Returns the pods of a group that are neither terminating nor terminated.
+    pub(crate) fn pods_in<'a>(&'a self, group: &'a PodGroup) -> impl Iterator<Item = &'a Pod> {
+        (self.pods.values()).filter(|pod| pod.is_live() && group.selector.matches(&pod.labels))
     }
 
     /// Returns the pod that currently runs a chain node, if any.
     #[must_use]
     pub fn pod_of(&self, node: &str) -> Option<&Pod> {
-        if let Some(bindings) = &self.bindings {
-            let uid = bindings.uid(node)?;
-            return self.pods.values().find(|pod| pod.uid == uid);
+        let uid = self.bindings.as_ref().and_then(|bindings| bindings.uid(node));
+        if uid.is_some() || self.is_attached() {
+            return self.pods.values().find(|pod| Some(pod.uid.as_str()) == uid);
         }
         let named = self.pods.values().find(|pod| pod.node.as_deref() == Some(node));
         named.or_else(|| self.pods.get(&format!("{node}-0")))
@@ -192,12 +228,16 @@ impl NamespaceView {
     }
 
     fn assign_attached_pods(&mut self) {
-        if let Some(bindings) = &mut self.bindings {
-            // Deleted pods cannot be identified until the initial list is complete.
-            if self.synced {
-                bindings.rebind(&self.pods);
-            }
-            bindings.assign_nodes(&mut self.pods);
+        let Some(bindings) = &mut self.bindings else { return };
+        // Deleted pods cannot be identified until the initial list is complete.
+        if self.synced {
+            bindings.rebind(&self.pods);
+            (self.groups.iter_mut()).for_each(|group| bindings.bind_awaited(group, &self.pods));
+        }
+        bindings.assign_nodes(&mut self.pods);
+        // Trialnet's own pods are identified by their labels.
+        for pod in self.pods.values_mut().filter(|_| !self.groups.is_empty()) {
+            pod.node = pod.node.take().or_else(|| pod.labels.get(NODE).cloned());
         }
     }
 

@@ -15,6 +15,8 @@ pub(super) struct Containers {
     tracked: BTreeMap<(NodeName, String), TrackedContainer>,
     /// The UIDs of pods that a step deleted, and the IDs of containers that a step killed.
     pub(super) expected_exits: BTreeSet<String>,
+    /// The nodes whose pods a controller is expected to delete.
+    pub(super) replacing: BTreeSet<NodeName>,
 }
 
 /// The last observed state of a container.
@@ -53,6 +55,9 @@ impl Containers {
         for name in container_names(view, node) {
             let known = self.tracked.entry((node.to_owned(), name.clone())).or_default();
             let now = view.pod_of(node).and_then(|pod| Some((pod, pod.container(name)?)));
+            if self.replacing.contains(node) && now.is_none_or(|(pod, _)| pod.deleting || pod.uid != known.uid) {
+                self.expected_exits.extend(known.running.then(|| known.uid.clone()));
+            }
             let running = now.filter(|(_, container)| container.is_running());
             if known.running && running.is_none_or(|(_, container)| container.id != known.id) {
                 let ended = now.and_then(|(_, container)| container.last_termination());

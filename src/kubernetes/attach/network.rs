@@ -26,10 +26,10 @@ use crate::faults::udp_probe;
 use crate::run::{RunPods, wait_until_unreachable};
 
 /// A network whose nodes are existing pods that trialnet did not deploy. Controls and observes these pods.
-pub(super) struct AttachedNetwork {
+pub(crate) struct AttachedNetwork {
     pods: Arc<RunPods>,
     /// The client of the node agents (a privileged DaemonSet); `None` if no fault in the plan needs them.
-    agents: Option<NodeAgents>,
+    agents: Option<Arc<NodeAgents>>,
     versions: BTreeMap<NodeName, String>,
     persistence: Persistence,
     containers: Mutex<Containers>,
@@ -38,9 +38,9 @@ pub(super) struct AttachedNetwork {
 }
 
 impl AttachedNetwork {
-    pub(super) fn new(
+    pub(crate) fn new(
         pods: Arc<RunPods>,
-        agents: Option<NodeAgents>,
+        agents: Option<Arc<NodeAgents>>,
         specs: &[NodeSpec],
         persistence: Persistence,
     ) -> Self {
@@ -56,10 +56,14 @@ impl AttachedNetwork {
     }
 
     /// Starts recording the attached pods' container starts and exits. Returns the engine's interfaces to the nodes.
-    pub(super) fn start(self: Arc<Self>) -> NodeOps {
+    pub(crate) fn start(self: Arc<Self>) -> NodeOps {
         let this = Arc::clone(&self);
         self.pods.spawn(async move {
-            let report_lost_api = async { this.pods.record(wait_until_unreachable(&this.pods.api).await) };
+            let report_lost_api = async {
+                if this.is_whole_network() {
+                    this.pods.record(wait_until_unreachable(&this.pods.api).await);
+                }
+            };
             tokio::join!(this.watch(), report_lost_api);
         });
         NodeOps {
@@ -67,6 +71,25 @@ impl AttachedNetwork {
             pods: Some(self.clone()),
             ..NodeOps::new(self)
         }
+    }
+
+    /// Returns whether these are all of the run's nodes. Otherwise they are groups of a network that trialnet has
+    /// deployed, whose backend watches the API server and renews the leases.
+    fn is_whole_network(&self) -> bool {
+        self.pods.watcher.with_view(NamespaceView::is_attached)
+    }
+
+    /// Sets whether a controller is expected to create, replace or remove the pods of `nodes`.
+    pub(crate) fn set_replacing(&self, nodes: &[NodeName], is_replacing: bool) {
+        for node in nodes {
+            self.pods.deletions.set_replacing(node, is_replacing);
+            let replacing = &mut lock(&self.containers).replacing;
+            match is_replacing {
+                true => replacing.insert(node.clone()),
+                false => replacing.remove(node),
+            };
+        }
+        self.pods.watcher.await_pods(nodes);
     }
 
     /// Records the container starts and exits of the attached pods, and reports pods that cannot run. Never returns.
@@ -82,8 +105,11 @@ impl AttachedNetwork {
                     let updates = containers.update(view, node, version);
                     changes.extend(updates.into_iter().map(|change| (node, change)));
                 }
-                let mut undisturbed = (self.versions.keys()).filter(|node| !containers.is_restarting(view, node));
-                let error = undisturbed.find_map(|node| view.diagnose_node(node, Instant::now()));
+                let error = self.versions.keys().find_map(|node| {
+                    let error = view.diagnose_node(node, Instant::now())?;
+                    // No step explains a missing image.
+                    (error.code == InfraCode::Image || !containers.is_restarting(view, node)).then_some(error)
+                });
                 (changes, error)
             });
             self.pods.deletions.check().await;
@@ -111,7 +137,7 @@ impl AttachedNetwork {
     /// Returns the client of the node agents, or an error if they are not deployed. `action` names the attempted
     /// operation in that error, such as "pause a process in".
     fn agents(&self, action: &str) -> Result<&NodeAgents, InfraError> {
-        self.agents.as_ref().ok_or_else(|| self.unsupported(action))
+        self.agents.as_deref().ok_or_else(|| self.unsupported(action))
     }
 
     fn unsupported(&self, action: &str) -> InfraError {
@@ -204,8 +230,16 @@ impl Nodes for AttachedNetwork {
     }
 
     fn log(&self, node: &str, component: &str) -> PathBuf {
-        let first = |view: &NamespaceView| container_names(view, node).first().cloned();
-        let container = self.pods.watcher.with_view(first);
+        let container = self.pods.watcher.with_view(|view| {
+            // A node that has no pod yet will have the containers of its group's first node.
+            let group = view
+                .groups
+                .iter()
+                .find(|group| group.nodes.iter().any(|own| own == node));
+            let first = group.and_then(|group| group.nodes.first()).map_or(node, String::as_str);
+            let names = [container_names(view, node), container_names(view, first)].concat();
+            names.iter().find(|name| *name == component).or(names.first()).cloned()
+        });
         self.pods.log(node, container.as_deref().unwrap_or(component))
     }
 
@@ -218,7 +252,7 @@ impl Nodes for AttachedNetwork {
     }
 
     async fn renew_leases(&self) -> Result<(), InfraError> {
-        match &self.agents {
+        match self.agents.as_ref().filter(|_| self.is_whole_network()) {
             Some(agents) => agents.renew().await,
             None => Ok(()),
         }
@@ -228,7 +262,7 @@ impl Nodes for AttachedNetwork {
 #[async_trait]
 impl Links for AttachedNetwork {
     async fn set_links(&self, state: &LinkState) -> Result<(), InfraError> {
-        set_packet_rules(self.agents.as_ref(), &state.shapes, &state.packets).await
+        set_packet_rules(self.agents.as_deref(), &state.shapes, &state.packets).await
     }
 
     async fn probe_links(&self, links: &[LinkId], options: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {

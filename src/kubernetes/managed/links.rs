@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::try_join_all;
 use itertools::Itertools as _;
 use serde::de::DeserializeOwned;
-use trialnet_agent::proxy::unknown_link;
 use trialnet_agent::supervise::protocol::{SocketReport, SupervisorRequest};
 use trialnet_agent::udp_probe::UdpProbe;
 use trialnet_engine::backend::{LinkState, Links, async_trait, unsupported};
@@ -18,6 +17,7 @@ use super::network::Network;
 use super::supervisor::Supervisor;
 use crate::faults::packet_links::set_packet_rules;
 use crate::faults::udp_probe::{self, UdpProber};
+use crate::router::order_evidence;
 
 impl Network {
     /// Sends each supervisor the faults among `shapes` that affect the links whose proxies it runs.
@@ -53,28 +53,21 @@ async fn probe_proxies(
 impl Links for Network {
     async fn set_links(&self, state: &LinkState) -> Result<(), InfraError> {
         if self.link_faults == LinkFaults::Packets {
-            return set_packet_rules(self.agents.as_ref(), &state.shapes, &state.packets).await;
+            return set_packet_rules(self.agents.as_deref(), &state.shapes, &state.packets).await;
         }
         // Apply both even if one fails: an unreachable supervisor must not keep packet rules in force.
         let proxied = self.set_proxies(&state.shapes).await;
-        proxied.and(set_packet_rules(self.agents.as_ref(), &[], &state.packets).await)
+        proxied.and(set_packet_rules(self.agents.as_deref(), &[], &state.packets).await)
     }
 
     async fn probe_links(&self, links: &[LinkId], options: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
         if self.link_faults == LinkFaults::Packets {
             let missing = || unsupported("probe links without the node agents");
-            let agents = self.agents.as_ref().ok_or_else(missing)?;
+            let agents = self.agents.as_deref().ok_or_else(missing)?;
             return agents.probe_links(links, &options).await;
         }
         let probes = (self.supervisors().into_iter()).map(|one| probe_proxies(one, links, options.clone()));
-        let evidence = try_join_all(probes).await?.into_iter().flatten();
-        // The same link may be requested more than once.
-        let mut by_link = evidence.into_group_map_by(|evidence| evidence.link.clone());
-        let take = |link: &LinkId| {
-            let evidence = by_link.get_mut(link).and_then(Vec::pop);
-            evidence.ok_or_else(|| unknown_link(link))
-        };
-        links.iter().map(take).collect()
+        order_evidence(links, try_join_all(probes).await?.into_iter().flatten())
     }
 
     async fn probe_packets(
@@ -82,7 +75,15 @@ impl Links for Network {
         pairs: &[(NodeName, NodeName)],
         burst: ProbeBurst,
     ) -> Result<Vec<PacketEvidence>, InfraError> {
-        udp_probe::probe(self, pairs, burst).await
+        // The pods of a deployed group have no supervisor.
+        match self
+            .agents
+            .as_deref()
+            .filter(|_| self.link_faults == LinkFaults::Packets)
+        {
+            Some(agents) => udp_probe::probe(agents, pairs, burst).await,
+            None => udp_probe::probe(self, pairs, burst).await,
+        }
     }
 
     async fn probe_traffic(&self, nodes: &[NodeName]) -> Result<Option<Traffic>, InfraError> {

@@ -42,7 +42,7 @@ pub(super) struct Network {
     nodes: BTreeMap<NodeName, Node>,
     pub(super) link_faults: LinkFaults,
     /// The client of the node agents (a privileged DaemonSet); `None` if no fault in the plan needs them.
-    pub(super) agents: Option<NodeAgents>,
+    pub(super) agents: Option<Arc<NodeAgents>>,
     /// Whether the nodes are polled by an observer pod inside the cluster, instead of from the host.
     pub(super) has_observer: bool,
     /// The settings with which the network was deployed; `None` if an earlier `trialnet up` process deployed it.
@@ -367,7 +367,7 @@ impl Nodes for Network {
     }
 
     async fn renew_leases(&self) -> Result<(), InfraError> {
-        let agents = try_join_all(self.agents.iter().map(NodeAgents::renew));
+        let agents = try_join_all(self.agents.as_deref().map(NodeAgents::renew));
         let reaper = join_all((self.deployment.iter()).map(|own| own.env.reaper.renew_lease(RENEW_TIMEOUT)));
         tokio::join!(agents, reaper, self.renew_supervisors()).0.map(drop)
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1;
+use kube::core::ApiResource;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
@@ -128,7 +129,8 @@ impl Network {
         } else {
             // The kubelet restarts a container whose image has changed.
             let patch = json!({ "spec": { "containers": [{ "name": component, "image": image }] } });
-            env.api.patch_pod(&env.namespace, &pod_name, &patch).await?;
+            let pod = (ApiResource::erase::<v1::Pod>(&()), pod_name.as_str());
+            env.api.patch_any(&env.namespace, pod, &patch).await?;
         }
         let mut watcher = self.pods.watcher.clone();
         while supervisor.control.status().generation <= before {

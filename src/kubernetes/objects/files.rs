@@ -236,12 +236,12 @@ fn outbound_links(
     };
     let spec_links = links.iter().filter(dials).map(|link| {
         let listen = addresses.links.get(link);
-        let port = addresses.nodes.get(&link.to).and_then(|to| to.ports.get(&link.port));
-        match (listen, port) {
-            (Some(listen), Some(port)) => Ok(SpecLink {
+        let to = addresses.nodes.get(&link.to);
+        match (listen, to.and_then(|to| Some((&to.host, to.ports.get(&link.port)?)))) {
+            (Some(listen), Some((host, port))) => Ok(SpecLink {
                 link: link.clone(),
                 listen: *listen,
-                host: link.to.clone(),
+                host: host.clone(),
                 port: *port,
             }),
             _ => Err(render_error(

@@ -181,6 +181,25 @@ pub const CODES: &[(&str, &str, &str)] = &[
          `logs/step.N.out` in the run directory, where N is the step's number.",
     ),
     (
+        "expect/resource",
+        "a field of a Kubernetes object did not have the expected value",
+        "The finding has the last value that trialnet read. A missing object or field fails every window, including \
+         `never`.",
+    ),
+    (
+        "expect/rollout",
+        "pods were not replaced, added or removed as a step declared",
+        "After an `apply` or `patch` step with `rollout` or `replicas`, the pods did not reach the declared state in \
+         time. The finding names the first node that had not. Check that the change affects the pods, and that \
+         `within` leaves time for all of them. `events.jsonl` in the run directory shows what the controller did.",
+    ),
+    (
+        "expect/max-unavailable",
+        "a rollout made too many nodes unavailable",
+        "More nodes than `rollout.max_unavailable` failed their RPC polls at the same time, for at least a second. \
+         Check the workload's update strategy, and that its readiness probe passes only when the node serves RPC.",
+    ),
+    (
         "expect/not-blocked",
         "the disruption budget did not block an eviction",
         "The step sets `expect_blocked = true`, so the namespace's PodDisruptionBudget must block the eviction to \

@@ -89,7 +89,15 @@ infra_codes! {
         "With `attach`, each pod that the selector matches becomes one node of the scenario, in the natural order of \
          the pod names. The finding lists the matching pods; terminating and terminated pods do not count. Trialnet \
          also refuses to remove a pod that no controller would recreate, or whose data would be lost without the \
-         scenario declaring it.";
+         scenario declaring it. The same applies to the pods of a group with `deploy`.";
+    Helm = "infra/helm", "Helm could not install or upgrade a release",
+        "Trialnet runs `helm upgrade --install` for a group with `deploy.chart`, and for a `patch` with `values`. \
+         Helm 3.13 or later must be on PATH. The finding has Helm's error. Trialnet skips a chart's CRDs; install \
+         them before the run.";
+    ClusterLink = "infra/cluster-link", "the nodes of one cluster cannot reach those of another",
+        "A node dials a peer in another cluster at a NodePort of one of that cluster's nodes: at its external IP \
+         address, or else at its internal one. The pods must be able to reach that address, and a firewall must \
+         allow the ports 30000 to 32767.";
     AttachPowers = "infra/attach-powers", "the voting powers of the attached nodes differ from the scenario",
         "With `attach`, trialnet does not know which pod holds which key, so the quorum analysis relies on each \
          group's `power`. Set the groups' powers in the proportions that the finding shows, and include every \
@@ -182,8 +190,9 @@ infra_codes! {
          the cluster's reason. Run again on cluster nodes that are not being drained.";
     PodDeleted = "infra/pod-deleted", "a pod was deleted externally",
         "A person or a controller deleted a pod of the run, and no step requested it. Later failures are not \
-         attributed to the chain. The API server's audit log shows who deleted it. If an operator may replace attached \
-         pods, disable the `restarts` invariant.";
+         attributed to the chain. The API server's audit log shows who deleted it. If a step's change makes a \
+         controller replace pods, declare that with `rollout`. If an operator may replace attached pods at any time, \
+         disable the `restarts` invariant.";
     Volume = "infra/volume", "a pod's volume cannot be provisioned or mounted",
         "The finding has the cluster's message. Typical causes are a missing storage class, insufficient space, or a \
          disk that is attached to another cluster node.";

@@ -284,6 +284,13 @@ codes! {
         "With `attach`, trialnet does not create the nodes, so it cannot set their configuration, application or \
          keys, or delay their start. It also does not know which node has which validator key, so it cannot pick the \
          leader or change voting power.";
+    DEPLOY = "scenario/deploy", "invalid `deploy`, `apply` or `patch`",
+        "A group with `deploy` gets its pods from your manifests or Helm chart, and needs a `selector` that matches \
+         them. `apply` and `patch` change objects; declare what that does to the group's pods with `rollout` or \
+         `replicas`. The page \"Your own manifests and charts\" of the book has examples.";
+    CLUSTERS = "scenario/clusters", "a feature is not supported across clusters",
+        "If groups name a `context`, only the nodes' peer ports are connected between the clusters, through the link \
+         proxies. Features that need a node's other ports, or the node agents, work only within one cluster.";
     MISBEHAVE = "scenario/misbehave", "unknown or invalid misbehavior",
         "`behavior` is the name of a devnode misbehavior. Some take `=VALUE` or `:PEER+PEER`, and a trailing \
          `@HEIGHT` sets the starting height. Examples: \"wrong-hash@12\", \"height-regression=3@20\", \

@@ -65,6 +65,8 @@ pub(crate) struct PageData {
     /// The interval at which trialnet polls each node, in milliseconds.
     poll: u64,
     report: Report,
+    /// The nodes of each cluster, as text; empty if no group names a cluster.
+    clusters: Vec<String>,
     /// Descriptions of the faults that have started, by ID.
     fault_descriptions: BTreeMap<String, String>,
     /// The IDs of the faults that upgrade steps use internally to restart nodes. The page labels them as upgrades.
@@ -398,6 +400,7 @@ impl Collector {
             settling: timeline.settling.map(|at| at - zero),
             teardown: timeline.teardown.map(|at| at - zero),
             poll: plan.poll_interval().0,
+            clusters: crate::describe::describe_clusters(plan),
             fault_descriptions: fault_descriptions.collect(),
             upgrade_faults: plan.upgrade_faults().map(|fault| fault.id.clone()).collect(),
             restart_faults: restarts.map(|fault| fault.id.clone()).collect(),

@@ -177,7 +177,7 @@ function foot() {
   const timings = Object.entries(report.timings).map(([name, ms]) => `${name} ${formatDuration(ms)}`).join(" · ");
   const delays = data.poll_delays.length ? `Polling was delayed ${count(data.poll_delays.length / 2, "time")}, by up to ${formatDuration(data.poll_delays.reduce((max, by, at) => at % 2 ? Math.max(max, by) : max, 0))}. ` : "";
   const disabled = report.disabled_invariants.length ? `Not checked: ${report.disabled_invariants.map(spaced).join(", ")}. ` : "";
-  return h("footer", {}, h("p", {}, networkName && `${networkName}: `, `${data.backend} · seed ${data.seed} · ${count(data.nodes.length, "node")} · ready ${formatUtc(0)} · run ${data.run} · trialnet ${data.trialnet}`),
+  return h("footer", {}, h("p", {}, networkName && `${networkName}: `, `${data.backend} · seed ${data.seed} · ${count(data.nodes.length, "node")}${data.clusters.length ? ` (${data.clusters.join("; ")})` : ""} · ready ${formatUtc(0)} · run ${data.run} · trialnet ${data.trialnet}`),
     h("p", {}, delays, disabled, timings && `Timings: ${timings}. `, `Application states compared at ${count(report.coverage.app_states, "height")}.`));
 }
 

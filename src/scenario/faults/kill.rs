@@ -128,8 +128,8 @@ impl Kill {
 /// Checks that the nodes have a component (a process or container) called `name`, and returns whether it is their only
 /// one. Returns `None` if there is no such component.
 fn is_whole_node(check: &mut Checker<'_>, name: &At<String>) -> Option<bool> {
-    if check.plan.network.attach.is_some() {
-        // The container names of attached pods are only known at run time.
+    // The container names of attached pods are only known at run time.
+    if check.plan.has_attached_nodes() {
         check.check_object_name(name, 63);
         return Some(false);
     }

@@ -52,6 +52,12 @@ fn duration(plan: &Plan, step: &Step) -> (i64, i64) {
         |id: &String| auto_restarts(plan, id) || plan.fault(id).is_some_and(|fault| fault.impact().on_kube_nodes);
     let at_most = |limit: Ms| (0, millis(limit));
     match &step.action {
+        _ if let Some(change) = &step.change => at_most(SHORT_STEP + change.within),
+        Action::Resource(check) => match check.window {
+            Window::Now | Window::Never => at_most(SHORT_STEP),
+            Window::Within(limit) => at_most(limit),
+            Window::For(duration) => (millis(duration), millis(duration + SHORT_STEP)),
+        },
         Action::Fault(fault) => at_most(max_injection_time(plan, fault)),
         // If Kubernetes restarts the targets, `heal` waits for that. After a cluster node fault, it starts the nodes
         // that were waiting.

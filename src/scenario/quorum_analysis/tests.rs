@@ -122,6 +122,7 @@ impl PlanBuilder {
             id,
             name: None,
             when: None,
+            change: None,
             continue_on_failure: false,
             background: false,
             line: index + 1,

@@ -32,6 +32,8 @@ tables! {
         metric: ExpectMetric,
         /// Checks a value in each node's response to a request.
         rpc: ExpectRpc,
+        /// Checks a field of a Kubernetes object in the run's namespace.
+        resource: ExpectResource,
         /// Checks the number of process restarts that no step caused.
         restarts: ExpectNumber,
         /// Expects a transaction to be committed at the same height on every node.
@@ -171,8 +173,19 @@ tables! {
         ..test: TestKeys,
     }
 
-    /// The tests of a value that is read from each node. All given tests must hold.
-    TestKeys "this expectation" {
+    /// Checks a field of a Kubernetes object, which is read every half second. A missing object or field meets no
+    /// condition.
+    ExpectResource "`resource`" {
+        /// The object, as `KIND/NAME`, for example "statefulset/node". A template.
+        object: String = required,
+        /// JSON pointer to the field, for example "/status/readyReplicas". A template.
+        pointer: String = required,
+        ..predicate: PredicateKeys,
+        ..window: WindowKeys,
+    }
+
+    /// The tests of a value. All given tests must hold.
+    PredicateKeys "this expectation" {
         /// Expected value, of any type. A number also equals a string that contains it. Strings are templates.
         equals: Value,
         /// Minimum value (inclusive): a number, or a template that gives one.
@@ -181,10 +194,15 @@ tables! {
         at_most: Value,
         /// Regular expression that must match a part of the value. It is a template.
         matches: String,
+    }
+
+    /// The tests of a value that is read from each node.
+    TestKeys "this expectation" {
         /// If true, the value must be equal on all checked nodes.
         same: bool,
         /// Nodes to check. Default: all started nodes without an active fault.
         nodes: Selectors,
+        ..predicate: PredicateKeys,
         ..window: WindowKeys,
     }
 

@@ -3,7 +3,7 @@
 use trialnet_model::command::CommandLine;
 use trialnet_model::{Keys, Ms, Persistence, Role, Start, SyncMode};
 
-use super::{Chain, Config, Executable, Genesis, Named, Power, ProcessSettings, Selectors, keywords, tables};
+use super::{Chain, Config, Deploy, Executable, Genesis, Named, Power, ProcessSettings, Selectors, keywords, tables};
 
 tables! {
     /// The initial network.
@@ -90,8 +90,13 @@ tables! {
         seeds: Selectors,
         /// Resource requests and limits for each of a node's containers.
         resources: Resources,
-        /// Label selector for this group's pods; only with `attach`. Set it on all groups or on none.
+        /// Label selector for this group's pods. Required with `deploy`. With `attach`, set it on all groups or on
+        /// none.
         selector: String,
+        /// Creates the group's pods from your own manifests or Helm chart.
+        deploy: Deploy,
+        /// The kubeconfig context of the cluster that runs the group. Default: the cluster of the run.
+        context: String,
         ..process: ProcessSettings,
     }
 

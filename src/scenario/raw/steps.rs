@@ -3,7 +3,7 @@
 use trialnet_model::Ms;
 use trialnet_model::upgrade::{OnFailure, Strategy};
 
-use super::{At, Config, Expect, Named, Run, Selectors, UpgradeHeight, keywords, tables};
+use super::{Apply, At, Config, Expect, Named, Patch, Run, Selectors, UpgradeHeight, keywords, tables};
 use crate::fault_type::AnyFault;
 
 tables! {
@@ -21,8 +21,8 @@ tables! {
         /// Continues with the next step even if this one fails. Only for `expect`, `run`, `upgrade` and `rollback`
         /// steps.
         r#continue: bool,
-        /// Starts the next step without waiting for this one. Only for `load`, `wait`, `restart`, `upgrade`, `run`
-        /// and `expect` steps.
+        /// Starts the next step without waiting for this one. Only for `load`, `wait`, `restart`, `upgrade`, `apply`,
+        /// `patch`, `run` and `expect` steps.
         background: bool,
         /// Makes the Kubernetes API server unresponsive for this duration, from 2s to 45s. Requires a kind cluster
         /// and an in-cluster observer.
@@ -35,6 +35,10 @@ tables! {
         upgrade: Upgrade,
         /// Rolls back an upgrade.
         rollback: Rollback,
+        /// Creates or updates Kubernetes objects from manifests.
+        apply: Apply,
+        /// Changes a Kubernetes object, or the values of a Helm release.
+        patch: Patch,
         /// Adds or removes validators or changes their voting power, then waits until the on-chain validator set
         /// reflects the change.
         validators: Membership,

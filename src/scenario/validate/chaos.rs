@@ -158,12 +158,18 @@ impl Checker<'_> {
             (Kind::Loss, of.packet_loss.as_ref()),
             (Kind::OneWay, of.one_way.as_ref()),
         ];
-        let attached = self.plan.network.attach.is_some();
+        let attached = self.plan.has_attached_nodes();
         let mut weighted = Vec::new();
         for (kind, weight) in kinds {
             let unsupported = attached && matches!(kind, Kind::Stop | Kind::Restart);
             if let Some(weight) = weight.filter(|weight| unsupported && weight.value > 0) {
                 self.require_supervisor("a chaos schedule with `stop` or `restart`", &weight.key)?;
+                let message = "a generated schedule cannot have `stop` or `restart` if a group has `deploy`";
+                return self.reject_chaos(
+                    &weight.key,
+                    message,
+                    "remove this kind, or list the faults in `schedule`",
+                );
             }
             let needs = match kind {
                 Kind::Loss => Some(("loss", "packet_loss")),
@@ -277,6 +283,7 @@ impl Checker<'_> {
             let message = "`expect_blocked` cannot be scheduled, because a blocked eviction injects no fault";
             return self.reject_chaos(key, message, "remove `expect_blocked`, or move this entry to a step");
         };
+        self.require_own_targets(keyword, key, &fault)?;
         self.require_schedule_support(key, parsed, &fault)?;
         Some(ScheduledFault { at: at?, fault })
     }
@@ -287,7 +294,7 @@ impl Checker<'_> {
         let ends = match fault.duration {
             FaultDuration::For(_) | FaultDuration::Immediate => true,
             // Kubernetes restarts the container of an attached pod.
-            FaultDuration::UntilKubeletRestart => fault.impact().keeps_dead && self.plan.network.attach.is_some(),
+            FaultDuration::UntilKubeletRestart => fault.impact().keeps_dead && self.plan.has_attached_nodes(),
             FaultDuration::UntilHealed => false,
         };
         if parsed.shared.present.has("regions") {

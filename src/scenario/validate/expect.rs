@@ -14,6 +14,9 @@ impl Checker<'_> {
     pub(super) fn expect(&mut self, ctx: &StepContext, expect: &At<raw::Expect>) -> Option<Action> {
         let conditions = raw::keys_of::<raw::Expect>();
         let (keyword, at) = self.only_key(&expect.present, &conditions, &expect.key, ("`expect`", "condition"))?;
+        if keyword == "resource" {
+            return self.expect_resource(ctx, expect.resource.as_ref()?);
+        }
         let expect = self.condition(ctx, keyword, at, expect)?;
         if expect.window == Window::Never && ctx.background {
             let message = "a `never` expectation already runs in the background";

@@ -355,7 +355,7 @@ impl Checker<'_> {
 }
 
 /// Returns whether a disruption needs the supervisor, trialnet's parent process of a node, which attached pods lack.
-const fn needs_supervisor(disruption: &Disruption) -> bool {
+pub(super) const fn needs_supervisor(disruption: &Disruption) -> bool {
     match disruption {
         Disruption::Process(ProcessAction::Stop | ProcessAction::Restart | ProcessAction::Upgrade)
         | Disruption::Volume(_)

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{
-    Action, Attach, AttachGroup, Kubernetes, LinkFaults, MAX_API_OUTAGE, Ms, ObserveFrom, PullSecret, Resources, labels,
+    Action, Attach, AttachGroup, Kubernetes, LinkFaults, MAX_API_OUTAGE, Ms, ObserveFrom, PullSecret, Resources,
+    SyncMode, labels,
 };
 
 use super::{Checker, StepContext};
@@ -12,8 +13,9 @@ use crate::diag::Span;
 use crate::raw::{self, At, Named, OptionalKey as _};
 
 /// The keys that apply only to nodes that trialnet creates.
-const CONFIGURATION_KEYS: [&str; 12] = [
+const CONFIGURATION_KEYS: [&str; 14] = [
     "config", "chain_id", "accounts", "genesis", "app", "keys", "env", "args", "files", "peers", "topology", "seeds",
+    "deploy", "context",
 ];
 
 impl Checker<'_> {
@@ -43,7 +45,10 @@ impl Checker<'_> {
             ..Kubernetes::default()
         };
         if let Some(method) = &table.link_faults {
-            let attached = raw.network.as_ref().is_some_and(|network| network.attach.is_some());
+            let attached = raw.network.as_ref().is_some_and(|network| {
+                let mut groups = network.groups.iter().flat_map(|groups| &groups.0);
+                network.attach.is_some() || groups.any(|(_, group)| group.deploy.is_some())
+            });
             self.link_faults(method, attached);
         }
     }
@@ -54,13 +59,8 @@ impl Checker<'_> {
         } else if attached {
             let help = "remove `link_faults`: link faults on attached pods always act on packets";
             let message = "`link_faults = \"proxies\"` is not supported on attached pods, which run no proxies";
-            return self.reject(
-                code::KUBERNETES,
-                &method.at,
-                message,
-                "not supported with `attach`",
-                help,
-            );
+            let label = "not supported with `attach` or `deploy`";
+            return self.reject(code::KUBERNETES, &method.at, message, label, help);
         }
         self.plan.kubernetes.link_faults = method.value;
         Some(())
@@ -221,7 +221,7 @@ impl Checker<'_> {
             .try_for_each(|(name, _)| self.find_port(name, &layout).map(drop))
     }
 
-    fn label_selector(&mut self, text: &At<String>) {
+    pub(super) fn label_selector(&mut self, text: &At<String>) {
         let message = match labels::parse(text) {
             Ok(_) if !text.trim().is_empty() => return,
             Ok(_) => "the label selector must not be empty".to_owned(),
@@ -235,8 +235,9 @@ impl Checker<'_> {
     pub(super) fn group_selectors(&mut self, attach: Option<&At<raw::Attach>>, groups: &Named<raw::Group>) {
         let selector = |group: &At<raw::Group>| group.selector.clone();
         let Some(attach) = attach else {
-            for text in groups.0.iter().filter_map(|(_, group)| selector(group)) {
-                let message = "`selector` requires `attach`, because it selects existing pods".to_owned();
+            let own_pods = groups.0.iter().filter(|(_, group)| !group.present.has("deploy"));
+            for text in own_pods.filter_map(|(_, group)| selector(group)) {
+                let message = "`selector` requires `attach` or `deploy`, because it selects your own pods".to_owned();
                 let help = "remove `selector`, or add `attach = { namespace = \"chain\" }`";
                 self.report(code::KUBERNETES, &text.key, message, "no effect without `attach`", help);
             }
@@ -272,6 +273,44 @@ impl Checker<'_> {
         }
         if let Some(attach) = &mut self.plan.network.attach {
             attach.parts = parts;
+        }
+    }
+
+    /// Assigns the nodes of each group with `context` to that cluster.
+    pub(super) fn group_contexts(&mut self, groups: &Named<raw::Group>) {
+        for (name, group) in &groups.0 {
+            let Some(context) = &group.context else { continue };
+            self.require_capability("clusters", "context", &context.key);
+            self.require_non_empty(&[&group.context]);
+            let members = self.plan.network.nodes.iter().filter(|node| node.group == name.value);
+            (self.plan.kubernetes.contexts).extend(members.map(|node| (node.name.clone(), context.value.clone())));
+        }
+    }
+
+    /// Rejects the features that do not work across clusters, if a group has `context`. Call it after all steps.
+    pub(super) fn check_across_clusters(&mut self, groups: &Named<raw::Group>) {
+        let Some(context) = groups.0.iter().find_map(|(_, group)| group.context.as_ref()) else {
+            return;
+        };
+        let plan = &self.plan;
+        let syncs_state = plan.network.nodes.iter().any(|node| node.sync == SyncMode::State);
+        let features = [
+            (!self.networks.all.is_empty(), "`[networks]`"),
+            (!plan.kubernetes.deployed.is_empty(), "a group with `deploy`"),
+            (!plan.services.is_empty(), "`[services]`"),
+            (syncs_state, "state sync"),
+            (
+                plan.kubernetes.observe == ObserveFrom::Cluster,
+                "an in-cluster observer",
+            ),
+            (plan.has_packet_links(), "`link_faults = \"packets\"`"),
+            (plan.agent_requirements().any(), "a fault that needs the node agents"),
+            (!plan.dedicated_nodes().is_empty(), "a fault on a cluster node"),
+        ];
+        if let Some((_, feature)) = features.into_iter().find(|(is_used, _)| *is_used) {
+            let message = format!("a network whose groups name their clusters cannot have {feature}");
+            let help = "remove `context` from the groups, or test that feature in another scenario";
+            self.report(code::CLUSTERS, &context.key, message, "names a cluster", help);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Validates the network: groups, voting power, versions and configuration.
 
 use trialnet_model::codes::scenario as code;
+use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::{App, Keys, Ms, Node, Role, Start, SyncMode};
 
 use super::Checker;
@@ -74,6 +75,7 @@ impl Checker<'_> {
             self.nodes_known = true;
             self.groups(groups, config);
             self.group_selectors(attach.as_ref(), groups);
+            self.group_contexts(groups);
         }
         if let Some(chain) = self.chain
             && self.nodes_known
@@ -167,6 +169,7 @@ impl Checker<'_> {
         for (name, group) in &groups.0 {
             self.group(name, group, shared);
         }
+        self.deployed_groups(groups);
         let nodes = &self.plan.network.nodes;
         let (total, at) = (nodes.len() as u64, &groups.key);
         if groups.0.is_empty() {
@@ -176,6 +179,8 @@ impl Checker<'_> {
             let message = format!("a network can have at most {MAX_NODES} nodes, found {total}");
             self.problems
                 .push(Problem::new(code::OUT_OF_RANGE, at, message).label("too many nodes"));
+        } else if self.nodes_known && self.plan.network.has_external_validators() {
+            self.follow_external_validators(at);
         } else if self.nodes_known && nodes.iter().all(|node| node.power == 0) {
             let message = "no node has voting power, so there is no quorum";
             let help = "set `role = \"validator\"` on at least one group";
@@ -184,6 +189,20 @@ impl Checker<'_> {
             let label = "every group has `start = \"manual\"`";
             let help = "remove `start` from the groups that form the initial network";
             self.report(code::NO_NODES, at, "no node starts with the network", label, help);
+        }
+    }
+
+    /// Sets the consensus model of attached full nodes. Faults on them cannot halt the chain, so any one of them is enough
+    /// to observe its progress.
+    fn follow_external_validators(&mut self, at: &Span) {
+        let consensus = &mut self.plan.network.consensus;
+        if matches!(consensus, ConsensusModel::Clique | ConsensusModel::Gasper { .. }) {
+            let message = "on this chain, trialnet can judge finality only if it observes the validators";
+            let help = "attach the validators too, in a group with `role = \"validator\"`";
+            self.report(code::POWER, at, message, "no validators", help);
+        } else {
+            let depth = consensus.finality_depth(0);
+            *consensus = ConsensusModel::LongestChain { depth };
         }
     }
 

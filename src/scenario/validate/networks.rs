@@ -169,6 +169,7 @@ impl<'a> Checker<'a> {
             id: step.id.value(),
             name: step.name.value(),
             when: None,
+            change: None,
             continue_on_failure: false,
             background: false,
             line: self.line(&step.at),

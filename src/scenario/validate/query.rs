@@ -273,7 +273,10 @@ impl Checker<'_> {
             ),
             (None, None, Some(command)) => {
                 let message = "trialnet cannot run commands in attached pods";
-                self.forbid_attached(&command.key, message, "use `request` or `grpc`")?;
+                if self.plan.has_attached_nodes() {
+                    let (label, help) = ("not supported with `attach` or `deploy`", "use `request` or `grpc`");
+                    return self.reject(code::ATTACH, &command.key, message, label, help);
+                }
                 let operation = Operation::Command {
                     component: self.find_component(keys.component.as_ref(), &scope.layout.components)?,
                     command: command.value.clone(),

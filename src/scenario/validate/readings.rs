@@ -43,8 +43,8 @@ impl Checker<'_> {
         self.expect_value(ctx, query.map(Box::new).map(ValueSource::Response), &raw.test)
     }
 
-    /// Validates the test of a value from `source`, which is `None` if it is invalid.
-    fn expect_value(&mut self, ctx: &StepContext, source: Option<ValueSource>, keys: &TestKeys) -> Option<Expect> {
+    /// Validates the templates, bounds and regular expression of a test.
+    pub(super) fn predicate(&mut self, keys: &raw::PredicateKeys) -> Option<Predicate> {
         let variables = self.step_variables(None)?;
         for bound in [&keys.at_least, &keys.at_most].into_iter().flatten() {
             let rendered = self.check_template(&bound.at, variables.render_json(bound))?;
@@ -60,12 +60,20 @@ impl Checker<'_> {
             let rendered = self.check_template(&pattern.at, variables.render(pattern))?;
             self.check_regex(&pattern.with(rendered))?;
         }
-        let test = Predicate {
+        Some(Predicate {
             equals: keys.equals.value(),
             at_least: keys.at_least.value(),
             at_most: keys.at_most.value(),
             matches: keys.matches.value(),
+            same: false,
+        })
+    }
+
+    /// Validates the test of a value from `source`, which is `None` if it is invalid.
+    fn expect_value(&mut self, ctx: &StepContext, source: Option<ValueSource>, keys: &TestKeys) -> Option<Expect> {
+        let test = Predicate {
             same: keys.same.value() == Some(true),
+            ..self.predicate(&keys.predicate)?
         };
         let is_increase = matches!(source, Some(ValueSource::Increase(_)));
         let condition = source.map(|source| Condition::Value(source, test.clone().into()));

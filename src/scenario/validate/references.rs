@@ -45,7 +45,8 @@ impl Checker<'_> {
                 continue;
             };
             let referable = FaultType::find(keyword).is_some()
-                || ["load", "tx", "upgrade", "rollback", "validators", "snapshot", "scale"].contains(&keyword);
+                || ["load", "tx", "upgrade", "rollback", "validators", "snapshot"].contains(&keyword)
+                || ["scale", "apply", "patch"].contains(&keyword);
             let (id, at) = match &step.id {
                 Some(id) => {
                     self.check_name("ID", id, 40);
@@ -100,7 +101,10 @@ impl Checker<'_> {
         let fits = |known: &NamedStep| match expected {
             // `scale` is a fault only if it stops nodes.
             RefKind::Fault | RefKind::Healable if known.action == "scale" => is_fault(&known.id),
-            RefKind::Fault => kind(known).is_some(),
+            // `apply` and `patch` are faults only if they replace or remove pods.
+            RefKind::Fault => {
+                kind(known).is_some() || matches!(&*known.action, "apply" | "patch") && is_fault(&known.id)
+            }
             // Moving a key does not change voting power.
             RefKind::HaltCause if self.plan.upgrades().any(|(_, upgrade)| upgrade.id == known.id) => false,
             RefKind::HaltCause => kind(known).is_some() || known.action == "validators" || is_fault(&known.id),

@@ -152,6 +152,7 @@ impl<'a> Checker<'a> {
             id,
             name: step.name.value(),
             when: None,
+            change: None,
             continue_on_failure: false,
             background: false,
             line: 1,

@@ -19,7 +19,7 @@ pub(super) static ACTIONS: LazyLock<Vec<&str>> = LazyLock::new(|| {
 });
 
 /// Actions that can run in the background, besides faults that end within their step, such as `restart`.
-const BACKGROUND_ACTIONS: [&str; 5] = ["load", "wait", "upgrade", "run", "expect"];
+const BACKGROUND_ACTIONS: [&str; 7] = ["load", "wait", "upgrade", "apply", "patch", "run", "expect"];
 
 /// The step actions, other than faults, that are allowed on attached pods. Faults are checked separately.
 const ATTACH_ACTIONS: [&str; 9] = [
@@ -106,7 +106,16 @@ impl Checker<'_> {
         self.check_modifiers(&ctx, step);
         let elapsed_before = self.timeline.elapsed;
         let when = step.when.as_ref().and_then(|when| self.when(when));
-        let action = self.action(&ctx, step);
+        let (action, change) = match keyword {
+            "apply" | "patch" => self.change_objects(&ctx, step).unzip(),
+            _ => {
+                let action = self.action(&ctx, step);
+                (
+                    action.filter(|action| self.require_own_pods(&ctx, action).is_some()),
+                    None,
+                )
+            }
+        };
         if ctx.background {
             // The step's own delay applies to its choice of nodes, but later steps do not wait for it.
             self.timeline.elapsed = elapsed_before;
@@ -131,6 +140,7 @@ impl Checker<'_> {
             background: ctx.background,
             line: self.line(&step.at),
             action,
+            change,
         });
     }
 
@@ -182,7 +192,8 @@ impl Checker<'_> {
                 "remove `background`; a fault already stays active during later steps, until its `for` expires or it \
                  is healed"
             } else {
-                "remove `background`; it only applies to `load`, `wait`, `restart`, `upgrade`, `run` and `expect`"
+                "remove `background`; it only applies to `load`, `wait`, `restart`, `upgrade`, `apply`, `patch`, \
+                 `run` and `expect`"
             };
             let message = format!("`{}` cannot run in the background", ctx.action);
             self.report(code::BACKGROUND, at, message, "not supported for this action", help);

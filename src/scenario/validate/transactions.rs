@@ -133,6 +133,7 @@ impl Checker<'_> {
             id: Some(load.id.clone()),
             name: None,
             when: None,
+            change: None,
             continue_on_failure: false,
             background: true,
             line: self.line(&at.key),

@@ -156,6 +156,7 @@ fn senders_are_funded_in_the_genesis() {
             id: None,
             name: None,
             when: None,
+            change: None,
             continue_on_failure: false,
             background: false,
             line: 1,

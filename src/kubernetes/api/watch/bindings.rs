@@ -32,7 +32,27 @@ pub(crate) struct PodBinding {
     initial_uid: String,
 }
 
+/// A group of nodes whose pods the user's objects create during the run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PodGroup {
+    /// The label selector of the group's pods.
+    pub(crate) selector: Selector,
+    pub(crate) nodes: Vec<NodeName>,
+    /// The nodes that are waiting for their first pod, in order.
+    pub(crate) awaited: Vec<NodeName>,
+}
+
 impl PodBindings {
+    /// Assigns unassigned pods to the nodes that `group` awaits, once there are enough. Assigning them earlier could mix
+    /// up their order.
+    pub(super) fn bind_awaited(&mut self, group: &mut PodGroup, pods: &BTreeMap<String, Pod>) {
+        let is_free = |pod: &&Pod| pod.is_live() && group.selector.matches(&pod.labels) && self.of(pod).is_none();
+        let free: Vec<Pod> = pods.values().filter(is_free).cloned().collect();
+        if free.len() >= group.awaited.len() {
+            (self.0).extend(Self::new(&std::mem::take(&mut group.awaited), &group.selector, free).0);
+        }
+    }
+
     /// Assigns `pods`, sorted by name with `x-2` before `x-10`, to `nodes` in order. Later pods must match `selector`.
     #[must_use]
     pub fn new(nodes: &[NodeName], selector: &Selector, mut pods: Vec<Pod>) -> Self {
@@ -188,6 +208,25 @@ pub(crate) mod tests {
             bound_uids(&bindings),
             [("validator-0", "a"), ("validator-1", "b"), ("validator-2", "k")]
         );
+    }
+
+    #[test]
+    fn awaited_nodes_get_their_pods_in_order_once_all_exist() {
+        let mut group = PodGroup {
+            awaited: nodes(2),
+            ..PodGroup::default()
+        };
+        let (mut bindings, mut pods) = (PodBindings::default(), vec![pod("tm-1", "b", "s")]);
+        bindings.bind_awaited(&mut group, &view(pods.clone()));
+        assert_eq!(bound_uids(&bindings), []);
+        pods.extend([pod("tm-0", "a", "s"), pod("tm-2", "c", "s")]);
+        for _ in 0..2 {
+            bindings.bind_awaited(&mut group, &view(pods.clone()));
+            assert_eq!(bound_uids(&bindings), [("validator-0", "a"), ("validator-1", "b")]);
+        }
+        group.awaited = nodes(3).split_off(2);
+        bindings.bind_awaited(&mut group, &view(pods));
+        assert_eq!(bound_uids(&bindings)[2], ("validator-2", "c"));
     }
 
     #[test]

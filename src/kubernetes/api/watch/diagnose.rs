@@ -78,7 +78,7 @@ impl NamespaceView {
         };
         let mut help = self.describe_hint(kind, name);
         // This error ends the run and its namespace is deleted, so point to the saved copies.
-        if self.bindings.is_none() {
+        if !self.is_attached() {
             help = format!("{help}; see objects/{kind}.{name}.yaml and events.jsonl in the run directory");
         }
         Some(PodError { help, ..found })
@@ -108,7 +108,7 @@ impl NamespaceView {
                 InfraError::new(InfraCode::Evicted, message),
                 pod.and_then(|pod| pod.node.clone()),
             );
-            (pod.is_some() || self.bindings.is_none()).then_some(error)
+            (pod.is_some() || !self.is_attached()).then_some(error)
         })
     }
 
@@ -128,7 +128,11 @@ impl NamespaceView {
             };
             Some(format!("{}: {reason}", pod.node.as_ref()?))
         };
-        let waiting: Vec<String> = self.pods.values().filter_map(of_pod).collect();
+        let awaited = self.groups.iter().filter_map(|group| {
+            let (node, found) = (group.awaited.first()?, self.pods_in(group).count());
+            Some(format!("{node}: only {found} of {} pods exist", group.awaited.len()))
+        });
+        let waiting: Vec<String> = awaited.chain(self.pods.values().filter_map(of_pod)).collect();
         match waiting.as_slice() {
             [] if self.pods.is_empty() => "no pod exists yet".to_owned(),
             [] => "all containers are running, but trialnet has not connected to every one yet".to_owned(),

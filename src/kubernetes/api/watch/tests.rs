@@ -83,6 +83,7 @@ async fn a_timeout_reports_the_last_observation() {
     let (sender, view) = watch::channel(NamespaceView::default());
     let pods = PodWatcher {
         view,
+        sender: sender.clone(),
         _watching: Arc::new(AbortOnDropHandle::new(tokio::spawn(std::future::pending()))),
     };
     let two = |view: &NamespaceView| match view.pods.len() {

@@ -1,0 +1,8 @@
+image: cometbft/cometbft:v0.38.17
+# The binary in the image.
+program: cometbft
+replicas: 4
+# The number of StatefulSets that share the replicas. Each StatefulSet rolls out independently of the others.
+statefulSets: 1
+# For each replica, the text of its files by path, such as `config/genesis.json`.
+files: []

@@ -1,0 +1,210 @@
+//! Changes and checks the user's own Kubernetes objects, and follows the rollouts that a change causes.
+
+use std::sync::Arc;
+
+use futures::future::{select_ok, try_join_all};
+use serde_json::Value;
+use tokio::time::Instant;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::objects::{ResourceCheck, StepChange};
+use trialnet_model::reading::{Predicate, Reading};
+use trialnet_model::record::FaultState;
+use trialnet_model::{Action, Fault, Ms, NodeName, Step, Window};
+
+use super::StepFailure;
+use super::readings::{render_predicate, select_value};
+use crate::network::Network;
+use crate::probe::{ProbeFailure, poll_probe};
+
+impl Network {
+    /// Runs an `apply` or `patch` step: makes its change, and waits for the effect that its action declares.
+    pub(super) async fn change_objects(self: &Arc<Self>, step: &Step, change: &StepChange) -> Result<(), StepFailure> {
+        let failed = |error: InfraError| StepFailure::infra(error.code(), change.change.to_string(), error);
+        match &step.action {
+            Action::Start { nodes } => self.add_pods(nodes, change).await,
+            Action::Fault(fault) if fault.impact().keeps_dead => self.remove_pods(fault, change).await,
+            Action::Fault(fault) => {
+                let (this, own) = (Arc::clone(self), (fault.clone(), change.clone()));
+                let rollout = async move { this.roll_out(&own.0, &own.1).await };
+                let targets = fault.targets.nodes().to_vec();
+                let rolled_out = async { self.faults.spawn_restart("rollout", targets, rollout)?.await }.await;
+                rolled_out.map_err(|error| failed(InfraError::new(InfraCode::FaultFailed, error.to_string())))?
+            }
+            _ => self.make_change(change, &[]).await,
+        }
+    }
+
+    /// Renders a change and sends it to the cluster. Controllers may then create, replace or remove the pods of `nodes`.
+    async fn make_change(&self, step: &StepChange, nodes: &[NodeName]) -> Result<(), StepFailure> {
+        let made = async {
+            let variables = self
+                .prepared
+                .objects
+                .add_variables(self.variables(), step.group.as_ref());
+            let change = variables.render_change(&step.change);
+            let change = change.context(InfraCode::Render, "cannot render the step's templates")?;
+            let objects = self.ops.objects()?;
+            objects.set_replacing(nodes, true);
+            objects.change(&change).await
+        };
+        let failed = |error: InfraError| StepFailure::infra(error.code(), step.change.to_string(), error);
+        made.await.map_err(failed)
+    }
+
+    /// Makes a change, and waits until the pod of each of the fault's targets is replaced and responds.
+    async fn roll_out(&self, fault: &Fault, change: &StepChange) -> Result<(), StepFailure> {
+        let (engine, prober, id, nodes) = (&self.engine, &self.faults.prober, &fault.id, fault.targets.nodes());
+        let version = change.expect_version.as_deref();
+        let reporting = version.map(|version| format!(" and report version {version}"));
+        let expected = format!(
+            "new pods of {} respond{} within {}",
+            nodes.join(", "),
+            reporting.unwrap_or_default(),
+            change.within
+        );
+        let failed = |failure| rollout_failure(expected.clone(), &failure);
+        let before = prober.states(nodes).await.map_err(|error| failed(error.into()))?;
+        engine.record_fault(id, FaultState::Planned, nodes, "");
+        self.make_change(change, nodes).await?;
+        engine.record_fault(id, FaultState::Injected, nodes, "");
+        let deadline = Instant::now() + change.within.duration();
+
+        let first = nodes.iter().zip(&before).map(|(node, before)| {
+            Box::pin(poll_probe(change.within, move || {
+                prober.check_replaced(node, before, false, None)
+            }))
+        });
+        let (evidence, _) = select_ok(Vec::from_iter(first)).await.map_err(failed)?;
+        engine.record_evidence(id, FaultState::Verified, nodes, evidence);
+
+        // All nodes must respond at once, because a controller may replace a pod twice.
+        let left = Ms::from(deadline.saturating_duration_since(Instant::now()));
+        let all = poll_probe(left, || async {
+            let mut evidence = Vec::new();
+            for (node, before) in nodes.iter().zip(&before) {
+                evidence.extend(prober.check_rolled_out(node, before, version).await?);
+            }
+            Ok(evidence)
+        });
+        let evidence = all.await.map_err(failed)?;
+        self.ops
+            .objects
+            .iter()
+            .for_each(|objects| objects.set_replacing(nodes, false));
+        engine.record_fault(id, FaultState::Reverted, nodes, "");
+        engine.record_evidence(id, FaultState::RevertVerified, nodes, evidence);
+        Ok(())
+    }
+
+    /// Makes a change, and waits until `nodes` have pods that respond.
+    async fn add_pods(&self, nodes: &[NodeName], change: &StepChange) -> Result<(), StepFailure> {
+        let expected = format!("{} get pods that respond within {}", nodes.join(", "), change.within);
+        self.make_change(change, nodes).await?;
+        let responses = (nodes.iter()).map(|node| self.faults.prober.wait_for_rpc(node, change.within, |_| {}));
+        let responded = try_join_all(Vec::from_iter(responses)).await;
+        responded.map_err(|failure| rollout_failure(expected, &failure))?;
+        self.ops
+            .objects
+            .iter()
+            .for_each(|objects| objects.set_replacing(nodes, false));
+        self.faults.set_present(nodes, true);
+        Ok(())
+    }
+
+    /// Makes a change, and waits until the processes of the fault's targets are gone.
+    async fn remove_pods(&self, fault: &Fault, change: &StepChange) -> Result<(), StepFailure> {
+        let (engine, prober, id, nodes) = (&self.engine, &self.faults.prober, &fault.id, fault.targets.nodes());
+        let expected = format!("the pods of {} are gone within {}", nodes.join(", "), change.within);
+        engine.record_fault(id, FaultState::Planned, nodes, "");
+        self.faults.set_present(nodes, false);
+        self.make_change(change, nodes).await?;
+        engine.record_fault(id, FaultState::Injected, nodes, "");
+        let gone = (nodes.iter()).map(|node| poll_probe(change.within, move || prober.check_gone(node, None)));
+        let gone = try_join_all(Vec::from_iter(gone)).await;
+        let evidence = gone.map_err(|failure| rollout_failure(expected, &failure))?;
+        engine.record_evidence(id, FaultState::Verified, nodes, evidence.concat());
+        Ok(())
+    }
+
+    /// Runs an `expect.resource` step: reads the object as often as the step's window requires.
+    pub(super) async fn check_resource(
+        self: &Arc<Self>,
+        step: usize,
+        check: &ResourceCheck,
+    ) -> Result<(), StepFailure> {
+        let variables = self.variables();
+        let render = || {
+            Ok::<_, trialnet_model::error::BoxError>(ResourceCheck {
+                object: variables.render(&check.object)?,
+                pointer: variables.render(&check.pointer)?,
+                predicate: *render_predicate(&check.predicate, &variables)?,
+                window: check.window,
+            })
+        };
+        let invalid = |error| StepFailure::infra(InfraCode::Render, format!("a valid test that {check}"), error);
+        let (network, check) = (Arc::clone(self), Arc::new(render().map_err(invalid)?));
+        let (window, expected) = (check.window, check.to_string());
+        let attempt = move || {
+            let (network, check) = (Arc::clone(&network), Arc::clone(&check));
+            async move {
+                let object = async { network.ops.objects()?.read(&check.object).await }.await;
+                let object = object.map_err(|error| StepFailure::infra(error.code(), check.to_string(), error))?;
+                let tested = test_field(object.as_ref(), &check.pointer, &check.predicate, window);
+                tested.map_err(|observed| StepFailure::unmet("expect/resource", check.to_string(), observed))
+            }
+        };
+        let late = |observed: Option<String>| match observed {
+            Some(observed) => StepFailure::unmet("expect/resource", expected, observed),
+            None => StepFailure::infra(InfraCode::ClusterBusy, expected, "the API server has not responded"),
+        };
+        self.check_in_window(step, window, attempt, late).await
+    }
+}
+
+/// Returns the failure of a step whose pods did not change as declared. It is trialnet's if the probe was inconclusive.
+fn rollout_failure(expected: String, failure: &ProbeFailure) -> StepFailure {
+    match failure.state() {
+        Some(_) => StepFailure::unmet("expect/rollout", expected, failure),
+        None => StepFailure::infra(InfraCode::FaultFailed, expected, failure),
+    }
+}
+
+/// Tests the field of `object` at `pointer`, and describes it if it fails the step. A missing field fails even `never`,
+/// so that a misspelled pointer cannot pass.
+fn test_field(object: Option<&Value>, pointer: &str, predicate: &Predicate, window: Window) -> Result<(), String> {
+    match select_value(object.ok_or("the object does not exist")?, pointer) {
+        Reading::Value(value) | Reading::Counter(value) => match predicate.test(&value) {
+            Some(holds) if holds != (window == Window::Never) => Ok(()),
+            Some(_) => Err(format!("{:.300}", value.to_string())),
+            None => Err(format!("{:.300}, which is not a number", value.to_string())),
+        },
+        Reading::Missing(reason) | Reading::Failed(_, reason) => Err(reason),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_field_is_tested_in_each_window_and_a_missing_one_never_passes() {
+        let object = json!({ "status": { "ready": 3, "phase": "Complete" } });
+        let predicate = Predicate {
+            at_least: Some(3.into()),
+            ..Predicate::default()
+        };
+        let test = |object, pointer, window| test_field(object, pointer, &predicate, window);
+        assert_eq!(test(Some(&object), "/status/ready", Window::Now), Ok(()));
+        assert_eq!(test(Some(&object), "/status/ready", Window::Never), Err("3".into()));
+        let low = json!({ "ready": 2 });
+        assert_eq!(test(Some(&low), "/ready", Window::Now), Err("2".into()));
+        assert_eq!(test(Some(&low), "/ready", Window::Never), Ok(()));
+        for window in [Window::Now, Window::Never] {
+            assert!(test(Some(&object), "/status/redy", window).is_err());
+            assert!(test(Some(&object), "/status/phase", window).is_err());
+            assert!(test(None, "/status/ready", window).is_err());
+        }
+    }
+}

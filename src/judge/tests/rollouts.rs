@@ -1,0 +1,59 @@
+//! Rollouts, in which a controller replaces pods.
+
+use super::*;
+
+const DOWN: Mode = Mode::Unreachable(RpcFailure::Refused);
+
+/// Returns a plan of seven validators whose only step is a rollout of the first three.
+fn rollout_plan(max_unavailable: usize) -> (Plan, usize) {
+    let mut plan = plan(7);
+    let restart = Disruption::Process(trialnet_model::ProcessAction::Restart);
+    let step = plan.with_fault("rollout", restart, &[0, 1, 2], FaultDuration::Immediate);
+    plan.fault_mut(step).max_unavailable = Some(max_unavailable);
+    (plan, step)
+}
+
+/// Runs a rollout in which each batch of nodes is in `mode` for 3 s.
+fn roll_out(sim: &mut Sim, step: usize, mode: Mode, batches: &[&[usize]]) -> Report {
+    sim.run(1000);
+    sim.began(step);
+    for state in [FaultState::Planned, FaultState::Injected, FaultState::Verified] {
+        sim.fault("rollout", state);
+    }
+    for batch in batches {
+        batch.iter().for_each(|i| sim.mode[*i] = mode);
+        sim.run(3000);
+        batch.iter().for_each(|i| sim.mode[*i] = Mode::Follows);
+    }
+    sim.run(1000);
+    sim.revert("rollout");
+    sim.ended(step);
+    sim.run(3000);
+    sim.finish()
+}
+
+#[test]
+fn a_rollout_within_its_limit_passes() {
+    for (limit, batches) in [(1, &[&[0][..], &[1], &[2]][..]), (2, &[&[0, 1], &[2]])] {
+        let (plan, step) = rollout_plan(limit);
+        assert_passed(&roll_out(&mut Sim::up(&plan), step, DOWN, batches));
+    }
+}
+
+#[test]
+fn a_rollout_beyond_its_limit_fails_and_names_the_nodes() {
+    let (plan, step) = rollout_plan(1);
+    let report = roll_out(&mut Sim::up(&plan), step, DOWN, &[&[0], &[1, 2]]);
+    let finding = assert_only_finding(&report, "expect/max-unavailable", Class::Expectation, None);
+    assert!(finding.observed.starts_with("validator-1"), "{finding:?}");
+    assert!(finding.observed.contains("validator-2"), "{finding:?}");
+}
+
+#[test]
+fn a_lost_port_forward_does_not_make_a_node_unavailable() {
+    let (plan, step) = rollout_plan(1);
+    let lost = Mode::Unreachable(RpcFailure::PortForward);
+    let report = roll_out(&mut Sim::up(&plan), step, lost, &[&[0, 1, 2]]);
+    let mut codes = report.findings.iter().map(|finding| &finding.code);
+    assert!(codes.all(|code| code != "expect/max-unavailable"), "{report:#?}");
+}

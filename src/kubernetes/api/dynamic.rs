@@ -1,0 +1,197 @@
+//! Reads and changes objects of any kind, including custom resources, with the help of the API server's discovery.
+
+use kube::api::{GetParams, Patch, PatchParams};
+use kube::core::{ApiResource, GroupVersion, Request as Path};
+use kube::discovery::{ApiCapabilities, Discovery, Scope};
+use serde_json::Value;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+
+use super::failure::{Operation, Verb};
+use super::{Api, Manifest, TOTAL_TIMEOUT, if_found};
+use crate::objects::MANAGER;
+use crate::provider::with_retries;
+
+/// The kinds of object that a cluster serves.
+pub(crate) struct Kinds(Discovery);
+
+impl Kinds {
+    /// Asks the API server for its kinds.
+    pub(crate) async fn discover(api: &Api) -> Result<Self, InfraError> {
+        let found = with_retries(TOTAL_TIMEOUT, || Discovery::new(api.client().clone()).run_aggregated()).await;
+        let failure = "cannot list the kinds of object that the cluster serves";
+        found.map(Self).context(InfraCode::ClusterBusy, failure)
+    }
+
+    /// Parses YAML documents as objects in `namespace`.
+    ///
+    /// # Errors
+    /// If the text is invalid, the cluster lacks a kind, or an object would be outside the namespace and so outlive it.
+    pub(crate) fn parse(&self, text: &str, namespace: &str) -> Result<Vec<Manifest>, InfraError> {
+        let options = serde_saphyr::options! { with_snippet: false };
+        let documents = serde_saphyr::from_multiple_with_options::<Value>(text, options);
+        let documents = documents.context(InfraCode::ObjectInvalid, "a rendered manifest is not valid YAML")?;
+        let objects = documents.into_iter().filter(|document| !document.is_null());
+        objects.map(|value| self.to_manifest(value, namespace)).collect()
+    }
+
+    fn to_manifest(&self, mut value: Value, namespace: &str) -> Result<Manifest, InfraError> {
+        let invalid = |message: String| InfraError::new(InfraCode::ObjectInvalid, message);
+        let fields = [&value["apiVersion"], &value["kind"], &value["metadata"]["name"]].map(Value::as_str);
+        let [Some(version), Some(kind), Some(name)] = fields else {
+            let start = format!("{:.60}", value.to_string());
+            return Err(invalid(format!(
+                "a manifest lacks `apiVersion`, `kind` or `metadata.name`: {start}"
+            )));
+        };
+        let group_version = version.parse::<GroupVersion>().ok();
+        let found = group_version.and_then(|parsed| self.0.resolve_gvk(&parsed.with_kind(kind)));
+        let resource = require_namespaced(found, &format!("{kind} in {version}"))?;
+        if let Some(other) = value["metadata"]["namespace"].as_str().filter(|own| *own != namespace) {
+            let error = invalid(format!(
+                "{kind} {name} names the namespace {other}, which trialnet would not remove"
+            ));
+            return Err(error.with_help("remove `metadata.namespace`; the objects go into the run's namespace"));
+        }
+        value["metadata"]["namespace"] = namespace.into();
+        Ok(Manifest { resource, value })
+    }
+
+    /// Splits `KIND/NAME`, and finds the kind. As for kubectl, it may be plural and may end with `.GROUP`.
+    pub(crate) fn resolve<'a>(&self, object: &'a str) -> Result<(ApiResource, &'a str), InfraError> {
+        let (kind, name) = object.split_once('/').unwrap_or((object, ""));
+        let (short, group) = kind
+            .split_once('.')
+            .map_or((kind, None), |(short, group)| (short, Some(group)));
+        let groups = self.0.groups_alphabetical().into_iter();
+        let groups = groups.filter(|known| group.is_none_or(|group| known.name() == group));
+        let mut resources = groups.flat_map(kube::discovery::ApiGroup::resources_by_stability);
+        let found = resources.find(|(known, _)| known.kind.eq_ignore_ascii_case(short) || known.plural == short);
+        Ok((require_namespaced(found, kind)?, name))
+    }
+}
+
+/// Returns the resource that discovery has `found` for `kind`, if it is namespaced.
+fn require_namespaced(found: Option<(ApiResource, ApiCapabilities)>, kind: &str) -> Result<ApiResource, InfraError> {
+    let (code, message, help) = match found {
+        Some((resource, capabilities)) if capabilities.scope == Scope::Namespaced => return Ok(resource),
+        Some(_) => (
+            InfraCode::ObjectRefused,
+            format!("{kind} is cluster-scoped, so it would not be removed with the run's namespace"),
+            "create such objects before the run",
+        ),
+        None => (
+            InfraCode::ObjectMissing,
+            format!("the cluster has no kind {kind}"),
+            "trialnet installs neither CRDs nor operators; install them before the run",
+        ),
+    };
+    Err(InfraError::new(code, message).with_help(help))
+}
+
+impl Api {
+    /// Gets an object of any kind; `None` if it does not exist.
+    pub(crate) async fn get_any(
+        &self,
+        namespace: &str,
+        (resource, name): (ApiResource, &str),
+    ) -> Result<Option<Value>, InfraError> {
+        let operation = on_resource(Verb::Get, resource, namespace, name);
+        let request = |path: Path| path.get(name, &GetParams::default());
+        Ok(if_found(self.call(&operation, request).await)?)
+    }
+
+    /// Merges `fields` into an object. A built-in kind gets a strategic merge patch, which merges lists such as
+    /// `containers` by name; a custom resource gets a JSON merge patch, which replaces lists.
+    pub(crate) async fn patch_any(
+        &self,
+        namespace: &str,
+        (resource, name): (ApiResource, &str),
+        fields: &Value,
+    ) -> Result<(), InfraError> {
+        let is_built_in = !resource.group.contains('.') || resource.group == "networking.k8s.io";
+        let patch = match is_built_in {
+            true => Patch::Strategic(fields),
+            false => Patch::Merge(fields),
+        };
+        let params = PatchParams {
+            field_manager: Some(MANAGER.to_owned()),
+            // Otherwise a misspelled field is dropped with a warning.
+            ..PatchParams::default().validation_strict()
+        };
+        let operation = on_resource(Verb::Merge, resource, namespace, name);
+        self.call(&operation, |path| path.patch(name, &params, &patch)).await?;
+        Ok(())
+    }
+}
+
+fn on_resource<'a>(verb: Verb, resource: ApiResource, namespace: &'a str, name: &'a str) -> Operation<'a> {
+    Operation {
+        verb,
+        resource,
+        namespace: Some(namespace),
+        name,
+        node: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::mock::{MockResponse, server};
+
+    async fn kinds() -> Kinds {
+        let resource = |kind: &str, scope: &str| {
+            let plural = format!("{}s", kind.to_lowercase());
+            json!({ "resource": plural, "responseKind": { "kind": kind }, "scope": scope, "verbs": ["get"] })
+        };
+        let list = |group: &str, resources: Value| {
+            let versions = json!([{ "version": "v1", "resources": resources, "freshness": "Current" }]);
+            json!({ "items": [{ "metadata": { "name": group }, "versions": versions }] })
+        };
+        let (client, _) = server(move |request| match request.route().as_str() {
+            "GET /api" => {
+                let resources = json!([resource("Pod", "Namespaced"), resource("Namespace", "Cluster")]);
+                MockResponse::Json(200, list("", resources))
+            }
+            _ => MockResponse::Json(200, list("example.org", json!([resource("FullNode", "Namespaced")]))),
+        });
+        Kinds::discover(&Api::new(client)).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn objects_must_have_a_known_kind_and_stay_in_the_namespace() {
+        let kinds = kinds().await;
+        let object = |version: &str, kind: &str, more: &str| {
+            format!("---\napiVersion: {version}\nkind: {kind}\nmetadata: {{ name: a{more} }}\n---\n")
+        };
+        let text = object("v1", "Pod", "") + &object("example.org/v1", "FullNode", ", namespace: run");
+        let parsed = kinds.parse(&text, "run").unwrap();
+        let found: Vec<_> = parsed
+            .iter()
+            .map(|one| (&*one.resource.plural, one.namespace()))
+            .collect();
+        assert_eq!(found, [("pods", Some("run")), ("fullnodes", Some("run"))]);
+        for (text, expected) in [
+            (object("other.org/v1", "FullNode", ""), "neither CRDs nor operators"),
+            (object("v1", "Namespace", ""), "cluster-scoped"),
+            (object("v1", "Pod", ", namespace: default"), "the namespace default"),
+            ("kind: Pod".to_owned(), "lacks `apiVersion`"),
+            ("a: [".to_owned(), "not valid YAML"),
+        ] {
+            let error = kinds.parse(&text, "run").unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_kind_is_named_as_for_kubectl() {
+        let kinds = kinds().await;
+        for object in ["fullnode/a", "FullNode/a", "fullnodes.example.org/a"] {
+            let (resource, name) = kinds.resolve(object).unwrap();
+            assert_eq!((resource.kind.as_str(), name), ("FullNode", "a"));
+        }
+        assert!(kinds.resolve("fullnode.other.org/a").is_err());
+    }
+}

@@ -1,0 +1,189 @@
+//! The groups that the user's own objects deploy in the run's namespace.
+//!
+//! Each of their nodes has a Service, which exists before its pod so that peers know its address. The pod watch assigns
+//! the pods to the nodes, and [`label_pods`] gives each pod the label that its Service selects.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1;
+use kube::ResourceExt as _;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use trialnet_engine::backend::{NodeOps, Objects, async_trait};
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::objects::{Change, DeployedGroup};
+use trialnet_model::spec::Addresses;
+use trialnet_model::{Ms, NodeName, labels};
+
+use crate::api::watch::{NamespaceView, Pod, PodGroup};
+use crate::attach::AttachedNetwork;
+use crate::objects::{self, MANAGED_BY, MANAGER, NODE};
+use crate::router::Router;
+use crate::run::{Environment, RunPods};
+
+/// How long a group may be without any pod after its objects were created, before that is an error.
+const FIRST_POD_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Creates the namespace and every node's Service, and makes the nodes dial the Services instead of link proxies.
+pub(super) async fn reserve_services(env: &Environment, addresses: &mut Addresses) -> Result<(), InfraError> {
+    let (options, _) = env.object_options(&[], &[]).await?;
+    let mut manifests = objects::shared(&options);
+    for (name, node) in &addresses.nodes {
+        let ports = node.ports.iter().map(|(port, number)| (port.as_str(), *number));
+        manifests.extend(objects::node_service(name, ports.collect(), &options));
+    }
+    env.api.apply(&manifests).await?;
+    let services: Vec<v1::Service> = env.api.list(Some(&env.namespace), NODE).await?;
+    let cluster_ip = |service: &v1::Service| service.spec.as_ref()?.cluster_ip.as_ref()?.parse().ok();
+    let ips: BTreeMap<NodeName, IpAddr> = (services.iter())
+        .filter_map(|service| Some((service.name_any(), cluster_ip(service)?)))
+        .collect();
+    for (name, node) in &mut addresses.nodes {
+        let direct = |(port, number): (&String, &u16)| Some((port.clone(), SocketAddr::new(*ips.get(name)?, *number)));
+        node.advertised = node.ports.iter().filter_map(direct).collect();
+    }
+    for (link, address) in &mut addresses.links {
+        let missing = || InfraError::new(InfraCode::ObjectMissing, "the node's Service has no cluster IP");
+        let direct = addresses.nodes[&link.to].advertised.get(&link.port);
+        *address = *direct.ok_or_else(|| missing().on_node(&link.to))?;
+    }
+    Ok(())
+}
+
+/// Returns the state in which the pod watch starts for a group: it waits for the pods of the first replicas.
+pub(super) fn to_pod_group(group: &DeployedGroup) -> Result<PodGroup, InfraError> {
+    // Trialnet's own pods never belong to the group, whatever its selector.
+    let selector = labels::parse(&format!("{},{MANAGED_BY}!={MANAGER}", group.selector));
+    Ok(PodGroup {
+        selector: selector.context(InfraCode::AttachPods, "invalid label selector")?,
+        nodes: group.nodes.clone(),
+        awaited: group.nodes[..group.replicas].to_vec(),
+    })
+}
+
+/// Creates the groups' objects, and waits for their pods.
+pub(super) async fn create(env: &Environment, pods: &Arc<RunPods>, changes: &[Change]) -> Result<(), InfraError> {
+    pods.spawn(label_pods(Arc::clone(pods)));
+    for change in changes {
+        env.user_objects.make(env, change).await?;
+    }
+    wait_for_pods(env, pods).await
+}
+
+/// Adds to the operations on trialnet's `own` pods those on the namespace's objects, and on the groups' `attached` pods.
+pub(super) fn add_to(own: NodeOps, env: &Arc<Environment>, attached: Option<Arc<AttachedNetwork>>) -> NodeOps {
+    let mut ops = own.clone();
+    if let Some(attached) = attached.clone() {
+        let nodes = env.options.settings.deployed.iter().flat_map(|group| &group.nodes);
+        let indices = nodes.map(|node| (node.clone(), 1)).collect();
+        ops = NodeOps {
+            // The node agents apply link faults to all pods at once.
+            links: Arc::clone(&own.links),
+            ..Router::combine(vec![own, attached.start()], indices)
+        };
+    }
+    let env = Arc::clone(env);
+    ops.objects = Some(Arc::new(NamespaceObjects { env, attached }));
+    ops
+}
+
+/// Gives each pod that runs a deployed node the node's label. Never returns.
+async fn label_pods(pods: Arc<RunPods>) {
+    let mut watcher = pods.watcher.clone();
+    loop {
+        let lacks_label = |pod: &&Pod| pod.is_live() && pod.node.is_some() && pod.labels.get(NODE) != pod.node.as_ref();
+        let unlabeled: Vec<Pod> = watcher.with_view(|view| view.pods.values().filter(lacks_label).cloned().collect());
+        for pod in unlabeled {
+            let patch = json!({ "metadata": { "uid": pod.uid, "labels": { NODE: pod.node } } });
+            // A conflict means that the pod was replaced, and other transient failures are retried in the next pass.
+            if let Err(failure) = pods
+                .api
+                .merge::<v1::Pod>(Some(&pods.namespace), &pod.name, &patch)
+                .await
+                && !failure.cause.is_transient()
+                && watcher
+                    .get(&pod.name)
+                    .is_some_and(|now| now.uid == pod.uid && now.is_live())
+            {
+                pods.record(InfraError::from(failure));
+                return std::future::pending().await;
+            }
+        }
+        watcher.tick().await;
+    }
+}
+
+/// Waits until the first replicas of each group have running pods. Fails early if a pod cannot run, if a group has too
+/// many pods, or if it gets none.
+async fn wait_for_pods(env: &Environment, pods: &RunPods) -> Result<(), InfraError> {
+    let (mut watcher, begun) = (pods.watcher.clone(), Instant::now());
+    loop {
+        let mut is_ready = true;
+        for (index, group) in env.options.settings.deployed.iter().enumerate() {
+            let (found, error) = watcher.with_view(|view| {
+                let found: Vec<Pod> = view.pods_in(&view.groups[index]).cloned().collect();
+                let error = found.iter().find_map(|pod| view.diagnose_pod(pod, Instant::now()));
+                (found, error)
+            });
+            if let Some(error) = error {
+                return Err(env.explain(None, error).await);
+            }
+            let has_none = found.is_empty() && group.replicas > 0 && begun.elapsed() > FIRST_POD_TIMEOUT;
+            if has_none || found.len() > group.replicas {
+                return Err(watcher.with_view(|view| count_mismatch(view, group, found.len())));
+            }
+            let is_running = |pod: &Pod| pod.is_running() && pod.labels.contains_key(NODE);
+            is_ready &= found.len() == group.replicas && found.iter().all(is_running);
+        }
+        if is_ready {
+            return Ok(());
+        }
+        watcher.tick().await;
+    }
+}
+
+/// Builds the error for a group whose selector matches `found` pods, which is not its number of replicas.
+fn count_mismatch(view: &NamespaceView, group: &DeployedGroup, found: usize) -> InfraError {
+    let DeployedGroup { name, selector, .. } = group;
+    let needed = trialnet_model::count(group.replicas, "pod");
+    let message = format!("the group {name} needs {needed} matching {selector}");
+    if found > 0 {
+        let error = InfraError::new(InfraCode::AttachPods, format!("{message}, but has {found}"));
+        return error.with_help("change `count`, the selector, or the number of replicas in the objects");
+    }
+    let message = format!("{message}, but has none after {}", Ms::from(FIRST_POD_TIMEOUT));
+    let others = view.pods.values().filter(|pod| !pod.labels.contains_key(objects::RUN));
+    let others: Vec<String> = others.map(|pod| pod.name.clone()).collect();
+    let cause = match view.events.iter().rfind(|event| event.warning && event.kind != "Pod") {
+        Some(event) => format!("{} {} reports: {}", event.kind, event.name, event.message),
+        None if others.is_empty() => "if a custom resource defines the pods, check that its operator runs".to_owned(),
+        None => format!("the selector does not match {}", trialnet_model::list(&others, 4)),
+    };
+    InfraError::new(InfraCode::AttachPods, format!("{message}: {cause}"))
+}
+
+/// The objects in the namespace of a network that trialnet has deployed.
+struct NamespaceObjects {
+    env: Arc<Environment>,
+    /// The nodes of the deployed groups; `None` if there are no such groups.
+    attached: Option<Arc<AttachedNetwork>>,
+}
+
+#[async_trait]
+impl Objects for NamespaceObjects {
+    async fn read(&self, object: &str) -> Result<Option<Value>, InfraError> {
+        self.env.user_objects.read(object).await
+    }
+
+    async fn change(&self, change: &Change) -> Result<(), InfraError> {
+        self.env.user_objects.check(&self.env, change).await?;
+        self.env.user_objects.make(&self.env, change).await
+    }
+
+    fn set_replacing(&self, nodes: &[NodeName], is_replacing: bool) {
+        (self.attached.iter()).for_each(|attached| attached.set_replacing(nodes, is_replacing));
+    }
+}

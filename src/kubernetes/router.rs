@@ -1,0 +1,188 @@
+//! Combines the operations of several backends, each of which has some of a network's nodes.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use futures::future::{join_all, try_join_all};
+use itertools::Itertools as _;
+use trialnet_agent::proxy::unknown_link;
+use trialnet_chain::endpoint::Endpoint;
+use trialnet_engine::backend::{LinkState, Links, NodeOps, Nodes, Pods, ProcessOp, Stressors, Volumes, async_trait};
+use trialnet_model::command::{Exec, ExecOutput};
+use trialnet_model::error::InfraError;
+use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};
+use trialnet_model::process::{NodeState, Replacement, StressEvidence};
+use trialnet_model::traffic::Traffic;
+use trialnet_model::volume::{Damage, Digest, SnapshotOp};
+use trialnet_model::{NodeName, Removal, Stress};
+
+/// Passes each operation on a node to the backend that has the node.
+pub(crate) struct Router {
+    /// The first backend also performs the operations that concern no node.
+    backends: Vec<NodeOps>,
+    /// The index of each node's backend; 0 for a node that is not listed.
+    indices: BTreeMap<NodeName, usize>,
+}
+
+impl Router {
+    /// Returns the operations on the nodes of all `backends`, which must not be empty. A link belongs to the backend of
+    /// the node that dials it.
+    pub(crate) fn combine(backends: Vec<NodeOps>, indices: BTreeMap<NodeName, usize>) -> NodeOps {
+        let first = backends[0].clone();
+        let this = Arc::new(Self { backends, indices });
+        NodeOps {
+            nodes: this.clone(),
+            links: this.clone(),
+            volumes: Some(this.clone()),
+            stressors: Some(this.clone()),
+            pods: Some(this),
+            ..first
+        }
+    }
+
+    fn index_of(&self, node: &str) -> usize {
+        self.indices.get(node).copied().unwrap_or(0)
+    }
+
+    fn of(&self, node: &str) -> &NodeOps {
+        &self.backends[self.index_of(node)]
+    }
+}
+
+#[async_trait]
+impl Nodes for Router {
+    async fn control(&self, node: &str, op: ProcessOp<'_>) -> Result<(), InfraError> {
+        self.of(node).nodes.control(node, op).await
+    }
+
+    async fn state(&self, node: &str) -> Result<NodeState, InfraError> {
+        self.of(node).nodes.state(node).await
+    }
+
+    fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError> {
+        self.of(node).nodes.endpoint(node, port)
+    }
+
+    fn domain(&self) -> Option<String> {
+        self.backends[0].nodes.domain()
+    }
+
+    fn log(&self, node: &str, component: &str) -> PathBuf {
+        self.of(node).nodes.log(node, component)
+    }
+
+    async fn sync_logs(&self, node: &str) -> Result<(), InfraError> {
+        self.of(node).nodes.sync_logs(node).await
+    }
+
+    async fn exec(&self, node: &str, component: &str, exec: &Exec) -> Result<ExecOutput, InfraError> {
+        self.of(node).nodes.exec(node, component, exec).await
+    }
+
+    async fn exec_on_host(&self, exec: &Exec, directory: &Path) -> Result<ExecOutput, InfraError> {
+        self.backends[0].nodes.exec_on_host(exec, directory).await
+    }
+
+    async fn renew_leases(&self) -> Result<(), InfraError> {
+        let renewals = self.backends.iter().map(|backend| backend.nodes.renew_leases());
+        join_all(renewals.collect_vec()).await.into_iter().collect()
+    }
+}
+
+#[async_trait]
+impl Links for Router {
+    async fn set_links(&self, state: &LinkState) -> Result<(), InfraError> {
+        // Update every backend even if one fails, so that the others do not keep a fault.
+        let updates = self.backends.iter().map(|backend| backend.links.set_links(state));
+        join_all(updates.collect_vec()).await.into_iter().collect()
+    }
+
+    async fn probe_links(&self, links: &[LinkId], options: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
+        let by_backend = links
+            .iter()
+            .cloned()
+            .into_group_map_by(|link| self.index_of(&link.from));
+        let probes =
+            (by_backend.iter()).map(|(index, own)| self.backends[*index].links.probe_links(own, options.clone()));
+        let evidence = try_join_all(probes.collect_vec()).await?.into_iter().flatten();
+        order_evidence(links, evidence)
+    }
+
+    async fn probe_packets(
+        &self,
+        pairs: &[(NodeName, NodeName)],
+        burst: ProbeBurst,
+    ) -> Result<Vec<PacketEvidence>, InfraError> {
+        self.backends[0].links.probe_packets(pairs, burst).await
+    }
+
+    async fn probe_traffic(&self, nodes: &[NodeName]) -> Result<Option<Traffic>, InfraError> {
+        let probes = self.backends.iter().map(|backend| backend.links.probe_traffic(nodes));
+        let mut all = Traffic::default();
+        for traffic in try_join_all(probes.collect_vec()).await? {
+            let Some(traffic) = traffic else { return Ok(None) };
+            all.proxied.extend(traffic.proxied);
+            all.bypasses.extend(traffic.bypasses);
+        }
+        Ok(Some(all))
+    }
+}
+
+/// Returns the `evidence` for each of `links`, in their order. A link may be listed more than once.
+pub(crate) fn order_evidence(
+    links: &[LinkId],
+    evidence: impl Iterator<Item = LinkEvidence>,
+) -> Result<Vec<LinkEvidence>, InfraError> {
+    let mut by_link = evidence.into_group_map_by(|evidence| evidence.link.clone());
+    let take = |link: &LinkId| {
+        let evidence = by_link.get_mut(link).and_then(Vec::pop);
+        evidence.ok_or_else(|| unknown_link(link))
+    };
+    links.iter().map(take).collect()
+}
+
+#[async_trait]
+impl Volumes for Router {
+    async fn wipe(&self, node: &str, keep: &[String]) -> Result<(), InfraError> {
+        self.of(node).volumes()?.wipe(node, keep).await
+    }
+
+    async fn corrupt(&self, node: &str, damages: &[Damage]) -> Result<(), InfraError> {
+        self.of(node).volumes()?.corrupt(node, damages).await
+    }
+
+    async fn copy(&self, node: &str, op: &SnapshotOp) -> Result<(), InfraError> {
+        self.of(node).volumes()?.copy(node, op).await
+    }
+
+    async fn read(&self, node: &str, file: &str) -> Result<String, InfraError> {
+        self.of(node).volumes()?.read(node, file).await
+    }
+
+    async fn digests(&self, node: &str, pattern: &str) -> Result<Vec<Digest>, InfraError> {
+        self.of(node).volumes()?.digests(node, pattern).await
+    }
+}
+
+#[async_trait]
+impl Stressors for Router {
+    async fn set_stressors(&self, node: &str, stressors: &BTreeMap<String, Stress>) -> Result<(), InfraError> {
+        self.of(node).stressors()?.set_stressors(node, stressors).await
+    }
+
+    async fn probe_stress(&self, node: &str, fault: &str) -> Result<Vec<StressEvidence>, InfraError> {
+        self.of(node).stressors()?.probe_stress(node, fault).await
+    }
+}
+
+#[async_trait]
+impl Pods for Router {
+    async fn remove_pod(&self, node: &str, removal: Removal) -> Result<(), InfraError> {
+        self.of(node).pods()?.remove_pod(node, removal).await
+    }
+
+    async fn wait_for_replacement(&self, node: &str) -> Result<Replacement, InfraError> {
+        self.of(node).pods()?.wait_for_replacement(node).await
+    }
+}

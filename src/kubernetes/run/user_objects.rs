@@ -1,0 +1,126 @@
+//! Creates, changes and reads the user's own objects in a run's namespace: manifests, Helm releases and patches.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::sync::OnceCell;
+use trialnet_engine::backend::{Objects, async_trait};
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::objects::Change;
+
+use super::Environment;
+use crate::api::Api;
+use crate::api::dynamic::Kinds;
+use crate::command::Invocation;
+
+/// The time that `helm` gets beyond its own timeout, so that it reports the cause itself.
+const HELM_SLACK: Duration = Duration::from_secs(30);
+
+/// Access to the objects of any kind in a namespace.
+pub(crate) struct UserObjects {
+    api: Api,
+    namespace: String,
+    kinds: OnceCell<Kinds>,
+}
+
+impl UserObjects {
+    pub(crate) fn new(api: &Api, namespace: &str) -> Self {
+        Self {
+            api: api.clone(),
+            namespace: namespace.to_owned(),
+            kinds: OnceCell::new(),
+        }
+    }
+
+    async fn kinds(&self) -> Result<&Kinds, InfraError> {
+        self.kinds
+            .get_or_try_init(|| Box::pin(Kinds::discover(&self.api)))
+            .await
+    }
+
+    /// Checks that the cluster knows the kinds of a change's objects, and that they all belong in the namespace.
+    pub(crate) async fn check(&self, env: &Environment, change: &Change) -> Result<(), InfraError> {
+        let texts = match change {
+            Change::Apply(texts) => texts.clone(),
+            Change::Patch { .. } => Vec::new(),
+            Change::Release { name, chart, values } => {
+                let output = run_helm(env, (name, chart), values, &["--dry-run=server", "--output=json"]).await?;
+                let release: Value = serde_json::from_str(&output).context(InfraCode::Helm, "helm printed no JSON")?;
+                let parts = release["hooks"].as_array().into_iter().flatten().chain([&release]);
+                let texts = parts.filter_map(|part| part["manifest"].as_str());
+                texts.map(str::to_owned).collect()
+            }
+        };
+        let kinds = self.kinds().await?;
+        (texts.iter()).try_for_each(|text| kinds.parse(text, &self.namespace).map(drop))
+    }
+
+    /// Makes a change that has passed [`Self::check`].
+    pub(crate) async fn make(&self, env: &Environment, change: &Change) -> Result<(), InfraError> {
+        match change {
+            Change::Apply(texts) => {
+                let kinds = self.kinds().await?;
+                let parsed = texts.iter().map(|text| kinds.parse(text, &self.namespace));
+                let objects = parsed.collect::<Result<Vec<_>, _>>()?.concat();
+                self.api.apply(&objects).await
+            }
+            Change::Patch { object, fields } => {
+                let object = self.kinds().await?.resolve(object)?;
+                self.api.patch_any(&self.namespace, object, fields).await
+            }
+            Change::Release { name, chart, values } => run_helm(env, (name, chart), values, &[]).await.map(drop),
+        }
+    }
+}
+
+/// Read-only access, for a namespace that trialnet does not own.
+#[async_trait]
+impl Objects for UserObjects {
+    async fn read(&self, object: &str) -> Result<Option<Value>, InfraError> {
+        let object = self.kinds().await?.resolve(object)?;
+        self.api.get_any(&self.namespace, object).await
+    }
+}
+
+/// Installs or upgrades a Helm release in the run's namespace, and returns what `helm` printed.
+async fn run_helm(
+    env: &Environment,
+    (release, chart): (&str, &str),
+    values: &Value,
+    more: &[&str],
+) -> Result<String, InfraError> {
+    let (cluster, timeout) = (&env.cluster, env.options.start.duration());
+    let kubeconfig = (cluster.kubeconfig.iter()).map(|path| format!("--kubeconfig={}", path.display()));
+    let mut flags: Vec<String> = kubeconfig.collect();
+    flags.extend([
+        format!("--kube-context={}", cluster.context),
+        format!("--namespace={}", env.namespace),
+        format!("--timeout={}s", timeout.as_secs()),
+    ]);
+    // CRDs are cluster-scoped, so they would outlive the run.
+    let mut args = vec![
+        "upgrade",
+        "--install",
+        release,
+        chart,
+        "--reuse-values",
+        "--skip-crds",
+        "--values=-",
+    ];
+    args.extend(flags.iter().map(String::as_str).chain(more.iter().copied()));
+    let values = values.to_string();
+    let helm = Invocation::new("helm", &args, timeout + HELM_SLACK).for_run(&env.options.run_id);
+    let helm = helm.with_stdin(move |mut stdin| stdin.write_all(values.as_bytes()));
+    helm.output().await.map_err(|error| {
+        // The command line is long, and would push the cause out of the finding.
+        let cause = match error.stderr.rfind("Error: ") {
+            Some(start) => error.stderr[start + "Error: ".len()..].to_owned(),
+            None => error.to_string(),
+        };
+        InfraError::new(
+            InfraCode::Helm,
+            format!("helm cannot deploy the release {release}: {cause}"),
+        )
+    })
+}
