@@ -57,7 +57,12 @@ pub trait Deployer: Send + Sync {
         Err(unsupported("build images"))
     }
 
-    /// Checks a rendered change that creates the objects of a deployed group, and makes `apply` perform it.
+    /// Checks that the cluster knows the kinds of a rendered change's objects, and that they belong in the namespace.
+    async fn check_objects(&self, _change: &Change) -> Result<(), InfraError> {
+        Ok(())
+    }
+
+    /// Makes `apply` perform a rendered change that creates the objects of a deployed group.
     async fn add_objects(&self, _change: &Change) -> Result<(), InfraError> {
         Err(unsupported("create Kubernetes objects"))
     }

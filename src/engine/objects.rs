@@ -2,10 +2,10 @@
 
 use trialnet_chain::template::{NetworkVariables, RenderedGroup, Variables};
 use trialnet_chain::{Chain, JobOutputs};
-use trialnet_model::Plan;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::objects::GroupState;
+use trialnet_model::objects::{Change, GroupState};
 use trialnet_model::spec::Addresses;
+use trialnet_model::{Action, Plan};
 
 use crate::backend::Deployer;
 
@@ -32,8 +32,9 @@ impl ObjectVariables {
             groups: Vec::new(),
         };
         let deployed = &plan.kubernetes.deployed;
+        let shared = NetworkVariables::new(plan, addresses, outputs).shared;
         if deployed.is_empty() {
-            return Ok(this);
+            return this.check_steps(plan, deployer, &shared).await.map(|()| this);
         }
         let mut states: Vec<GroupState> = deployed.iter().map(|group| plan.initial_state(group)).collect();
         states.extend(plan.steps.iter().filter_map(|step| step.change.as_ref()?.group.clone()));
@@ -48,16 +49,39 @@ impl ObjectVariables {
         for ((_, group), images) in this.groups.iter_mut().zip(deployer.prepare_images(&specs).await?) {
             group.images = images;
         }
-        let shared = NetworkVariables::new(plan, addresses, outputs).shared;
         for group in deployed {
             let variables = this.add_variables(shared.clone(), Some(&plan.initial_state(group)));
             for change in &group.changes {
                 let failure = format!("cannot render the objects of the group {}", group.name);
                 let change = variables.render_change(change).context(InfraCode::Render, failure)?;
+                deployer.check_objects(&change).await?;
                 deployer.add_objects(&change).await?;
             }
         }
-        Ok(this)
+        this.check_steps(plan, deployer, &shared).await.map(|()| this)
+    }
+
+    /// Checks the kinds of the objects that the steps name, so that a missing CRD is reported before the start.
+    async fn check_steps(&self, plan: &Plan, deployer: &dyn Deployer, shared: &Variables) -> Result<(), InfraError> {
+        for step in &plan.steps {
+            let (change, state) = match (&step.action, &step.change) {
+                (Action::Resource(check), _) => {
+                    let (object, fields) = (check.object.clone(), serde_json::Value::Null);
+                    (Change::Patch { object, fields }, None)
+                }
+                // Helm can render a step's values only together with those of the installed release.
+                (_, Some(step)) if !matches!(step.change, Change::Release { .. }) => {
+                    (step.change.clone(), step.group.as_ref())
+                }
+                _ => continue,
+            };
+            // A template that uses the output of an earlier step is checked when its own step runs.
+            let Ok(change) = self.add_variables(shared.clone(), state).render_change(&change) else {
+                continue;
+            };
+            deployer.check_objects(&change).await?;
+        }
+        Ok(())
     }
 
     /// Returns `variables` with `namespace` and, if there is a group in `state`, with `group` and `version`.

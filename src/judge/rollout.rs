@@ -1,6 +1,7 @@
 //! Checks that a rollout never makes more nodes unavailable than its step allows.
 
 use trialnet_model::Ms;
+use trialnet_model::record::RpcFailure;
 
 use crate::findings::DraftFinding;
 use crate::{Judge, format_duration, join_list};
@@ -44,12 +45,17 @@ impl Judge {
         let has_other_fault = |i: usize| {
             let mut others = self.faults.iter().enumerate().filter(|(other, _)| *other != at);
             others.any(|(_, other)| {
-                other.impact.explains_rpc_failure && other.may_be_in_effect(self.now) && other.applies_to(i)
+                // A node that has responded since a fault was reverted is no longer down because of that fault.
+                let is_active = other.revert_verified.is_none() && other.may_be_in_effect(self.now);
+                other.impact.explains_rpc_failure && is_active && other.applies_to(i)
             })
         };
         let outage = |i: &usize| {
             let streak = self.nodes[*i].rpc_failure.as_ref()?;
-            let counts = !streak.cause.is_infrastructure() && !has_other_fault(*i);
+            // On an overloaded host, the polls of a healthy node time out too.
+            let is_starved =
+                streak.cause == RpcFailure::Timeout && self.starvation_delay(streak.since, MIN_OVERLAP).is_some();
+            let counts = !streak.cause.is_infrastructure() && !is_starved && !has_other_fault(*i);
             counts.then_some((*i, streak.first_seen.max(tracked.planned?), streak.last))
         };
         let outages: Vec<(usize, Ms, Ms)> = tracked.targets.iter().filter_map(outage).collect();

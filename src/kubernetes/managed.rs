@@ -179,9 +179,12 @@ impl Deployer for Kubernetes {
         Ok(specs.iter().zip(images).map(of_spec).collect())
     }
 
-    async fn add_objects(&self, change: &Change) -> Result<(), InfraError> {
+    async fn check_objects(&self, change: &Change) -> Result<(), InfraError> {
         let env = self.environment().await?;
-        env.user_objects.check(env, change).await?;
+        env.user_objects.check(env, change).await
+    }
+
+    async fn add_objects(&self, change: &Change) -> Result<(), InfraError> {
         lock(&self.0.blueprint).changes.push(change.clone());
         Ok(())
     }

@@ -21,7 +21,7 @@ impl Network {
     pub(super) async fn change_objects(self: &Arc<Self>, step: &Step, change: &StepChange) -> Result<(), StepFailure> {
         let failed = |error: InfraError| StepFailure::infra(error.code(), change.change.to_string(), error);
         match &step.action {
-            Action::Start { nodes } => self.add_pods(nodes, change).await,
+            Action::Start { nodes } => self.add_pods(step, nodes, change).await,
             Action::Fault(fault) if fault.impact().keeps_dead => self.remove_pods(fault, change).await,
             Action::Fault(fault) => {
                 let (this, own) = (Arc::clone(self), (fault.clone(), change.clone()));
@@ -97,17 +97,24 @@ impl Network {
     }
 
     /// Makes a change, and waits until `nodes` have pods that respond.
-    async fn add_pods(&self, nodes: &[NodeName], change: &StepChange) -> Result<(), StepFailure> {
+    async fn add_pods(&self, step: &Step, nodes: &[NodeName], change: &StepChange) -> Result<(), StepFailure> {
         let expected = format!("{} get pods that respond within {}", nodes.join(", "), change.within);
         self.make_change(change, nodes).await?;
         let responses = (nodes.iter()).map(|node| self.faults.prober.wait_for_rpc(node, change.within, |_| {}));
         let responded = try_join_all(Vec::from_iter(responses)).await;
-        responded.map_err(|failure| rollout_failure(expected, &failure))?;
+        let evidence = responded
+            .map_err(|failure| rollout_failure(expected, &failure))?
+            .concat();
         self.ops
             .objects
             .iter()
             .for_each(|objects| objects.set_replacing(nodes, false));
         self.faults.set_present(nodes, true);
+        for fault in find_ended_removals(&self.plan.steps, step) {
+            let (engine, id, targets) = (&self.engine, &fault.id, fault.targets.nodes());
+            engine.record_fault(id, FaultState::Reverted, targets, "");
+            engine.record_evidence(id, FaultState::RevertVerified, targets, evidence.clone());
+        }
         Ok(())
     }
 
@@ -159,6 +166,26 @@ impl Network {
         };
         self.check_in_window(step, window, attempt, late).await
     }
+}
+
+/// Returns the earlier removals of pods that end with `step`, because it adds the last of their nodes again.
+fn find_ended_removals<'a>(steps: &'a [Step], step: &Step) -> Vec<&'a Fault> {
+    let mut open: Vec<&Fault> = Vec::new();
+    for earlier in steps.iter().filter(|earlier| earlier.change.is_some()) {
+        match &earlier.action {
+            Action::Fault(fault) if fault.impact().keeps_dead => open.push(fault),
+            Action::Start { nodes } => {
+                let ends = |fault: &&Fault| fault.targets.nodes().last().is_some_and(|last| nodes.contains(last));
+                let ended;
+                (ended, open) = open.into_iter().partition(ends);
+                if earlier.index == step.index {
+                    return ended;
+                }
+            }
+            _ => {}
+        }
+    }
+    Vec::new()
 }
 
 /// Returns the failure of a step whose pods did not change as declared. It is trialnet's if the probe was inconclusive.

@@ -44,9 +44,23 @@ fn a_rollout_within_its_limit_passes() {
 fn a_rollout_beyond_its_limit_fails_and_names_the_nodes() {
     let (plan, step) = rollout_plan(1);
     let report = roll_out(&mut Sim::up(&plan), step, DOWN, &[&[0], &[1, 2]]);
-    let finding = assert_only_finding(&report, "expect/max-unavailable", Class::Expectation, None);
+    let finding = assert_only_finding(&report, "expect/max-unavailable", Class::ExpectationFailed, None);
     assert!(finding.observed.starts_with("validator-1"), "{finding:?}");
     assert!(finding.observed.contains("validator-2"), "{finding:?}");
+}
+
+#[test]
+fn a_fault_that_has_just_ended_does_not_excuse_a_rollout() {
+    let (mut plan, step) = rollout_plan(1);
+    let restart = Disruption::Process(trialnet_model::ProcessAction::Restart);
+    let earlier = plan.with_fault("earlier", restart, &[0, 1], FaultDuration::Immediate);
+    let mut sim = Sim::up(&plan);
+    sim.inject(earlier);
+    sim.revert("earlier");
+    // Without new blocks, the earlier fault's nodes never count as recovered.
+    sim.live = false;
+    let report = roll_out(&mut sim, step, DOWN, &[&[0, 1]]);
+    assert_finding(&report, "expect/max-unavailable", Class::ExpectationFailed, None);
 }
 
 #[test]

@@ -11,6 +11,19 @@ use super::{Api, Manifest, TOTAL_TIMEOUT, if_found};
 use crate::objects::MANAGER;
 use crate::provider::with_retries;
 
+/// The short names that kubectl accepts for common kinds. The discovery client does not expose them.
+const SHORT_NAMES: [(&str, &str); 9] = [
+    ("cm", "configmaps"),
+    ("deploy", "deployments"),
+    ("ds", "daemonsets"),
+    ("pdb", "poddisruptionbudgets"),
+    ("po", "pods"),
+    ("pvc", "persistentvolumeclaims"),
+    ("rs", "replicasets"),
+    ("sts", "statefulsets"),
+    ("svc", "services"),
+];
+
 /// The kinds of object that a cluster serves.
 pub(crate) struct Kinds(Discovery);
 
@@ -62,6 +75,8 @@ impl Kinds {
         let (short, group) = kind
             .split_once('.')
             .map_or((kind, None), |(short, group)| (short, Some(group)));
+        let long = SHORT_NAMES.iter().find(|(known, _)| *known == short);
+        let short = long.map_or(short, |(_, plural)| plural);
         let groups = self.0.groups_alphabetical().into_iter();
         let groups = groups.filter(|known| group.is_none_or(|group| known.name() == group));
         let mut resources = groups.flat_map(kube::discovery::ApiGroup::resources_by_stability);
@@ -192,6 +207,7 @@ mod tests {
             let (resource, name) = kinds.resolve(object).unwrap();
             assert_eq!((resource.kind.as_str(), name), ("FullNode", "a"));
         }
+        assert_eq!(kinds.resolve("po/a").unwrap().0.kind, "Pod");
         assert!(kinds.resolve("fullnode.other.org/a").is_err());
     }
 }

@@ -11,7 +11,7 @@ use trialnet_engine::backend::{LinkState, Links, NodeOps, Nodes, Pods, ProcessOp
 use trialnet_model::command::{Exec, ExecOutput};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};
-use trialnet_model::process::{NodeState, Replacement, RunState, StressEvidence};
+use trialnet_model::process::{ComponentState, NodeState, Replacement, RunState, StressEvidence};
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::spec::NodeSpec;
 use trialnet_model::sync::lock;
@@ -202,7 +202,14 @@ impl Nodes for AttachedNetwork {
     async fn state(&self, node: &str) -> Result<NodeState, InfraError> {
         let mut components = (self.pods.watcher).with_view(|view| lock(&self.containers).states(view, node));
         if components.is_empty() {
-            return Err(InfraError::new(InfraCode::Io, format!("{node} is not an attached node")).on_node(node));
+            // A node of a deployed group has no containers until its first pod exists.
+            components.push(ComponentState {
+                name: "pod".to_owned(),
+                pid: None,
+                generation: 0,
+                run: RunState::Gone,
+                container: None,
+            });
         }
         // The pod status is sufficient for processes that were never paused.
         let was_paused = lock(&self.ever_paused).contains(node);

@@ -43,7 +43,7 @@ impl UserObjects {
     pub(crate) async fn check(&self, env: &Environment, change: &Change) -> Result<(), InfraError> {
         let texts = match change {
             Change::Apply(texts) => texts.clone(),
-            Change::Patch { .. } => Vec::new(),
+            Change::Patch { object, .. } => return self.kinds().await?.resolve(object).map(drop),
             Change::Release { name, chart, values } => {
                 let output = run_helm(env, (name, chart), values, &["--dry-run=server", "--output=json"]).await?;
                 let release: Value = serde_json::from_str(&output).context(InfraCode::Helm, "helm printed no JSON")?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{
-    Action, Attach, AttachGroup, Kubernetes, LinkFaults, MAX_API_OUTAGE, Ms, ObserveFrom, PullSecret, Resources,
+    Action, Attach, AttachGroup, Kubernetes, LinkFaults, MAX_API_OUTAGE, Ms, ObserveFrom, PullSecret, Resources, Step,
     SyncMode, labels,
 };
 
@@ -294,7 +294,12 @@ impl Checker<'_> {
         };
         let plan = &self.plan;
         let syncs_state = plan.network.nodes.iter().any(|node| node.sync == SyncMode::State);
+        let uses_objects = |step: &Step| step.change.is_some() || matches!(step.action, Action::Resource(_));
         let features = [
+            (
+                plan.steps.iter().any(uses_objects),
+                "`apply`, `patch` or `expect.resource`",
+            ),
             (!self.networks.all.is_empty(), "`[networks]`"),
             (!plan.kubernetes.deployed.is_empty(), "a group with `deploy`"),
             (!plan.services.is_empty(), "`[services]`"),

@@ -206,7 +206,7 @@ impl Checker<'_> {
         };
         let manifests = apply.and_then(|apply| apply.manifests.as_ref());
         let change = match patch {
-            Some(patch) => self.patch(ctx, patch, group.as_ref())?,
+            Some(patch) => self.patch(ctx, patch, group.as_ref(), state.as_ref())?,
             None => Change::Apply(raw::values(Some(&self.read_manifests(manifests?)?))),
         };
         if let Some(variables) = self.object_variables(self.step_variables(None), state.as_ref()) {
@@ -246,11 +246,17 @@ impl Checker<'_> {
         last.cloned().unwrap_or_else(|| self.plan.initial_state(group))
     }
 
-    fn patch(&mut self, ctx: &StepContext, patch: &raw::Patch, group: Option<&DeployedGroup>) -> Option<Change> {
+    fn patch(
+        &mut self,
+        ctx: &StepContext,
+        patch: &raw::Patch,
+        group: Option<&DeployedGroup>,
+        state: Option<&GroupState>,
+    ) -> Option<Change> {
         let keys = patch.present.among(&["object", "fields", "values"]);
         match (&patch.object, &patch.fields, &patch.values) {
             (Some(object), Some(fields), None) => Some(Change::Patch {
-                object: self.object_reference(object)?,
+                object: self.object_reference(object, self.object_variables(self.step_variables(None), state))?,
                 fields: self.require_table(Some(fields))?,
             }),
             (None, None, Some(values)) if keys.len() == 1 => {
@@ -272,8 +278,11 @@ impl Checker<'_> {
     }
 
     /// Checks that `object` has the form `KIND/NAME`.
-    fn object_reference(&mut self, object: &At<String>) -> Option<String> {
-        let variables = self.step_variables(None)?;
+    fn object_reference(&mut self, object: &At<String>, variables: Option<Variables>) -> Option<String> {
+        // After an earlier problem, the group's variables are unknown.
+        let Some(variables) = variables else {
+            return Some(object.value.clone());
+        };
         let rendered = self.check_template(&object.at, variables.render(object))?;
         if (rendered.split_once('/')).is_some_and(|(kind, name)| !kind.is_empty() && !name.is_empty()) {
             return Some(object.value.clone());
@@ -361,7 +370,8 @@ impl Checker<'_> {
     pub(super) fn expect_resource(&mut self, ctx: &StepContext, keys: &At<raw::ExpectResource>) -> Option<Action> {
         self.require_capability("objects", "expect.resource", &keys.key)?;
         let (window, predicate) = (self.window(ctx, &keys.window), self.predicate(&keys.predicate)?);
-        let (object, pointer) = (self.object_reference(keys.object.as_ref()?)?, keys.pointer.as_ref()?);
+        let object = self.object_reference(keys.object.as_ref()?, self.step_variables(None))?;
+        let pointer = keys.pointer.as_ref()?;
         let rendered = self.check_template(&pointer.at, self.step_variables(None)?.render(pointer))?;
         if !rendered.starts_with('/') {
             let help = "write a JSON pointer, such as \"/status/readyReplicas\"";

@@ -43,7 +43,8 @@ kill = { nodes = ["validator-1"], method = "delete" }
 expect.recovery = { of = "deleted", within = "2m" }
 "#;
     // Two pods are replaced in half the time of four. The first has a quorum alone.
-    let network = helm_network().replace("count = 4", "count = 2\npower = [10, 1]") + "values.replicas = 2\n";
+    let network = helm_network().replace("count = 4", "count = 2\npower = [10, 1]");
+    let network = network + "values.replicas = 2\nvalues.minReadySeconds = 0\n";
     run_to(Verdict::Passed, &with_hang_guards(&(network + steps))).await;
 }
 

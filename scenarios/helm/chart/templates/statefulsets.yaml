@@ -12,8 +12,7 @@ spec:
   replicas: {{ $replicas }}
   ordinals: { start: {{ mul $set $replicas }} }
   podManagementPolicy: Parallel
-  # A new pod needs time to catch up before the next one is deleted.
-  minReadySeconds: 3
+  minReadySeconds: {{ $.Values.minReadySeconds }}
   selector:
     matchLabels: { app: {{ $.Release.Name }}, set: {{ $name }} }
   template:
