@@ -2,6 +2,7 @@
 
 mod jobs;
 mod program;
+pub(crate) mod shipped;
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ use crate::template::{NetworkVariables, OMIT, PLACEHOLDER, TemplateError, Variab
 use crate::tx::Kvstore;
 use crate::{
     Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, HOME, JobOutputs, NodeLayout,
-    Queries, Rendered, RpcFuture, Transactions, ethereum, overrides,
+    Queries, Rendered, RpcFuture, Transactions, ValidatorKey, ethereum, overrides,
 };
 
 /// The [`Chain`] implementation for the definitions that scenarios supply.
@@ -139,6 +140,9 @@ pub fn render_network(
         chain.definition(&plan.network),
         NetworkVariables::new(plan, addresses, outputs),
     );
+    if let Some((name, error)) = described.invalid_vars.first_key_value() {
+        return Err(error.of(&format!("vars.{name}")));
+    }
     let computed = chain.variables(plan, addresses, outputs)?;
     let described = described.with_all(&computed.network);
     let socket = (definition.components.iter()).find_map(|component| component.socket.as_ref());
@@ -167,6 +171,11 @@ pub fn render_network(
             overrides::apply_genesis(&mut spec, path, plan, &variables)?;
         }
         rendered.nodes.push(spec);
+        if let Some(template) = &definition.validator_id {
+            let public = variables.render(template).map_err(|error| error.of(&node.name))?;
+            let address = public.to_uppercase();
+            (rendered.keys).insert(node.name.clone(), ValidatorKey { public, address });
+        }
         for (name, port) in definition.ports() {
             let payload = match &port.handshake {
                 Some(Handshake::Rlpx) => ethereum::handshake_payload(plan.seed, &node.name),

@@ -13,6 +13,7 @@ use super::{ExternalKeys, chain_by_name};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValidatorKey {
     /// The ed25519 public key in base64. Ethereum identifies validators only by address, so there it equals `address`.
+    /// For a chain definition, it is the `validator_id`, and `address` is that ID in upper case.
     pub public: String,
     /// The address in upper-case hex: the first 20 bytes of the ed25519 key's SHA-256, or the Ethereum account.
     pub address: String,

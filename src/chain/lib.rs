@@ -266,11 +266,16 @@ pub struct NodeLayout {
 impl NodeLayout {
     /// Returns the layout of a node or a service that has these components.
     fn of(components: &[Component]) -> Self {
-        let ports = components.iter().flat_map(|component| &component.ports);
+        let ports = components.iter().flat_map(|component| {
+            component.ports.iter().map(|(name, port)| Port {
+                wildcard_bind: component.wildcard_bind,
+                ..Port::new(name.clone(), port.number)
+            })
+        });
         let sockets = components.iter().any(|component| component.socket.is_some());
         let volumes = std::iter::once(HOME).chain(sockets.then_some(SOCKETS));
         Self {
-            ports: ports.map(|(name, port)| Port::new(name.clone(), port.number)).collect(),
+            ports: ports.collect(),
             volumes: volumes.map(str::to_owned).collect(),
             components: components.iter().map(|component| component.name.clone()).collect(),
         }

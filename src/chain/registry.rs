@@ -11,6 +11,8 @@ const BUILTIN: &[&dyn Chain] = &[
     &crate::ethereum::ProofOfStake,
     &crate::ethereum::Clique,
     &crate::cosmos::CosmosSdk,
+    &crate::definition::shipped::CITA_CLOUD,
+    &crate::definition::shipped::CITA_CLOUD_RAFT,
     &crate::definition::Defined,
 ];
 

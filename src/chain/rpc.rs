@@ -22,7 +22,7 @@ pub use connection::{Client, Connection, MAX_BODY};
 pub use eth::EthClient;
 pub use grpc::select_descriptors;
 pub(crate) use query::QueryClient;
-pub use request::RenderedRequest;
+pub use request::{RESPONSE, RenderedRequest};
 use trialnet_model::Ms;
 use trialnet_model::query::{BuiltinClient, Queries};
 use trialnet_model::record::{Header, RpcFailure};
@@ -67,6 +67,12 @@ pub trait NodeClient: Send + Sync {
     /// Submits a transaction and returns its hash once the node's mempool check has accepted it. Fails with
     /// [`RpcError::Refused`] if the check rejects it.
     fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> RpcFuture<'a, String>;
+
+    /// Submits a chain definition's request to give the validator `id` this voting power, of which 0 removes it.
+    /// Returns and fails like [`Self::send_tx`].
+    fn set_validator<'a>(&'a self, _id: &'a str, _power: u64) -> RpcFuture<'a, String> {
+        Box::pin(async { Err(RpcError::unsupported("set_validator")) })
+    }
 
     /// Looks up a committed transaction by its hash. Returns `None` if the node does not know it.
     fn tx<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, Option<Committed>>;

@@ -1,14 +1,14 @@
 //! Renders the MiniJinja templates in chain definitions, services and steps. An undefined name is always an error.
 
+mod bytes;
 mod libp2p;
 mod network;
+mod tls;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Enumerator, Object, ObjectRepr, ValueKind};
 use minijinja::{Environment, Error, ErrorKind, UndefinedBehavior, Value};
@@ -213,15 +213,7 @@ fn environment(escape: fn(String) -> String) -> Environment<'static> {
         let parsed = serde_json::from_str(text).map_err(|error| invalid(&error));
         parsed.map(|json| from_json(&json))
     });
-    environment.add_filter("b64encode", |text: &str| BASE64.encode(text));
-    environment.add_filter("b64decode", move |text: &str| {
-        let bytes = BASE64.decode(text).map_err(|error| invalid(&error))?;
-        String::from_utf8(bytes).map_err(|error| invalid(&error))
-    });
-    environment.add_filter("hex", |value: Value| match value.as_i64() {
-        Some(number) => format!("{number:#x}"),
-        None => format!("0x{}", hex::encode(value.to_string())),
-    });
+    bytes::add_filters(&mut environment);
     environment.add_filter("cosmos_address", move |public_key: &str, prefix: &str| {
         let public_key = hex::decode(public_key).map_err(|error| invalid(&error));
         public_key.map(|key| crate::cosmos::bech32_address(&key, prefix))

@@ -3,11 +3,12 @@
 //! On Linux, all of 127.0.0.0/8 is local without any setup. Each run reserves a slot, which is the range 127.N.0.0/16
 //! for an N from 1 to 126. Node i (counted from 0) listens on 127.N.0.(i+1) at the chain's default ports. The proxy
 //! through which it connects to node j listens on 127.N.(i+1).(j+1), and node j advertises 127.N.(j+1).(j+1).
-//! Other systems use free ports on 127.0.0.1.
+//! A port that a node binds on all addresses gets a number of its own. Other systems use free ports on 127.0.0.1.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use trialnet_agent::proxy::{ThroughputProbe, unknown_link};
@@ -25,6 +26,11 @@ const MAX_NODES: usize = 254;
 const SLOTS_TRIED: usize = 3;
 /// The increment between candidate ports when one is in use.
 const PORT_STEP: u16 = 1000;
+/// The numbers for ports that are bound on all addresses. They lie below the kernel's range for outgoing connections,
+/// which could take a port while its node is down.
+const WILDCARD_PORTS: Range<u16> = 10_000..32_768;
+/// The distance between the first wildcard ports of two slots, so that concurrent runs choose different ones.
+const WILDCARD_PORTS_PER_SLOT: usize = 180;
 
 /// Returns the socket address of a node's port.
 pub(super) fn port_address(addresses: &Addresses, node: &str, port: &str) -> Result<SocketAddr, InfraError> {
@@ -131,7 +137,32 @@ fn in_slot(
         let ip = [127, slot, ip.octets()[3], ip.octets()[3]];
         (node.advertised).extend(node.ports.iter().map(|(name, port)| (name.clone(), (ip, *port).into())));
     }
+    let is_free = |port: &u16| {
+        !numbers.values().any(|used| used == port) && check_free((Ipv4Addr::UNSPECIFIED, *port).into()).is_ok()
+    };
+    // Consecutive slots are in use most often, and a large network needs more than the share of one.
+    let first = usize::from(slot) * 11 % 126 * WILDCARD_PORTS_PER_SLOT;
+    let candidates = WILDCARD_PORTS.cycle().skip(first).take(WILDCARD_PORTS.len());
+    assign_wildcard_ports(&mut addresses, requests, candidates.filter(is_free))?;
     Ok(addresses)
+}
+
+/// Gives each port that its node binds on all addresses the next number of `free`. Link proxies keep their numbers.
+fn assign_wildcard_ports(
+    addresses: &mut Addresses,
+    requests: &[NodeRequest],
+    mut free: impl Iterator<Item = u16>,
+) -> io::Result<()> {
+    for request in requests {
+        let Some(node) = addresses.nodes.get_mut(&request.node) else {
+            continue;
+        };
+        for port in request.ports.iter().filter(|port| port.wildcard_bind) {
+            let number = free.next().ok_or(io::ErrorKind::AddrInUse)?;
+            node.ports.insert(port.name.to_string(), number);
+        }
+    }
+    Ok(())
 }
 
 /// Lays out validated nodes and links in the loopback range 127.`slot`.0.0/16, without checking that ports are free.
@@ -291,6 +322,20 @@ mod tests {
         } else {
             assert!(number > u16::MAX - PORT_STEP, "no other number was found");
         }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn wildcard_ports_differ_between_nodes_and_from_the_proxies() {
+        let (mut requests, links) = (requests(2, 21_756), [link(0, 1), link(1, 0)]);
+        for request in &mut requests {
+            request.ports[0].wildcard_bind = true;
+        }
+        let addresses = in_slot(126, Path::new("/h"), &requests, &links, false).unwrap();
+        let numbers = |port: &str| BTreeSet::from_iter(addresses.nodes.values().map(|node| node.ports[port]));
+        assert_eq!((numbers("p2p").len(), numbers("rpc").len()), (2, 1));
+        assert!(!numbers("p2p").contains(&addresses.links[&links[0]].port()));
+        assert_eq!(addresses.nodes["n-1"].advertised["p2p"].port(), 21_756);
     }
 
     #[test]

@@ -38,6 +38,15 @@ pub struct Definition {
     pub queries: Queries,
     /// Whether the chain makes blocks only for transactions, so that trialnet must send one per block time.
     pub blocks_need_txs: bool,
+    /// Templates of the values that other templates read as `node.vars.NAME`, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub vars: BTreeMap<String, String>,
+    /// The template of the ID under which the validator set lists a node; `None` if that is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub validator_id: Option<String>,
+    /// Whether every validator has one vote, although the consensus model allows weights.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub equal_votes: bool,
 }
 
 impl Definition {
@@ -115,6 +124,9 @@ pub struct Component {
     pub env: BTreeMap<String, String>,
     /// The ports that the process listens on, by a name that is unique in the node.
     pub ports: BTreeMap<String, Port>,
+    /// Whether the process listens on all IP addresses, so that nodes on one host cannot share its port numbers.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub wildcard_bind: bool,
     /// The file name of a Unix socket that the process listens on, which is deleted before each start. The template
     /// variable `socket` is its path.
     #[serde(skip_serializing_if = "Option::is_none")]

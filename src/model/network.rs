@@ -132,10 +132,24 @@ impl Network {
         self.peer_ports.iter().map(String::as_str).chain(default).collect()
     }
 
-    /// Returns whether trialnet knows each node's consensus key. It does not for attached pods or defined chains.
+    /// Returns whether trialnet knows each node's consensus key. It does not for attached pods, or for a chain
+    /// definition without `validator_id`.
     #[must_use]
     pub fn knows_keys(&self) -> bool {
-        self.attach.is_none() && self.chain != Definition::CHAIN && self.definition.is_none()
+        let has_ids = self.definition.as_ref().map(|chain| chain.validator_id.is_some());
+        self.attach.is_none() && has_ids.unwrap_or_else(|| self.chain != Definition::CHAIN)
+    }
+
+    /// Returns whether every validator has the voting power 1.
+    #[must_use]
+    pub fn has_equal_votes(&self) -> bool {
+        self.consensus.has_equal_votes() || self.definition.as_ref().is_some_and(|chain| chain.equal_votes)
+    }
+
+    /// Returns whether the chain's definition has a request that changes the validator set.
+    #[must_use]
+    pub fn has_set_validator(&self) -> bool {
+        self.queries().is_some_and(|queries| queries.set_validator.is_some())
     }
 
     /// Returns the chain's name for messages and reports.

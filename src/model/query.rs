@@ -21,6 +21,13 @@ pub struct Request {
     /// The HTTP headers or gRPC metadata, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
+    /// The requests that are sent first, by the name of the template variable that holds each response. They have no
+    /// `with` or `transform` of their own.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub with: BTreeMap<String, Self>,
+    /// The template of a text that replaces the response, which it reads as the variable `response`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transform: Option<String>,
 }
 
 /// The protocol and the content of a [`Request`].
@@ -47,7 +54,7 @@ pub enum Operation {
     Grpc {
         /// The method, as `package.Service/Method`.
         method: String,
-        /// The request message, as JSON.
+        /// The request message, as JSON or as the text of a JSON object.
         body: Value,
         /// A `FileDescriptorSet` that defines the method, in base64; `None` to use server reflection.
         descriptors: Option<String>,
@@ -70,6 +77,8 @@ impl Request {
             port: port.to_owned(),
             tls: false,
             headers: BTreeMap::new(),
+            with: BTreeMap::new(),
+            transform: None,
         }
     }
 
@@ -144,6 +153,10 @@ pub struct Queries {
     pub send_tx: Option<SendTxQuery>,
     /// The query for the transaction with the template variable `hash`.
     pub tx: Option<TxQuery>,
+    /// The request that submits a change of the validator set, given the template variables `validator.id` and
+    /// `validator.power`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub set_validator: Option<SendTxQuery>,
 }
 
 /// The query for a block. The pointers are relative to the queried value; `null` means that there is no such block.
@@ -188,6 +201,9 @@ pub struct TxQuery {
     pub height: String,
     /// A JSON pointer to the result code, of which 0 is success; `None` if committed transactions cannot fail.
     pub code: Option<String>,
+    /// A further text in an error that means that the transaction is not committed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_found: Option<String>,
 }
 
 impl From<BuiltinClient> for Queries {

@@ -257,14 +257,17 @@ pub struct Port {
     pub name: Cow<'static, str>,
     /// The chain's default number; the backend may assign another.
     pub number: u16,
+    /// Whether the process binds the port on all IP addresses, instead of only on the node's.
+    pub wildcard_bind: bool,
 }
 
 impl Port {
-    /// Creates a named port.
+    /// Creates a named port that is bound only on the node's IP address.
     pub fn new(name: impl Into<Cow<'static, str>>, number: u16) -> Self {
         Self {
             name: name.into(),
             number,
+            wildcard_bind: false,
         }
     }
 }

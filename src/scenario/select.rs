@@ -334,7 +334,7 @@ impl Checker<'_> {
         let help = "pick a number of nodes, or list them in `nodes`";
         let message = "cannot identify the leader: the keys of attached pods are unknown";
         self.forbid_attached(&keyword.at, message, help)?;
-        self.require_known_keys(&keyword.at)?;
+        self.forbid_defined(&keyword.at, "a chain definition has no query for the leader", help)?;
         let among: Nodes = candidates.iter().copied().filter(|&i| self.powers[i] > 0).collect();
         if among.is_empty() {
             let message = "cannot pick the leader: none of the candidates is a validator";

@@ -226,6 +226,7 @@ fn shipped_scenarios_and_templates_are_valid() {
         "ethereum",
         "ethereum-clique",
         "cosmos-sdk",
+        "cita-cloud",
         "custom",
     ] {
         load(

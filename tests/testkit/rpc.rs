@@ -223,6 +223,16 @@ impl NodeClient for Rpc {
         .boxed()
     }
 
+    fn set_validator<'a>(&'a self, id: &'a str, power: u64) -> BoxFuture<'a, Result<String, RpcError>> {
+        async move {
+            if self.memory.lock().keys.is_empty() {
+                return Err(rpc_failure(RpcFailure::NotSent, "the double has no validator keys"));
+            }
+            self.send_tx(format!("val=ed25519!{id}!{power}").as_bytes()).await
+        }
+        .boxed()
+    }
+
     fn tx<'a>(&'a self, hash: &'a str) -> BoxFuture<'a, Result<Option<Committed>, RpcError>> {
         async move {
             let height = self.height().await?;

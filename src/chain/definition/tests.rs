@@ -174,3 +174,23 @@ fn a_placeholder_stands_for_each_file_that_a_job_may_output() {
     assert!(renders("keys/own") && renders("gentx/a.json"));
     assert!(!renders("keystore"));
 }
+
+#[test]
+fn vars_read_each_other_and_identify_the_validators() {
+    let render = |second: &str| {
+        let plan = network(|definition| {
+            definition.vars = [("a", "{{ node.vars.b }}-id"), ("b", second)]
+                .map(|(name, template)| (name.to_owned(), template.to_owned()))
+                .into();
+            definition.validator_id = Some("{{ nodes[node.index].vars.a }}".into());
+        });
+        render_network(&Defined, &plan, &addresses(&plan), &JobOutputs::new())
+    };
+    let key = &render("n{{ node.index }}").unwrap().keys["validator-1"];
+    assert_eq!((key.public.as_str(), key.address.as_str()), ("n1-id", "N1-ID"));
+    let cycle = render("{{ node.vars.a }}").unwrap_err().to_string();
+    assert!(
+        cycle.contains("vars.a") && cycle.contains("unknown name `b`"),
+        "{cycle}"
+    );
+}

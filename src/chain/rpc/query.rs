@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use futures::{StreamExt as _, stream};
 use serde_json::{Value, json};
-use trialnet_model::query::{BlockQuery, BuiltinClient, Queries, Query, TxQuery, ValidatorsQuery};
+use trialnet_model::query::{BlockQuery, BuiltinClient, Queries, Query, SendTxQuery, TxQuery, ValidatorsQuery};
 use trialnet_model::record::{Header, RpcFailure};
 
 use super::beacon::BeaconClient;
@@ -106,6 +106,19 @@ impl QueryClient {
         }
     }
 
+    /// Submits a transaction that is built from one more template variable, and returns its hash.
+    async fn submit(&self, send: &SendTxQuery, (name, value): (&str, Value)) -> Result<String, RpcError> {
+        let decode = |response: &Value| {
+            let code = send.code.as_ref().map(|code| number(find(response, code)?));
+            match code.unwrap_or(Ok(0))? {
+                0 => text(find(response, &send.query.pointer)?),
+                code => Err(RpcError::refused(code, quote(response.to_string().as_bytes()))),
+            }
+        };
+        let variables = self.variables.clone().with(name, &value);
+        self.connection.send_with(&send.query.request, &variables, decode).await
+    }
+
     /// Queries the transaction with the hash `id`.
     async fn find_tx(&self, tx: &TxQuery, id: &str) -> Result<Option<Committed>, RpcError> {
         let decode = |found: &Value| {
@@ -116,6 +129,7 @@ impl QueryClient {
         };
         let found = match self.look_up(&tx.query, ("hash", id.into()), decode).await {
             Err(error) if is_not_found(&error) => None,
+            Err(RpcError::Refused { message, .. }) if tx.not_found.iter().any(|text| message.contains(text)) => None,
             found => found?.flatten(),
         };
         let Some((height, code)) = found else { return Ok(None) };
@@ -253,15 +267,16 @@ impl NodeClient for QueryClient {
             };
             let sent = self.connection.client.transactions.fetch_add(1, Ordering::Relaxed);
             let tx = json!({ "text": String::from_utf8_lossy(bytes), "number": sent });
-            let decode = |response: &Value| {
-                let code = send.code.as_ref().map(|code| number(find(response, code)?));
-                match code.unwrap_or(Ok(0))? {
-                    0 => text(find(response, &send.query.pointer)?),
-                    code => Err(RpcError::refused(code, quote(response.to_string().as_bytes()))),
-                }
-            };
-            let variables = self.variables.clone().with("tx", &tx);
-            self.connection.send_with(&send.query.request, &variables, decode).await
+            self.submit(send, ("tx", tx)).await
+        })
+    }
+
+    fn set_validator<'a>(&'a self, id: &'a str, power: u64) -> RpcFuture<'a, String> {
+        Box::pin(async move {
+            let send = self.queries.set_validator.as_ref();
+            let send = send.ok_or_else(|| RpcError::unsupported("set_validator"))?;
+            let validator = json!({ "id": id, "power": power });
+            self.submit(send, ("validator", validator)).await
         })
     }
 
@@ -300,7 +315,7 @@ fn parse_validators(query: &ValidatorsQuery, found: &Value) -> Result<Vec<Valida
         let id = text(find(entry, &query.id)?)?;
         let power = query.power.as_ref().map(|power| number(find(entry, power)?));
         Ok(Validator {
-            address: id.clone(),
+            address: id.to_uppercase(),
             key: id,
             power: power.unwrap_or(Ok(1))?,
         })

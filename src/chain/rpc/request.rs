@@ -11,6 +11,9 @@ use super::json::{self, parse_result, quote};
 use super::{Connection, MAX_BODY, RpcError};
 use crate::template::{TemplateError, Variables};
 
+/// The template variable from which a request's `transform` reads the response.
+pub const RESPONSE: &str = "response";
+
 /// A [`Request`] whose templates are rendered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RenderedRequest {
@@ -40,7 +43,11 @@ impl RenderedRequest {
                 let call = json::request(1, method, &variables.render_json(params)?);
                 (variables.render(path)?, call)
             }
-            Operation::Grpc { method, body, .. } => (format!("/{method}"), variables.render_json(body)?),
+            Operation::Grpc { method, body, .. } => {
+                let body = variables.render_json(body)?;
+                let parsed = body.as_str().and_then(|text| serde_json::from_str(text).ok());
+                (format!("/{method}"), parsed.filter(Value::is_object).unwrap_or(body))
+            }
             Operation::Command { command, .. } => {
                 args = variables.render_args(command)?;
                 (String::new(), Value::Null)
@@ -91,17 +98,28 @@ impl Connection {
         Ok(String::from_utf8_lossy(&response.body).into_owned())
     }
 
-    /// Sends a request and applies `decode` to its response. If the response is invalid, the error quotes it.
+    /// Sends a request after those in its `with`, and applies its `transform` and then `decode` to its response. If the
+    /// response is invalid, the error quotes it.
     pub(super) async fn send_with<T>(
         &self,
         request: &Request,
         variables: &Variables,
         decode: impl FnOnce(&Value) -> Result<T, RpcError>,
     ) -> Result<T, RpcError> {
-        let received = self.receive(request, variables).await?;
-        received.decode(|body| match request.operation {
-            Operation::JsonRpc { .. } => decode(&parse_result(body)?),
-            _ => decode(&parse_text(body)),
+        let mut extended = variables.clone();
+        for (name, earlier) in &request.with {
+            let received = self.receive(earlier, variables).await?;
+            extended = extended.with(name, &received.decode(|body| parse_response(earlier, body))?);
+        }
+        let received = self.receive(request, &extended).await?;
+        received.decode(|body| {
+            let response = parse_response(request, body)?;
+            let Some(template) = &request.transform else {
+                return decode(&response);
+            };
+            let text = extended.with(RESPONSE, &response).render(template);
+            let text = text.map_err(|error| RpcError::invalid_response(format!("`transform` failed: {error}")))?;
+            decode(&parse_text(text.as_bytes()))
         })
     }
 
@@ -168,6 +186,13 @@ impl Connection {
         let printed = [output.stderr.trim(), output.stdout.trim()].join("\n");
         let message = format!("{source} failed and printed {}", quote(printed.as_bytes()));
         Err(RpcError::refused(code, message))
+    }
+}
+
+fn parse_response(request: &Request, body: &[u8]) -> Result<Value, RpcError> {
+    match request.operation {
+        Operation::JsonRpc { .. } => parse_result(body),
+        _ => Ok(parse_text(body)),
     }
 }
 

@@ -10,7 +10,7 @@ use trialnet_model::service::Service;
 use trialnet_model::spec::{Addresses, JobOutput, NodeAddresses};
 use trialnet_model::{Node, Plan};
 
-use super::{List, PLACEHOLDER, Table, Variables, from_json, libp2p};
+use super::{List, PLACEHOLDER, Table, TemplateError, Variables, from_json, libp2p, tls};
 use crate::keys::{Key, Purpose};
 use crate::{HOME, RPC, chain_by_name, chain_id, ethereum};
 
@@ -21,6 +21,9 @@ pub struct NetworkVariables<'a> {
     addresses: &'a Addresses,
     /// The variables that are the same for all nodes.
     pub shared: Variables,
+    /// The error of each of the definition's `vars` that cannot be rendered for some node, which then lacks it. That is
+    /// expected while a job whose output it reads has not run.
+    pub invalid_vars: BTreeMap<String, TemplateError>,
     /// The elements of the variable `nodes`, in plan order.
     nodes: Vec<Value>,
     /// For each node, the indices of the nodes that it dials.
@@ -42,13 +45,7 @@ impl<'a> NetworkVariables<'a> {
             jobs.entry(node).or_default().insert(job.to_owned(), output);
         }
         let mut jobs_of = |node: &str| Json::Object(jobs.remove(node).unwrap_or_default());
-        let nodes = plan.network.nodes.iter().enumerate().map(|(index, node)| {
-            let mut table = describe_node(plan, node, addresses.nodes.get(&node.name));
-            (table["index"], table["jobs"]) = (index.into(), jobs_of(&node.name));
-            from_json(&table)
-        });
-        let nodes: Vec<Value> = nodes.collect();
-        let mut dialed = vec![Vec::new(); nodes.len()];
+        let mut dialed = vec![Vec::new(); plan.network.nodes.len()];
         for (from, to) in &plan.network.links {
             dialed[*from].push(*to);
         }
@@ -68,16 +65,29 @@ impl<'a> NetworkVariables<'a> {
             .with("genesis_time", &(addresses.time + delay.div_ceil(1000)).into())
             .with("block_time_ms", &plan.network.block_time.0.into())
             .with("config", &describe_config(plan, &BTreeMap::new()))
+            .with("tls", &tls::describe_certificate(plan.seed, addresses))
             .with("jobs", &jobs_of(""));
         // Only on demand, because a load has many senders whose keys must be derived.
         if definition.mentions(ethereum::GENESIS_ALLOC) {
             shared = shared.with(ethereum::GENESIS_ALLOC, &ethereum::genesis_alloc(plan));
         }
+        let mut invalid_vars = BTreeMap::new();
+        let nodes = plan.network.nodes.iter().enumerate().map(|(index, node)| {
+            let mut table = describe_node(plan, node, addresses.nodes.get(&node.name));
+            (table["index"], table["jobs"]) = (index.into(), jobs_of(&node.name));
+            if !definition.vars.is_empty() {
+                let variables = shared.clone().with("config", &describe_config(plan, &node.config));
+                invalid_vars.extend(add_vars(&mut table, &definition.vars, &variables));
+            }
+            from_json(&table)
+        });
+        let nodes: Vec<Value> = nodes.collect();
         shared.0.insert("nodes".into(), Value::from_object(List(nodes.clone())));
         Self {
             plan,
             addresses,
             shared,
+            invalid_vars,
             nodes,
             dialed,
         }
@@ -154,6 +164,30 @@ fn describe_node(plan: &Plan, node: &Node, reserved: Option<&NodeAddresses>) -> 
         table["advertised"] = json!(advertised.collect::<BTreeMap<_, _>>());
     }
     table
+}
+
+/// Renders `templates` into `vars` of a `node`'s table. They may read each other in any order. Returns the errors of
+/// those that cannot be rendered, by name.
+fn add_vars(
+    node: &mut Json,
+    templates: &BTreeMap<String, String>,
+    variables: &Variables,
+) -> BTreeMap<String, TemplateError> {
+    node["vars"] = json!({});
+    let mut pending: Vec<&String> = templates.keys().collect();
+    loop {
+        let (before, mut errors) = (pending.len(), BTreeMap::new());
+        for name in &pending {
+            match variables.clone().with("node", node).render(&templates[*name]) {
+                Ok(text) => node["vars"][name.as_str()] = text.trim().into(),
+                Err(error) => drop(errors.insert((*name).clone(), error)),
+            }
+        }
+        pending.retain(|name| errors.contains_key(*name));
+        if pending.len() == before {
+            return errors;
+        }
+    }
 }
 
 /// Adds the addresses and the home directory of a node or a service to its `table`.

@@ -1,9 +1,11 @@
 //! Requests validator set changes one at a time, and waits until each change has taken effect on the chain.
 
-use futures::future::OptionFuture;
+use std::cmp::Reverse;
+
+use futures::future::{OptionFuture, join_all};
 use tokio::time::Instant;
 use trialnet_chain::rpc::{Rpc, RpcError};
-use trialnet_chain::{ChainError, MembershipMethod, ValidatorVotes, power_tx, validator_key};
+use trialnet_chain::{ChainError, MembershipMethod, ValidatorKey, ValidatorVotes, power_tx, validator_key};
 use trialnet_judge::Judge;
 use trialnet_model::error::InfraCode;
 use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
@@ -29,6 +31,8 @@ pub(super) enum Refusal {
     Unsupported,
     #[error("no node is available")]
     NoNode,
+    #[error("{0}")]
+    NotSent(String),
     #[error("the key of {0} is unknown")]
     UnknownKey(NodeName),
     #[error(
@@ -153,9 +157,16 @@ impl Network {
             Some(MembershipMethod::Votes(votes)) => {
                 (self.vote(votes, membership, change).await).map(|through| (through, None))
             }
+            None if self.plan.network.has_set_validator() => self.send_change(membership, change).await,
             None => Err(Refusal::Unsupported),
         };
-        result.map_err(|refusal| self.refusal_failure(change, refusal.to_string()))
+        result.map_err(|refusal| match refusal {
+            Refusal::NotSent(reason) => {
+                let expected = "trialnet can send the request to change the validator set".to_owned();
+                StepFailure::infra(InfraCode::InvalidTx, expected, reason)
+            }
+            refusal => self.refusal_failure(change, refusal.to_string()),
+        })
     }
 
     /// Returns the failure of a step whose request was rejected, or failed in a block, for this `reason`.
@@ -183,24 +194,36 @@ impl Network {
     /// may have arrived is never resent, because a duplicate removal would halt every CometBFT node.
     async fn send_change(&self, membership: &Membership, change: &PowerChange) -> Result<Request, Refusal> {
         self.wait_for_pending_power(&change.validator).await?;
-        let mut refusal = Refusal::NoNode;
-        for (node, rpc) in self.request_targets(membership) {
+        let (mut refusal, is_defined) = (Refusal::NoNode, self.plan.network.has_set_validator());
+        let mut targets: Vec<_> = self.request_targets(membership).collect();
+        if is_defined {
+            // The request may build on the node's validator set, which is outdated on a node that lags.
+            let statuses = join_all(targets.iter().map(|(_, rpc)| rpc.status())).await;
+            let heights = statuses.into_iter().map(|status| Some(status.ok()?.height));
+            let mut ranked: Vec<_> = heights.zip(targets).collect();
+            ranked.sort_by_key(|(height, _)| Reverse(*height));
+            targets = ranked.into_iter().map(|(_, target)| target).collect();
+        }
+        for (node, rpc) in targets {
             if change.power == 0
                 && let Err(error) = self.check_removable(rpc, &change.validator).await
             {
                 refusal = Refusal::on_node(node, error);
                 continue;
             }
-            let version = self.version_of(node);
-            let bytes = power_tx(
-                self.chain,
-                &self.plan,
-                &lock(&self.keys),
-                &membership.id,
-                change,
-                &version,
-            );
-            match rpc.send_tx(&bytes?).await {
+            let sent = if is_defined {
+                let id = self.key_of(&change.validator)?.public;
+                rpc.set_validator(&id, change.power).await
+            } else {
+                let (id, version) = (&membership.id, self.version_of(node));
+                let bytes = power_tx(self.chain, &self.plan, &lock(&self.keys), id, change, &version)?;
+                rpc.send_tx(&bytes).await
+            };
+            match sent {
+                Err(RpcError::Failed {
+                    cause: RpcFailure::NotSent,
+                    detail,
+                }) => return Err(Refusal::NotSent(detail)),
                 Ok(hash) => return Ok((vec![node.clone()], Some(hash))),
                 // The request may still have arrived; the validator set will show that.
                 Err(RpcError::Failed { cause, .. }) if cause != RpcFailure::Refused => {
@@ -219,7 +242,7 @@ impl Network {
     /// # Errors
     /// The node's key is unknown or not in the validator set, or the query failed.
     pub(super) async fn check_removable(&self, rpc: &Rpc, validator: &str) -> Result<(), Refusal> {
-        let address = self.address_of(validator)?;
+        let address = self.key_of(validator)?.address;
         let set = rpc.validators(None).await?;
         if set.validators.iter().any(|member| member.address == address) {
             return Ok(());
@@ -237,7 +260,7 @@ impl Network {
         membership: &Membership,
         change: &PowerChange,
     ) -> Result<Vec<NodeName>, Refusal> {
-        let account = self.address_of(&change.validator)?.to_lowercase();
+        let account = self.key_of(&change.validator)?.address.to_lowercase();
         let (mut through, mut refusal) = (Vec::new(), Refusal::NoNode);
         for (node, rpc) in self.request_targets(membership) {
             match votes.propose(rpc, &account, change.power > 0).await {
@@ -254,7 +277,7 @@ impl Network {
         let Some(MembershipMethod::Votes(votes)) = self.chain.capabilities().membership else {
             return;
         };
-        let Ok(address) = self.address_of(&change.validator) else {
+        let Ok(ValidatorKey { address, .. }) = self.key_of(&change.validator) else {
             return;
         };
         for (node, rpc) in self.request_targets(membership) {
@@ -264,9 +287,9 @@ impl Network {
         }
     }
 
-    fn address_of(&self, validator: &str) -> Result<String, Refusal> {
+    fn key_of(&self, validator: &str) -> Result<ValidatorKey, Refusal> {
         let key = validator_key(&self.plan, &lock(&self.keys), validator);
-        Ok(key.ok_or_else(|| Refusal::UnknownKey(validator.to_owned()))?.address)
+        key.ok_or_else(|| Refusal::UnknownKey(validator.to_owned()))
     }
 
     fn request_targets<'a>(&'a self, membership: &'a Membership) -> impl Iterator<Item = (&'a NodeName, &'a Rpc)> {

@@ -22,8 +22,9 @@ tables! {
         name: String,
         /// One-sentence description of the chain.
         description: String,
-        /// The definition from which this file inherits: "ethereum", or the path of another file. Tables are merged
-        /// key by key, a job replaces the job of the same name, and any other value replaces the inherited one.
+        /// The definition from which this file inherits: a built-in one such as "ethereum", or the path of another
+        /// file. Tables are merged key by key, a job replaces the job of the same name, and any other value replaces
+        /// the inherited one.
         extends: String,
         /// The processes of each node by name, in start order. One of them must have a port named `rpc`. Required
         /// without `extends`.
@@ -41,6 +42,15 @@ tables! {
         genesis_delay: Ms,
         /// Defaults of the template variables `config.*`, which scenarios, groups and upgrades may override.
         config: Config,
+        /// Templates of texts that are computed for each node, and that other templates read as `node.vars.NAME`. They
+        /// can use each other, but not `nodes` or `peers`.
+        vars: Named<String>,
+        /// Template of the ID under which the validator set lists `node`. Required for `validators` steps and for
+        /// `expect.validators` with `powers`.
+        validator_id: String,
+        /// Whether every validator has one vote, so that scenarios cannot set a `power`. Default: false for "bft" and
+        /// "gasper"; the other consensus models never have weights.
+        equal_votes: bool,
         /// Default of the scenario's `block_time`. Default: "1s".
         block_time: Ms,
         /// Consensus model for quorum analysis. Default: "none", which does not predict whether the chain makes
@@ -89,6 +99,9 @@ tables! {
         /// The TCP ports that the process listens on, by name. The backend may assign other numbers, so pass
         /// `{{ node.ports.NAME }}` to the program.
         ports: Named<Port>,
+        /// Whether the process listens on all IP addresses because it cannot be told to use `node.ip`. The local
+        /// backend then gives each node its own port numbers. Default: false.
+        wildcard_bind: bool,
         ..executable: Executable,
     }
 

@@ -33,7 +33,8 @@ tables! {
         params: Value,
         /// A gRPC method, as "package.Service/Method".
         grpc: String,
-        /// The gRPC request message, or the body that makes an HTTP request a POST. Strings in it are templates.
+        /// The gRPC request message, or the body that makes an HTTP request a POST. Strings in it are templates. A gRPC
+        /// message may also be one template that renders JSON.
         body: Value,
         /// A command that runs inside the node. Its standard output is the response.
         command: CommandLine,
@@ -47,6 +48,11 @@ tables! {
         /// JSON pointer to the value, such as "/sync/height". For a JSON-RPC method, it is relative to `result`. It may
         /// also follow a `#` in `request` or `grpc`. Default: the whole response.
         pointer: String,
+        /// Requests that are sent first. The response of each is a template variable with its name.
+        with: Named<RequestKeys>,
+        /// Template of a text or JSON document that replaces the response before any pointer applies. It reads the
+        /// original as `response`.
+        transform: String,
         ..request: RequestKeys,
     }
 
@@ -72,6 +78,9 @@ tables! {
         send_tx: SendTxQuery,
         /// Query for the transaction with the hash `{{ hash }}`.
         tx: TxQuery,
+        /// Request that submits a transaction which gives the validator `{{ validator.id }}` the voting power
+        /// `{{ validator.power }}`, of which 0 removes it. Requires `validator_id`.
+        set_validator: SendTxQuery,
         ..defaults: TransportKeys,
     }
 
@@ -97,7 +106,7 @@ tables! {
     }
 
     /// Request that submits a transaction. `pointer` locates the transaction's hash.
-    SendTxQuery "`send_tx`" {
+    SendTxQuery "`send_tx` or `set_validator`" {
         /// JSON pointer into the whole response, to a number that is 0 if the node accepted the transaction.
         code: String,
         ..query: QueryKeys,
@@ -110,6 +119,8 @@ tables! {
         height: String = required,
         /// JSON pointer to the result code, of which 0 is success.
         code: String,
+        /// Another text in an error that means that the transaction is not committed.
+        not_found: String,
         ..query: QueryKeys,
     }
 }

@@ -273,7 +273,7 @@ const RESERVED_KEYS: &[(&str, &str)] = &[
 ];
 
 /// The values reserved for a future version of trialnet, as (key, value).
-const RESERVED_VALUES: &[(&str, &str)] = &[("role", "seed"), ("role", "light"), ("chain", "cita-cloud")];
+const RESERVED_VALUES: &[(&str, &str)] = &[("role", "seed"), ("role", "light")];
 
 pub(crate) fn missing_key(from: &Input<'_, '_>, title: &str, key: &str, known: &[&str]) -> Problem {
     Problem::new(code::MISSING_KEY, &from.key, format!("missing key `{key}` in {title}"))

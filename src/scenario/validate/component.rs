@@ -103,6 +103,7 @@ impl<'a> Checker<'a> {
             version: (component.version.value().or(file_name)).unwrap_or_else(|| "default".to_owned()),
             args: component.args.value().unwrap_or_default(),
             env: Named::to_map(component.env.as_ref()),
+            wildcard_bind: component.wildcard_bind.value().unwrap_or_default(),
             ..Component::default()
         }
     }

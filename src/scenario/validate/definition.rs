@@ -78,6 +78,12 @@ impl Checker<'_> {
         }
         self.plan.network.consensus = self.consensus_model(keys);
         self.plan.network.config = self.check_config(keys.config.as_ref(), "");
+        if let Some(key) = keys.equal_votes.as_ref().filter(|key| !key.value)
+            && self.plan.network.consensus.has_equal_votes()
+        {
+            let (message, help) = ("this consensus model has no weighted votes", "remove `equal_votes`");
+            self.report(code::DEFINITION, &key.at, message, "no effect", help);
+        }
         let mut jobs = Vec::new();
         for job in keys.jobs.iter().flat_map(|jobs| &jobs.value) {
             self.check_job_genesis(job, keys);
@@ -93,6 +99,9 @@ impl Checker<'_> {
             files: self.file_templates(keys.files.as_ref()),
             genesis: keys.genesis.value(),
             blocks_need_txs: keys.empty_blocks.value() == Some(false),
+            vars: Named::to_map(keys.vars.as_ref()),
+            validator_id: keys.validator_id.value(),
+            equal_votes: keys.equal_votes.value().unwrap_or_default(),
             signing_state: raw::values(keys.signing_state.as_ref()),
             genesis_delay: delay.unwrap_or_default(),
             // Replaced when the nodes are known. If that fails, this client avoids follow-on errors about missing queries.
@@ -342,6 +351,13 @@ impl Checker<'_> {
         if let Some(definition) = &mut self.plan.network.definition {
             definition.queries = queries;
         }
+        if let Some(at) = keys.validator_id.key_span() {
+            self.require_query(RpcData::Validators, at);
+        } else if let Some(at) = (keys.queries.as_ref()).and_then(|queries| queries.set_validator.key_span()) {
+            let help = "add `validator_id`, a template of the ID under which the `validators` query lists `node`";
+            let message = "`set_validator` requires `validator_id`";
+            self.report(code::QUERY, at, message, "the nodes' IDs are unknown", help);
+        }
     }
 
     /// Checks the jobs, components and files of a definition. Returns placeholders for the outputs of its jobs.
@@ -384,8 +400,16 @@ impl Checker<'_> {
             outputs.extend(placeholder_outputs(plan, job));
         }
         let described = NetworkVariables::new(plan, &addresses, &outputs);
+        for (name, template) in keys.vars.iter().flat_map(|vars| &vars.value.0) {
+            if let Some(error) = described.invalid_vars.get(&name.value) {
+                self.check_template::<()>(&template.at, Err(error.clone()));
+            }
+        }
         for node in nodes {
             let variables = described.of_node(node);
+            if let Some(id) = &keys.validator_id {
+                self.check_template(&id.at, variables.render(id));
+            }
             for ((name, table), component) in components().zip(&definition.components) {
                 let executable = component.at_version(plan, &network.nodes[node].version).executable;
                 self.require_executable(code::DEFINITION, &executable, &format!("component `{name}`"), &name.at);
@@ -475,12 +499,20 @@ impl Checker<'_> {
         self.reject_on_chain(at, "trialnet cannot build transactions for this chain", help)
     }
 
-    /// Reports a problem and returns `None` on a defined chain, where the nodes' consensus keys are unknown.
-    pub(crate) fn require_known_keys(&mut self, at: &Span) -> Option<()> {
-        if self.plan.network.definition.is_none() {
+    /// Reports a problem and returns `None` on a defined chain whose nodes' consensus keys are unknown.
+    pub(super) fn require_known_keys(&mut self, at: &Span) -> Option<()> {
+        if (self.plan.network.definition.as_ref()).is_none_or(|chain| chain.validator_id.is_some()) {
             return Some(());
         }
-        let message = "a chain definition does not say which node has which consensus key";
-        self.reject_on_chain(at, message, "list the nodes, or pick a number of them")
+        let message = "the chain definition does not say which node has which consensus key";
+        self.reject_on_chain(at, message, "add `validator_id` to the definition")
+    }
+
+    /// Reports a problem and returns `None` if a definition describes the chain.
+    pub(crate) fn forbid_defined(&mut self, at: &Span, message: &str, help: &str) -> Option<()> {
+        match self.plan.network.definition {
+            Some(_) => self.reject_on_chain(at, message, help),
+            None => Some(()),
+        }
     }
 }

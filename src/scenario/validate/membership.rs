@@ -33,7 +33,11 @@ impl Checker<'_> {
             return self.jail(ctx, &membership.value, nodes, unjail.is_some());
         }
         let chain = self.chain?;
-        if chain.capabilities().membership.is_none() {
+        if self.plan.network.definition.is_some() {
+            if !self.plan.network.has_set_validator() {
+                self.reject_missing_query("set_validator", &ctx.key)?;
+            }
+        } else if chain.capabilities().membership.is_none() {
             let message = format!("validator set changes are not supported on {}", chain.info().name);
             return self.reject_on_chain(&ctx.key, message, help);
         }
@@ -49,7 +53,7 @@ impl Checker<'_> {
             return self.reject(code::VALIDATORS, &ctx.key, message, "no validators listed", help);
         }
         let within = self.timeout_or_start(&membership.within);
-        let equal_weights = chain.info().consensus.has_equal_votes();
+        let equal_weights = self.plan.network.has_equal_votes();
         let added_power = match power {
             Some(at) if add.is_none() => {
                 let message = "`power` requires `add`";

@@ -282,7 +282,7 @@ impl Checker<'_> {
             }
             return vec![0; nodes];
         }
-        let equal_weights = self.plan.network.consensus.has_equal_votes();
+        let equal_weights = self.plan.network.has_equal_votes();
         let Some(power) = power else {
             return vec![if equal_weights { 1 } else { DEFAULT_POWER }; nodes];
         };

@@ -1,9 +1,10 @@
 //! Validates requests to nodes, and the queries of a chain definition.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::{Value, json};
-use trialnet_chain::rpc::{RenderedRequest, select_descriptors};
+use trialnet_chain::rpc::{RESPONSE, RenderedRequest, select_descriptors};
 use trialnet_chain::template::{PLACEHOLDER, Variables};
 use trialnet_chain::{BEACON, NodeLayout, RPC};
 use trialnet_model::codes::scenario as code;
@@ -105,14 +106,17 @@ impl Checker<'_> {
             }),
             send_tx: raw.send_tx.as_ref().and_then(|send| {
                 let examples = [0, 1].map(|number| json!({ "text": format!("key{number}=value"), "number": number }));
-                Some(SendTxQuery {
-                    code: self.pointer(send.code.as_ref()),
-                    query: self.lookup(&send.query, &send.at, scope, "tx", examples)?,
-                })
+                self.submission(send, scope, "tx", examples)
+            }),
+            set_validator: raw.set_validator.as_ref().and_then(|send| {
+                let examples = [0, 1].map(|power| json!({ "id": PLACEHOLDER, "power": power }));
+                self.submission(send, scope, "validator", examples)
             }),
             tx: raw.tx.as_ref().and_then(|tx| {
+                self.require_non_empty(&[&tx.not_found]);
                 Some(TxQuery {
                     code: self.pointer(tx.code.as_ref()),
+                    not_found: tx.not_found.value(),
                     query: self.lookup(&tx.query, &tx.at, scope, "hash", ["1000", "2000"].map(Value::from))?,
                     height: self.pointer(tx.height.as_ref())?,
                 })
@@ -132,17 +136,35 @@ impl Checker<'_> {
         (self.problems.len() == before).then_some(queries)
     }
 
+    /// Validates a request that submits a transaction; see [`Self::lookup`].
+    fn submission(
+        &mut self,
+        send: &At<raw::SendTxQuery>,
+        scope: RequestScope<'_>,
+        name: &str,
+        examples: [Value; 2],
+    ) -> Option<SendTxQuery> {
+        Some(SendTxQuery {
+            code: self.pointer(send.code.as_ref()),
+            query: self.lookup(&send.query, &send.at, scope, name, examples)?,
+        })
+    }
+
     /// Reports the first query that the in-cluster observer, which is selected at the span `at`, cannot send.
     pub(super) fn check_queries_from_cluster(&mut self, at: &Span) {
         let variables = Variables::default().with("height", &1.into());
         let mut polled = self.plan.network.queries().into_iter().flat_map(Queries::polled);
         let problem = polled.find_map(|(name, Query { request, .. })| {
-            let reason = match RenderedRequest::new(request, &variables) {
-                _ if request.is_command() => "is a command",
-                _ if request.tls => "uses TLS",
-                Err(_) => "uses another template variable than `height`",
-                Ok(_) => return None,
-            };
+            let variables = with_responses(&variables, request.with.keys().map(String::as_str).chain([RESPONSE]));
+            let transformed = variables.render(request.transform.as_deref().unwrap_or_default());
+            let reason = request.with.values().chain([request]).find_map(|request| {
+                match RenderedRequest::new(request, &variables) {
+                    _ if request.is_command() => Some("is a command"),
+                    _ if request.tls => Some("uses TLS"),
+                    Ok(_) if transformed.is_ok() => None,
+                    _ => Some("uses another template variable than `height`"),
+                }
+            })?;
             Some(format!(
                 "the in-cluster observer cannot send the `{name}` query, which {reason}"
             ))
@@ -165,9 +187,14 @@ impl Checker<'_> {
         let [one, other] = examples.map(|example| scope.variables.clone().with(name, &example));
         let variables = &one;
         let query = self.query(keys, at, RequestScope { variables, ..scope })?;
-        let rendered = RenderedRequest::new(&query.request, &one);
-        // A template that reads the output of a job may render as a placeholder.
-        if rendered == RenderedRequest::new(&query.request, &other) && !format!("{rendered:?}").contains(PLACEHOLDER) {
+        let render = |variables: &Variables| {
+            let variables = with_responses(variables, query.request.with.keys().map(String::as_str));
+            let requests = query.request.with.values().chain([&query.request]);
+            Vec::from_iter(requests.map(|request| RenderedRequest::new(request, &variables)))
+        };
+        let rendered = render(&one);
+        // A template that reads the output of a job or another response may render as a placeholder.
+        if rendered == render(&other) && !format!("{rendered:?}").contains(PLACEHOLDER) {
             let name = if name == "tx" { "tx.text" } else { name };
             let message = format!("this request does not depend on `{name}`");
             let help = format!("write `{{{{ {name} }}}}` in the path, the parameters, the body or the command");
@@ -185,10 +212,26 @@ impl Checker<'_> {
             self.report(code::QUERY, &pointer.key, message, "second pointer", help);
         }
         let pointer = self.pointer(short.as_ref().or(keys.pointer.as_ref()));
-        Some(Query {
-            request: self.request(&keys.request, at, scope)?,
-            pointer: pointer.unwrap_or_default(),
-        })
+        let mut with = BTreeMap::new();
+        for (name, earlier) in keys.with.iter().flat_map(|with| &with.value.0) {
+            if let Some(text) = (earlier.request.iter().chain(&earlier.grpc)).find(|text| text.contains('#')) {
+                let help = format!("select the value in the template, as in `{{{{ {name}.height }}}}`");
+                let message = "a request in `with` cannot have a pointer";
+                return self.reject(code::QUERY, &text.at, message, "no effect", help);
+            }
+            with.insert(name.value.clone(), self.request(earlier, &earlier.at, scope)?);
+        }
+        let variables = &with_responses(scope.variables, with.keys().map(String::as_str));
+        if let Some(template) = &keys.transform {
+            self.check_template(&template.at, with_responses(variables, [RESPONSE]).render(template));
+        }
+        let request = Request {
+            with,
+            transform: keys.transform.value(),
+            ..self.request(&keys.request, at, RequestScope { variables, ..scope })?
+        };
+        let pointer = pointer.unwrap_or_default();
+        Some(Query { request, pointer })
     }
 
     /// Validates a request, ignoring any `#POINTER`. `at` is the span of the table that has the keys.
@@ -341,6 +384,12 @@ impl Checker<'_> {
         let help = "start each key with `/`, as in \"/result/height\"; use an index for a list element, as in \"/0\"";
         self.reject(code::QUERY, &text.at, message, "must start with `/`", help)
     }
+}
+
+/// Returns `variables` with a placeholder for each of the responses that have these `names`.
+fn with_responses<'n>(variables: &Variables, names: impl IntoIterator<Item = &'n str>) -> Variables {
+    let add = |variables: Variables, name| variables.with(name, &PLACEHOLDER.into());
+    names.into_iter().fold(variables.clone(), add)
 }
 
 fn compile_proto(path: &Path) -> Result<Vec<u8>, protox::Error> {

@@ -209,7 +209,8 @@ impl Checker<'_> {
         let help = "remove this step";
         let message = "cannot change voting power: the keys of attached pods are unknown";
         self.forbid_attached(&power.key, message, help)?;
-        self.require_known_keys(&power.key)?;
+        let message = "a `tx` step cannot change the validators of a defined chain";
+        self.forbid_defined(&power.key, message, "use a `validators` step")?;
         if self.plan.network.consensus.has_equal_votes() {
             let message = "a transaction cannot change this chain's validators, which are added and removed by vote";
             let help = "use a `validators` step: `validators = { add = [\"full-0\"] }`";

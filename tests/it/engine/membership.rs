@@ -1,11 +1,13 @@
-//! Tests of validator set changes on the in-memory backend, whose chain never applies them.
+//! Tests of validator set changes on the in-memory backend, whose chain applies them only if it knows the keys.
 
+use trialnet_model::definition::Definition;
 use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
+use trialnet_model::query::{self, Queries, SendTxQuery};
 
 use super::*;
 
-/// Runs a plan that requests a new voting power for `validator-3`.
-async fn run_power_change(power: u64) -> EndedRun {
+/// Returns a plan that requests a new voting power for `validator-3`.
+fn plan_power_change(power: u64, within: Ms) -> Plan {
     let membership = Membership {
         id: "swap".to_owned(),
         by: ChangeMethod::Request,
@@ -14,10 +16,52 @@ async fn run_power_change(power: u64) -> EndedRun {
             power,
         }],
         through: vec!["validator-0".to_owned()],
-        within: Ms(500),
+        within,
     };
-    let plan = plan(vec![("swap", Action::Membership(membership))]);
-    run_with(plan, Tamper::None, |_, _, _| {}).await
+    plan(vec![("swap", Action::Membership(membership))])
+}
+
+async fn run_power_change(power: u64) -> EndedRun {
+    run_with(plan_power_change(power, Ms(500)), Tamper::None, |_, _, _| {}).await
+}
+
+/// Runs a power change through a definition's `set_validator` request, which the double can send only `with_keys`.
+async fn run_defined_change(with_keys: bool) -> EndedRun {
+    let mut plan = plan_power_change(20, Ms::secs(10));
+    let query = query::Query {
+        request: query::Request::get("rpc", "/"),
+        pointer: String::new(),
+    };
+    plan.network.definition = Some(Definition {
+        validator_id: Some(String::new()),
+        queries: Queries {
+            set_validator: Some(SendTxQuery { query, code: None }),
+            ..trialnet_chain::BuiltinClient::Cometbft.into()
+        },
+        ..Definition::default()
+    });
+    let key_of = |name: &str| trialnet_chain::validator_key(&plan, &trialnet_chain::ExternalKeys::new(), name);
+    let keys = plan.network.nodes.iter().filter(|_| with_keys);
+    let keys = keys.filter_map(|node| key_of(&node.name));
+    let keys: Vec<_> = keys.map(|key| (key.public, key.address)).collect();
+    run_with(plan, Tamper::None, |memory, _, event| {
+        if matches!(event, Event::Record(first) if matches!(first.record, Record::Begin { .. })) {
+            memory.set_keys(keys.clone());
+        }
+    })
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_definitions_request_changes_the_validators() {
+    run_defined_change(true).await.assert_verdict(Verdict::Passed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_cannot_be_sent_is_not_the_chains_failure() {
+    let ended = run_defined_change(false).await;
+    ended.assert_verdict(Verdict::Infrastructure);
+    assert_eq!(ended.codes(), [("infra/invalid-tx", None)]);
 }
 
 #[tokio::test(start_paused = true)]

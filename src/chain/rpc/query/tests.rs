@@ -177,6 +177,7 @@ async fn transactions_are_numbered_and_count_once_finalized() {
             query: get("/tx/{{ hash }}", ""),
             height: "/height".into(),
             code: Some("/code".into()),
+            not_found: None,
         }),
         ..with_height(get("/tip", "/tip"))
     };
@@ -237,4 +238,63 @@ async fn errors_quote_the_response_and_name_the_party_at_fault() {
         assert_eq!(error.to_failure().0, cause, "{error}");
         assert!(error.to_string().contains(expected), "{error}");
     }
+}
+
+#[tokio::test]
+async fn a_request_can_use_earlier_responses_and_transform_its_own() {
+    let with_transform = |template: &str| {
+        let mut height = get("/block/{{ tip.final }}", "/sum");
+        height.request.with = [("tip".into(), get("/tip", "").request)].into();
+        height.request.transform = Some(template.into());
+        with_height(height)
+    };
+    let sum = with_transform("{{ {'sum': tip.final + response.block.id | length} | tojson }}");
+    assert_eq!(rpc(sum).await.status().await.unwrap().height, 6);
+    let error = rpc(with_transform("{{ response.blok }}")).await.status().await;
+    let (cause, detail) = error.unwrap_err().to_failure();
+    assert_eq!(cause, RpcFailure::InvalidResponse);
+    assert!(detail.contains("`transform` failed: unknown name `blok`"), "{detail}");
+}
+
+#[tokio::test]
+async fn an_error_with_the_configured_text_means_not_committed() {
+    for (text, is_pending) in [("out of range", true), ("unknown", false)] {
+        let queries = Queries {
+            tx: Some(TxQuery {
+                query: call("tx", json!(["{{ hash }}"])),
+                height: "/height".into(),
+                code: None,
+                not_found: Some(text.into()),
+            }),
+            ..Queries::default()
+        };
+        assert_eq!(rpc(queries).await.tx("ab").await == Ok(None), is_pending);
+    }
+}
+
+#[tokio::test]
+async fn a_validator_change_is_built_from_the_id_and_the_power() {
+    let (path, body) = (
+        "/send".to_owned(),
+        Some(json!({ "n": "{{ validator.power }}", "text": "{{ validator.id }}" })),
+    );
+    let queries = Queries {
+        set_validator: Some(SendTxQuery {
+            query: query(Operation::Http { path, body }, "/hash"),
+            code: None,
+        }),
+        ..Queries::default()
+    };
+    assert_eq!(rpc(queries).await.set_validator("a", 7).await.unwrap(), "7/\"a\"");
+}
+
+#[test]
+fn a_grpc_message_may_be_one_template() {
+    let operation = Operation::Grpc {
+        method: "a.B/C".into(),
+        body: json!("{% set n = 2 %}{{ {'n': n} | tojson }}"),
+        descriptors: None,
+    };
+    let rendered = crate::rpc::RenderedRequest::new(&Request::new("rpc", operation), &Variables::default());
+    assert_eq!(rendered.unwrap().body, json!({ "n": 2 }));
 }
