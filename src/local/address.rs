@@ -251,7 +251,7 @@ fn on_free_ports(homes: &Path, requests: &[NodeRequest], links: &[LinkId]) -> io
 fn volumes(homes: &Path, node: &NodeRequest) -> BTreeMap<String, PathBuf> {
     let path = |volume: &String| match volume == SOCKETS {
         // Relative to the working directory, since the run directory's path may be too long for a socket.
-        true => PathBuf::from(volume),
+        true => Path::new("..").join(volume),
         false => homes.join(&node.node).join(volume),
     };
     node.volumes.iter().map(|name| (name.clone(), path(name))).collect()

@@ -76,7 +76,7 @@ impl Local {
             name: spec.name.clone(),
             components: spec.components.iter().map(define).collect::<Result<_, InfraError>>()?,
             volumes: spec.volumes.iter().map(|volume| home.join(volume)).collect(),
-            home,
+            home: home::working_directory(&home, &spec.volumes),
         })
     }
 }

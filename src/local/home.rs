@@ -96,7 +96,7 @@ pub(super) fn create_volumes(home: &Path, volumes: &[String]) -> Result<(), Infr
     Ok(())
 }
 
-/// Returns the working directory of jobs and commands: as in a pod, the first of the node's volumes.
+/// Returns the working directory of nodes, jobs and commands: as in a pod, the first of the node's volumes.
 pub(super) fn working_directory(home: &Path, volumes: &[String]) -> PathBuf {
     volumes
         .first()

@@ -407,6 +407,18 @@ async fn deploy_two_components(net: &Net) {
 
 #[tokio::test]
 #[ignore = "starts node processes"]
+async fn a_node_starts_in_its_first_volume() {
+    let dir = tempfile::tempdir().unwrap();
+    let net = Net::up(dir.path(), NetConfig::default()).await;
+    deploy_two_components(&net).await;
+    let pid = net.local.state("two").await.unwrap().components[0].pid.unwrap();
+    let directory = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap();
+    assert!(directory.ends_with("homes/two/data"), "{directory:?}");
+    net.down().await;
+}
+
+#[tokio::test]
+#[ignore = "starts node processes"]
 async fn a_wipe_empties_the_volumes_of_a_node_that_is_down() {
     let dir = tempfile::tempdir().unwrap();
     let net = Net::up(dir.path(), NetConfig::default()).await;

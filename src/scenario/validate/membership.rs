@@ -129,7 +129,7 @@ impl Checker<'_> {
         if !equal_weights || power <= 1 {
             return Some(());
         }
-        let name = self.chain.map_or("", |chain| chain.info().name);
+        let name = self.plan.network.chain_name();
         let message = format!("every validator has voting power 1 on {name}");
         let help = "use `add` and `remove` without a power";
         self.reject(code::POWER, at, message, "weighted voting is not supported", help)

@@ -291,7 +291,7 @@ impl Checker<'_> {
             Power::PerNode(list) => list.clone(),
         };
         if equal_weights && given.iter().any(|value| value.value != 1) {
-            let name = self.chain.map_or("", |chain| chain.info().name);
+            let name = self.plan.network.chain_name();
             let message = format!("every validator has voting power 1 on {name}");
             let label = "weighted voting is not supported";
             self.report(code::POWER, &power.at, message, label, "remove `power`");
