@@ -54,11 +54,28 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "cluster-scenarios",
-        description: "all scenarios on the Kubernetes backend, except those of multi-node-scenarios",
+        description: "all scenarios on the Kubernetes backend, except those of the parts below",
         // The chain of `own-chain/majority` is a Python script, from which trialnet cannot build an image.
         run: |_| {
-            let filter = "not (test(scenarios/cluster/) | test(scenarios/own-chain/majority))";
-            run_on_cluster(scenario_tests("kubernetes", "chains,cluster", filter))
+            let others = "test(scenarios/cluster/) | test(two-clusters) | test(scenarios/cosmos-operator/)";
+            let filter = format!("not ({others} | test(scenarios/own-chain/majority))");
+            run_on_cluster(scenario_tests("kubernetes", "chains,cluster", &filter))
+        },
+    },
+    Part {
+        name: "two-clusters",
+        description: "scenarios that span clusters; needs the kind clusters trialnet and trialnet-b",
+        run: |_| run_on_cluster(scenario_tests("kubernetes", "chains,cluster", "test(two-clusters)")),
+    },
+    Part {
+        name: "cosmos-operator",
+        description: "the scenarios of cosmos-operator; needs the operator in the cluster",
+        run: |_| {
+            run_on_cluster(scenario_tests(
+                "kubernetes",
+                "cluster",
+                "test(scenarios/cosmos-operator/)",
+            ))
         },
     },
     Part {

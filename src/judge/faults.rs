@@ -351,6 +351,7 @@ impl Judge {
                 tracked.revert_verified = tracked.revert_verified.or(Some(now));
                 tracked.recovery = Some((max_height, BTreeMap::new()));
                 self.restart_settle();
+                self.apply_rollout_version(at);
             }
             // Probe results during the teardown are meaningless.
             FaultState::NoEffect | FaultState::ExceededScope | FaultState::RevertFailed

@@ -38,6 +38,19 @@ impl Judge {
         }
     }
 
+    /// If the fault at index `at` is a rollout of a version, records that its nodes run that version now.
+    pub(crate) fn apply_rollout_version(&mut self, at: usize) {
+        let tracked = &self.faults[at];
+        let change = tracked.step.and_then(|step| self.plan.steps[step].change.as_ref());
+        let change = change.filter(|change| change.expect_version.is_some());
+        if let Some(group) = change.and_then(|change| change.group.as_ref()) {
+            for i in &tracked.targets {
+                self.nodes[*i].version.clone_from(&group.version);
+            }
+            self.update_mixed_periods();
+        }
+    }
+
     /// Returns at least `count` targets of the fault at index `at` that have all been unavailable for [`MIN_OVERLAP`],
     /// with the start and the end of that period.
     fn find_overlap(&self, at: usize, count: usize) -> Option<(Vec<usize>, Ms, Ms)> {

@@ -402,3 +402,31 @@ async fn a_wrong_node_count_or_namespace_fails_without_changes() {
     let namespace = api.get::<Namespace>(None, &network.namespace).await.unwrap().unwrap();
     assert!(namespace.metadata.deletion_timestamp.is_none());
 }
+
+#[tokio::test]
+#[ignore = "needs a cluster and chain binaries"]
+async fn full_nodes_are_attached_without_their_validators() {
+    let network = ExternalNetwork::up(&cluster().await).await;
+    let dir = tempfile::tempdir().unwrap();
+    let credentials = network.credentials(dir.path(), &[]);
+    let scenario = r#"
+format = 2
+name = "full-nodes"
+[network]
+chain = "cometbft"
+version = "0.38.17"
+block_time = "500ms"
+attach = { namespace = "NAMESPACE", selector = "role=full" }
+groups.full = { role = "full", count = 1 }
+[[steps]]
+expect.progress = { blocks = 3, within = "2m" }
+[[steps]]
+id = "deleted"
+kill = { nodes = ["full-0"], method = "delete" }
+[[steps]]
+expect.recovery = { of = "deleted", within = "2m" }
+"#;
+    let scenario = with_hang_guards(&scenario.replace("NAMESPACE", &network.namespace));
+    let (code, text) = run(dir.path(), &scenario, &credentials);
+    assert_eq!(code, Some(0), "{text}");
+}

@@ -13,7 +13,7 @@ use crate::api::{kubectl, on_node};
 
 /// How long a pod may be unschedulable before that is an error. Terminating pods may free capacity meanwhile.
 const UNSCHEDULABLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a pod may be unschedulable because its PersistentVolumeClaim is still being provisioned.
+/// How long a pod may be unschedulable because its PersistentVolumeClaim is still being created or provisioned.
 const UNBOUND_CLAIM_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a warning about a pod's creation, volumes or sandbox may persist before it counts as an error.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -143,7 +143,8 @@ impl NamespaceView {
 
 /// Returns how long a pod with this scheduler message may stay unschedulable.
 fn scheduling_timeout(message: &str) -> Duration {
-    match message.contains("unbound immediate PersistentVolumeClaims") {
+    // An operator may create a pod before its claim.
+    match message.to_lowercase().contains("persistentvolumeclaim") {
         true => UNBOUND_CLAIM_TIMEOUT,
         false => UNSCHEDULABLE_TIMEOUT,
     }

@@ -227,11 +227,14 @@ fn an_unschedulable_pod_gets_time_unless_it_can_never_fit() {
     let found = diagnose_pod(&full, &[], now + UNSCHEDULABLE_TIMEOUT * 2).unwrap();
     assert_eq!(found.code.as_str(), "infra/unschedulable");
     assert!(found.message.contains("Insufficient cpu"), "{found:?}");
-    let unbound = pod_with_status(status(
+    for message in [
         "0/1 nodes are available: pod has unbound immediate PersistentVolumeClaims.",
-    ));
-    assert_eq!(diagnose_pod(&unbound, &[], now + UNSCHEDULABLE_TIMEOUT * 2), None);
-    assert!(diagnose_pod(&unbound, &[], now + UNBOUND_CLAIM_TIMEOUT * 2).is_some());
+        "0/1 nodes are available: persistentvolumeclaim \"pvc-rpc-1\" not found. not found",
+    ] {
+        let unbound = pod_with_status(status(message));
+        assert_eq!(diagnose_pod(&unbound, &[], now + UNSCHEDULABLE_TIMEOUT * 2), None);
+        assert!(diagnose_pod(&unbound, &[], now + UNBOUND_CLAIM_TIMEOUT * 2).is_some());
+    }
     for (message, at_once) in [
         (
             "0/3 nodes are available: 3 node(s) didn't match Pod's node affinity/selector. preemption: none",
