@@ -18,9 +18,9 @@ use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::sync::lock;
 
+use crate::managed::Kubernetes;
 use crate::router::Router;
-use crate::run::in_context;
-use crate::{Kubernetes, KubernetesOptions};
+use crate::run::{KubernetesOptions, in_context};
 
 /// The backend that deploys each node in the cluster that its group names.
 pub struct Clusters {

@@ -199,7 +199,10 @@ fn shipped_scenarios_and_templates_are_valid() {
     let shipped = [files("scenarios"), files("fixtures/scenarios")].concat();
     assert!(shipped.len() >= 20, "{shipped:?}");
     for path in shipped {
-        let kubernetes_only = path.file_name().unwrap().to_string_lossy().starts_with("kubernetes-");
+        let kubernetes_only = path.file_name().unwrap().to_string_lossy().starts_with("kubernetes-")
+            || ["helm", "cosmos-operator"]
+                .iter()
+                .any(|dir| path.parent().unwrap().ends_with(dir));
         let backends = [BackendKind::Kubernetes, BackendKind::Local];
         for backend in &backends[..if kubernetes_only { 1 } else { 2 }] {
             let runs = trialnet_cli::run::load_all(&path, *backend, Some(seed()));

@@ -150,16 +150,17 @@ fn only_the_chain_crate_distinguishes_real_chains() {
 }
 
 /// The top-level modules of `src/kubernetes`, from the lowest layer to the highest.
-const KUBERNETES_LAYERS: [&[&str]; 9] = [
+const KUBERNETES_LAYERS: [&[&str]; 10] = [
     &["command", "kubeconfig", "local_cluster", "provider"],
     &["image"],
     &["objects"],
     &["api"],
     &["credentials", "lifecycle"],
     &["faults"],
-    &["run"],
-    &["managed"],
+    &["run", "router"],
     &["attach"],
+    &["managed"],
+    &["clusters"],
 ];
 
 #[test]

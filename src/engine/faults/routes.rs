@@ -46,8 +46,11 @@ impl FaultController {
         }
         for ((from, to), links) in by_clusters {
             let message = format!("the nodes in {from} cannot reach their peers in {to}");
-            let verified = self.prober.verify_open(&links, VERIFY_TIMEOUT).await;
-            verified.map_err(|failure| InfraError::new(InfraCode::ClusterLink, message).caused_by(failure))?;
+            // The probe's own failure would blame the peer port, which it cannot reach without this route either.
+            if self.prober.verify_open(&links, VERIFY_TIMEOUT).await.is_err() {
+                let help = "the pods must reach the NodePorts of the other cluster's nodes";
+                return Err(InfraError::new(InfraCode::ClusterLink, message).with_help(help));
+            }
         }
         Ok(())
     }
