@@ -203,7 +203,8 @@ impl EndedRun {
 
 /// Runs a plan and calls `during` on every event.
 async fn run_with(plan: Plan, tamper: Tamper, during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync) -> EndedRun {
-    run_with_chain(trialnet_chain::chain_by_name(&plan.network.chain), plan, tamper, during).await
+    let chain = trialnet_chain::chain_by_name(&plan.network.chain);
+    Box::pin(run_with_chain(chain, plan, tamper, during)).await
 }
 
 async fn run_with_chain(
