@@ -194,6 +194,18 @@ impl Connection {
         fetched.map_err(|error| self.attribute_error(error))
     }
 
+    /// Like [`Self::fetch`], but leaves the request open for up to a minute if the caller stops waiting for it.
+    pub(super) async fn fetch_detached(&self, request: RequestBuilder, max_bytes: usize) -> Result<Fetched, RpcError> {
+        let task = tokio::spawn(fetch(
+            request.timeout(self.timeout.max(Duration::from_secs(60))),
+            max_bytes,
+        ));
+        let fetched = self
+            .with_timeout(async { task.await.map_err(RpcError::not_sent)? })
+            .await;
+        fetched.map_err(|error| self.attribute_error(error))
+    }
+
     /// Applies the request timeout to a future.
     ///
     /// # Errors

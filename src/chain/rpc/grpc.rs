@@ -221,7 +221,11 @@ impl Call<'_> {
             .header("te", "trailers")
             .headers(self.headers.clone())
             .body([&[0_u8][..], &length.to_be_bytes()[..], message].concat());
-        let (_, headers, Received { source, body }) = self.connection.fetch(request, MAX_BODY).await?;
+        // tonic's reflection service panics if a request is canceled, which terminates some nodes.
+        let (_, headers, Received { source, body }) = match method.starts_with("grpc.reflection.") {
+            true => self.connection.fetch_detached(request, MAX_BODY).await?,
+            false => self.connection.fetch(request, MAX_BODY).await?,
+        };
         let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let code = header("grpc-status").and_then(|code| code.parse::<i64>().ok());
         if let Some(code @ 1..) = code {
@@ -323,6 +327,30 @@ mod tests {
             let response = call("test.Chain/Echo", json!({ "block_height": height })).await;
             assert_eq!(response, Ok(json!({ "block_height": height.to_string() })));
         }
+    }
+
+    #[tokio::test]
+    async fn a_reflection_request_is_not_canceled_by_its_timeout() {
+        // The server drops a handler whose request is canceled, so only one that is still open passes the barrier.
+        let barrier = std::sync::Arc::new(tokio::sync::Barrier::new(2));
+        let own = std::sync::Arc::clone(&barrier);
+        let address = serve(move || async move {
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+            own.wait().await;
+        });
+        let timeout = std::time::Duration::from_millis(20);
+        let connection = Client::new().unwrap().connect(address.await.into(), timeout);
+        let call = Call {
+            connection: &connection,
+            channel: Channel {
+                http: connection.http().clone(),
+                types: DescriptorPool::new(),
+            },
+            headers: HeaderMap::new(),
+            use_reflection: true,
+        };
+        assert!(call.look_up(&Lookup::default()).await.is_err());
+        tokio::time::timeout(HANG_GUARD, barrier.wait()).await.unwrap();
     }
 
     #[tokio::test]
