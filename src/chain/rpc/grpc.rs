@@ -338,7 +338,7 @@ mod tests {
             tokio::time::sleep(std::time::Duration::from_millis(200)).await;
             own.wait().await;
         });
-        let timeout = std::time::Duration::from_millis(20);
+        let timeout = trialnet_model::Ms(20);
         let connection = Client::new().unwrap().connect(address.await.into(), timeout);
         let call = Call {
             connection: &connection,
@@ -350,7 +350,9 @@ mod tests {
             use_reflection: true,
         };
         assert!(call.look_up(&Lookup::default()).await.is_err());
-        tokio::time::timeout(HANG_GUARD, barrier.wait()).await.unwrap();
+        tokio::time::timeout(HANG_GUARD.duration(), barrier.wait())
+            .await
+            .unwrap();
     }
 
     #[tokio::test]
