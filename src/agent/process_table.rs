@@ -246,6 +246,17 @@ fn checked_pid(pid: u32) -> Option<Pid> {
     i32::try_from(pid).ok().filter(|&pid| pid > 1).map(Pid::from_raw)
 }
 
+/// Returns whether every thread of a process is stopped or has exited. Always `true` on a system without `/proc`.
+pub(crate) fn are_threads_stopped(pid: u32) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let mut stats = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
+    // The state follows the command name, which is in parentheses.
+    stats.all(|stat| (stat.rsplit_once(") ")).is_some_and(|(_, rest)| rest.starts_with(['T', 't', 'Z', 'X'])))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,6 +1,8 @@
 //! Snapshots of a node's data, created and restored while the node is down. They are stored in the data volume itself,
 //! so they work with any kind of storage.
 
+mod archive;
+
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -23,6 +25,8 @@ pub(crate) fn copy(volume: &Path, op: &SnapshotOp) -> Result<(), InfraError> {
             restore_snapshot(volume, name, signed),
             format!("restore snapshot {name}"),
         ),
+        SnapshotOp::Pack { paths } => (archive::pack(volume, paths), format!("pack {}", paths.join(", "))),
+        SnapshotOp::Unpack { paths } => (archive::unpack(volume, paths), format!("unpack {}", paths.join(", "))),
         SnapshotOp::Write { file, text } => (write(volume, file, text), format!("write {file}")),
     };
     result.context(InfraCode::Home, format!("cannot {action}"))
@@ -86,6 +90,7 @@ fn restore_snapshot(volume: &Path, name: &str, signed: &[String]) -> io::Result<
 /// Replaces the content of `file`, a path relative to `volume`, atomically.
 fn write(volume: &Path, file: &str, text: &str) -> io::Result<()> {
     let to = resolve_path(volume, file)?;
+    to.parent().map_or(Ok(()), fs_err::create_dir_all)?;
     let next = to.with_extension("trialnet-next");
     fs_err::write(&next, text)?;
     fs_err::rename(next, to)

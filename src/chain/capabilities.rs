@@ -170,6 +170,10 @@ pub trait Contracts: Send + Sync {
 pub trait Jailing: Send + Sync {
     /// Returns whether this network jails an offline validator soon enough for a scenario to wait for the jailing.
     fn has_fast_jailing(&self, network: &Network) -> bool;
+
+    /// Queries whether the validator with the initial key of `node` is tombstoned (jailed forever). If so, returns how
+    /// much stake it lost, such as `5 of 100 stake`.
+    fn tombstone<'a>(&'a self, plan: &'a Plan, node: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, Option<String>>;
 }
 
 /// Queries of the balances and the supply of the chain's native token.

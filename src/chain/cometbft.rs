@@ -100,6 +100,7 @@ static INFO: ChainInfo = ChainInfo {
     metrics_key: Some(METRICS_KEY),
     files_moved_with_key: Some(&[SIGNING_STATE_FILE]),
     supports_external_app: true,
+    commits_evidence: true,
     can_generate_keys: true,
     peer_exchange_key: Some(PEX),
     template: Some(include_str!("starter/cometbft.toml")),

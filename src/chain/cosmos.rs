@@ -15,6 +15,7 @@ mod governance;
 mod import;
 mod messages;
 mod proto;
+mod slashing;
 mod tx;
 
 use std::collections::BTreeMap;
@@ -94,6 +95,7 @@ static INFO: ChainInfo = ChainInfo {
     halt_key: Some("app.halt-height"),
     halt_messages: &["NEEDED at height: {height}:", "halt per configuration height {height} "],
     metrics_key: Some(cometbft::METRICS_KEY),
+    commits_evidence: true,
     files_moved_with_key: Some(&[cometbft::SIGNING_STATE_FILE]),
     template: Some(include_str!("starter/cosmos-sdk.toml")),
     ..ChainInfo::new(
@@ -272,6 +274,13 @@ impl Jailing for CosmosSdk {
         network
             .config
             .contains_key(&format!("{GENESIS}{}", genesis::SIGNED_WINDOW))
+    }
+
+    fn tombstone<'a>(&'a self, plan: &'a Plan, node: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, Option<String>> {
+        Box::pin(async move {
+            let operator = account(plan, &operator(node)).operator();
+            slashing::tombstone(rpc, &operator, denom(plan)).await
+        })
     }
 }
 
@@ -457,8 +466,9 @@ fn staking_tx(plan: &Plan, id: &str, PowerChange { validator, power }: &PowerCha
 fn staked_powers(plan: &Plan, owner: &str, before: usize) -> Vec<u64> {
     let in_genesis = genesis_validators(plan).find(|node| node.name == owner);
     // Key moves and jailing keep the stake and involve no transaction.
-    let sends_tx =
-        |step: &Step| !matches!(step.action, Action::Upgrade(_)) && change_method(step) != ChangeMethod::Jail;
+    let sends_tx = |step: &Step| {
+        !matches!(step.action, Action::Upgrade(_) | Action::Expect(_)) && change_method(step) != ChangeMethod::Jail
+    };
     let later = (plan.power_changes())
         .filter(|(step, ..)| step.index < before && sends_tx(step))
         .filter(|(step, node, _)| owner_of_key(plan, node, step.index) == owner)

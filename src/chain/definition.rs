@@ -155,7 +155,8 @@ pub fn render_network(
     for (index, node) in plan.network.nodes.iter().enumerate() {
         let unreserved = || ChainError::new(&node.name, "the backend allocated no address for this node");
         let reserved = addresses.nodes.get(&node.name).ok_or_else(unreserved)?;
-        let mut variables = (described.of_node(index)).with_all(computed.nodes.get(index).unwrap_or(&Value::Null));
+        let mut variables =
+            (described.of_running_node(index)).with_all(computed.nodes.get(index).unwrap_or(&Value::Null));
         if let Some((directory, name)) = reserved.volumes.get(SOCKETS).zip(socket) {
             variables = variables.with("socket", &json!(directory.join(name).to_string_lossy()));
         }
@@ -169,6 +170,10 @@ pub fn render_network(
         }
         if let Some(path) = definition.genesis.as_ref().filter(|_| has_run) {
             overrides::apply_genesis(&mut spec, path, plan, &variables)?;
+        }
+        for component in spec.components.iter_mut().filter(|_| node.is_twin()) {
+            // The twin gets these from its validator's volume, and a start must not overwrite them.
+            (component.files).retain(|file| !definition.key_files.iter().any(|key| file.path.starts_with(key)));
         }
         rendered.nodes.push(spec);
         if let Some(template) = &definition.validator_id {

@@ -200,6 +200,8 @@ pub struct ChainInfo {
     pub can_generate_keys: bool,
     /// Whether nodes accept `misbehave` faults, through [`NodeClient::misbehavior`].
     pub can_misbehave: bool,
+    /// Whether blocks hold evidence of double signs, which [`NodeClient::double_signs`] reads.
+    pub commits_evidence: bool,
     /// The configuration key that turns peer exchange on or off; `None` if nodes cannot find their peers through seed
     /// nodes, as [`Network::discovery`] describes.
     pub peer_exchange_key: Option<&'static str>,
@@ -235,6 +237,7 @@ impl ChainInfo {
             supports_external_app: false,
             can_generate_keys: false,
             can_misbehave: false,
+            commits_evidence: false,
             peer_exchange_key: None,
             detected_keys: &[],
         }

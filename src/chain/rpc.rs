@@ -55,6 +55,12 @@ pub trait NodeClient: Send + Sync {
         Box::pin(async { Ok(None) })
     }
 
+    /// Returns the double signs that the block at `height` proves. The observer requests this only if the block's
+    /// header has [`Header::has_evidence`].
+    fn double_signs(&self, _height: u64) -> RpcFuture<'_, Vec<DoubleSign>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
     /// Returns the node's peers.
     fn peers(&self) -> RpcFuture<'_, Peers>;
 
@@ -175,6 +181,15 @@ pub struct Status {
     pub chain: String,
     /// The name that the node reports for itself; empty if its RPC has none.
     pub moniker: String,
+}
+
+/// A validator's conflicting votes, as evidence in a block shows them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DoubleSign {
+    /// The validator's address in upper-case hex.
+    pub address: String,
+    /// The height of the conflicting votes.
+    pub height: u64,
 }
 
 /// The peers that a node is currently connected to.

@@ -48,6 +48,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
         start: Start::Auto,
         resources: trialnet_model::Resources::default(),
         signs_as: None,
+        twin_of: None,
         sync: trialnet_model::SyncMode::Blocks,
     };
     let nodes: Vec<Node> = groups

@@ -255,6 +255,7 @@ impl Trials<'_> {
     /// Renders a reduced fault schedule as a scenario, and runs that scenario to confirm the failure. The faults are
     /// written as `[[steps]]` if that reproduces the failure, and otherwise as `[[chaos.schedule]]`.
     async fn render_and_confirm(&mut self, case: Case) -> Result<ShrinkResult> {
+        let case = case.without_unused_twins(&self.failure.plan);
         // The faults cannot be merged into the original steps, because their relative order is not known in advance.
         let (text, steps_only, confirmed) = if !case.with_steps
             && let Ok(steps) = render::as_steps(self.failure, &case, &self.verification_times)

@@ -230,6 +230,8 @@ pub trait Nodes: Send + Sync {
 pub enum ProcessOp<'a> {
     /// Starts the components that are down. Fails if all are running.
     Start,
+    /// Starts a node that is part of a fault, so that it is killed when the lease expires.
+    StartLeased,
     /// Starts a stopped node, or its one stopped component, with a new spec. The node's write-once files, such as its
     /// signing state, are kept.
     ///

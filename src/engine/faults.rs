@@ -19,6 +19,7 @@ mod recheck;
 mod revert;
 mod routes;
 mod state;
+mod twins;
 
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
@@ -66,6 +67,8 @@ pub(crate) struct FaultController {
     plan: Arc<Plan>,
     engine: EngineHandle,
     pub(crate) prober: Prober,
+    /// The paths, relative to a node's home, that hold its consensus key.
+    key_files: Vec<String>,
     /// The injections and reverts in progress.
     pub(crate) changes: Changes,
     state: Mutex<State>,
@@ -81,6 +84,7 @@ impl FaultController {
         plan: Arc<Plan>,
         engine: EngineHandle,
         prober: Prober,
+        key_files: Vec<String>,
         faults: FaultSet,
         stop: CancellationToken,
     ) -> Arc<Self> {
@@ -89,6 +93,7 @@ impl FaultController {
         prober.rules.begin_update(state.desired().link_state().packets);
         Arc::new(Self {
             state: Mutex::new(state),
+            key_files,
             plan,
             engine,
             prober,

@@ -104,8 +104,16 @@ impl Network {
             handshakes: prepared.rendered.handshakes.clone(),
             rules: ActiveRules::default(),
         };
+        let key_files = chain.definition(&plan.network).key_files;
         Ok(Self {
-            faults: FaultController::new(Arc::clone(&plan), engine.clone(), prober, faults, over.clone()),
+            faults: FaultController::new(
+                Arc::clone(&plan),
+                engine.clone(),
+                prober,
+                key_files,
+                faults,
+                over.clone(),
+            ),
             keys: Mutex::new(prepared.rendered.keys.clone()),
             step_outputs: Mutex::default(),
             revisions: Mutex::default(),
@@ -125,6 +133,12 @@ impl Network {
             series: Mutex::default(),
             pending_powers: Mutex::default(),
         })
+    }
+
+    /// Returns the RPC clients of all nodes except twins, whose data and presence change with the faults.
+    pub(crate) fn clients_without_twins(&self) -> impl Iterator<Item = (&NodeName, &Rpc)> {
+        let nodes = self.plan.network.nodes.iter().filter(|node| !node.is_twin());
+        nodes.filter_map(|node| self.rpc.get_key_value(&node.name))
     }
 
     /// Returns the transport for requests to the node or service with this name.

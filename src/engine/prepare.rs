@@ -346,5 +346,6 @@ pub(crate) fn validators(plan: &Plan, keys: &ExternalKeys) -> BTreeMap<String, N
         let key = validator_key(plan, keys, &node.name)?;
         Some((key.address.to_uppercase(), node.name.clone()))
     };
-    plan.network.nodes.iter().filter_map(named).collect()
+    let owners = plan.network.nodes.iter().filter(|node| !node.is_twin());
+    owners.filter_map(named).collect()
 }

@@ -47,7 +47,7 @@ impl Judge {
         }
         let mut effects = self.effects(&in_effect, &self.absent());
         effects.extend(effects_of(&self.plan, &tracked.fault, &tracked.targets));
-        let analysis = quorum::evaluate(&self.net, &effects);
+        let analysis = quorum::evaluate_budget(&self.net, &effects);
         let may_halt = !effects.is_empty() && analysis.liveness != ExpectedLiveness::MustProgress;
         may_halt.then(|| format!("the chain could halt: {}", analysis.explanation))
     }

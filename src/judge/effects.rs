@@ -65,7 +65,11 @@ pub(crate) fn can_build_blocks(net: &NetworkModel, nodes: &[usize]) -> bool {
 pub(crate) fn holds_quorum(net: &NetworkModel, nodes: &[usize]) -> bool {
     let max_weight = if net.consensus.has_equal_votes() { 1 } else { u64::MAX };
     let weight = |power: &u64| u128::from(max_weight.min(*power));
-    let part: u128 = nodes.iter().filter_map(|node| net.powers.get(*node)).map(weight).sum();
+    let part: u128 = net
+        .signers(nodes)
+        .filter_map(|node| net.powers.get(node))
+        .map(weight)
+        .sum();
     let total: u128 = net.powers.iter().map(weight).sum();
     match net.consensus {
         ConsensusModel::Bft => part * 3 > total * 2,

@@ -229,6 +229,10 @@ impl FaultTrack {
 
     /// Whether the fault is verified and its revert has not begun.
     fn is_certain(&self, now: Ms) -> bool {
+        // A twin can give a side a quorum, so the assumption that favors the chain is that it runs.
+        if self.impact.twins {
+            return self.is_declared();
+        }
         // Kubernetes may restart a target before its absence is recorded, or reschedule a drained pod on another
         // cluster node. It is unknown when a node needs to write to disk. Passing the height of an upgrade plan is a
         // failure, but not a safety violation.

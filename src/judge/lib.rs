@@ -14,6 +14,7 @@
 mod agreement;
 mod chaos;
 mod conflicts;
+mod double_signs;
 mod effects;
 mod evidence;
 mod exhaustion;
@@ -78,8 +79,8 @@ pub struct Judge {
     now: Ms,
     run: RunTrack,
     // Observations.
-    /// The nodes and then the services, by target index. A service never counts as `started`, so that no check of the
-    /// chain waits for it.
+    /// The nodes and then the services, by target index. A service or a twin never counts as `started`, so that no
+    /// check of the chain waits for it.
     nodes: Vec<NodeTrack>,
     heights: Heights,
     agreement: Agreement,
@@ -89,6 +90,8 @@ pub struct Judge {
     logs: Logs,
     exhaustion: Exhaustion,
     txs: BTreeMap<String, TxTrack>,
+    /// The first evidence against each validator, by the name of the node that has its key or else by its address.
+    double_signs: BTreeMap<String, double_signs::DoubleSignTrack>,
     /// The observer's recent late polls, as (when it was recorded, how late the poll was). They indicate CPU
     /// starvation.
     poll_delays: VecDeque<(Ms, Ms)>,
@@ -152,6 +155,7 @@ impl Judge {
             logs: Logs::default(),
             exhaustion: Exhaustion::default(),
             txs: BTreeMap::new(),
+            double_signs: BTreeMap::new(),
             poll_delays: VecDeque::new(),
             faults: FaultTrack::all(plan),
             liveness_view: LivenessView::default(),
@@ -299,6 +303,13 @@ impl Judge {
                 self.steps[*step].condition = Some(condition.clone());
             }
             Record::Tx { id, event } => self.on_tx(id, event),
+            Record::DoubleSign {
+                height,
+                validator,
+                signed_height,
+                ..
+            } => self.on_double_sign(validator, *signed_height, *height),
+            Record::Tombstoned { validator, slashed } => self.on_tombstone(validator, slashed),
             Record::Load { id, .. } | Record::Followed { id } | Record::Committed { id, .. } => {
                 self.on_load(id, record)
             }

@@ -99,7 +99,8 @@ impl Judge {
         };
         let by_node: Vec<Option<Ms>> = self.nodes.iter().zip(&self.net.powers).map(unchanged_until).collect();
         // Keys that belong to no node are not observed, so their votes cannot be relied on.
-        let is_blocked = |until: &Ms| !can_build_blocks(&self.net, &self.nodes_where(|i| by_node[i] < Some(*until)));
+        let unproven = |until: Ms| self.nodes_where(|i| by_node[i] < Some(until) && !self.plan.is_twin(i));
+        let is_blocked = |until: &Ms| !can_build_blocks(&self.net, &unproven(*until));
         let mut times: Vec<Ms> = by_node.iter().flatten().copied().collect();
         times.sort_unstable();
         times[..times.partition_point(is_blocked)].last().copied()

@@ -43,7 +43,8 @@ impl Judge {
     /// Updates the voting powers from the validator set that most nodes last reported.
     fn update_powers(&mut self) {
         let mut sets: Vec<(usize, u64, &BTreeMap<String, u64>)> = Vec::new();
-        for (height, set) in self.nodes.iter().filter_map(|node| node.validators.as_ref()) {
+        let reporters = self.nodes_where(|i| !self.plan.is_twin(i));
+        for (height, set) in reporters.iter().filter_map(|i| self.nodes[*i].validators.as_ref()) {
             match sets.iter_mut().find(|(_, _, known)| *known == set) {
                 Some((count, at, _)) => {
                     *count += 1;
@@ -65,7 +66,7 @@ impl Judge {
             self.views_stale = true;
             self.update_quorum_height(self.now);
         }
-        if count * 2 > self.chain_nodes().len() {
+        if count * 2 > self.chain_nodes().len() - self.net.twins.len() {
             self.check_jailed();
         }
     }
@@ -84,7 +85,8 @@ impl Judge {
                 .any(|(_, node, power)| node == name && power == 0)
         };
         let names = lost.map(|(node, _)| node.name.clone());
-        let names: Vec<NodeName> = names.filter(|name| !is_removed(name)).collect();
+        let is_explained = |name: &NodeName| self.node_index(name).is_some_and(|i| self.may_double_sign(i));
+        let names: Vec<NodeName> = names.filter(|name| !is_removed(name) && !is_explained(name)).collect();
         let Some(first) = names.first() else { return };
         let node = self.node_index(first);
         self.run.power_mismatch = true;

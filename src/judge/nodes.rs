@@ -244,7 +244,7 @@ impl Judge {
                 node.unexplained_outage = node.outage;
             }
         }
-        node.started = true;
+        node.started = !self.plan.is_twin(i);
         node.rpc_failure = None;
         let previous = node.last.replace(sample.clone());
         // After a reorganization, or if the longest branch's nodes are down, new blocks repeat earlier heights.

@@ -49,6 +49,10 @@ impl Judge {
     }
 
     fn on_unrequested_exit(&mut self, i: usize, exit: &str) {
+        if self.plan.is_twin(i) && !self.run.infra_lost {
+            let expected = "the twin runs until its fault is reverted";
+            return self.report_process_event(i, "infra/fault-no-effect", expected, exit);
+        }
         self.attribute_configured_halt(i);
         self.attribute_plan_exit(i, exit);
         // A corrupted node that fails to start counts against the chain, even while the fault that held it down is
@@ -99,7 +103,7 @@ impl Judge {
         if node.corruption == Corruption::Down {
             node.corruption = Corruption::Started;
         }
-        if !is_service && (!node.started || by_step) {
+        if !is_service && !self.plan.is_twin(i) && (!node.started || by_step) {
             node.started = true;
             node.join_by = Some(self.now + settle);
             self.views_stale = true;

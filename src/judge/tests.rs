@@ -89,6 +89,7 @@ fn plan(nodes: usize) -> Plan {
         start: Start::Auto,
         resources: trialnet_model::Resources::default(),
         signs_as: None,
+        twin_of: None,
         sync: trialnet_model::SyncMode::Blocks,
     };
     Plan {
@@ -407,6 +408,7 @@ impl Sim {
                 format!("B{}", height - 1)
             },
             time: "t".to_owned(),
+            has_evidence: false,
         };
         let headers = (from..=to).map(header).collect();
         self.push(Record::Headers {

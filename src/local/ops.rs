@@ -57,10 +57,14 @@ impl Nodes for Local {
     async fn control(&self, node: &str, op: ProcessOp<'_>) -> Result<(), InfraError> {
         let (mut component, mut timeout) = (None, REQUEST_TIMEOUT);
         let request = match op {
-            ProcessOp::Start => {
+            ProcessOp::Start | ProcessOp::StartLeased => {
                 let spec = self.with_node(node, |tracked| tracked.spec.clone())?;
                 self.write_files(spec).await?;
-                SupervisorRequest::Start
+                if op == ProcessOp::Start {
+                    SupervisorRequest::Start
+                } else {
+                    SupervisorRequest::StartLeased
+                }
             }
             ProcessOp::Replace(spec, _) => {
                 self.install(std::slice::from_ref(spec)).await?;

@@ -32,6 +32,12 @@ pub struct Definition {
     /// restore keep them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub signing_state: Vec<String>,
+    /// The files and directories, relative to a node's home, that hold its consensus key. A twin gets a copy.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub key_files: Vec<String>,
+    /// The files and directories, relative to a node's home, that hold its blocks and state, but not its peer identity.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub data_files: Vec<String>,
     /// The substrings that mark a fatal error in a node's log.
     pub fatal_log_patterns: Vec<String>,
     /// How trialnet reads the nodes.

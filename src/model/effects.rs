@@ -20,6 +20,7 @@ pub fn effects_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Vec<Effect> 
     let effects = [
         (impact.offline && !spares_nodes).then(down),
         impact.byzantine.then(|| Effect::Byzantine(nodes())),
+        impact.twins.then(|| Effect::Twinned(nodes())),
         (impact.cuts_links).then(|| Effect::Cut(cut_links(plan, fault, &plan.node_names(targets)))),
     ];
     effects.into_iter().flatten().collect()
@@ -58,7 +59,8 @@ pub fn cut_off_nodes(plan: &Plan, fault: &Fault, powers: &[u64]) -> Option<BTree
     let sides = sides(plan, fault);
     let power = |side: &&Vec<usize>| side.iter().map(|node| u128::from(powers[*node])).sum::<u128>();
     let strongest = sides.iter().rev().max_by_key(power)?;
-    Some((0..powers.len()).filter(|node| !strongest.contains(node)).collect())
+    let is_cut_off = |node: &usize| !strongest.contains(node) && !plan.is_twin(*node);
+    Some((0..powers.len()).filter(is_cut_off).collect())
 }
 
 /// Returns the sides of a partition: the groups of nodes that stay connected, as node indices. They are in the order of
@@ -85,6 +87,7 @@ pub fn net_of(plan: &Plan, consensus: ConsensusModel) -> NetworkModel {
         consensus,
         powers: plan.network.nodes.iter().map(|node| node.power.max(least)).collect(),
         links: links(plan).collect(),
+        twins: plan.twins().collect(),
     }
 }
 

@@ -59,6 +59,12 @@ pub enum Evidence {
         behavior: String,
         height: u64,
     },
+    /// The twin `node` responds at `height`, and its `key_files` have the same digests as those of its validator.
+    Twin {
+        node: NodeName,
+        height: u64,
+        key_files: usize,
+    },
     /// `nodes` nodes have halted at the `height` of an upgrade plan, and still respond to RPC.
     Halted { nodes: usize, height: u64 },
     /// The node's process was started again, and exited because it is at the upgrade height `height`.
@@ -177,6 +183,17 @@ impl fmt::Display for Evidence {
                 write!(
                     f,
                     "{node} accepted the request to misbehave ({behavior}) at height {height}"
+                )
+            }
+            Self::Twin {
+                node,
+                height,
+                key_files,
+            } => {
+                write!(
+                    f,
+                    "{node} is at height {height}, with {}",
+                    count(*key_files, "identical key file")
                 )
             }
             Self::HaltedAtStart { node, height } => write!(f, "{node} started and exited at upgrade height {height}"),

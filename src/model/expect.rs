@@ -35,7 +35,7 @@ impl Expect {
     #[must_use]
     pub fn scope(&self) -> ExpectScope<'_> {
         match (&self.condition, &self.nodes) {
-            (Condition::Halt { .. } | Condition::Recovery { .. }, _)
+            (Condition::Halt { .. } | Condition::Recovery { .. } | Condition::Evidence { .. }, _)
             | (Condition::Height(_) | Condition::Progress { .. } | Condition::Finality(Finality::Stalls), None) => {
                 ExpectScope::Network
             }
@@ -133,6 +133,12 @@ pub enum Condition {
     /// The sum of all account balances equals the chain's total supply, and every node reports the same sum for the
     /// same block.
     Balances,
+    /// A block holds evidence that each of these validators signed conflicting votes. On a chain that jails validators,
+    /// each is also tombstoned (jailed forever).
+    Evidence {
+        /// The validators that double-signed.
+        against: Vec<NodeName>,
+    },
 }
 
 /// What an `expect.finality` requires. Only blocks above the highest head at the start of the step count, because the
@@ -205,6 +211,8 @@ crate::keywords! {
         ParentLink = "parent-link",
         /// Safety: the side of a partition that has no quorum commits no blocks.
         Minority = "minority",
+        /// Safety: the chain commits evidence of a double sign only if a step allows that validator to double-sign.
+        DoubleSign = "double-sign",
         /// Liveness: the chain never stalls for longer than `max_stall`.
         MaxStall = "max-stall",
         /// Liveness: the finalized height never stands still for longer than `max_finality_stall`.

@@ -98,6 +98,13 @@ impl Fault {
         Impact::of(&self.disruptions)
     }
 
+    /// Returns the names of the twins that run while the fault is active.
+    #[must_use]
+    pub fn twins(&self) -> Vec<NodeName> {
+        let validators = self.targets.nodes().iter().filter(|_| self.impact().twins);
+        validators.map(|name| crate::Node::twin_name(name)).collect()
+    }
+
     /// Returns the fault's disruptions of links.
     pub fn link_impairments(&self) -> impl Iterator<Item = (&LinkSet, Impairment)> {
         self.disruptions.iter().filter_map(|disruption| {

@@ -44,7 +44,7 @@ pub struct Network {
     /// The scenario's own chain ID, genesis, accounts and process settings.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub overrides: crate::overrides::Overrides,
-    /// All nodes, including those that start later, in file order.
+    /// All nodes, including those that start later, in file order. Twins come last.
     pub nodes: Vec<Node>,
     /// The (dialing, dialed) pairs, as indices into `nodes`. Two nodes are peers if either dials the other.
     pub links: Vec<(usize, usize)>,
@@ -242,9 +242,24 @@ pub struct Node {
     /// The node whose initial consensus key this node signs with; `None` if it uses its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signs_as: Option<NodeName>,
+    /// The validator that this node is a second instance of. Such a node runs only during a `twin` fault, and has no
+    /// voting power of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub twin_of: Option<NodeName>,
 }
 
 impl Node {
+    /// Returns the name of the twin of `validator`, such as `validator-0-twin`.
+    #[must_use]
+    pub fn twin_name(validator: &str) -> NodeName {
+        format!("{validator}-twin")
+    }
+
+    /// Returns whether the node is a second instance of a validator.
+    #[must_use]
+    pub const fn is_twin(&self) -> bool {
+        self.twin_of.is_some()
+    }
     /// Returns the node whose initial consensus key this node uses.
     #[must_use]
     pub fn key_owner(&self) -> &NodeName {

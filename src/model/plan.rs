@@ -116,6 +116,9 @@ pub const REMOVAL_TIMEOUT: Ms = Ms::secs(15);
 pub const DRAIN_TIMEOUT: Ms = Ms::secs(30);
 /// How long a cluster node may take to stop or pause in a `node_failure` fault.
 pub const OUTAGE_TIMEOUT: Ms = Ms::secs(15);
+/// How long a `twin` fault waits for a twin to catch up with its validator.
+pub const TWIN_SYNC_TIMEOUT: Ms = Ms::secs(30);
+
 /// How long a drain with `expect_blocked` retries an eviction, which must be refused throughout.
 pub const BLOCKED_DRAIN_TIME: Ms = Ms::secs(10);
 /// The minimum gap between two occurrences of a repeated fault, which leaves time to verify the effect and the revert.
@@ -153,6 +156,18 @@ impl Plan {
     pub fn node_names<'a>(&self, indices: impl IntoIterator<Item = &'a usize>) -> Vec<NodeName> {
         let name = |target: &usize| self.target_names().nth(*target).cloned();
         indices.into_iter().filter_map(name).collect()
+    }
+
+    /// Returns the index of each twin, with the index of its validator.
+    pub fn twins(&self) -> impl Iterator<Item = (usize, usize)> {
+        let nodes = self.network.nodes.iter().enumerate();
+        nodes.filter_map(|(twin, node)| Some((twin, self.node_index(node.twin_of.as_ref()?)?)))
+    }
+
+    /// Returns whether this target index belongs to a twin.
+    #[must_use]
+    pub fn is_twin(&self, index: usize) -> bool {
+        self.network.nodes.get(index).is_some_and(Node::is_twin)
     }
 
     /// Returns the faults of the steps, in order.
@@ -234,6 +249,10 @@ impl Plan {
             Action::Upgrade(upgrade::Upgrade { keys: Some(keys), .. }) => {
                 vec![(step, &keys.from, 0), (step, &keys.to, keys.power)]
             }
+            Action::Expect(crate::Expect {
+                condition: crate::Condition::Evidence { against },
+                ..
+            }) if self.network.jails => against.iter().map(|validator| (step, validator, 0)).collect(),
             _ => Vec::new(),
         })
     }
@@ -264,9 +283,12 @@ impl Plan {
     }
 
     /// Returns the indices of the nodes that a fault affects: for a partition, the nodes outside the side with the most
-    /// voting power; for any other fault, its targets.
+    /// voting power; for a `twin` fault, the twins; for any other fault, its targets.
     #[must_use]
     pub fn affected_nodes(&self, fault: &Fault) -> BTreeSet<usize> {
+        if fault.impact().twins {
+            return self.node_indices(&fault.twins());
+        }
         let powers: Vec<u64> = self.network.nodes.iter().map(|node| node.power).collect();
         let cut_off = crate::effects::cut_off_nodes(self, fault, &powers);
         cut_off.unwrap_or_else(|| self.node_indices(fault.targets.nodes()))
@@ -315,7 +337,10 @@ impl Plan {
                 }
                 Disruption::Stress { .. } => needs.stresses |= attached,
                 Disruption::Volume(condition) => needs.locks |= condition == VolumeCondition::ReadOnly,
-                Disruption::KubeNode(_) | Disruption::Misbehave { .. } | Disruption::Halt(_) => {}
+                Disruption::KubeNode(_)
+                | Disruption::Misbehave { .. }
+                | Disruption::Twin { .. }
+                | Disruption::Halt(_) => {}
             }
         }
         needs

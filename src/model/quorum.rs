@@ -3,13 +3,14 @@
 //!
 //! All functions are pure: nodes are indices, voting powers are integers, and fault effects are sets. Nodes relay
 //! messages, so a quorum is measured per *connected component*: a set of online nodes that reach each other over uncut
-//! links, directly or through other nodes. At most one component can hold a quorum of a BFT, Clique or Raft chain.
+//! links, directly or through other nodes. Without twins, at most one component can hold a quorum of a BFT, Clique or
+//! Raft chain.
 
 mod pick;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use itertools::Itertools;
@@ -120,6 +121,18 @@ pub struct NetworkModel {
     pub powers: Vec<u64>,
     /// The undirected peer links, as pairs of node indices with the lower first. Every online node relays messages.
     pub links: BTreeSet<(usize, usize)>,
+    /// The validator whose key each twin has, by the twin's index. A twin is down except under [`Effect::Twinned`].
+    pub twins: BTreeMap<usize, usize>,
+}
+
+impl NetworkModel {
+    /// Returns the nodes whose voting power `nodes` can use together. A validator and its twin count once.
+    pub fn signers<'a>(&'a self, nodes: &'a [usize]) -> impl Iterator<Item = usize> + 'a {
+        nodes.iter().filter_map(|node| match self.twins.get(node) {
+            Some(validator) => (!nodes.contains(validator)).then_some(*validator),
+            None => Some(*node),
+        })
+    }
 }
 
 /// The effect of a fault on the quorum.
@@ -139,6 +152,9 @@ pub enum Effect {
     /// These nodes may behave arbitrarily and drop the messages that they should relay. Their votes cannot be relied
     /// on.
     Byzantine(BTreeSet<usize>),
+    /// The twins of these validators run. Both instances count as Byzantine, and each can vote on its own side of a
+    /// partition (Bano et al., "Twins: BFT Systems Made Robust", OPODIS 2021).
+    Twinned(BTreeSet<usize>),
 }
 
 /// The result of a quorum calculation.
@@ -171,6 +187,21 @@ pub fn evaluate(net: &NetworkModel, effects: &[Effect]) -> QuorumAnalysis {
     }
 }
 
+/// Evaluates `effects` against the budget of a chaos schedule, which keeps a quorum of validators connected. A validator
+/// counts even if it has a twin, because no partition could otherwise show the two instances to different honest nodes.
+#[must_use]
+pub fn evaluate_budget(net: &NetworkModel, effects: &[Effect]) -> QuorumAnalysis {
+    let others = effects.iter().filter(|effect| !matches!(effect, Effect::Twinned(_)));
+    evaluate(net, &others.cloned().collect_vec())
+}
+
+/// Returns whether the consensus protocol guarantees safety although the validators `byzantine` sign conflicting votes.
+#[must_use]
+pub fn tolerates_byzantine(net: &NetworkModel, byzantine: &[usize]) -> bool {
+    let rule = QuorumRule::new(net);
+    rule.is_safe_with(rule.weight_of(byzantine))
+}
+
 /// Returns the groups of nodes that are up and can reach one another while all `effects` are active.
 #[must_use]
 pub fn connected_components(net: &NetworkModel, effects: &[Effect]) -> Vec<Vec<usize>> {
@@ -192,7 +223,7 @@ pub fn time_at_reduced_pace(net: &NetworkModel, effects: &[Effect], time: Ms) ->
 fn evaluate_unknown(net: &NetworkModel, effects: &[Effect]) -> QuorumAnalysis {
     let vote = |nodes: &BTreeSet<usize>| nodes.iter().any(|node| net.powers[*node] > 0);
     let harmless = |effect: &Effect| match effect {
-        Effect::Down(nodes) | Effect::Byzantine(nodes) => !vote(nodes),
+        Effect::Down(nodes) | Effect::Byzantine(nodes) | Effect::Twinned(nodes) => !vote(nodes),
         Effect::SomeDown { among, count } => *count == 0 || !vote(among),
         Effect::Cut(links) => links.is_empty(),
     };
@@ -232,7 +263,8 @@ impl fmt::Display for ExpectedLiveness {
 }
 
 /// The voting weight of each node, and the total weight that a quorum needs. Sums are `u128` to avoid overflow.
-struct QuorumRule {
+struct QuorumRule<'a> {
+    net: &'a NetworkModel,
     consensus: ConsensusModel,
     /// The vote weight of each node.
     weights: Vec<u64>,
@@ -242,8 +274,8 @@ struct QuorumRule {
     threshold: u128,
 }
 
-impl QuorumRule {
-    fn new(net: &NetworkModel) -> Self {
+impl<'a> QuorumRule<'a> {
+    fn new(net: &'a NetworkModel) -> Self {
         let one_each = net.consensus.has_equal_votes();
         let weights: Vec<u64> = net
             .powers
@@ -258,6 +290,7 @@ impl QuorumRule {
             ConsensusModel::Unknown => total,
         };
         Self {
+            net,
             consensus: net.consensus,
             weights,
             total,
@@ -266,7 +299,12 @@ impl QuorumRule {
     }
 
     fn weight_of(&self, nodes: &[usize]) -> u128 {
-        nodes.iter().map(|node| u128::from(self.weights[*node])).sum()
+        self.net.signers(nodes).map(|node| u128::from(self.weights[node])).sum()
+    }
+
+    /// Returns whether any two quorums share an honest validator, if validators of this weight are Byzantine.
+    const fn is_safe_with(&self, byzantine: u128) -> bool {
+        matches!(self.consensus, ConsensusModel::Bft | ConsensusModel::Gasper { .. }) && 3 * byzantine < self.total
     }
 
     /// Describes `sum` relative to the quorum threshold, for example `30 of 40 voting power online (27 needed)`.
@@ -317,7 +355,7 @@ struct PowerRange {
 }
 
 impl PowerRange {
-    fn liveness(self, rule: &QuorumRule) -> ExpectedLiveness {
+    fn liveness(self, rule: &QuorumRule<'_>) -> ExpectedLiveness {
         // Exactly two thirds of the stake can finalize, but only in an epoch in which no vote is late.
         let is_borderline = rule.consensus.builds_without_quorum() && self.best > 0 && 3 * self.best == 2 * rule.total;
         if self.best < rule.threshold && !is_borderline {
@@ -344,11 +382,17 @@ impl NetworkState {
             uncertain: Vec::new(),
             weights: QuorumRule::new(net).weights,
         };
+        for (&twin, validator) in &net.twins {
+            let starts = |effect: &Effect| matches!(effect, Effect::Twinned(set) if set.contains(validator));
+            (state.up[twin], state.byzantine[twin]) = (effects.iter().any(starts), true);
+        }
         let mut cuts = Vec::new();
         for effect in effects {
             match effect {
                 Effect::Down(set) => set.iter().for_each(|node| state.up[*node] = false),
-                Effect::Byzantine(set) => set.iter().for_each(|node| state.byzantine[*node] = true),
+                Effect::Byzantine(set) | Effect::Twinned(set) => {
+                    set.iter().for_each(|node| state.byzantine[*node] = true)
+                }
                 Effect::Cut(links) => cuts.push(links),
                 Effect::SomeDown { among, count } => {
                     let among: Vec<usize> = among.iter().copied().collect();
@@ -392,7 +436,7 @@ impl NetworkState {
         components
     }
 
-    fn power_range(&self, rule: &QuorumRule) -> PowerRange {
+    fn power_range(&self, rule: &QuorumRule<'_>) -> PowerRange {
         if self.uncertain.is_empty() {
             return self.exact_range(rule, &self.mask(&[]));
         }
@@ -422,7 +466,7 @@ impl NetworkState {
     }
 
     /// Returns the voting power of the strongest group of connected nodes if the nodes flagged in `lost` are also down.
-    fn exact_range(&self, rule: &QuorumRule, lost: &[bool]) -> PowerRange {
+    fn exact_range(&self, rule: &QuorumRule<'_>, lost: &[bool]) -> PowerRange {
         let greatest = |in_play: &dyn Fn(usize) -> bool| {
             let components = self.components(in_play);
             components.iter().map(|nodes| rule.weight_of(nodes)).max().unwrap_or(0)
@@ -439,7 +483,7 @@ impl NetworkState {
     ///
     /// The worst case assumes that the strongest candidates of each [`Effect::SomeDown`] fail; the best case, the
     /// weakest.
-    fn bounds(&self, rule: &QuorumRule) -> PowerRange {
+    fn bounds(&self, rule: &QuorumRule<'_>) -> PowerRange {
         let uncertain: usize = self.uncertain.iter().map(|(_, count)| *count).sum();
         let at_worst = self
             .components(&|node| self.up[node] && !self.byzantine[node])
@@ -521,7 +565,7 @@ impl NetworkState {
     }
 }
 
-fn explain(rule: &QuorumRule, state: &NetworkState, range: PowerRange, liveness: ExpectedLiveness) -> String {
+fn explain(rule: &QuorumRule<'_>, state: &NetworkState, range: PowerRange, liveness: ExpectedLiveness) -> String {
     let components = state.components(&|node| state.up[node]);
     let voting = components
         .iter()
@@ -559,13 +603,28 @@ fn explain(rule: &QuorumRule, state: &NetworkState, range: PowerRange, liveness:
             ExpectedLiveness::Undetermined => format!(", depending on the {misbehaving} that may misbehave"),
         });
     }
-    if rule.consensus == ConsensusModel::Bft && misbehaving > 0 && 3 * misbehaving >= rule.total {
+    if rule.net.twins.keys().any(|twin| state.up[*twin]) {
+        parts.push(explain_safety(rule, state));
+    } else if rule.consensus == ConsensusModel::Bft && misbehaving > 0 && 3 * misbehaving >= rule.total {
         let third = format_third(rule.total);
         parts.push(format!(
             "; faulty power {misbehaving} is at least one third ({third}), so safety is not guaranteed either"
         ));
     }
     parts.concat()
+}
+
+/// States whether the chain may fork while twins run.
+fn explain_safety(rule: &QuorumRule<'_>, state: &NetworkState) -> String {
+    let byzantine = (0..state.up.len()).filter(|node| state.up[*node] && state.byzantine[*node]);
+    let (power, total) = (rule.weight_of(&byzantine.collect_vec()), rule.total);
+    if rule.is_safe_with(power) {
+        format!("; safety must hold: Byzantine power {power} of {total} is below one third")
+    } else if rule.is_safe_with(0) {
+        format!("; safety is not guaranteed: Byzantine power {power} of {total} is at least one third")
+    } else {
+        "; safety is not guaranteed: this consensus protocol does not tolerate double signing".to_owned()
+    }
 }
 
 /// Iterates over all subsets of `size` items, in lexicographic order of position.

@@ -107,6 +107,24 @@ pub enum Record {
         /// The headers, in ascending order of height.
         headers: Vec<Header>,
     },
+    /// A block that a node returned holds evidence that a validator signed conflicting votes.
+    DoubleSign {
+        /// The node that returned the block.
+        node: NodeName,
+        /// The height of the block that holds the evidence.
+        height: u64,
+        /// The name of the node that first had the validator's key, or else the validator's address.
+        validator: String,
+        /// The height of the conflicting votes.
+        signed_height: u64,
+    },
+    /// The chain has jailed a validator forever. Recorded during an `expect.evidence` step.
+    Tombstoned {
+        /// The node that has the validator's key.
+        validator: NodeName,
+        /// How much of the validator's stake was burned, as text.
+        slashed: String,
+    },
     /// A node replaced blocks that it had not finalized with those of another branch.
     Reorg {
         /// The node whose head moved to another branch.
@@ -348,6 +366,8 @@ impl Record {
             | Self::Node { .. }
             | Self::InvalidResponse { .. }
             | Self::Reorg { .. }
+            | Self::DoubleSign { .. }
+            | Self::Tombstoned { .. }
             | Self::PollDelay { .. }
             | Self::Observer { .. }
             | Self::Log { .. }
@@ -484,7 +504,7 @@ pub struct Sample {
 }
 
 /// A block header that a node returned.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     /// The block's height.
     pub height: u64,
@@ -494,6 +514,9 @@ pub struct Header {
     pub parent: String,
     /// The block's timestamp, in the chain's own format.
     pub time: String,
+    /// Whether the block holds evidence of a validator's misbehavior.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_evidence: bool,
 }
 
 /// The data that the observer requests from a node besides its status.

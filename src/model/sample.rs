@@ -87,6 +87,7 @@ pub fn fault(id: &str, disruption: Disruption, targets: Targets, duration: Fault
         Disruption::KubeNode(KubeNodeAction::Drain) => "drain",
         Disruption::KubeNode(KubeNodeAction::Fail(_)) => "node_failure",
         Disruption::Misbehave { .. } => "misbehave",
+        Disruption::Twin { .. } => "twin",
         Disruption::Halt(_) => "halt",
     };
     let mut fault = Fault::new(id, keyword, vec![disruption], targets, duration);

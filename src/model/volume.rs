@@ -59,6 +59,17 @@ pub enum SnapshotOp {
         /// these files unchanged if they exist.
         signed: Vec<String>,
     },
+    /// Packs files into an archive for another node. The node may be running; it is then paused meanwhile, so that the
+    /// archive is as consistent as the volume after a crash.
+    Pack {
+        /// The files and directories to pack, relative to the volume. Those that do not exist are skipped.
+        paths: Vec<String>,
+    },
+    /// Replaces files with those in an archive that was written to this volume, and deletes the archive.
+    Unpack {
+        /// The files and directories that were packed.
+        paths: Vec<String>,
+    },
     /// Overwrites one file.
     Write {
         /// The path relative to the volume.
@@ -66,4 +77,16 @@ pub enum SnapshotOp {
         /// The file's new content.
         text: String,
     },
+}
+
+impl SnapshotOp {
+    /// The directory, relative to the volume, of the archive of [`Self::Pack`].
+    pub const ARCHIVE: &str = ".trialnet-snapshots/archive";
+
+    /// Returns the path of a part of the archive. The parts are text files that each fit into one request. They are
+    /// numbered from 0, and the last one is empty.
+    #[must_use]
+    pub fn archive_part(number: u64) -> String {
+        format!("{}/{number}", Self::ARCHIVE)
+    }
 }

@@ -186,6 +186,7 @@ fn node(name: &str, group: &str, role: Role) -> Node {
         start: Start::Auto,
         resources: trialnet_model::Resources::default(),
         signs_as: None,
+        twin_of: None,
         sync: trialnet_model::SyncMode::Blocks,
     }
 }

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trialnet_model::definition::Definition;
 use trialnet_model::effects::{effects_of, linked_nodes, net_of};
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel, evaluate};
 use trialnet_model::{
@@ -14,7 +15,7 @@ use trialnet_model::{
 
 use crate::fault_text::write_duration;
 use crate::fault_type::Lowered;
-use crate::faults::{delay, packet_loss, partition};
+use crate::faults::{delay, packet_loss, partition, twin};
 use crate::random::SeededRng;
 
 /// The resolution of the start times and durations of generated faults.
@@ -27,6 +28,9 @@ const KUBELET_RESTART_TIME: Ms = Ms::secs(20);
 const MAX_KUBELET_RESTARTS: usize = 3;
 /// On average, one in this many generated faults targets several nodes, if the [`Budget`] allows it.
 const MULTI_NODE_ODDS: u64 = 4;
+
+/// How many times longer a generated twin lasts than other faults, so that the partitions change while it runs.
+const TWIN_DURATION_FACTOR: u64 = 5;
 
 /// The parameters for generating a chaos schedule.
 #[derive(Clone, Debug)]
@@ -48,6 +52,10 @@ pub(super) struct ScheduleParams {
     /// How long a node still counts against the [`Budget`] after its fault ends, so that it can catch up.
     pub(super) margin: Ms,
     pub(super) budget: Budget,
+    /// The indices of the validators that may get a twin.
+    pub(super) twinned: BTreeSet<usize>,
+    /// The chain's definition, which lists the files that a twin gets.
+    pub(super) definition: Definition,
 }
 
 /// The limits on how many nodes the faults of a chaos schedule may affect at the same time.
@@ -71,6 +79,7 @@ pub(super) enum Kind {
     Delay,
     Loss,
     OneWay,
+    Twin,
 }
 
 /// The randomly chosen parameters of one generated fault, except for its targets.
@@ -132,18 +141,26 @@ pub(super) fn generate_schedule(plan: &Plan, consensus: ConsensusModel, draw: &S
         };
         let order = rng.shuffled(&draw.nodes);
         let id = format!("chaos-{}", schedule.len() + 1);
-        let make = |nodes: &BTreeSet<usize>| build_fault(plan, &id, nodes, drawn);
+        let make = |nodes: &BTreeSet<usize>| build_fault(plan, &draw.definition, &id, nodes, drawn);
         let mut chosen = BTreeSet::new();
         for node in order {
             if chosen.len() as u64 >= target_count {
                 break;
             }
-            if is_at_restart_limit(plan, &schedule, node) {
+            if is_at_restart_limit(plan, &schedule, node) || kind == Kind::Twin && !draw.twinned.contains(&node) {
                 continue;
             }
             let mut more = chosen.clone();
             more.insert(node);
-            if fits_budget(plan, &net, draw.budget, &active, &more, &make(&more)) {
+            let fault = make(&more);
+            if fits_budget(
+                plan,
+                &net,
+                draw.budget,
+                &active,
+                &reserved_nodes(plan, &fault, &more),
+                &fault,
+            ) {
                 chosen = more;
             }
         }
@@ -153,7 +170,7 @@ pub(super) fn generate_schedule(plan: &Plan, consensus: ConsensusModel, draw: &S
         let fault = make(&chosen);
         active.push(Reservation {
             effects: quorum_effects(plan, &fault),
-            nodes: chosen,
+            nodes: reserved_nodes(plan, &fault, &chosen),
             until: at + active_time(&fault) + draw.margin,
         });
         schedule.push(ScheduledFault { at, fault });
@@ -207,7 +224,20 @@ pub(super) fn active_time(fault: &Fault) -> Ms {
     }
 }
 
+/// Returns the nodes that a fault on the `chosen` nodes reserves. A validator with a twin can still get other faults.
+fn reserved_nodes(plan: &Plan, fault: &Fault, chosen: &BTreeSet<usize>) -> BTreeSet<usize> {
+    if fault.impact().twins {
+        plan.affected_nodes(fault)
+    } else {
+        chosen.clone()
+    }
+}
+
+/// Returns the effects of a fault that count against the budget; see [`trialnet_model::quorum::evaluate_budget`].
 fn quorum_effects(plan: &Plan, fault: &Fault) -> Vec<Effect> {
+    if fault.impact().twins {
+        return Vec::new();
+    }
     effects_of(plan, fault, &plan.target_indices::<Vec<_>>(fault.targets.nodes()))
 }
 
@@ -255,7 +285,7 @@ fn fits_budget(
 }
 
 /// Builds a fault that affects `nodes`.
-fn build_fault(plan: &Plan, id: &str, nodes: &BTreeSet<usize>, drawn: Drawn) -> Fault {
+fn build_fault(plan: &Plan, definition: &Definition, id: &str, nodes: &BTreeSet<usize>, drawn: Drawn) -> Fault {
     let on_targets =
         |keyword: &'static str, disruption| (keyword, Lowered::new(disruption, format!("{keyword} {{targets}}")));
     let mut duration = FaultDuration::For(drawn.duration);
@@ -277,7 +307,15 @@ fn build_fault(plan: &Plan, id: &str, nodes: &BTreeSet<usize>, drawn: Drawn) -> 
             on_targets("restart", Disruption::Process(ProcessAction::Restart))
         }
         Kind::Isolate => on_targets("isolate", Disruption::Link(LinkSet::OfTargets, Impairment::Cut)),
+        Kind::Twin => {
+            settings.insert("unsafe_double_sign".to_owned(), true.into());
+            duration = FaultDuration::For(drawn.duration * TWIN_DURATION_FACTOR);
+            ("twin", twin::lower(definition, None))
+        }
         Kind::Partition | Kind::OneWay => {
+            // Each twin is on the other side than its validator.
+            let twins = plan.twins().filter(|(_, validator)| !nodes.contains(validator));
+            let nodes = &twins.map(|(twin, _)| twin).chain(nodes.iter().copied()).collect();
             let others = &(0..plan.network.nodes.len()).collect::<BTreeSet<_>>() - nodes;
             // A one-way cut drops traffic from the first side.
             let sides = if drawn.outbound {

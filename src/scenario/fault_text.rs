@@ -105,7 +105,10 @@ pub fn write_duration(time: Ms) -> String {
 /// Returns the variants of a fault that affect one node fewer.
 #[must_use]
 pub fn smaller_faults(plan: &Plan, fault: &Fault) -> Vec<Fault> {
-    let affected = plan.node_names(&plan.affected_nodes(fault));
+    let affected = match fault.impact().twins {
+        true => fault.targets.nodes().to_vec(),
+        false => plan.node_names(&plan.affected_nodes(fault)),
+    };
     let candidates = match fault.link_impairments().next() {
         Some((LinkSet::Between(sets), _)) if !plan.is_divided_into(sets) => sets.concat(),
         _ if affected.len() > 1 => affected.clone(),

@@ -14,6 +14,8 @@ use crate::validate::{Checker, StepContext};
 
 /// A fault's own TOML keys (all but the [`SharedKeys`]), with their validation and translation to backend actions.
 pub(crate) trait FaultTable {
+    /// Adds the nodes that the fault needs to the plan. Called before any step is validated.
+    fn add_nodes(&self, _check: &mut Checker<'_>, _shared: &SharedKeys) {}
     /// Validates the fault's own keys and translates them to [`Disruption`]s. Returns `None` if a problem was reported,
     /// here or by the parser.
     fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered>;

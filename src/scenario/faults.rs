@@ -21,6 +21,7 @@ mod pause;
 mod restart;
 pub(crate) mod stop;
 mod stress;
+pub(crate) mod twin;
 
 /// The imports that the fault modules share.
 mod prelude {

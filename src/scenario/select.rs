@@ -167,6 +167,7 @@ impl Checker<'_> {
         }
         let selected = &included - &excluded;
         self.forbid_services(&selected, &selectors.at)?;
+        self.forbid_twins(&selected, &selectors.at)?;
         let (message, help) = if selectors.is_empty() {
             let help = "omit the key to select all started nodes without an active fault, or write [\"all\"]";
             ("an empty list selects no nodes", help)
@@ -376,7 +377,9 @@ impl Checker<'_> {
 
     /// Checks that all of the nodes have been started.
     pub(super) fn require_started(&mut self, nodes: &Nodes, at: &Span) -> Option<()> {
-        let late = &(nodes - &self.timeline.started) - &self.timeline.services;
+        self.require_running_twins(nodes, at)?;
+        let mut late = &(nodes - &self.timeline.started) - &self.timeline.services;
+        late.retain(|node| !self.plan.is_twin(*node));
         if late.is_empty() {
             return Some(());
         }
@@ -404,13 +407,16 @@ impl Checker<'_> {
         self.reject(code::ALREADY_DOWN, at, message, &format!("`{name}` is down here"), help)
     }
 
+    /// Returns the nodes that satisfy `matches`, without twins, which are selected only by name.
     pub(super) fn nodes_where(&self, matches: impl Fn(&Node) -> bool) -> Nodes {
         let nodes = &self.plan.network.nodes;
-        (0..nodes.len()).filter(|index| matches(&nodes[*index])).collect()
+        (0..nodes.len())
+            .filter(|index| !nodes[*index].is_twin() && matches(&nodes[*index]))
+            .collect()
     }
 
     pub(super) fn all_nodes(&self) -> Nodes {
-        (0..self.plan.network.nodes.len()).collect()
+        self.nodes_where(|_| true)
     }
 
     pub(super) fn name(&self, node: usize) -> NodeName {

@@ -28,6 +28,7 @@ mod steps;
 mod template;
 mod topology;
 mod transactions;
+mod twins;
 mod upgrade;
 mod vacuous;
 mod values;
@@ -101,6 +102,7 @@ fn check<'a>(
         if let Some(network) = &raw.network {
             check.network(network, raw.versions.as_ref());
         }
+        check.add_fault_nodes(raw);
         check.connect_services(services);
     });
     if let Some(network) = &raw.network {
@@ -164,6 +166,10 @@ pub(super) struct Checker<'a> {
     pub(super) timeline: Timeline,
     /// Whether the selectors that are being resolved may name services.
     allows_services: bool,
+    /// Whether the selectors that are being resolved may name twins.
+    allows_twins: bool,
+    /// The `peers` of each twin that has that key, until all twins are known.
+    twin_peers: Vec<(String, At<raw::Selectors>)>,
     /// The nodes already reported for being used before they start. They are not reported again as never started.
     pub(super) used_before_start: Nodes,
     /// The steps that have an ID by which other steps can refer to them.
@@ -251,6 +257,8 @@ impl<'a> Checker<'a> {
             nodes_known: false,
             timeline: Timeline::default(),
             allows_services: false,
+            allows_twins: false,
+            twin_peers: Vec::new(),
             used_before_start: Nodes::new(),
             ids: Vec::new(),
             current: 0,
@@ -330,7 +338,7 @@ impl<'a> Checker<'a> {
             self.report(code::UNKNOWN_VALUE, &finding.at, message, "unknown code", help);
         }
         if let Some(node) = raw.node.as_ref().filter(|node| self.plan.service(node).is_none()) {
-            self.resolve_node(node);
+            self.with_twins(true, |check| check.resolve_node(node));
         }
         let only = raw.allowed_codes.is_some() || raw.only.value() == Some(true);
         self.plan.outcome = raw.verdict.value().map(|verdict| Outcome {

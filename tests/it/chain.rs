@@ -200,6 +200,7 @@ fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: 
         start: Start::Auto,
         resources: trialnet_model::Resources::default(),
         signs_as: None,
+        twin_of: None,
         sync: trialnet_model::SyncMode::Blocks,
     };
     let validators = (0..validators).map(|index| ("validator", Role::Validator, index, 10));

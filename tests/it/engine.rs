@@ -49,6 +49,7 @@ fn node(index: usize, start: Start) -> Node {
         start,
         resources: trialnet_model::Resources::default(),
         signs_as: None,
+        twin_of: None,
         sync: trialnet_model::SyncMode::Blocks,
     }
 }

@@ -227,7 +227,7 @@ impl Memory {
 impl Nodes for Memory {
     async fn control(&self, node: &str, op: ProcessOp<'_>) -> Result<(), InfraError> {
         match op {
-            ProcessOp::Start => self.start(node).await,
+            ProcessOp::Start | ProcessOp::StartLeased => self.start(node).await,
             ProcessOp::Replace(spec, _) => self.replace(spec).await,
             ProcessOp::Stop(..) => self.with(node, |node| node.exit(&self.events, Some(0), true)),
             ProcessOp::Crash(_) if self.has_pods() => self.exit_and_restart(node, |node| node.restarts += 1),
@@ -428,6 +428,7 @@ impl Volumes for Memory {
             }
             SnapshotOp::Restore { name, .. } => node.height = node.snapshots.get(name).copied().unwrap_or(0),
             SnapshotOp::Write { text, .. } => node.signed.clone_from(text),
+            SnapshotOp::Pack { .. } | SnapshotOp::Unpack { .. } => {}
         });
         after_data_change(done).await
     }

@@ -144,6 +144,7 @@ impl NodeClient for Rpc {
                 hash: self.hash(height),
                 parent: self.hash(height - 1),
                 time: "2026-01-01T00:00:00Z".to_owned(),
+                has_evidence: false,
             };
             Ok((first..=last).map(header).collect())
         }

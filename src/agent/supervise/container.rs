@@ -210,6 +210,7 @@ impl ContainerSupervisor {
             core.acquire_lease();
         }
         if !node.processes[0].held_down
+            && !node.processes[0].leased
             && let Err(error) = node.start(&mut core.platform)
         {
             core.platform.report(error);

@@ -48,6 +48,8 @@ pub(super) struct Process {
     pub(super) exit_requested: bool,
     /// Whether the process stays stopped until trialnet requests a start or the fault lease expires.
     pub(super) held_down: bool,
+    /// Whether the process may run only while the fault lease lasts.
+    pub(super) leased: bool,
     /// When the process gets SIGKILL if it has not exited after SIGTERM; `None` if it is not being stopped.
     #[serde(skip)]
     pub(super) grace_end: Option<Instant>,
@@ -68,7 +70,7 @@ impl Process {
 
     /// Returns whether a fault keeps the process down. Always `false` for a process that was never started.
     pub(super) fn is_held_by_fault(&self) -> bool {
-        self.held_down && self.generation > 0
+        self.held_down && self.generation > 0 && !self.leased
     }
 
     /// Sends SIGKILL to the component's process group, and cancels any grace period.
@@ -159,6 +161,7 @@ impl Node {
                 generation,
                 leader: Some(ProcessId::of_child(pid)),
                 running: true,
+                leased: process.leased,
                 ..Process::default()
             };
             let event = NodeEvent::Started {
@@ -186,6 +189,22 @@ impl Node {
             more.iter().for_each(|&pid| process_table::signal(pid, Signal::SIGSTOP));
             paused.extend(more);
         }
+    }
+
+    /// Runs `work` while the node's processes are paused.
+    pub(super) fn while_paused<T>(&mut self, platform: &impl Platform, work: impl FnOnce(&Self) -> T) -> T {
+        let was_paused = self.paused;
+        self.pause(platform);
+        // A thread stops only when it next runs, and finishes any write first.
+        let deadline = Instant::now() + KILL_TIMEOUT;
+        while !self.groups().all(process_table::are_threads_stopped) && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let result = work(self);
+        if !was_paused {
+            self.resume(&platform.members(&[]));
+        }
+        result
     }
 
     /// Sends SIGCONT to all of the node's processes, even if they were not paused by the supervisor.

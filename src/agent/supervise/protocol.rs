@@ -157,6 +157,9 @@ pub struct ComponentDef {
 pub enum SupervisorRequest {
     /// Starts the node's components that are not running. Fails if all are running.
     Start,
+    /// Like [`Self::Start`], but the node is part of a fault: it is killed when the fault lease expires, and never
+    /// restarted by the supervisor.
+    StartLeased,
     /// Sends SIGKILL to the node, which stays down until it is started or the fault lease expires. Responds when all
     /// its processes have exited.
     Kill,

@@ -11,6 +11,7 @@ use trialnet_model::crash::ExitLog;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::LinkShape;
 use trialnet_model::record::NodeEvent;
+use trialnet_model::volume::SnapshotOp;
 use trialnet_model::{Ms, NodeName};
 
 use super::node::{Exit, Node, Process};
@@ -108,6 +109,14 @@ impl<P: Platform> Supervisor<P> {
         let platform = &mut self.platform;
         match request {
             SupervisorRequest::Start => return to.respond(node.start(platform)),
+            SupervisorRequest::StartLeased => {
+                node.processes.iter_mut().for_each(|process| process.leased = true);
+                to.respond(node.start(platform));
+            }
+            SupervisorRequest::Copy(op @ SnapshotOp::Pack { .. }) => {
+                let packed = node.while_paused(platform, |node| snapshots::copy(data_volume(&node.def)?, &op));
+                to.respond(packed.map_err(|error| error.on_node(name)));
+            }
             SupervisorRequest::Kill | SupervisorRequest::Stop(_) => {
                 let which = component.and_then(|component| node.index_of(component));
                 if let (Some(unknown), None) = (component, which) {
@@ -226,6 +235,7 @@ impl<P: Platform> Supervisor<P> {
             describe_count("cleared", self.links.shaped_count(), "link"),
             list("resumed", |node| node.paused),
             list("restarted", is_held_by_fault),
+            list("killed", runs_under_lease),
         ];
         let reverted: Vec<String> = reverted.into_iter().flatten().chain(also).collect();
         if reverted.is_empty() {
@@ -235,6 +245,9 @@ impl<P: Platform> Supervisor<P> {
         let message = format!("the fault lease was not renewed within {lease}; {reverted}");
         self.platform.report(InfraError::new(InfraCode::LeaseLost, message));
         self.links.clear_faults();
+        for node in self.nodes.values_mut().filter(|node| runs_under_lease(node)) {
+            node.kill(None, &mut self.platform);
+        }
         let members = self.platform.members(&[]);
         for node in self.nodes.values_mut().filter(|node| node.paused) {
             node.resume(&members);
@@ -264,6 +277,10 @@ pub(super) fn describe_count(verb: &str, count: usize, noun: &str) -> Option<Str
 
 fn is_held_by_fault(node: &Node) -> bool {
     node.processes.iter().any(Process::is_held_by_fault)
+}
+
+fn runs_under_lease(node: &Node) -> bool {
+    node.processes.iter().any(|process| process.leased && process.running)
 }
 
 fn require_down(node: &Node, action: &str) -> Result<(), InfraError> {

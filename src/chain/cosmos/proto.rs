@@ -74,6 +74,16 @@ messages! {
         amount: Coin = (message required, 3),
     }
     MsgUnjail { validator: String = (string, 1) }
+    // `QueryValidatorRequest` and `QuerySigningInfoRequest`.
+    QueryByAddress { address: String = (string, 1) }
+    QueryValidatorResponse { validator: Validator = (message required, 1) }
+    Validator {
+        consensus_pubkey: Any = (message required, 2),
+        tokens: String = (string, 5),
+        delegator_shares: String = (string, 6),
+    }
+    QuerySigningInfoResponse { info: SigningInfo = (message required, 1) }
+    SigningInfo { tombstoned: bool = (bool, 5) }
 
     // cosmos.upgrade.v1beta1
     Plan { name: String = (string, 1), height: u64 = (uint64, 3) }

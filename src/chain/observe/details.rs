@@ -41,6 +41,8 @@ pub(super) struct Details {
     epoch: u32,
     /// The lowest height whose header has not been read.
     next: u64,
+    /// The highest block whose evidence has been recorded.
+    evidence_read: u64,
     hashes: HashHistory,
     branch: HeadBranch,
     /// The next older heights (first, last) whose headers will be fetched again to detect changed blocks, if any.
@@ -68,6 +70,7 @@ impl Details {
             output,
             epoch: 0,
             next: 1,
+            evidence_read: 0,
             hashes: HashHistory::default(),
             branch: HeadBranch::default(),
             older: None,
@@ -227,12 +230,38 @@ impl Details {
             return Ok(None);
         };
         let last = headers.last().map(|header| header.height);
+        // Before the headers are marked as read, so that a failed request is retried with them.
+        for header in headers.iter().filter(|header| header.has_evidence) {
+            if header.height > self.evidence_read && !self.fetch_double_signs(header.height).await? {
+                return Ok(None);
+            }
+        }
         headers.retain(|header| self.hashes.is_new(header.height, &header.hash));
         if !headers.is_empty() {
             let node = self.node.clone();
             self.output.write(Record::Headers { node, sent, headers }).await?;
         }
         Ok(last)
+    }
+
+    /// Fetches and records the evidence in the block at `height`. Returns whether the node sent it.
+    async fn fetch_double_signs(&mut self, height: u64) -> Result<bool, Closed> {
+        let response = self.rpc.double_signs(height).await;
+        let Some(found) = self.check(Query::Headers, response).await? else {
+            return Ok(false);
+        };
+        for signed in found {
+            let name = self.config.validators.get(&signed.address).cloned();
+            let record = Record::DoubleSign {
+                node: self.node.clone(),
+                height,
+                validator: name.unwrap_or(signed.address),
+                signed_height: signed.height,
+            };
+            self.output.write(record).await?;
+        }
+        self.evidence_read = height;
+        Ok(true)
     }
 
     /// Fetches and records the node's application hash at up to two of the heights added since the last call.

@@ -9,8 +9,8 @@ use trialnet_model::record::Header;
 
 use super::json::{Number, Response, check_height, from_json, normalize_hex, request, truncate};
 use super::{
-    AppState, Committed, Connection, Leader, MAX_BODY, Misbehavior, NodeClient, Peers, RpcError, Status, Validator,
-    ValidatorSet,
+    AppState, Committed, Connection, DoubleSign, Leader, MAX_BODY, Misbehavior, NodeClient, Peers, RpcError, Status,
+    Validator, ValidatorSet,
 };
 use crate::RpcFuture;
 
@@ -19,6 +19,9 @@ const MAX_STATUS: usize = 256 * 1024;
 /// The number of validators requested per page of `/validators`.
 const PAGE: usize = 100;
 const MAX_PAGES: usize = 100;
+
+/// The `evidence_hash` of a block without evidence: the SHA-256 of no bytes.
+const NO_EVIDENCE: &str = "E3B0C44298FC1C149AFBF4C8996FB92427AE41E4649B934CA495991B7852B855";
 
 /// A client for CometBFT's RPC.
 #[derive(Clone, Debug)]
@@ -146,6 +149,7 @@ impl NodeClient for CometClient {
                     hash: normalize_hex(block_id.hash)?,
                     parent: normalize_hex(header.last_block_id.hash)?,
                     time: truncate(header.time),
+                    has_evidence: !["", NO_EVIDENCE].contains(&header.evidence_hash.as_str()),
                 });
             }
             headers.sort_by_key(|header| header.height);
@@ -158,6 +162,24 @@ impl NodeClient for CometClient {
             let result: BlockResults = self.get("block_results", &[("height", height.to_string())]).await?;
             check_height("the results of block", height, result.height.0)?;
             result.app_hash.map(bytes_as_hex).transpose()
+        })
+    }
+
+    fn double_signs(&self, height: u64) -> RpcFuture<'_, Vec<DoubleSign>> {
+        Box::pin(async move {
+            let BlockResult { block } = self.get("block", &[("height", height.to_string())]).await?;
+            let mut found = Vec::new();
+            for TypedEvidence { value } in block.evidence.evidence {
+                let voter = value.vote_a.map(|vote| (vote.validator_address, vote.height.0));
+                let attackers = value.byzantine_validators.into_iter();
+                for (address, height) in attackers.map(|one| (one.address, value.common_height.0)).chain(voter) {
+                    found.push(DoubleSign {
+                        address: normalize_hex(address)?,
+                        height,
+                    });
+                }
+            }
+            Ok(found)
         })
     }
 
@@ -329,6 +351,46 @@ struct BlockHeader {
     height: Number,
     time: String,
     last_block_id: BlockId,
+    #[serde(default)]
+    evidence_hash: String,
+}
+
+#[derive(Deserialize)]
+struct BlockResult {
+    block: Block,
+}
+
+#[derive(Deserialize)]
+struct Block {
+    evidence: EvidenceList,
+}
+
+#[derive(Deserialize)]
+struct EvidenceList {
+    #[serde(deserialize_with = "nullable")]
+    evidence: Vec<TypedEvidence>,
+}
+
+#[derive(Deserialize)]
+struct TypedEvidence {
+    value: Evidence,
+}
+
+/// The fields of both `DuplicateVoteEvidence` and `LightClientAttackEvidence`. The aliases are the names before 1.0.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Evidence {
+    vote_a: Option<Vote>,
+    #[serde(alias = "CommonHeight")]
+    common_height: Number,
+    #[serde(alias = "ByzantineValidators", deserialize_with = "nullable")]
+    byzantine_validators: Vec<ValidatorInfo>,
+}
+
+#[derive(Deserialize)]
+struct Vote {
+    height: Number,
+    validator_address: String,
 }
 
 #[derive(Deserialize)]

@@ -281,6 +281,7 @@ impl Block {
             hash: self.hash.0,
             parent: self.parent_hash.0,
             time,
+            has_evidence: false,
         })
     }
 }

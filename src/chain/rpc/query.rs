@@ -229,6 +229,13 @@ impl NodeClient for QueryClient {
         }
     }
 
+    fn double_signs(&self, height: u64) -> RpcFuture<'_, Vec<super::DoubleSign>> {
+        match &self.builtin {
+            Some(builtin) => builtin.double_signs(height),
+            None => Box::pin(async { Ok(Vec::new()) }),
+        }
+    }
+
     fn peers(&self) -> RpcFuture<'_, Peers> {
         Box::pin(async move {
             let count = |value: &Value| match value {
@@ -306,6 +313,7 @@ fn parse_header(block: &BlockQuery, height: u64, found: &Value) -> Result<Header
         hash: hash(find(found, &block.hash)?)?,
         parent: parent.map(hash).transpose()?.unwrap_or_default(),
         time: String::new(),
+        has_evidence: false,
     })
 }
 

@@ -99,6 +99,19 @@ impl<'a> NetworkVariables<'a> {
         self
     }
 
+    /// Returns the variables of a node's command line and files. There, a twin has the role of a validator. In setup
+    /// jobs and in `nodes` it is a full node, which keeps it out of the genesis.
+    pub(crate) fn of_running_node(&self, index: usize) -> Variables {
+        let mut variables = self.of_node(index);
+        let table = self.nodes[index].downcast_object_ref::<Table>();
+        if let Some(mut node) = table.filter(|_| self.plan.is_twin(index)).cloned() {
+            node.0
+                .insert("role".into(), trialnet_model::Role::Validator.as_str().into());
+            variables.0.insert("node".into(), Value::from_object(node));
+        }
+        variables
+    }
+
     /// Returns the shared variables plus `node` and `peers` for the node with this index, and with its own `config`.
     #[must_use]
     pub fn of_node(&self, index: usize) -> Variables {

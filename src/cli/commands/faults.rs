@@ -69,6 +69,7 @@ impl ClusterFeature {
             | Disruption::Stress { .. }
             | Disruption::Volume(VolumeCondition::Fill(_))
             | Disruption::Misbehave { .. }
+            | Disruption::Twin { .. }
             | Disruption::Halt(_) => Self::Nothing,
         }
     }
@@ -198,6 +199,11 @@ fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
         Disruption::Misbehave { .. } => (
             ["an RPC request tells the devnode to misbehave"; 2],
             "a crash or a hang is verified directly; other misbehavior is visible only as a finding",
+        ),
+        Disruption::Twin { .. } => (
+            ["a second node starts with a copy of the validator's key files and data; its supervisor kills it if trialnet \
+              stops renewing the fault"; 2],
+            "the twin responds to RPC and catches up, and its key files have the same digests as the validator's",
         ),
         Disruption::Halt(_) => (
             ["a governance proposal"; 2],

@@ -168,10 +168,12 @@ fn node_table(network: &Network) -> String {
     let rows = network.nodes.chunk_by(is_similar).map(|nodes| {
         let first = &nodes[0];
         let role = match first.role {
+            _ if first.is_twin() => "twin",
             Role::Validator => "validator",
             Role::Full => "full node",
         };
         let starts = match first.start {
+            _ if first.is_twin() => "by a fault",
             Start::Auto => "with the network",
             Start::Manual => "by a step",
         };

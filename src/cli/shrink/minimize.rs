@@ -1,7 +1,7 @@
 //! Reduces a failing fault schedule in stages: fewer faults, then shorter faults, then fewer target nodes. This module
 //! does no I/O: a callback runs each reduced schedule.
 
-use trialnet_model::{Fault, FaultDuration, Ms, Plan, ScheduledFault};
+use trialnet_model::{Disruption, Fault, FaultDuration, LinkSet, Ms, Plan, ScheduledFault};
 use trialnet_scenario::fault_text::smaller_faults;
 
 /// The shortest duration to which `trialnet shrink` reduces a fault. A shorter fault could end before it is verified.
@@ -20,6 +20,22 @@ pub(super) struct Case {
 impl Case {
     fn with_schedule(&self, schedule: Vec<ScheduledFault>) -> Self {
         Self { schedule, ..*self }
+    }
+
+    /// Removes the twins that no remaining fault starts from the sides of partitions, because a scenario cannot name
+    /// them.
+    pub(super) fn without_unused_twins(mut self, plan: &Plan) -> Self {
+        let of_steps = plan.faults().filter(|_| self.with_steps).map(|(_, fault)| fault);
+        let faults = self.schedule.iter().map(|timed| &timed.fault).chain(of_steps);
+        let used: Vec<_> = faults.flat_map(Fault::twins).collect();
+        let exists = |name: &String| used.contains(name) || plan.node_index(name).is_none_or(|i| !plan.is_twin(i));
+        for disruption in self.schedule.iter_mut().flat_map(|timed| &mut timed.fault.disruptions) {
+            if let Disruption::Link(LinkSet::Between(sides), _) = disruption {
+                sides.iter_mut().for_each(|side| side.retain(exists));
+                sides.retain(|side| !side.is_empty());
+            }
+        }
+        self
     }
 
     /// Returns this case with the fault at `index` replaced by `fault`.

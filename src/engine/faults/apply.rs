@@ -73,6 +73,7 @@ impl FaultController {
                 Disruption::Misbehave { behavior, .. } => {
                     for_each(targets, |node| self.set_misbehavior(node, Some(behavior))).await?
                 }
+                Disruption::Twin { copy } => for_each(targets, |node| self.start_twin(node, copy)).await?,
                 // Applied above.
                 Disruption::Link(..) | Disruption::Stress { .. } | Disruption::Volume(VolumeCondition::Fill(_)) => {}
                 // These are procedures of their own, and never join the active faults.
@@ -112,6 +113,7 @@ impl FaultController {
                     self.clear_misbehavior(&desired.select(nodes, DesiredNode::is_running))
                         .await?
                 }
+                Disruption::Twin { .. } => self.control(&fault.fault.twins(), ProcessOp::Kill(None)).await?,
                 // Restored above.
                 Disruption::Link(..) | Disruption::Stress { .. } | Disruption::Volume(VolumeCondition::Fill(_)) => {}
                 Disruption::Process(ProcessAction::Restart | ProcessAction::Upgrade) | Disruption::Halt(_) => {}

@@ -63,6 +63,8 @@ pub(super) enum NodeCheck {
     /// The node's volume is read-only if `true`, and otherwise writable.
     ReadOnly(bool),
     Misbehaves(String),
+    /// The node's twin runs with the node's key.
+    Twinned,
 }
 
 /// The occasion on which an active fault is checked. It determines how thorough and how intrusive the checks are.
@@ -155,6 +157,8 @@ impl<'a> Checks<'a> {
             Disruption::Misbehave { behavior, .. } => {
                 self.on(|_| is_injection, NodeCheck::Misbehaves(behavior.clone()))
             }
+            // The judge reports a twin that exits later.
+            Disruption::Twin { .. } => self.on(|_| is_injection, NodeCheck::Twinned),
             Disruption::Process(ProcessAction::Restart | ProcessAction::Upgrade)
             | Disruption::Link(..)
             | Disruption::Halt(_) => return Vec::new(),
@@ -179,6 +183,7 @@ impl<'a> Checks<'a> {
                 ]
             }
             Disruption::KubeNode(KubeNodeAction::Cordon) => vec![Check::KubeNodes(id())],
+            Disruption::Twin { .. } => vec![Check::Nodes(self.fault.fault.twins(), NodeCheck::Gone(None))],
             Disruption::Process(
                 ProcessAction::Kill
                 | ProcessAction::Stop
@@ -382,6 +387,7 @@ impl FaultController {
             NodeCheck::Stressed(fault, stress) => prober.verify_stress(node, fault, *stress, timeout).await,
             NodeCheck::Unstressed(fault) => poll_probe(timeout, || prober.check_unstressed(node, fault)).await,
             NodeCheck::ReadOnly(read_only) => poll_probe(timeout, || prober.check_volume(node, *read_only)).await,
+            NodeCheck::Twinned => self.verify_twin(node).await,
             NodeCheck::Misbehaves(behavior) => prober.verify_misbehavior(node, behavior, timeouts.run).await,
         }
     }

@@ -88,6 +88,7 @@ impl DesiredNode {
                 Disruption::Process(ProcessAction::Restart | ProcessAction::Upgrade)
                 | Disruption::KubeNode(KubeNodeAction::Cordon)
                 | Disruption::Link(..)
+                | Disruption::Twin { .. }
                 | Disruption::Halt(_) => {}
             }
         }
@@ -139,6 +140,13 @@ impl DesiredState {
         for fault in state.active.iter().filter(|fault| include(fault)) {
             for name in fault.remaining_targets() {
                 desired.node_mut(&name).add(&name, fault);
+            }
+            for twin in fault.fault.twins() {
+                // Link probes skip a twin that is still starting.
+                desired.node_mut(&twin).run = match fault.verified {
+                    true => DesiredRunState::Running,
+                    false => DesiredRunState::Restarting,
+                };
             }
             for impaired in fault.impaired.iter() {
                 desired.impair(fault, impaired);

@@ -59,7 +59,7 @@ impl Network {
                 Err(_late) => {}
             }
             // A majority makes the remaining responses unnecessary.
-            if agreed_proposer(&reports).is_some_and(|(_, votes)| 2 * votes > self.rpc.len()) {
+            if agreed_proposer(&reports).is_some_and(|(_, votes)| 2 * votes > self.clients_without_twins().count()) {
                 break;
             }
         }

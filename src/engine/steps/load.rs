@@ -105,7 +105,8 @@ impl Network {
             },
         );
         // One task per node, so that a node that does not respond delays no other.
-        for (node, rpc) in self.rpc.clone() {
+        for (node, rpc) in self.clients_without_twins() {
+            let (node, rpc) = (node.clone(), rpc.clone());
             self.spawn(Arc::clone(self).track_tx(tx.id.clone(), hash.clone(), node, rpc));
         }
         Ok(())
@@ -194,8 +195,8 @@ impl Network {
         }
     }
 
-    /// Polls the nodes for the data that an `expect.tx` or `expect.balances` step needs and the observer does not
-    /// collect. Never resolves, because the judge decides when the step ends.
+    /// Polls the nodes for the data that an `expect.tx`, `expect.balances` or `expect.evidence` step needs and the
+    /// observer does not collect. Never resolves, because the judge decides when the step ends.
     pub(super) async fn poll_for_expectation(&self, step: usize, expect: &Expect) -> Infallible {
         if matches!(expect.condition, Condition::Balances) {
             let depth = effects::finality_depth(&self.plan);
@@ -206,6 +207,9 @@ impl Network {
             let height = final_height.await;
             let nodes = self.rpc.iter();
             join_all(nodes.map(|(node, rpc)| self.record_balances(step, node, rpc, height))).await;
+        }
+        if let Condition::Evidence { against } = &expect.condition {
+            join_all(against.iter().map(|validator| self.record_tombstone(validator))).await;
         }
         if let Condition::Tx { of } = &expect.condition {
             join_all(self.rpc.iter().map(|(node, rpc)| self.refresh_tx(of, node, rpc))).await;
@@ -226,6 +230,24 @@ impl Network {
                 self.record_tx(id, TxEvent::Committed { node, height, code });
             }
             tokio::time::sleep(POLL_INTERVAL.duration()).await;
+        }
+    }
+
+    /// On a chain that jails validators, polls the nodes in turn until one reports `validator` as tombstoned.
+    async fn record_tombstone(&self, validator: &NodeName) {
+        let Some(jailing) = self.chain.capabilities().jailing else {
+            return;
+        };
+        for rpc in self.rpc.values().cycle() {
+            match jailing.tombstone(&self.plan, validator, rpc).await {
+                Ok(Some(slashed)) => {
+                    let validator = validator.clone();
+                    return self.engine.record(Record::Tombstoned { validator, slashed });
+                }
+                Ok(None) => {}
+                Err(error) => tracing::debug!("cannot read whether {validator} is tombstoned: {error}"),
+            }
+            tokio::time::sleep(self.plan.poll_interval().duration()).await;
         }
     }
 

@@ -40,6 +40,7 @@ pub(crate) fn define(condition: &Condition) -> (&'static str, String) {
         Condition::Value(source @ ValueSource::Response(_), test) => ("expect/rpc", format!("{source} {test}")),
         Condition::Value(source, test) => ("expect/metric", format!("{source} {test}")),
         Condition::Tx { of } => ("expect/tx", format!("transaction \"{of}\" committed on every node")),
+        Condition::Evidence { against } => ("expect/evidence", format!("evidence against {}", against.join(", "))),
         Condition::Balances => (
             "expect/balances",
             "balances sum to the total supply on every node".into(),
@@ -129,6 +130,7 @@ impl Judge {
                 None => self.heights.quorum >= track.start_height.saturating_add(*blocks),
             },
             Condition::Finality(finality) => self.meets_finality(*finality, step, self.finality.height),
+            Condition::Evidence { against } => against.iter().all(|name| self.has_evidence_against(name)),
             _ => return Check::Unobserved,
         };
         self.has_sample_since(self.began(step)).then_some(holds).into()
@@ -206,6 +208,7 @@ impl Judge {
                 format!("{growth}; {}", self.describe_heights())
             }
             Condition::Halt { of } => self.describe_halt(of),
+            Condition::Evidence { against } => self.describe_double_signs(against),
             Condition::Recovery { of } => self.describe_recovery(of),
             Condition::Log(pattern) => self.describe_log(pattern, step, &nodes),
             Condition::Value(..) if !nodes.is_empty() => self.describe_readings(step, &nodes),

@@ -132,6 +132,7 @@ impl<'a> Comparison<'a> {
             | Condition::Log(_)
             | Condition::Value(..)
             | Condition::Tx { .. }
+            | Condition::Evidence { .. }
             | Condition::Balances => return None,
         };
         Some(Self { metric, predicate })

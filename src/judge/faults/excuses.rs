@@ -18,6 +18,9 @@ impl Judge {
 
     /// Whether a fault accounts for a stop or restart of a process of node `i`, so that the judge reports no finding.
     pub(crate) fn is_restart_excused(&self, i: usize) -> bool {
+        if self.plan.is_twin(i) {
+            return true;
+        }
         let applies = |tracked: &FaultTrack| {
             tracked.is_declared() && tracked.restarts_processes() && tracked.explains(i, self.now)
         };
@@ -92,7 +95,8 @@ impl Judge {
         };
         // A node that is not started or is still catching up belongs to no side.
         let on_quorum_side = self.liveness_view.quorum_side.get(i).copied().unwrap_or(true);
-        node.has_infra_error || !on_quorum_side || self.liveness_view.set.iter().any(applies)
+        let is_exempt = node.has_infra_error || self.plan.is_twin(i);
+        is_exempt || !on_quorum_side || self.liveness_view.set.iter().any(applies)
     }
 
     /// Whether an active fault applies to node `i`, or the node has no route to the quorum. A partition applies only to

@@ -81,7 +81,12 @@ impl Judge {
             return self.nodes_where(|i| self.nodes[i].started && !is_held_down(&i));
         }
         let affected = tracked.targets.iter().chain(&tracked.dependents);
-        affected.copied().filter(|i| !is_held_down(i)).collect()
+        let awaited: Vec<usize> = affected.copied().filter(|i| !self.plan.is_twin(*i)).collect();
+        // A twin need not recover, so a fault on twins alone ends with the progress of the other nodes.
+        match awaited.is_empty() && !tracked.targets.is_empty() {
+            true => self.nodes_where(|i| self.nodes[i].started && !is_held_down(&i)),
+            false => awaited.into_iter().filter(|i| !is_held_down(i)).collect(),
+        }
     }
 
     /// Returns the nodes that have not recovered from a fault yet.

@@ -93,7 +93,12 @@ impl Judge {
 
     /// Returns the nodes that are not part of the network yet: not started, or started late and still catching up.
     pub(crate) fn absent(&self) -> Vec<usize> {
-        self.nodes_where(|i| !self.nodes[i].started || self.nodes[i].join_by.is_some())
+        self.nodes_where(|i| self.awaits_start(i) || self.nodes[i].join_by.is_some())
+    }
+
+    /// Whether node `i` waits for a `start` step. A twin does not: the effects of the faults say whether it runs.
+    fn awaits_start(&self, i: usize) -> bool {
+        !self.nodes[i].started && !self.plan.is_twin(i)
     }
 
     pub(crate) fn effects(&self, set: &[usize], absent: &[usize]) -> Vec<Effect> {
@@ -176,7 +181,7 @@ impl Judge {
         self.views_stale = false;
         let absent = self.absent();
         // Nodes that are still catching up may already vote.
-        let not_started = self.nodes_where(|i| !self.nodes[i].started);
+        let not_started = self.nodes_where(|i| self.awaits_start(i));
         let view = &self.safety_view;
         if certain != view.set || not_started != view.absent || self.net.powers != view.powers {
             self.rebuild_safety_view(certain, &not_started);

@@ -136,6 +136,7 @@ fn a_parent_mismatch_is_reported_at_once_if_the_parent_is_confirmed() {
             hash: "B2".to_owned(),
             parent: "ELSE".to_owned(),
             time: "t".to_owned(),
+            has_evidence: false,
         }],
     });
     assert_eq!(
@@ -154,6 +155,7 @@ fn two_nodes_are_enough_to_compare() {
             hash: format!("made up by {node}"),
             parent: String::new(),
             time: "t".to_owned(),
+            has_evidence: false,
         };
         let (sent, headers) = (Ms(sim.at), vec![header]);
         sim.push(Record::Headers { node, sent, headers });
@@ -190,6 +192,7 @@ fn quorum_thresholds_depend_on_the_consensus_model() {
             consensus,
             powers: powers.to_vec(),
             links: BTreeSet::new(),
+            twins: [].into(),
         };
         assert_eq!(holds_quorum(&net, nodes), can, "{consensus:?}: {nodes:?} of {powers:?}");
     }

@@ -27,6 +27,7 @@ impl Sim {
             hash: hash.to_owned(),
             parent: parent.to_owned(),
             time: "t".to_owned(),
+            has_evidence: false,
         };
         self.push(Record::Headers {
             node: format!("validator-{i}"),

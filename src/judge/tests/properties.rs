@@ -245,6 +245,7 @@ fn extreme_record(kind: usize, node: usize, [one, two, three]: [u64; 3]) -> Reco
         hash: format!("H{}", height % 3),
         parent: format!("H{}", two % 3),
         time: String::new(),
+        has_evidence: false,
     };
     match kind {
         0 => Record::Sample(Sample {

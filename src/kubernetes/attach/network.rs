@@ -185,7 +185,9 @@ impl Nodes for AttachedNetwork {
     async fn control(&self, node: &str, op: ProcessOp<'_>) -> Result<(), InfraError> {
         let result = async {
             match op {
-                ProcessOp::Start | ProcessOp::Replace(..) => Err(self.unsupported("start a process in")),
+                ProcessOp::Start | ProcessOp::StartLeased | ProcessOp::Replace(..) => {
+                    Err(self.unsupported("start a process in"))
+                }
                 ProcessOp::Stop(..) => Err(self.unsupported("stop a process in")),
                 ProcessOp::Kill(_) => Err(self.unsupported("keep a killed process down in")),
                 ProcessOp::Crash(component) => self.crash(node, component).await,

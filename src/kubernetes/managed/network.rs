@@ -324,6 +324,7 @@ impl Nodes for Network {
         let node = self.node(node)?;
         match op {
             ProcessOp::Start => node.start().await,
+            ProcessOp::StartLeased => node.request_all(SupervisorRequest::StartLeased).await,
             ProcessOp::Replace(spec, component) => self.replace(node, spec, component).await,
             ProcessOp::Stop(grace, component) => node.terminate(component, SupervisorRequest::Stop(grace)).await,
             ProcessOp::Kill(component) => node.terminate(component, SupervisorRequest::Kill).await,

@@ -57,6 +57,13 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "a committed transaction was lost",
         "A node that reported the transaction as committed no longer has it, and no step removed the node's data.",
     ),
+    (
+        "safety/double-sign",
+        "a validator signed conflicting votes",
+        "A block holds evidence of a double sign, although no step gave the validator a twin, reset or corrupted its \
+         signing state, or force-deleted its pod. Typical causes are a signing state that is not synced to disk, and \
+         two nodes that are configured with the same key.",
+    ),
     // Liveness.
     (
         "liveness/stall",
@@ -290,6 +297,13 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "a transaction was not committed as expected",
         "The transaction must be committed with code 0, at the same height, on every checked node. A transaction that \
          fails in its block is reported even if no step expects it.",
+    ),
+    (
+        "expect/evidence",
+        "the chain did not notice a double sign",
+        "No block held evidence against the validator in time, or a Cosmos SDK chain did not tombstone it. A twin \
+         double-signs only if it sees other proposals than its validator, so put the two on different sides of a \
+         partition, and heal it before this step.",
     ),
     (
         "expect/balances",

@@ -242,6 +242,10 @@ codes! {
         "With `keys = \"in-place\"`, a Job generates each validator's key in the node's volume, which holds the only \
          copy. With `persistence = \"ephemeral\"` or \"memory\", that volume is deleted with the Job's pod, before the \
          node starts. Use `persistence = \"volume\"` or `keys = \"seed\"`.";
+    TWIN = "scenario/twin", "a twin cannot be started or selected here",
+        "`twin` starts a second instance of a validator, named `VALIDATOR-twin`, and requires `unsafe_double_sign = \
+         true`. A validator has one twin at a time, which runs the version that the validator started with. Link \
+         faults and expectations can select a twin by its name; no other step can.";
     WIPE = "scenario/wipe", "data loss is undeclared, or `wipe` is invalid here",
         "`wipe = true` declares that a node loses its data, after which its height may reset. With `persistence = \
          \"ephemeral\"`, it is required on any step that terminates a node's process or pod; with \"memory\", on any \

@@ -32,6 +32,11 @@ pub enum Disruption {
         /// Whether the quorum analysis counts the targets' voting power as faulty.
         byzantine: bool,
     },
+    /// Runs a second instance of each target, with the same consensus key and its own peer identity.
+    Twin {
+        /// The files and directories, relative to the home, that the twin gets from its validator.
+        copy: Vec<String>,
+    },
     /// Passes a governance proposal for an upgrade that no node's binary supports. The nodes halt at the upgrade
     /// height, but still respond to RPC.
     Halt(Proposal),
@@ -60,6 +65,7 @@ impl Disruption {
             )
             | Self::Link(_, Impairment::Cut | Impairment::Delay { .. })
             | Self::Misbehave { .. }
+            | Self::Twin { .. }
             | Self::Halt(_) => None,
         }
     }

@@ -2,7 +2,7 @@
 //! disruption itself.
 
 use super::{Disruption, Impairment, KubeNodeAction, LinkSet, Outage, ProcessAction, Removal, VolumeCondition};
-use crate::{DRAIN_TIMEOUT, Ms, OUTAGE_TIMEOUT, REMOVAL_TIMEOUT, STOP_GRACE};
+use crate::{DRAIN_TIMEOUT, Ms, OUTAGE_TIMEOUT, REMOVAL_TIMEOUT, STOP_GRACE, TWIN_SYNC_TIMEOUT};
 
 /// The effects of a fault on its targets, including the symptoms that the judge must tolerate. The default is none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -14,6 +14,10 @@ pub struct Impact {
     pub may_stay_online: bool,
     /// The targets may vote incorrectly or not at all, so a quorum cannot rely on their voting power.
     pub byzantine: bool,
+    /// A second instance of each target signs with the same key, which makes the pair Byzantine.
+    pub twins: bool,
+    /// Two processes may sign with a target's key at the same time, which explains evidence of a double sign.
+    pub duplicates_key: bool,
 
     /// Trialnet or Kubernetes terminates the targets' processes.
     pub terminates_processes: bool,
@@ -132,6 +136,13 @@ impl Impact {
                 self.explains_exit |= crate::misbehave::name_in(behavior) == "crash";
                 self.waits_for_height |= behavior.contains('@');
             }
+            Disruption::Twin { .. } => {
+                self.twins = true;
+                self.duplicates_key = true;
+                // A validator is paused while its files are copied.
+                self.explains_rpc_failure = true;
+                self.injection_time = self.injection_time + TWIN_SYNC_TIMEOUT;
+            }
             Disruption::Halt(_) => {
                 self.offline = true;
                 self.halts_for_upgrade = true;
@@ -174,6 +185,7 @@ impl Impact {
                     Removal::Force | Removal::Evict => Ms(0),
                 };
                 self.terminate(REMOVAL_TIMEOUT + grace);
+                self.duplicates_key |= removal == Removal::Force;
                 self.removes_pods = true;
                 self.replaces_containers = true;
             }

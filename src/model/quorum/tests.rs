@@ -10,6 +10,7 @@ fn mesh(consensus: ConsensusModel, powers: &[u64]) -> NetworkModel {
         consensus,
         powers: powers.to_vec(),
         links: (0..nodes).flat_map(|a| (a + 1..nodes).map(move |b| (a, b))).collect(),
+        twins: [].into(),
     }
 }
 
@@ -121,6 +122,7 @@ fn star_topology_halts_without_its_hub() {
         consensus: ConsensusModel::Bft,
         powers: vec![0, 10, 10, 10, 10],
         links: (1..5).map(|leaf| (0, leaf)).collect(),
+        twins: [].into(),
     };
     assert_eq!(evaluate(&net, &[down(&[1])]).liveness, ExpectedLiveness::MustProgress);
     assert_eq!(evaluate(&net, &[down(&[0])]).liveness, ExpectedLiveness::MustHalt);
@@ -368,7 +370,7 @@ fn brute_force(net: &NetworkModel, effects: &[Effect]) -> ExpectedLiveness {
     for effect in effects {
         match effect {
             Effect::Down(set) => downs.iter_mut().for_each(|mask| *mask |= bits(set)),
-            Effect::Byzantine(set) => byzantine_mask |= bits(set),
+            Effect::Byzantine(set) | Effect::Twinned(set) => byzantine_mask |= bits(set),
             Effect::Cut(set) => cuts.extend(set.iter().copied()),
             Effect::SomeDown { among, count } => {
                 let choices = (0..1_u32 << nodes).filter(|mask| mask & !bits(among) == 0);

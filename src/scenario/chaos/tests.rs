@@ -36,6 +36,8 @@ fn default_params(nodes: usize) -> ScheduleParams {
             max_nodes: None,
             allow_halt: false,
         },
+        twinned: [].into(),
+        definition: Definition::default(),
     }
 }
 

@@ -3,13 +3,13 @@
 use super::*;
 use crate::fault_type::SharedKeys;
 
-/// Plans a step on the example network, with whichever persistence the fault needs.
+/// Plans a step on the example network, with whichever chain and persistence the fault needs.
 fn plan_step(action: &str) -> Plan {
-    let load = |persistence: &str| {
+    let load = |chain: &str, persistence: &str| {
         let text = format!("{EXAMPLE_NETWORK}persistence = \"{persistence}\"\n[[steps]]\n{action}");
-        load_all_text("example", &text, &EXAMPLE_OPTIONS)
+        load_all_text("example", &text.replace("devnode", chain), &EXAMPLE_OPTIONS)
     };
-    let runs = load("volume").or_else(|problems| load("memory").map_err(|_| problems));
+    let runs = load("devnode", "volume").or_else(|problems| load("cometbft", "memory").map_err(|_| problems));
     runs.unwrap_or_else(|problems| panic!("{problems}")).remove(0).plan
 }
 
@@ -35,7 +35,8 @@ fn every_fault_is_registered_correctly() {
 #[test]
 fn every_example_is_a_valid_step() {
     for (action, disruptions) in examples() {
-        assert_eq!(only_fault(&plan_step(&action)).disruptions, disruptions, "{action}");
+        let impact = trialnet_model::Impact::of(&disruptions);
+        assert_eq!(only_fault(&plan_step(&action)).impact(), impact, "{action}");
     }
 }
 

@@ -6,7 +6,8 @@ use crate::select::Nodes;
 tables! {
     /// Partitions the network by cutting the links between sides.
     Partition "`partition`" {
-        /// The sides, each a list of nodes. A node can be on only one side.
+        /// The sides, each a list of nodes. A node can be on only one side. A twin that is not listed is on the
+        /// side of its validator.
         sides: Vec<At<Selectors>> = required,
         /// Where to put nodes that are not listed. If omitted, `sides` must list every node.
         others: Others,
@@ -82,7 +83,8 @@ fn resolve_sides(
             problem.add_related(&given[earlier].at, "first listed here");
         }
     }
-    let rest = &check.all_nodes() - &sides.iter().flatten().copied().collect();
+    let listed: Nodes = sides.iter().flatten().copied().collect();
+    let rest = &check.all_nodes() - &listed;
     match others {
         _ if rest.is_empty() => {}
         Some(Others::Alone) => sides.extend(rest.into_iter().map(|node| Nodes::from([node]))),
@@ -94,6 +96,9 @@ fn resolve_sides(
                         \"with-first\"`";
             return check.reject(code::PARTITION, &given.at, message, "does not cover every node", help);
         }
+    }
+    for (twin, validator) in check.plan.twins().filter(|(twin, _)| !listed.contains(twin)) {
+        sides.iter_mut().find(|side| side.contains(&validator))?.insert(twin);
     }
     disjoint.then_some(sides)
 }

@@ -72,6 +72,7 @@ impl Analyzer<'_> {
                 self.check_progress(step, required("expect.lag", blocks(bounds.at_least.unwrap_or(0))), None);
             }
             Condition::Tx { .. } => self.check_progress(step, required("expect.tx", block), None),
+            Condition::Evidence { .. } => self.check_progress(step, required("expect.evidence", block), None),
             Condition::Recovery { of } => self.check_recovery(step, of, required("expect.recovery", block)),
             // These need no progress; balances are queried at an existing block. Finality is checked in its own pass.
             Condition::Height(_)

@@ -2,6 +2,7 @@
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::membership::Membership;
+use trialnet_model::quorum::Effect;
 use trialnet_model::quorum::ExpectedLiveness::{MustHalt, MustProgress, Undetermined};
 use trialnet_model::{Action, Condition, Fault, FaultDuration, Ms, Step, Window};
 
@@ -16,6 +17,11 @@ impl Analyzer<'_> {
         }
         let before = self.timeline.before(index);
         let after = self.timeline.after(index);
+        // Progress that depends on a twin is the purpose of a twin in a partition. Expectations are still checked.
+        let (_, effects) = self.timeline.inputs(Viewpoint::after(index), &after.segments());
+        if after.liveness == Undetermined && effects.iter().any(|effect| matches!(effect, Effect::Twinned(_))) {
+            return;
+        }
         if !after.is_inherently_undetermined() {
             self.undetermined_reported = false;
         } else if !self.undetermined_reported {

@@ -88,6 +88,7 @@ fn node(index: usize, power: u64) -> Node {
         start: Start::Auto,
         resources: trialnet_model::Resources::default(),
         signs_as: None,
+        twin_of: None,
         sync: trialnet_model::SyncMode::Blocks,
     }
 }

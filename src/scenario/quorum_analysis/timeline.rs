@@ -416,7 +416,12 @@ impl<'a> Timeline<'a> {
     fn evaluate_versions(&self, versions: RangeInclusive<usize>, activities: &[Activity]) -> Outlook {
         let applies =
             |index: &usize| activities[*index] != Activity::Inactive && !self.segments[*index].effects.is_empty();
-        let is_certain = |index: &usize| activities[*index] == Activity::Certainly && self.segments[*index].certain;
+        // A twin can give a side a quorum, so the best case also includes the twins that only may be running.
+        let is_certain = |index: &usize| {
+            let segment = &self.segments[*index];
+            activities[*index] == Activity::Certainly && segment.certain
+                || matches!(segment.effects[..], [Effect::Twinned(_)])
+        };
         let all: Vec<usize> = (0..activities.len()).filter(applies).collect();
         let (certain, possible): (Vec<usize>, Vec<usize>) = all.iter().copied().partition(is_certain);
         let best = versions

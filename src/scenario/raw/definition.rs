@@ -61,6 +61,11 @@ tables! {
         /// Files and directories in the node's home that record what a validator has signed, such as a slashing
         /// protection database. `wipe` and `restore` keep them, unless the step sets `unsafe_double_sign`.
         signing_state: Vec<At<String>>,
+        /// Files and directories in the node's home that hold a validator's consensus key. `twin` requires them.
+        key_files: Vec<At<String>>,
+        /// Files and directories in the node's home that hold its blocks and state, but not its peer identity. `twin`
+        /// copies those that exist.
+        data_files: Vec<At<String>>,
         /// Length of an epoch, in slots of one `block_time`. Only with `consensus = "gasper"`. Default: 32.
         slots_per_epoch: u64,
         /// Texts that mark a fatal error in a node's log. Findings quote such lines, and an upgrade fails on one.

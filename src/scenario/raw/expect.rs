@@ -40,6 +40,8 @@ tables! {
         tx: ExpectTx,
         /// Expects all balances to add up to the total supply, on every node.
         balances: Balances,
+        /// Expects the chain to commit evidence that validators have double-signed.
+        evidence: Evidence,
     }
 
     /// The keys that set when an expectation's condition must hold. Without any of them, it is checked once.
@@ -211,6 +213,15 @@ tables! {
         /// ID of the `tx` step.
         of: String = required,
         /// Time within which the transaction must be committed.
+        within: Ms = required,
+    }
+
+    /// Expects a block of this run to hold evidence that validators signed conflicting votes. On a Cosmos SDK chain,
+    /// they must also be tombstoned.
+    Evidence "`evidence`" {
+        /// The validators that must each have evidence against them.
+        against: Selectors = required,
+        /// Timeout for the evidence to be committed.
         within: Ms = required,
     }
 

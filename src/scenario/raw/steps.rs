@@ -100,6 +100,8 @@ tables! {
         budget: String,
         /// Allows the scheduled faults to halt the chain. `budget` must then be a node count.
         allow_halt: bool,
+        /// Confirms that validators may double-sign. Required if `kinds` lists `twin`.
+        unsafe_double_sign: bool,
         /// Minimum and maximum latency of a `delay`. Default: ["20ms", "200ms"].
         latency: Vec<At<Ms>>,
         /// Minimum and maximum percentage of packets that a `packet_loss` drops, from 1 to 90. Default: [5, 20].
@@ -135,6 +137,10 @@ tables! {
         /// Partitions the targets from the other nodes in one direction. Only generated if `kinds` lists it. Requires a
         /// backend with packet-level faults.
         one_way: u64,
+        /// Starts twins of validators that together have less than a third of the voting power. A twin lasts five times
+        /// as long as other faults, and each `partition` separates it from its validator. Only generated if `kinds`
+        /// lists it.
+        twin: u64,
     }
 
     /// An entry of `chaos.schedule`: exactly one fault, which must end on its own and cannot use `pick = "leader"`.

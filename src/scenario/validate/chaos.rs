@@ -21,8 +21,16 @@ const DEFAULT_PERCENT: (u64, u64) = (5, 20);
 const DEFAULT_MARGIN: Ms = Ms(3_000);
 
 /// The keys of `[chaos]` that apply only to a generated schedule, and so cannot be combined with `schedule`.
-const GENERATOR_KEYS: [&str; 8] = [
-    "duration", "every", "for", "kinds", "nodes", "latency", "percent", "margin",
+const GENERATOR_KEYS: [&str; 9] = [
+    "unsafe_double_sign",
+    "duration",
+    "every",
+    "for",
+    "kinds",
+    "nodes",
+    "latency",
+    "percent",
+    "margin",
 ];
 
 impl Checker<'_> {
@@ -97,6 +105,7 @@ impl Checker<'_> {
         let percent = self.range(raw.percent.as_ref(), (1, 90), DEFAULT_PERCENT);
         let margin = self.duration_or(&raw.margin, Ms(0)..=Ms::secs(600), DEFAULT_MARGIN);
         let kinds = self.weighted_kinds(raw);
+        let twinned = self.check_generated_twins(raw);
         let budget = self.budget(raw, chaos.allow_halt);
         let nodes = match &raw.nodes {
             Some(selectors) => self.select_started(selectors),
@@ -111,10 +120,41 @@ impl Checker<'_> {
             latency: latency?,
             percent: percent?,
             margin: margin?,
+            twinned: twinned?,
+            definition: self.chain?.definition(&self.plan.network),
             budget: budget?,
         };
         (chaos.max_targets, chaos.margin) = (draw.budget.max_nodes, draw.margin);
         Some(chaos::generate_schedule(&self.plan, self.plan.network.consensus, &draw))
+    }
+
+    /// Validates `kinds.twin` and `unsafe_double_sign`, and returns the validators that the schedule may twin.
+    fn check_generated_twins(&mut self, raw: &At<raw::Chaos>) -> Option<crate::select::Nodes> {
+        let validators = self.chaos_twin_validators(raw);
+        let weight = raw.kinds.as_ref().and_then(|kinds| kinds.twin.as_ref());
+        let Some(At { key, .. }) = weight.filter(|weight| weight.value > 0) else {
+            let Some(key) = raw.unsafe_double_sign.key_span() else {
+                return Some(validators);
+            };
+            return self.reject_chaos(key, "`unsafe_double_sign` has no effect", "add `twin = 1` to `kinds`");
+        };
+        self.require_unsafe_double_sign(raw.unsafe_double_sign.value() == Some(true), key)?;
+        self.require_key_files(key)?;
+        let changes_validators = self.plan.upgrades().next().is_some() || self.plan.power_changes().next().is_some();
+        let message = if self.plan.has_attached_nodes() {
+            "cannot generate twins of pods that trialnet does not create"
+        } else if validators.is_empty() {
+            "the chain does not tolerate a twin of any validator that `[chaos]` may target"
+        } else if changes_validators || self.plan.faults().any(|(_, fault)| fault.impact().twins) {
+            "cannot generate twins while steps start twins, upgrade nodes or change the validator set"
+        } else {
+            return Some(validators);
+        };
+        self.reject_chaos(
+            key,
+            message,
+            "remove this kind, and start twins in steps or in `schedule`",
+        )
     }
 
     /// Validates a `[min, max]` pair within `limits`. Returns `default` if it is absent.
@@ -157,6 +197,7 @@ impl Checker<'_> {
             (Kind::Delay, of.delay.as_ref()),
             (Kind::Loss, of.packet_loss.as_ref()),
             (Kind::OneWay, of.one_way.as_ref()),
+            (Kind::Twin, of.twin.as_ref()),
         ];
         let attached = self.plan.has_attached_nodes();
         let mut weighted = Vec::new();
@@ -180,7 +221,7 @@ impl Checker<'_> {
                 self.require_capability(capability, shown, &weight.key)?;
             }
             // Kinds with extra requirements on the cluster are opt-in.
-            let opt_in = needs.is_some() || unsupported || attached && kind == Kind::Kill;
+            let opt_in = needs.is_some() || kind == Kind::Twin || unsupported || attached && kind == Kind::Kill;
             let weight = match weight {
                 Some(weight) => self.number_in_range(weight, "weight", 0, 1_000_000)?,
                 None => u64::from(raw.kinds.is_none() && !opt_in),

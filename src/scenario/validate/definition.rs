@@ -69,7 +69,8 @@ impl Checker<'_> {
         if let Some(name) = &keys.name {
             self.check_name("chain name", name, 40);
         }
-        for path in (keys.genesis.iter()).chain(keys.signing_state.iter().flat_map(|paths| &paths.value)) {
+        let lists = [&keys.signing_state, &keys.key_files, &keys.data_files];
+        for path in (keys.genesis.iter()).chain(lists.into_iter().flatten().flat_map(|paths| &paths.value)) {
             self.check_home_path(path);
         }
         if let Some(time) = self.duration_in_range(&keys.block_time, Ms(50), Ms::secs(60)) {
@@ -103,6 +104,8 @@ impl Checker<'_> {
             validator_id: keys.validator_id.value(),
             equal_votes: keys.equal_votes.value().unwrap_or_default(),
             signing_state: raw::values(keys.signing_state.as_ref()),
+            key_files: raw::values(keys.key_files.as_ref()),
+            data_files: raw::values(keys.data_files.as_ref()),
             genesis_delay: delay.unwrap_or_default(),
             // Replaced when the nodes are known. If that fails, this client avoids follow-on errors about missing queries.
             queries: BuiltinClient::Cometbft.into(),

@@ -93,6 +93,11 @@ impl Checker<'_> {
                 let supported = self.require_balances(&raw.key);
                 self.within(supported.map(|()| Condition::Balances), &raw.within)
             }
+            "evidence" => {
+                let raw = expect.evidence.as_ref()?;
+                let condition = self.evidence_condition(raw);
+                self.within(condition, &raw.within)
+            }
             "halt" => self.halt(ctx, expect.halt.as_ref()?),
             "recovery" => self.recovery(ctx, expect.recovery.as_ref()?),
             "validators" => self.validators(ctx, expect.validators.as_ref()?),
@@ -117,11 +122,12 @@ impl Checker<'_> {
         // A later step may bring a node back while this expectation is pending.
         let is_pending = ctx.background || window == Some(Window::Never);
         let on_services = !queries_nodes || matches!(condition, Some(Condition::Value(..)));
-        let nodes = self.with_services(on_services, |check| match nodes {
+        let select = |check: &mut Self| match nodes {
             Some(selectors) if queries_nodes && !is_pending => check.select_running(selectors).map(Some),
             Some(selectors) => check.select_started(selectors).map(Some),
             None => Some(None),
-        })?;
+        };
+        let nodes = self.with_twins(true, |check| check.with_services(on_services, select))?;
         Some(Expect {
             condition: condition?,
             nodes: nodes.map(|nodes| self.names(&nodes)),

@@ -30,7 +30,7 @@ impl Checker<'_> {
             None if step.kind.transient => Some(FaultDuration::Immediate),
             None => Some(FaultDuration::UntilHealed),
         };
-        let mut lowered = parsed.table.lower(self, step)?;
+        let mut lowered = self.with_twins(true, |check| parsed.table.lower(check, step))?;
         let duration = lowered.duration.or(duration);
         self.require_support(step, &lowered, duration)?;
         let targets = lowered
@@ -116,7 +116,9 @@ impl Checker<'_> {
             && lowered.component.is_none()
             && lowered.disruptions.iter().all(applies_to_services);
         let not_paused = impact.needs_running_targets();
-        let targets = self.with_services(on_services, |check| check.resolve_targets(step, not_paused))?;
+        let resolve =
+            |check: &mut Self| check.with_services(on_services, |check| check.resolve_targets(step, not_paused));
+        let targets = self.with_twins(impact.on_links, resolve)?;
         match lowered.disruptions.iter().find_map(leader_restriction) {
             Some((code, reason)) => self.forbid_leader(step, &targets, code, reason).map(|()| targets),
             None => Some(targets),
@@ -162,7 +164,7 @@ impl Checker<'_> {
             return self.reject(code::NO_EFFECT, &between.key, message, "conflicting key", help);
         }
         let sets = self.select_between(between)?;
-        let mut links = self.plan.links_of(&self.all_nodes());
+        let mut links = self.plan.links_of(&(0..self.plan.network.nodes.len()).collect());
         links.retain(|(a, b)| sets.contains(&[], a, b));
         Some(lower?(LinkSet::Pairs(links)))
     }
@@ -360,6 +362,7 @@ pub(super) const fn needs_supervisor(disruption: &Disruption) -> bool {
         Disruption::Process(ProcessAction::Stop | ProcessAction::Restart | ProcessAction::Upgrade)
         | Disruption::Volume(_)
         | Disruption::Misbehave { .. }
+        | Disruption::Twin { .. }
         | Disruption::Halt(_) => true,
         Disruption::Process(ProcessAction::Kill | ProcessAction::Pause | ProcessAction::RemovePod(_))
         | Disruption::Link(..)
@@ -381,6 +384,7 @@ const fn leader_restriction(disruption: &Disruption) -> Option<(&'static str, &'
     let reason = "its targets must be known before the run";
     match disruption {
         Disruption::Stress { .. } => Some((code::STRESS, reason)),
+        Disruption::Twin { .. } => Some((code::TWIN, reason)),
         Disruption::Volume(VolumeCondition::Fill(_)) => Some((code::DISK_FILL, reason)),
         Disruption::Volume(VolumeCondition::ReadOnly) => Some((code::DISK_READ_ONLY, reason)),
         Disruption::KubeNode(_) => Some((code::KUBE_NODES, "each target gets its own cluster node before the run")),

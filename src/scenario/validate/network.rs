@@ -266,6 +266,7 @@ impl Checker<'_> {
                     .unwrap_or(Start::Auto),
                 resources: resources.clone(),
                 signs_as: None,
+                twin_of: None,
                 sync,
             });
         }

@@ -130,6 +130,11 @@ impl<'a> Checker<'a> {
         found.or_else(|| self.reject(code::NETWORKS, &name.at, message, "not found", help))
     }
 
+    /// Returns whether a step may belong to the network that is being validated. Reports nothing.
+    pub(super) fn is_own_step(&self, step: &raw::Step) -> bool {
+        step.network.as_ref().is_none_or(|name| name.value == self.networks.own)
+    }
+
     /// Returns the network that runs a step; `None` if the step does not name a network and must.
     fn find_owner(&mut self, step: &At<raw::Step>, ctx: &StepContext) -> Option<&'a str> {
         if step.present.has("network") || self.networks.all.is_empty() {

@@ -26,6 +26,7 @@ impl Checker<'_> {
             let label = "expected the name of a single node";
             self.report(code::UNKNOWN_NODE, &name.at, message, label, help);
         }
+        self.forbid_twins(&found.into_iter().collect(), &name.at)?;
         found
     }
 

@@ -202,6 +202,7 @@ fn a_parent_hash_must_match_the_previous_block() {
         hash: format!("B{}", sim.tip + 1),
         parent: "ELSE".to_owned(),
         time: "t".to_owned(),
+        has_evidence: false,
     };
     sim.push(Record::Headers {
         node: "validator-1".to_owned(),
@@ -225,6 +226,7 @@ fn a_parent_mismatch_at_a_conflicting_height_is_not_reported() {
         hash: hash.to_owned(),
         parent: parent.to_owned(),
         time: "t".to_owned(),
+        has_evidence: false,
     };
     let headers_record = |node: &str, at, headers| Record::Headers {
         node: node.to_owned(),

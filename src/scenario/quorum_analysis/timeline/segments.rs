@@ -58,7 +58,7 @@ impl<'a> Timeline<'a> {
 
     fn add_not_started(&mut self) {
         for (index, node) in self.plan.network.nodes.iter().enumerate() {
-            if node.start == Start::Manual {
+            if node.start == Start::Manual && !node.is_twin() {
                 let started = self.next_start(&node.name, 0);
                 self.segments.push(Segment {
                     step: None,
@@ -160,7 +160,7 @@ impl<'a> Timeline<'a> {
         let nodes = self.plan.network.nodes.iter().enumerate();
         let stays = |name: &String| upgrade.nodes().all(|node| node != name) && !(changes_binary && is_new(name));
         nodes
-            .filter(|(_, node)| stays(&node.name))
+            .filter(|(_, node)| stays(&node.name) && !node.is_twin())
             .map(|(index, _)| index)
             .collect()
     }

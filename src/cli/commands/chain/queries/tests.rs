@@ -16,6 +16,7 @@ fn headers(hashes: [&str; 2]) -> Record {
         hash: hash.into(),
         parent: String::new(),
         time: String::new(),
+        has_evidence: false,
     };
     Record::Headers {
         node: "node-0".into(),

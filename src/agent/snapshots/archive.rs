@@ -1,0 +1,104 @@
+//! Carries files from one node's volume to another's, as a tar archive in Base64 parts.
+
+use std::io::{self, Read as _, Seek as _, Write as _};
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use trialnet_model::volume::SnapshotOp;
+
+use super::resolve_path;
+use crate::files::{ignore_not_found, remove_if_exists};
+
+/// The most bytes of the archive in one part.
+const PART_SIZE: u64 = 1 << 20;
+
+/// Packs the files and directories at `paths`, replacing any earlier archive.
+pub(super) fn pack(volume: &Path, paths: &[String]) -> io::Result<()> {
+    let directory = volume.join(SnapshotOp::ARCHIVE);
+    fs_err::remove_dir_all(&directory).or_else(ignore_not_found)?;
+    fs_err::create_dir_all(&directory)?;
+    let mut builder = tar::Builder::new(tempfile::tempfile_in(&directory)?);
+    for path in paths {
+        let from = resolve_path(volume, path)?;
+        if from.try_exists()? {
+            append(&mut builder, &from, path.as_ref())?;
+        }
+    }
+    let mut archive = builder.into_inner()?;
+    archive.rewind()?;
+    for number in 0.. {
+        let mut part = Vec::new();
+        (&archive).take(PART_SIZE).read_to_end(&mut part)?;
+        fs_err::write(volume.join(SnapshotOp::archive_part(number)), STANDARD.encode(&part))?;
+        if part.is_empty() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Adds the tree at `from` under `name`, without special files such as sockets, which tar cannot hold.
+fn append(builder: &mut tar::Builder<std::fs::File>, from: &Path, name: &Path) -> io::Result<()> {
+    let metadata = fs_err::metadata(from)?;
+    if metadata.is_file() || metadata.is_dir() {
+        builder.append_path_with_name(from, name)?;
+    }
+    if metadata.is_dir() {
+        for entry in fs_err::read_dir(from)? {
+            let entry = entry?;
+            append(builder, &entry.path(), &name.join(entry.file_name()))?;
+        }
+    }
+    Ok(())
+}
+
+/// Replaces the files and directories at `paths` with those in the archive, and deletes the archive.
+pub(super) fn unpack(volume: &Path, paths: &[String]) -> io::Result<()> {
+    let directory = volume.join(SnapshotOp::ARCHIVE);
+    let mut archive = tempfile::tempfile_in(&directory)?;
+    for number in 0.. {
+        let part = fs_err::read(volume.join(SnapshotOp::archive_part(number)))?;
+        if part.is_empty() {
+            break;
+        }
+        archive.write_all(&STANDARD.decode(part).map_err(io::Error::other)?)?;
+    }
+    for path in paths {
+        match resolve_path(volume, path)? {
+            old if old.is_dir() => fs_err::remove_dir_all(old)?,
+            old => remove_if_exists(&old)?,
+        }
+    }
+    archive.rewind()?;
+    tar::Archive::new(archive).unpack(volume)?;
+    fs_err::remove_dir_all(directory)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::snapshots::write;
+
+    #[test]
+    fn only_the_listed_paths_are_replaced() {
+        let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (from, to, large) = (from.path(), to.path(), "x".repeat(3 << 19));
+        for (file, text) in [("config/key", "key"), ("config/id", "first"), ("data/db/1", &large)] {
+            write(from, file, text).unwrap();
+        }
+        let _socket = std::os::unix::net::UnixListener::bind(from.join("data/ipc")).unwrap();
+        write(to, "config/id", "second").unwrap();
+        write(to, "data/db/2", "old").unwrap();
+
+        let paths = ["config/key", "data", "absent"].map(str::to_owned);
+        pack(from, &paths).unwrap();
+        fs_err::rename(from.join(super::super::SNAPSHOTS), to.join(super::super::SNAPSHOTS)).unwrap();
+        unpack(to, &paths).unwrap();
+
+        let read = |file: &str| fs_err::read_to_string(to.join(file)).unwrap();
+        assert_eq!([read("config/key"), read("config/id")], ["key", "second"]);
+        assert!(read("data/db/1") == large);
+        assert!(!to.join("data/db/2").exists() && !to.join(SnapshotOp::ARCHIVE).exists());
+    }
+}

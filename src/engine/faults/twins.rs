@@ -1,0 +1,94 @@
+//! Starts and verifies twins: second instances of validators, with the same consensus key.
+
+use trialnet_model::error::InfraError;
+use trialnet_model::evidence::Evidence;
+use trialnet_model::record::NodeEvent;
+use trialnet_model::sync::lock;
+use trialnet_model::volume::{Digest, SnapshotOp};
+use trialnet_model::{Node, TWIN_SYNC_TIMEOUT};
+
+use super::FaultController;
+use crate::backend::ProcessOp;
+use crate::probe::{ProbeFailure, Probed, poll_until};
+
+/// The name of the snapshot of a twin's home from before its first start. It cannot collide with a step ID.
+const INITIAL_HOME: &str = "[twin]";
+
+impl FaultController {
+    /// Resets the twin of `validator`, gives it a copy of the validator's files at `paths`, and starts it.
+    pub(super) async fn start_twin(&self, validator: &str, paths: &[String]) -> Result<(), InfraError> {
+        let (twin, volumes) = (Node::twin_name(validator), self.prober.ops.volumes()?);
+        let (name, signed) = (INITIAL_HOME.to_owned(), Vec::new());
+        if self.prober.generation(&twin).await? == 0 {
+            volumes.copy(&twin, &SnapshotOp::Save { name }).await?;
+        } else {
+            volumes.copy(&twin, &SnapshotOp::Restore { name, signed }).await?;
+            self.engine.record_node(&twin, NodeEvent::Wiped);
+        }
+        volumes
+            .copy(validator, &SnapshotOp::Pack { paths: paths.into() })
+            .await?;
+        for file in (0..).map(SnapshotOp::archive_part) {
+            let text = volumes.read(validator, &file).await?;
+            let is_last = text.is_empty();
+            volumes.copy(&twin, &SnapshotOp::Write { file, text }).await?;
+            if is_last {
+                break;
+            }
+        }
+        volumes.copy(&twin, &SnapshotOp::Unpack { paths: paths.into() }).await?;
+        self.prober.ops.nodes.control(&twin, ProcessOp::StartLeased).await
+    }
+
+    /// Verifies that the twin of `validator` runs with the validator's key. A twin votes only once it has caught up, so
+    /// this also waits for that, unless another fault may prevent it.
+    pub(super) async fn verify_twin(&self, validator: &str) -> Probed {
+        let twin = Node::twin_name(validator);
+        let goal = self.engine.query(|judge| judge.quorum_height()).await;
+        self.prober
+            .wait_for_rpc(&twin, self.plan.timeouts.start, |_| {})
+            .await?;
+        let keys = self.key_digests(validator).await?;
+        if keys.is_empty() || keys != self.key_digests(&twin).await? {
+            let files = self.key_files.join(", ");
+            return Err(ProbeFailure::certain(format!(
+                "{twin} does not have the key of {validator} in {files}"
+            )));
+        }
+        let height = poll_until(TWIN_SYNC_TIMEOUT, || async {
+            let status = self.prober.rpc[&twin].status().await;
+            let status = status.map_err(|error| format!("{twin} does not respond to RPC: {error}"))?;
+            let may_lag = (lock(&self.state).active.iter()).any(|other| !other.impact.only_degrades());
+            if may_lag || status.height >= goal && !status.catching_up {
+                return Ok(status.height);
+            }
+            Err(format!(
+                "{twin} is still catching up, at height {} of {goal}",
+                status.height
+            ))
+        });
+        let (height, key_files) = (height.await?, keys.len());
+        Ok(vec![Evidence::Twin {
+            node: twin,
+            height,
+            key_files,
+        }])
+    }
+
+    /// Returns the digests of a node's key files, and of the files up to two levels below its key directories.
+    async fn key_digests(&self, node: &str) -> Result<Vec<Digest>, InfraError> {
+        let mut digests = Vec::new();
+        for path in &self.key_files {
+            for below in ["", "/*", "/*/*"] {
+                digests.extend(
+                    self.prober
+                        .ops
+                        .volumes()?
+                        .digests(node, &format!("{path}{below}"))
+                        .await?,
+                );
+            }
+        }
+        Ok(digests)
+    }
+}

@@ -1,0 +1,73 @@
+//! The `twin` fault.
+
+use trialnet_model::definition::Definition;
+
+use super::prelude::*;
+use crate::fault_type::SharedKeys;
+
+tables! {
+    /// Starts a second instance of each target validator, named `VALIDATOR-twin`, with the same consensus key and its
+    /// own peer identity. The revert kills the twin.
+    Twin "`twin`" {
+        /// Must be `true`, to confirm that the validators may double-sign.
+        unsafe_double_sign: bool = required,
+        /// The data that the twin starts with. Default: "data" if the chain's definition has `data_files`, and
+        /// otherwise "genesis".
+        from: TwinSource,
+        /// The twin's peers for the whole run. Default: the validator's peers and their twins.
+        peers: Selectors,
+    }
+}
+
+inventory::submit!(FaultType {
+    shared_keys: &["nodes", "pick", "for"],
+    examples: &[r#"nodes = ["validator-0"], unsafe_double_sign = true, for = "30s""#],
+    sessions: Sessions::None,
+    ..FaultType::new::<Twin>()
+});
+
+impl FaultTable for Twin {
+    fn add_nodes(&self, check: &mut Checker<'_>, shared: &SharedKeys) {
+        let candidates = check.twin_candidates(shared.nodes.as_ref());
+        check.add_twins(&candidates, self.peers.as_ref());
+    }
+
+    fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered> {
+        check.require_unsafe_double_sign(self.unsafe_double_sign.value()?, step.span())?;
+        let definition = check.chain?.definition(&check.plan.network);
+        if let Some(from) = &self.from
+            && from.value == TwinSource::Data
+            && definition.data_files.is_empty()
+        {
+            let help = "add `data_files` to the chain's definition, or use `from = \"genesis\"`";
+            return check.reject_on_chain(&from.at, "it is unknown which files hold a node's data", help);
+        }
+        Some(lower(&definition, self.from.value()))
+    }
+
+    fn check(&self, check: &mut Checker<'_>, step: &FaultStep<'_>, fault: &Fault) {
+        check.check_twin_targets(step.span(), fault);
+    }
+}
+
+/// Returns a fault that starts a twin of each target.
+pub(crate) fn lower(definition: &Definition, from: Option<TwinSource>) -> Lowered {
+    let mut copy = definition.key_files.clone();
+    let description = if from == Some(TwinSource::Genesis) || definition.data_files.is_empty() {
+        "twin {targets} from genesis"
+    } else {
+        copy.extend(definition.data_files.iter().cloned());
+        "twin {targets} from a copy of the data"
+    };
+    Lowered::new(Disruption::Twin { copy }, description)
+}
+
+keywords! {
+    /// The data that a twin starts with.
+    pub(crate) enum TwinSource {
+        /// A copy of the validator's data, as from a disk snapshot. The validator is paused while it is copied.
+        Data = "data",
+        /// No data: the twin fetches all blocks from its peers.
+        Genesis = "genesis",
+    }
+}
