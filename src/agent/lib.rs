@@ -4,7 +4,11 @@
 //! They are separate processes so that they outlive trialnet, and can revert their faults when the [`lease`] expires.
 
 pub mod binary;
+#[cfg(target_os = "linux")]
+mod clock;
 pub mod corrupt;
+#[cfg(target_os = "linux")]
+pub mod disk;
 pub mod files;
 pub mod host;
 pub mod large_files;
@@ -43,6 +47,9 @@ pub const NODE_VARIABLE: &str = "TRIALNET_NODE";
 
 /// The environment variable in which the supervisor names the component (one process of a node) that it starts.
 pub const COMPONENT_VARIABLE: &str = "TRIALNET_COMPONENT";
+
+/// The environment variable with the PID of the disk server whose mount namespace the shim joins.
+pub const DISK_SERVER_VARIABLE: &str = "TRIALNET_DISK_SERVER";
 
 /// The arguments that start a supervisor, followed by the path of its [`supervise::protocol::Spec`].
 pub const SUPERVISE: [&str; 2] = ["supervise", "--spec"];

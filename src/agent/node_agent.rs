@@ -12,6 +12,8 @@
 #[cfg(target_os = "linux")]
 mod delays;
 #[cfg(target_os = "linux")]
+mod dns;
+#[cfg(target_os = "linux")]
 mod mounts;
 #[cfg(target_os = "linux")]
 mod nft;

@@ -42,6 +42,15 @@ pub(crate) fn command(agent_command: &[impl AsRef<OsStr>], binary: impl AsRef<Os
 /// Executes the binary. Returns only on failure, after writing the reason to standard error (the node's log).
 #[must_use]
 pub fn run(ShimArgs { supervisor, command }: ShimArgs) -> ExitCode {
+    // First, because a change of credentials clears the parent-death signal.
+    #[cfg(target_os = "linux")]
+    if let Some(server) = std::env::var(crate::DISK_SERVER_VARIABLE)
+        .ok()
+        .and_then(|pid| pid.parse().ok())
+        && let Err(error) = crate::disk::server::join(server)
+    {
+        return fail(CANNOT_RUN, &format!("cannot join the disk server's namespace: {error}"));
+    }
     // The signal is sent when the spawning *thread* exits, so supervisors start nodes from their main thread.
     #[cfg(target_os = "linux")]
     if let Err(error) = nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL) {

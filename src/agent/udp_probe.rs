@@ -1,7 +1,7 @@
 //! Measures packet loss between pods by sending UDP datagrams and counting them at the receiver. TCP cannot measure one
 //! direction alone, because it retransmits and needs replies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd;
@@ -17,7 +17,7 @@ use trialnet_model::Ms;
 use trialnet_model::link::ProbeBurst;
 use trialnet_model::sync::lock;
 
-/// The prefix of every probe datagram. The next two bytes are the number of its sender.
+/// The prefix of every probe datagram. The number of its sender (2 bytes) and its sequence number (4 bytes) follow.
 const MAGIC: &[u8; 8] = b"trialnet";
 /// The number of bytes read from each probe datagram. The rest is padding and is discarded.
 const READ_SIZE: usize = 64;
@@ -62,19 +62,40 @@ pub struct ProbePorts {
     pub connections: u16,
 }
 
-/// The number of datagrams by sender ID, and the number that were dropped because the receive buffer was full.
-pub type DatagramCounts = (BTreeMap<u16, u32>, u64);
+/// What a listener has received.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatagramCounts {
+    /// The counts of each sender, by its number.
+    pub by_sender: BTreeMap<u16, SenderCounts>,
+    /// The datagrams to any port of the pod that the kernel dropped for a wrong checksum.
+    pub corrupted: u32,
+    /// The datagrams that the kernel dropped because the receive buffer was full.
+    pub overrun: u64,
+}
+
+/// The datagrams that a listener has received from one sender.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SenderCounts {
+    /// The distinct datagrams.
+    pub received: u32,
+    /// The further copies of those.
+    pub duplicated: u32,
+    /// The datagrams that first arrived after a later one.
+    pub reordered: u32,
+}
 
 /// The UID of the pod whose network namespace a probe uses; `None` for this process's own.
 type Pod = Option<String>;
 
-/// Datagram counts by sender ID.
-type Counts = Arc<Mutex<BTreeMap<u16, u32>>>;
+/// The counts and the received sequence numbers of each sender.
+type Counts = Arc<Mutex<BTreeMap<u16, (SenderCounts, BTreeSet<u32>)>>>;
 
 /// A UDP socket that receives probe datagrams, with the counts per sender and the task that updates them.
 struct ProbeListener {
     socket: Arc<UdpSocket>,
     counts: Counts,
+    /// The value of [`checksum_errors`] when the listener was opened.
+    corrupted_before: u32,
     _counting: AbortOnDropHandle<()>,
 }
 
@@ -115,9 +136,10 @@ impl ProbeListeners {
         Ok(match probe {
             UdpProbe::Listen => {
                 let bind = || Ok((socket()?, std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?));
-                let (udp, tcp) = in_netns(pod.clone(), bind).await?;
+                let ((udp, tcp), corrupted) =
+                    in_netns(pod.clone(), move || bind().map(|both| (both, checksum_errors()))).await?;
                 json!(ProbePorts {
-                    datagrams: self.listen(pod, udp)?,
+                    datagrams: self.listen(pod, udp, corrupted)?,
                     connections: accept_briefly(tcp)?,
                 })
             }
@@ -135,7 +157,7 @@ impl ProbeListeners {
     }
 
     /// Starts counting the datagrams that arrive at `socket`, and returns its port. Requires a tokio runtime.
-    fn listen(&self, pod: Pod, socket: std::net::UdpSocket) -> io::Result<u16> {
+    fn listen(&self, pod: Pod, socket: std::net::UdpSocket, corrupted_before: u32) -> io::Result<u16> {
         let socket = Arc::new(UdpSocket::from_std(socket)?);
         // Request a large buffer (the kernel caps it), because this process may not be scheduled for a while.
         setsockopt(&socket, sockopt::RcvBuf, &BUFFER)?;
@@ -148,6 +170,7 @@ impl ProbeListeners {
             lock(&listeners.0).remove(&key);
         });
         let listener = ProbeListener {
+            corrupted_before,
             socket,
             counts,
             _counting: AbortOnDropHandle::new(counting),
@@ -166,8 +189,12 @@ impl ProbeListeners {
         while let Ok(length) = recv(listener.socket.as_raw_fd(), &mut buffer, MsgFlags::MSG_DONTWAIT) {
             count_datagram(&buffer[..length], &listener.counts);
         }
-        let counts = lock(&listener.counts).clone();
-        Ok((counts, buffer_drops(port)))
+        let senders = lock(&listener.counts);
+        Ok(DatagramCounts {
+            by_sender: senders.iter().map(|(sender, (counts, _))| (*sender, *counts)).collect(),
+            corrupted: checksum_errors().saturating_sub(listener.corrupted_before),
+            overrun: buffer_drops(port),
+        })
     }
 }
 
@@ -193,8 +220,16 @@ async fn count(socket: &UdpSocket, counts: &Counts) {
 
 /// Adds a datagram to its sender's count, unless it lacks the prefix of probe datagrams.
 fn count_datagram(datagram: &[u8], counts: &Counts) {
-    if let Some([high, low, ..]) = datagram.strip_prefix(MAGIC) {
-        *lock(counts).entry(u16::from_be_bytes([*high, *low])).or_default() += 1;
+    let Some(&[high, low, a, b, c, d, ..]) = datagram.strip_prefix(MAGIC) else {
+        return;
+    };
+    let (mut senders, number) = (lock(counts), u32::from_be_bytes([a, b, c, d]));
+    let (counts, seen) = senders.entry(u16::from_be_bytes([high, low])).or_default();
+    if seen.insert(number) {
+        counts.received += 1;
+        counts.reordered += u32::from(seen.last() > Some(&number));
+    } else {
+        counts.duplicated += 1;
     }
 }
 
@@ -203,7 +238,8 @@ async fn send(sockets: Vec<std::net::UdpSocket>, to: &[SocketAddr], sender: u16,
     let sockets: io::Result<Vec<_>> = sockets.into_iter().map(UdpSocket::from_std).collect();
     let sockets = sockets?;
     let mut datagram = [MAGIC.as_slice(), &sender.to_be_bytes()].concat();
-    datagram.resize(datagram.len().max(burst.size as usize), 0);
+    let sequence = datagram.len()..datagram.len() + size_of::<u32>();
+    datagram.resize(sequence.end.max(burst.size as usize), 0);
     let start = Instant::now();
     let (mut sent, mut turns) = (0, sockets.iter().cycle());
     while sent < burst.count {
@@ -214,7 +250,8 @@ async fn send(sockets: Vec<std::net::UdpSocket>, to: &[SocketAddr], sender: u16,
         };
         let now = due.clamp(sent, burst.count) - sent;
         for address in to {
-            for socket in turns.by_ref().take(now as usize) {
+            for (number, socket) in (sent..sent + now).zip(turns.by_ref()) {
+                datagram[sequence.clone()].copy_from_slice(&number.to_be_bytes());
                 socket.send_to(&datagram, address).await?;
             }
         }
@@ -228,6 +265,16 @@ async fn send(sockets: Vec<std::net::UdpSocket>, to: &[SocketAddr], sender: u16,
 fn due(count: u32, spread: Ms, elapsed: Duration) -> u32 {
     let due = u128::from(count) * elapsed.as_millis() / u128::from(spread.0.max(1));
     u32::try_from(due).unwrap_or(u32::MAX)
+}
+
+/// Returns how many datagrams with a wrong checksum this thread's network namespace has received.
+fn checksum_errors() -> u32 {
+    let table = std::fs::read_to_string("/proc/thread-self/net/snmp").unwrap_or_default();
+    // One line has the names of the counters, and the next has their values.
+    let mut lines = table.lines().filter(|line| line.starts_with("Udp:"));
+    let mut columns = || lines.next().unwrap_or_default().split(' ');
+    let counter = columns().zip(columns()).find(|(name, _)| *name == "InCsumErrors");
+    counter.and_then(|(_, value)| value.parse().ok()).unwrap_or(0)
 }
 
 /// Returns how many datagrams to `port` the kernel dropped because the socket's receive buffer was full.
@@ -266,10 +313,20 @@ mod tests {
         assert_eq!([0, 4, 250, 500, 700].map(due), [0, 8, 500, 1000, 1400]);
     }
 
+    fn take_received(listeners: &ProbeListeners, port: u16) -> BTreeMap<u16, u32> {
+        let counts = listeners.take_counts(None, port).unwrap();
+        assert_eq!(counts.overrun, 0);
+        counts
+            .by_sender
+            .iter()
+            .map(|(sender, counts)| (*sender, counts.received))
+            .collect()
+    }
+
     #[tokio::test]
     async fn datagrams_are_counted_by_sender() {
         let listeners = ProbeListeners::default();
-        let port = listeners.listen(None, socket().unwrap()).unwrap();
+        let port = listeners.listen(None, socket().unwrap(), 0).unwrap();
         let to = [SocketAddr::from((Ipv4Addr::LOCALHOST, port))];
         send_burst(&to, 3, small_burst(12)).await;
         send_burst(&to, 7, small_burst(1)).await;
@@ -283,7 +340,12 @@ mod tests {
         let all = async {
             while lock(&listeners.0)
                 .get(&(None, port))
-                .map(|listener| lock(&listener.counts).clone())
+                .map(|listener| {
+                    lock(&listener.counts)
+                        .iter()
+                        .map(|(sender, (counts, _))| (*sender, counts.received))
+                        .collect()
+                })
                 .as_ref()
                 != Some(&expected)
             {
@@ -293,30 +355,36 @@ mod tests {
         tokio::time::timeout(HANG_GUARD.duration(), all)
             .await
             .expect("all datagrams arrive over loopback");
-        assert_eq!(listeners.take_counts(None, port).unwrap(), (expected, 0));
+        assert_eq!(take_received(&listeners, port), expected);
         assert!(listeners.take_counts(None, port).is_err(), "the listener is closed");
     }
 
     #[tokio::test]
     async fn datagrams_still_in_the_socket_buffer_are_counted() {
         let listeners = ProbeListeners::default();
-        let port = listeners.listen(None, socket().unwrap()).unwrap();
+        let port = listeners.listen(None, socket().unwrap(), 0).unwrap();
         // The counting task runs only when this test awaits.
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         // Few enough for the default receive buffer limit of Linux.
-        for _ in 0..200 {
-            socket.send_to(b"trialnet\x00\x05", ("127.0.0.1", port)).unwrap();
+        for number in (1..200).chain([0, 7, 7]) {
+            let datagram = [b"trialnet\x00\x05\0\0\0".as_slice(), &[number]].concat();
+            socket.send_to(&datagram, ("127.0.0.1", port)).unwrap();
         }
+        let expected = SenderCounts {
+            received: 200,
+            duplicated: 2,
+            reordered: 1,
+        };
         assert_eq!(
-            listeners.take_counts(None, port).unwrap(),
-            (BTreeMap::from([(5, 200)]), 0)
+            listeners.take_counts(None, port).unwrap().by_sender,
+            [(5, expected)].into()
         );
     }
 
     #[tokio::test]
     async fn non_probe_datagrams_are_ignored() {
         let listeners = ProbeListeners::default();
-        let port = listeners.listen(None, socket().unwrap()).unwrap();
+        let port = listeners.listen(None, socket().unwrap(), 0).unwrap();
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         for payload in [b"trialnet".as_slice(), b"trialnet1", b"", b"hello, here"] {
             socket.send_to(payload, (Ipv4Addr::LOCALHOST, port)).await.unwrap();
@@ -330,7 +398,7 @@ mod tests {
         tokio::time::timeout(HANG_GUARD.duration(), ours)
             .await
             .expect("the probe arrives after the other datagrams");
-        assert_eq!(listeners.take_counts(None, port).unwrap().0, BTreeMap::from([(1, 1)]));
+        assert_eq!(take_received(&listeners, port), BTreeMap::from([(1, 1)]));
     }
 
     #[cfg(target_os = "linux")]

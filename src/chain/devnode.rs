@@ -45,6 +45,7 @@ const KEYS: &[(&str, ValueKind)] = &[
     ("start_delay", Matching(DURATION, |text| duration(text).is_some())),
     (HALT, AtLeast(1)),
     (MISBEHAVE, Text),
+    ("fsync", ValueKind::Flag),
     ("name", Managed(NODE_NAME)),
     ("chain_id", Managed("the value is the network's `chain_id`")),
     ("p2p_listen", Managed(LISTENS)),
@@ -148,7 +149,7 @@ impl PowerTransactions for Devnode {
 }
 
 fn node_variables(plan: &Plan, node: &Node) -> Result<Value, ChainError> {
-    let settings = node_settings(plan, node, |key, value| {
+    let mut settings = node_settings(plan, node, |key, value| {
         check(key, value)?;
         if key != MISBEHAVE {
             return Ok(Some(value.clone()));
@@ -159,6 +160,10 @@ fn node_variables(plan: &Plan, node: &Node) -> Result<Value, ChainError> {
             None => Ok(Some(json!(list(value)))),
         }
     })?;
+    // On a real disk, syncing would only slow the run down.
+    if plan.fuse_nodes().contains(&node.name) {
+        settings.entry("fsync").or_insert(true.into());
+    }
     let version = plan.versions.get(&node.version);
     let reported = version.and_then(|version| version.reported_version.as_ref());
     Ok(json!({

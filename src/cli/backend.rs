@@ -38,6 +38,7 @@ impl Backend {
         if plan.backend != BackendKind::Kubernetes {
             let mut local = LocalOptions::new(options.exe.clone(), run_dir.into(), run_id.into());
             local.scenario.clone_from(&plan.scenario);
+            local.fuse_nodes = plan.fuse_nodes();
             return Self::Local(Local::new(local, records));
         }
         let (voting, min_available) = min_available(plan).unzip();
@@ -55,6 +56,7 @@ impl Backend {
             min_available,
             agent_requirements: plan.agent_requirements(),
             dedicated: plan.dedicated_nodes(),
+            fuse_nodes: plan.fuse_nodes(),
             outages: plan.has_cluster_outage(),
         };
         match plan.network.attach.clone() {

@@ -6,7 +6,7 @@
 //!   killed node resumes its height and never votes twice. The file is truncated between heights once it exceeds a
 //!   megabyte.
 //!
-//! Both files are appended to without `fsync`, so they survive a process crash but not a host crash. An incomplete
+//! Both files survive a process crash. They survive a power loss only with the setting `fsync`. An incomplete
 //! last line is dropped.
 
 use std::collections::{HashMap, HashSet};
@@ -108,6 +108,11 @@ impl Ledger {
     /// Returns the error of a committed transaction that failed.
     pub(crate) fn failure(&self, height: Height, index: u32) -> Option<&TxError> {
         self.failed.get(&(height, index))
+    }
+
+    /// Waits until the committed blocks are on disk.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        self.file.sync_data()
     }
 
     /// Writes the next block and applies it.
@@ -243,6 +248,11 @@ impl Wal {
             self.file.write_all(&line)?;
         }
         Ok(())
+    }
+
+    /// Waits until the appended inputs are on disk.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        self.file.sync_data()
     }
 
     /// Records that the startup replay is over, so that [`Self::append`] writes every input again.

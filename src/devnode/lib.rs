@@ -103,6 +103,9 @@ pub struct Config {
     /// The height at which the node stops participating in consensus. It briefly serves blocks to its peers and then
     /// exits.
     pub halt_height: Option<u64>,
+    /// Whether the node syncs each block and consensus input to disk, so that it survives a power loss.
+    #[serde(default)]
+    pub fsync: bool,
 }
 
 /// A node to dial.

@@ -13,7 +13,10 @@ use std::sync::Arc;
 
 pub use async_trait::async_trait;
 use trialnet_chain::endpoint::{Dialer, Endpoint};
+use trialnet_model::clock::ClockSkew;
 use trialnet_model::command::{Exec, ExecOutput};
+use trialnet_model::disk::{DiskFault, DiskOperation, DiskSample};
+use trialnet_model::dns::{DnsFault, DnsResult};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{
     LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketEvidence, PacketShape, ProbeBurst,
@@ -116,6 +119,12 @@ pub struct NodeOps {
     pub mounts: Option<Arc<dyn Mounts>>,
     /// Runs stressors within a node's resource limits.
     pub stressors: Option<Arc<dyn Stressors>>,
+    /// Injects faults into the nodes' disk I/O.
+    pub disks: Option<Arc<dyn Disks>>,
+    /// Skews the nodes' clocks.
+    pub clocks: Option<Arc<dyn Clocks>>,
+    /// Replaces the responses to the nodes' DNS queries.
+    pub dns: Option<Arc<dyn Dns>>,
     /// Removes and watches pods.
     pub pods: Option<Arc<dyn Pods>>,
     /// Disrupts cluster nodes and the API server.
@@ -133,6 +142,9 @@ impl NodeOps {
             volumes: None,
             mounts: None,
             stressors: None,
+            disks: None,
+            clocks: None,
+            dns: None,
             pods: None,
             cluster: None,
             objects: None,
@@ -152,6 +164,21 @@ impl NodeOps {
     /// Returns the backend's [`Stressors`] implementation, or an `infra/unsupported` error if it has none.
     pub fn stressors(&self) -> Result<&dyn Stressors, InfraError> {
         self.stressors.as_deref().ok_or_else(|| unsupported("run stressors"))
+    }
+
+    /// Returns the backend's [`Disks`] implementation, or an `infra/unsupported` error if it has none.
+    pub fn disks(&self) -> Result<&dyn Disks, InfraError> {
+        self.disks.as_deref().ok_or_else(|| unsupported("inject disk faults"))
+    }
+
+    /// Returns the backend's [`Clocks`] implementation, or an `infra/unsupported` error if it has none.
+    pub fn clocks(&self) -> Result<&dyn Clocks, InfraError> {
+        self.clocks.as_deref().ok_or_else(|| unsupported("skew clocks"))
+    }
+
+    /// Returns the backend's [`Dns`] implementation, or an `infra/unsupported` error if it has none.
+    pub fn dns(&self) -> Result<&dyn Dns, InfraError> {
+        self.dns.as_deref().ok_or_else(|| unsupported("inject DNS faults"))
     }
 
     /// Returns the backend's [`Pods`] implementation, or an `infra/unsupported` error if it has none.
@@ -328,6 +355,42 @@ pub trait Stressors: Send + Sync {
     /// Measures the resource usage of a fault's stressor in each component (container) of the node. Results follow the
     /// order of the components in the node's spec.
     async fn probe_stress(&self, node: &str, fault: &str) -> Result<Vec<StressEvidence>, InfraError>;
+}
+
+/// Injects faults into the first volume of the [`Plan::fuse_nodes`](trialnet_model::Plan::fuse_nodes).
+#[async_trait]
+pub trait Disks: Send + Sync {
+    /// Sets the delays and errors of a node's volume, replacing earlier ones. Idempotent.
+    async fn set_disk_faults(&self, node: &str, faults: &[DiskFault]) -> Result<(), InfraError>;
+
+    /// Returns each file of a node that is down to the content that it had at its last sync.
+    async fn discard_writes(&self, node: &str) -> Result<(), InfraError>;
+
+    /// Repeats an operation on a test file in the volume, through the same mount as the node.
+    async fn probe_disk(&self, node: &str, operation: DiskOperation) -> Result<DiskSample, InfraError>;
+
+    /// Writes the two marker files of [`trialnet_model::disk`], through the same mount as the node.
+    async fn write_markers(&self, node: &str) -> Result<(), InfraError>;
+}
+
+/// Skews the wall clocks of nodes.
+#[async_trait]
+pub trait Clocks: Send + Sync {
+    /// Sets the skew of all current and future processes of a node. Idempotent.
+    ///
+    /// # Errors
+    /// [`InfraCode::Unsupported`] if a running process cannot be skewed, even if `skew` is zero.
+    async fn set_clock(&self, node: &str, skew: ClockSkew) -> Result<(), InfraError>;
+}
+
+/// Replaces the responses to the DNS queries of nodes.
+#[async_trait]
+pub trait Dns: Send + Sync {
+    /// Sets the DNS fault of a node, or removes it. Idempotent.
+    async fn set_dns_fault(&self, node: &str, fault: Option<&DnsFault>) -> Result<(), InfraError>;
+
+    /// Looks up `name` in the first search domain of the node's pod, from that pod.
+    async fn probe_dns(&self, node: &str, name: &str) -> Result<DnsResult, InfraError>;
 }
 
 /// Removes and watches the pods of nodes.

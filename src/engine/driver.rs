@@ -129,6 +129,9 @@ impl RunDriver {
             Some(Ok(_)) => {}
         }
         let before_teardown = async {
+            if let Some(network) = self.network.get() {
+                Box::pin(network.recheck_commits()).await;
+            }
             self.collect_evidence(resources).await;
             let _late = timeout(RECHECK_TIMEOUT.duration(), self.recheck_faults()).await;
         };
@@ -293,6 +296,7 @@ impl RunDriver {
         // Allow the same time as for a node that a step starts. The judge reports nodes that still lag.
         engine.wait_until(self.plan.timeouts.settle, Judge::is_caught_up).await;
         Box::pin(network.faults.check_peer_ports()).await?;
+        Box::pin(network.faults.calibrate_clocks()).await?;
         self.coordinator.synchronize(Stage::Ready).await;
         Box::pin(network.start_services(ServiceStart::Auto)).await?;
         // The reports count time from `Ready`, so all networks record it at once.

@@ -103,6 +103,7 @@ impl Network {
             rpc: rpc.clone(),
             handshakes: prepared.rendered.handshakes.clone(),
             rules: ActiveRules::default(),
+            clock_baselines: Mutex::default(),
         };
         let key_files = chain.definition(&plan.network).key_files;
         Ok(Self {

@@ -2,7 +2,9 @@
 //!
 //! Each attempt of a probe either confirms the expected state, contradicts it (a mismatch), or is inconclusive.
 
+mod clock;
 mod delay;
+mod disk;
 mod links;
 mod nodes;
 mod packets;
@@ -20,6 +22,7 @@ use trialnet_model::evidence::Evidence;
 use trialnet_model::record::FaultState;
 use trialnet_model::{Ms, NodeName};
 
+pub(crate) use self::clock::unix_ms;
 pub(crate) use self::delay::DelayedLink;
 pub(crate) use self::nodes::StartFailure;
 pub(crate) use self::packets::ActiveRules;
@@ -46,6 +49,8 @@ pub(crate) struct Prober {
     pub(crate) handshakes: Handshakes,
     /// The packet loss and rate limit rules that may currently apply.
     pub(crate) rules: ActiveRules,
+    /// The offset of each calibrated node's clock from the host's, without any fault.
+    pub(crate) clock_baselines: std::sync::Mutex<BTreeMap<NodeName, clock::OffsetRange>>,
 }
 
 /// The evidence that a probe collected, or its failure.

@@ -182,7 +182,13 @@ impl Judge {
             let expected = format!("one {item} per height: {}", self.describe_group(majority));
             for group in others {
                 let draft = DraftFinding::new(code, conflict.since, &expected, self.describe_group(group));
-                for node in group.members.iter() {
+                // A twin is Byzantine on purpose, so the finding is about the other nodes, if there are any.
+                let only_twins = group.members.iter().all(|node| self.plan.is_twin(node));
+                for node in group
+                    .members
+                    .iter()
+                    .filter(|node| only_twins || !self.plan.is_twin(*node))
+                {
                     let faults = conflict.faults.clone().unwrap_or_default();
                     log.add(draft.clone().on_node(node).at_height(*height), faults);
                 }

@@ -50,7 +50,7 @@ impl Judge {
     pub(crate) fn may_double_sign(&self, i: usize) -> bool {
         let by_fault = |tracked: &FaultTrack| {
             let resets_signing_state = tracked.fault.wipe && tracked.fault.keep.is_empty();
-            let is_unsafe = tracked.impact.duplicates_key || tracked.impact.byzantine || resets_signing_state;
+            let is_unsafe = tracked.impact.duplicates_key || resets_signing_state;
             is_unsafe && tracked.planned.is_some() && tracked.targets.contains(&i)
         };
         let by_step = |step: &Step| {

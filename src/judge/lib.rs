@@ -303,6 +303,16 @@ impl Judge {
                 self.steps[*step].condition = Some(condition.clone());
             }
             Record::Tx { id, event } => self.on_tx(id, event),
+            Record::CommitsRechecked {
+                id,
+                node,
+                lost,
+                unanswered,
+                ..
+            } => {
+                self.on_load(id, record);
+                self.on_commits_rechecked(id, node, lost, *unanswered);
+            }
             Record::DoubleSign {
                 height,
                 validator,

@@ -15,6 +15,8 @@ pub(crate) struct LoadTrack {
     tracked: usize,
     /// The commit latencies of the tracked transactions.
     latencies: Vec<Ms>,
+    /// How many committed transactions were found again at the end of the run; `None` if they were not looked up.
+    confirmed: Option<u64>,
 }
 
 impl LoadTrack {
@@ -41,7 +43,10 @@ impl LoadTrack {
         }
         // Nearest-rank percentiles.
         let [median, p95, p99] = [50, 95, 99].map(|share| times[(times.len() * share).div_ceil(100) - 1]);
-        format!("{text} after {median} (median), {p95} (p95), {p99} (p99)")
+        let confirmed = self
+            .confirmed
+            .map(|count| format!("; {count} were still committed at the end"));
+        format!("{text} after {median} (median), {p95} (p95), {p99} (p99)") + &confirmed.unwrap_or_default()
     }
 }
 
@@ -61,6 +66,7 @@ impl Judge {
                 ..
             } => load.counts = Some((sent, accepted, refused)),
             Record::Followed { .. } => load.tracked += 1,
+            Record::CommitsRechecked { confirmed, .. } => *load.confirmed.get_or_insert(0) += confirmed,
             Record::Committed { after, .. } => {
                 load.latencies.push(after);
                 if let Some(tx) = self.txs.get_mut(id) {
@@ -103,6 +109,27 @@ impl Judge {
             };
             let failure = failure.map(|failure| format!("; {failure}")).unwrap_or_default();
             self.fail_load(step, expected, load.describe() + &failure);
+        }
+    }
+
+    /// Reports the transactions of the load `id` that `node` had reported as committed, and has `lost` since.
+    pub(crate) fn on_commits_rechecked(&mut self, id: &str, node: &str, lost: &[(String, u64)], unanswered: u64) {
+        // A step has removed or damaged the data of a wiped node.
+        let Some(i) = self.node_index(node).filter(|i| self.nodes[*i].wiped == Ms(0)) else {
+            return;
+        };
+        if let Some((hash, height)) = lost.first() {
+            let expected = format!("transaction {hash} of \"{id}\" stays committed at height {height}");
+            let observed = format!(
+                "the node no longer has it in that block; it lost {} in total",
+                lost.len()
+            );
+            let draft = DraftFinding::new("safety/tx-lost", self.now, expected, observed);
+            self.add_finding(draft.on_node(i).at_height(*height));
+        } else if unanswered > 0 && self.run.settling.is_some() {
+            let expected = format!("a second lookup of each committed transaction of \"{id}\"");
+            let observed = format!("the node did not answer {unanswered} of the lookups");
+            self.add_finding(DraftFinding::new("evidence/not-evaluated", self.now, expected, observed).on_node(i));
         }
     }
 

@@ -104,6 +104,8 @@ pub struct Options {
     pub min_available: Option<u32>,
     /// The chain nodes that each need a cluster node to themselves, because a fault will disrupt that cluster node.
     pub dedicated: BTreeSet<NodeName>,
+    /// The nodes whose processes start only after the node agent has mounted its FUSE file system on their home.
+    pub fuse_nodes: BTreeSet<NodeName>,
     /// The host names of the cluster nodes reserved for the chain nodes in `dedicated`; empty if not chosen yet.
     pub reserved_kube_nodes: Vec<String>,
     /// The host name of the cluster node to which all pods are restricted, because only it has writable volumes.

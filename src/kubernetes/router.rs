@@ -8,7 +8,10 @@ use futures::future::{join_all, try_join_all};
 use itertools::Itertools as _;
 use trialnet_agent::proxy::unknown_link;
 use trialnet_chain::endpoint::Endpoint;
-use trialnet_engine::backend::{LinkState, Links, NodeOps, Nodes, Pods, ProcessOp, Stressors, Volumes, async_trait};
+use trialnet_engine::backend::{
+    Clocks, LinkState, Links, NodeOps, Nodes, Pods, ProcessOp, Stressors, Volumes, async_trait,
+};
+use trialnet_model::clock::ClockSkew;
 use trialnet_model::command::{Exec, ExecOutput};
 use trialnet_model::error::InfraError;
 use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};
@@ -36,6 +39,7 @@ impl Router {
             links: this.clone(),
             volumes: Some(this.clone()),
             stressors: Some(this.clone()),
+            clocks: Some(this.clone()),
             pods: Some(this),
             ..first
         }
@@ -184,5 +188,12 @@ impl Pods for Router {
 
     async fn wait_for_replacement(&self, node: &str) -> Result<Replacement, InfraError> {
         self.of(node).pods()?.wait_for_replacement(node).await
+    }
+}
+
+#[async_trait]
+impl Clocks for Router {
+    async fn set_clock(&self, node: &str, skew: ClockSkew) -> Result<(), InfraError> {
+        self.of(node).clocks()?.set_clock(node, skew).await
     }
 }

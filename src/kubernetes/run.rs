@@ -69,6 +69,8 @@ pub struct KubernetesOptions {
     pub agent_requirements: AgentRequirements,
     /// The chain nodes that each need a cluster node to themselves, because a fault will disrupt that cluster node.
     pub dedicated: BTreeSet<NodeName>,
+    /// The nodes whose disks get faults; see [`trialnet_model::Plan::fuse_nodes`].
+    pub fuse_nodes: BTreeSet<NodeName>,
     /// Whether the plan stops or pauses cluster nodes or the API server, which requires a kind cluster.
     pub outages: bool,
 }
@@ -287,6 +289,7 @@ impl Environment {
             voting: own.voting,
             min_available: own.min_available,
             dedicated: own.dedicated,
+            fuse_nodes: own.fuse_nodes,
             reserved_kube_nodes: Vec::new(),
             pinned_to: self.pin.as_ref().map(|pin| pin.hostname.clone()),
             shapes: Vec::new(),

@@ -33,6 +33,24 @@ pub fn capabilities() -> &'static Capabilities {
                  `peer.dial.PORT`, or the kubernetes backend",
             ),
             (
+                "packet-anomalies",
+                "local links go through TCP proxies, which do not see individual packets; use the kubernetes backend",
+            ),
+            (
+                "dns",
+                "local nodes share the host's resolver; use the kubernetes backend",
+            ),
+            #[cfg(not(target_os = "linux"))]
+            (
+                "disk-io",
+                "the FUSE file system for disk faults needs Linux; use the kubernetes backend",
+            ),
+            #[cfg(not(all(target_os = "linux", target_arch = "x86_64")))]
+            (
+                "clock",
+                "clocks can be skewed only on Linux on x86-64; use such a host or cluster",
+            ),
+            (
                 "pods",
                 "local nodes are processes, not pods that can be deleted or evicted; use `method = \"process\"`, or \
                  the kubernetes backend",

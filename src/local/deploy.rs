@@ -29,6 +29,9 @@ impl Local {
         let this = Arc::new(self.clone());
         NodeOps {
             volumes: Some(this.clone()),
+            clocks: Some(this.clone()),
+            #[cfg(target_os = "linux")]
+            disks: Some(this.clone()),
             ..NodeOps::new(this)
         }
     }
@@ -36,9 +39,14 @@ impl Local {
     /// Writes the files of new or replaced nodes, and registers their commands with the local supervisor.
     pub(super) async fn install(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
         home::check_binaries(specs, &self.shared.options.exe)?;
-        let defs = specs.iter().map(|spec| self.define(spec)).collect::<Result<_, _>>()?;
+        let mut defs = Vec::new();
         for spec in specs {
+            defs.push(self.define(spec)?);
             self.write_files(spec.clone()).await?;
+        }
+        #[cfg(target_os = "linux")]
+        for def in &mut defs {
+            self.attach_disk_server(def).await?;
         }
         self.command(LocalRequest::Define(defs)).await?;
         self.track(specs);
@@ -165,6 +173,8 @@ impl Deployer for Local {
         let timeout = grace.duration() + TEARDOWN_SLACK;
         let reported = supervisor.request::<Vec<String>>(request, timeout).await;
         supervisor.wait_or_kill(reported.is_ok().then_some(timeout)).await;
+        #[cfg(target_os = "linux")]
+        self.stop_disk_servers().await;
         // Sweep regardless of what the local supervisor reported.
         let shared = Arc::clone(&self.shared);
         let found = blocking(move || shared.sweep(keep_homes)).await;

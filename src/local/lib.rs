@@ -6,6 +6,8 @@
 mod address;
 mod capabilities;
 mod deploy;
+#[cfg(target_os = "linux")]
+mod disks;
 mod home;
 mod ops;
 mod probe;
@@ -13,7 +15,7 @@ mod session;
 mod throughput;
 mod traffic;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -62,6 +64,8 @@ pub struct LocalOptions {
     pub lease: Ms,
     /// The directory of this host's run registry; `None` uses [`registry::state_dir`].
     pub state_dir: Option<PathBuf>,
+    /// The nodes whose disks get faults; see [`trialnet_model::Plan::fuse_nodes`].
+    pub fuse_nodes: BTreeSet<NodeName>,
 }
 
 impl LocalOptions {
@@ -75,6 +79,7 @@ impl LocalOptions {
             scenario: String::new(),
             lease: Ms::secs(10),
             state_dir: None,
+            fuse_nodes: BTreeSet::new(),
         }
     }
 
@@ -116,6 +121,8 @@ struct Shared {
     /// teardown cannot remove a directory during a write.
     homes_open: Mutex<bool>,
     oom_kills: Mutex<OomKills>,
+    #[cfg(target_os = "linux")]
+    disk_servers: Mutex<BTreeMap<NodeName, Arc<disks::DiskServer>>>,
 }
 
 /// A node's spec and processes, which trialnet tracks independently of the local supervisor.
@@ -152,6 +159,8 @@ impl Local {
                 nodes: Mutex::default(),
                 homes_open: Mutex::new(true),
                 oom_kills: Mutex::default(),
+                #[cfg(target_os = "linux")]
+                disk_servers: Mutex::default(),
             }),
         }
     }

@@ -12,9 +12,10 @@ use trialnet_agent::supervise::protocol::SupervisorRequest;
 use trialnet_agent::{corrupt, files, snapshots};
 use trialnet_chain::endpoint::Endpoint;
 use trialnet_engine::backend::{
-    LinkState, Links, Nodes, ProcessOp, Volumes, async_trait, unknown_component, unsupported,
+    Clocks, LinkState, Links, Nodes, ProcessOp, Volumes, async_trait, unknown_component, unsupported,
 };
 use trialnet_model::NodeName;
+use trialnet_model::clock::ClockSkew;
 use trialnet_model::command::{Exec, ExecOutput};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, PacketShape, ProbeBurst};
@@ -136,6 +137,8 @@ impl Nodes for Local {
     }
 
     async fn renew_leases(&self) -> Result<(), InfraError> {
+        #[cfg(target_os = "linux")]
+        self.renew_disk_leases().await?;
         self.command(LocalRequest::Renew).await
     }
 }
@@ -218,5 +221,13 @@ impl Volumes for Local {
         let (root, pattern) = (self.shared.options.homes().join(node).join(volume), pattern.to_owned());
         let digests = blocking(move || corrupt::digests(&root, &pattern)).await?;
         digests.map_err(|error| error.on_node(node))
+    }
+}
+
+#[async_trait]
+impl Clocks for Local {
+    async fn set_clock(&self, node: &str, skew: ClockSkew) -> Result<(), InfraError> {
+        self.node_request(node, None, SupervisorRequest::SkewClock(skew), REQUEST_TIMEOUT)
+            .await
     }
 }

@@ -53,6 +53,7 @@ pub(super) async fn measure_throughput(
             received: u32::try_from(wire_size(bytes) / size).map_or(burst.count, |count| count.min(burst.count)),
             took: took.into(),
             counted: since.into(),
+            anomalies: [].into(),
         })
     };
     try_join_all(pairs.iter().map(measure_pair)).await

@@ -6,6 +6,9 @@ use std::fmt;
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
+use crate::clock::format_offset;
+use crate::disk::{DiskOperation, DiskSample};
+use crate::dns::DnsResult;
 use crate::process::{KubeNodeEvidence, Replacement, RunState, StressUsage};
 use crate::record::RpcFailure;
 use crate::{Ms, NodeName, Stress, count, format_rate, format_size};
@@ -64,6 +67,33 @@ pub enum Evidence {
         node: NodeName,
         height: u64,
         key_files: usize,
+    },
+    /// The `Date` of the node's RPC responses, which has whole seconds, is `measured_ms` ahead of the host's clock.
+    /// `None` if the date stands still, as a cached date does after the clock has gone back.
+    Clock {
+        node: NodeName,
+        measured_ms: Option<i64>,
+        requested_ms: i64,
+    },
+    /// A probe repeated an `operation` on a file in the node's home.
+    DiskIo {
+        node: NodeName,
+        operation: DiskOperation,
+        sample: DiskSample,
+    },
+    /// Of two files that a probe wrote to the node's home, only the synced one has kept its content.
+    DiscardedWrites { node: NodeName },
+    /// A probe looked up `name` from the node's pod.
+    Dns {
+        node: NodeName,
+        name: String,
+        result: DnsResult,
+    },
+    /// Of `packets` datagrams that a probe sent, `affected` had the `anomaly`.
+    Anomaly {
+        anomaly: crate::PacketAnomaly,
+        packets: u32,
+        affected: u32,
     },
     /// `nodes` nodes have halted at the `height` of an upgrade plan, and still respond to RPC.
     Halted { nodes: usize, height: u64 },
@@ -196,6 +226,47 @@ impl fmt::Display for Evidence {
                     count(*key_files, "identical key file")
                 )
             }
+            Self::Clock {
+                node,
+                measured_ms,
+                requested_ms,
+            } => match measured_ms {
+                Some(measured) => {
+                    let (measured, requested) = (format_offset(*measured), format_offset(*requested_ms));
+                    write!(
+                        f,
+                        "the HTTP date of {node} is off by about {measured} ({requested} requested)"
+                    )
+                }
+                None => write!(
+                    f,
+                    "the cached HTTP date of {node} stands still, so its clock has gone back"
+                ),
+            },
+            Self::DiskIo {
+                node,
+                operation,
+                sample,
+            } => {
+                let DiskSample {
+                    attempts,
+                    failures,
+                    fastest,
+                    ..
+                } = sample;
+                let name = operation.as_str();
+                write!(
+                    f,
+                    "{failures} of {attempts} {name}s on {node} failed, the fastest took {fastest}"
+                )
+            }
+            Self::DiscardedWrites { node } => write!(f, "{node} kept a synced write and lost an unsynced one"),
+            Self::Dns { node, name, result } => write!(f, "{node} gets {result} for {name}"),
+            Self::Anomaly {
+                anomaly,
+                packets,
+                affected,
+            } => write!(f, "{affected} of {packets} packets were {}", anomaly.as_str()),
             Self::HaltedAtStart { node, height } => write!(f, "{node} started and exited at upgrade height {height}"),
             Self::Halted { nodes, height } => {
                 write!(f, "{nodes} nodes have halted at height {height} and still respond")

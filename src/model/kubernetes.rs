@@ -132,7 +132,7 @@ crate::keywords! {
 pub struct AgentRequirements {
     /// Whether the node agent must drop packets.
     pub packets: bool,
-    /// Whether the node agent must delay packets.
+    /// Whether the node agent must delay or rewrite packets.
     pub delays: bool,
     /// Whether the node agent must limit bandwidth.
     pub rates: bool,
@@ -144,13 +144,17 @@ pub struct AgentRequirements {
     pub kills: bool,
     /// Whether the node agent must run CPU stressors.
     pub stresses: bool,
+    /// Whether the node agent must duplicate packets.
+    pub duplicates: bool,
+    /// Whether the node agent must mount file systems that inject disk faults.
+    pub disks: bool,
 }
 
 impl AgentRequirements {
     /// Returns whether any operation is required.
     #[must_use]
-    pub const fn any(self) -> bool {
-        self.packets || self.delays || self.rates || self.locks || self.pauses || self.kills || self.stresses
+    pub fn any(self) -> bool {
+        self != Self::default()
     }
 }
 

@@ -3,10 +3,13 @@
 //! The engine, the judge and the chain adapters see only the [`Plan`], never the scenario file. The plan is written to
 //! `plan.json` in the run directory, so that a run can be judged again without that file.
 
+pub mod clock;
 pub mod codes;
 pub mod command;
 pub mod crash;
 pub mod definition;
+pub mod disk;
+pub mod dns;
 pub mod duration;
 pub mod effects;
 pub mod env;

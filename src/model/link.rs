@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Ms, NodeName};
+use crate::{Ms, NodeName, PacketAnomaly};
 
 /// A directed link: `from` dials `to` at one of its ports.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -94,6 +94,23 @@ pub struct PacketShape {
     /// The rate limit in bits per second, including IP headers. Excess packets are dropped once the burst allowance
     /// ([`rate_burst`]) is used up and the queue ([`rate_queue`]) is full.
     pub rate: Option<u64>,
+    /// The probability of each anomaly that applies, from 0 to 1.
+    pub anomalies: BTreeMap<PacketAnomaly, f64>,
+}
+
+impl PacketShape {
+    /// Returns the probability that a packet has this anomaly.
+    #[must_use]
+    pub fn share(&self, anomaly: PacketAnomaly) -> f64 {
+        self.anomalies.get(&anomaly).copied().unwrap_or(0.0)
+    }
+
+    /// Returns the probability that no intact copy of a packet arrives, ignoring the rate limit.
+    #[must_use]
+    pub fn effective_loss(&self) -> f64 {
+        let of_copy = self.loss + (1.0 - self.loss) * self.share(PacketAnomaly::Corrupt);
+        of_copy * (1.0 - self.share(PacketAnomaly::Duplicate) * (1.0 - of_copy))
+    }
 }
 
 /// The result of a packet probe from one node to another.
@@ -105,8 +122,10 @@ pub struct PacketEvidence {
     pub to: NodeName,
     /// Datagrams sent.
     pub sent: u32,
-    /// Datagrams received.
+    /// Datagrams received, without duplicates.
     pub received: u32,
+    /// How many datagrams had each anomaly. Corrupted ones are counted for all senders together.
+    pub anomalies: BTreeMap<PacketAnomaly, u32>,
     /// How long it took to send all datagrams.
     pub took: Ms,
     /// The time from the start of the probe until the receiver's datagram count was read.

@@ -330,6 +330,10 @@ impl Plan {
                     needs.packets |= impairment.drops_packets() || self.has_packet_links();
                     needs.delays |= matches!(impairment, Impairment::Delay { .. }) && self.has_packet_links();
                     needs.rates |= matches!(impairment, Impairment::Rate(_));
+                    if let Impairment::Anomaly { anomaly, .. } = impairment {
+                        needs.duplicates |= anomaly == crate::PacketAnomaly::Duplicate;
+                        needs.delays |= anomaly != crate::PacketAnomaly::Duplicate;
+                    }
                 }
                 Disruption::Process(action) => {
                     needs.pauses |= attached && action == ProcessAction::Pause;
@@ -337,13 +341,30 @@ impl Plan {
                 }
                 Disruption::Stress { .. } => needs.stresses |= attached,
                 Disruption::Volume(condition) => needs.locks |= condition == VolumeCondition::ReadOnly,
-                Disruption::KubeNode(_)
+                Disruption::DiskIo(_) | Disruption::DiscardWrites => needs.disks = true,
+                Disruption::Dns(_) => needs.delays = true,
+                Disruption::Clock(_)
+                | Disruption::KubeNode(_)
                 | Disruption::Misbehave { .. }
                 | Disruption::Twin { .. }
                 | Disruption::Halt(_) => {}
             }
         }
         needs
+    }
+
+    /// Returns the possible targets of all faults that have a disruption for which `matches` is true.
+    pub fn targets_of(&self, matches: impl Fn(&Disruption) -> bool) -> BTreeSet<NodeName> {
+        let faults = self
+            .every_fault()
+            .filter(|fault| fault.disruptions.iter().any(&matches));
+        faults.flat_map(|fault| fault.targets.nodes()).cloned().collect()
+    }
+
+    /// Returns the nodes that must access their home through trialnet's FUSE file system from their first start.
+    #[must_use]
+    pub fn fuse_nodes(&self) -> BTreeSet<NodeName> {
+        self.targets_of(|disruption| matches!(disruption, Disruption::DiskIo(_) | Disruption::DiscardWrites))
     }
 
     /// Returns whether link faults are applied to packets by the node agent, instead of by TCP proxies.

@@ -332,6 +332,20 @@ pub enum Record {
         /// ms late.
         after: Ms,
     },
+    /// At the end of a run with a power loss, the engine has again looked up the transactions of a `load` step that a
+    /// node had reported as committed.
+    CommitsRechecked {
+        /// The ID of the `load` step that sent the transactions.
+        id: String,
+        /// The node that had reported the commits.
+        node: NodeName,
+        /// How many transactions are still in the same block.
+        confirmed: u64,
+        /// The hash and the former height of each transaction that is not.
+        lost: Vec<(String, u64)>,
+        /// How many transactions could not be looked up.
+        unanswered: u64,
+    },
     /// Carries only a timestamp, so that the judge notices an expired deadline when no other record arrives.
     Tick,
     /// An infrastructure error. The judge turns it into a finding of class *infrastructure*.
@@ -386,6 +400,7 @@ impl Record {
             | Self::Load { .. }
             | Self::Followed { .. }
             | Self::Committed { .. }
+            | Self::CommitsRechecked { .. }
             | Self::Tick
             | Self::InfraError(_)
             | Self::Interrupted { .. }

@@ -88,6 +88,11 @@ pub fn fault(id: &str, disruption: Disruption, targets: Targets, duration: Fault
         Disruption::KubeNode(KubeNodeAction::Fail(_)) => "node_failure",
         Disruption::Misbehave { .. } => "misbehave",
         Disruption::Twin { .. } => "twin",
+        Disruption::Link(_, Impairment::Anomaly { .. }) => "packet_reorder",
+        Disruption::DiskIo(_) => "disk_errors",
+        Disruption::DiscardWrites => "power_loss",
+        Disruption::Clock(_) => "clock_skew",
+        Disruption::Dns(_) => "dns",
         Disruption::Halt(_) => "halt",
     };
     let mut fault = Fault::new(id, keyword, vec![disruption], targets, duration);

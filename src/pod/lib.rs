@@ -23,6 +23,9 @@ pub enum Command {
     SuperviseProbe,
     /// Execute a binary that is killed when its supervisor exits.
     Shim(shim::ShimArgs),
+    /// Serve the file system that injects disk faults into a local node.
+    #[cfg(target_os = "linux")]
+    ServeDisk(trialnet_agent::disk::server::DiskArgs),
     /// Consume CPU, memory or disk space.
     Stress(stress::StressArgs),
     /// Run the commands of a setup job, a step or a query.
@@ -48,6 +51,8 @@ impl Command {
             Self::SuperviseReceive(args) => supervise::container::receive(&args),
             Self::SuperviseProbe => supervise::probe::run(),
             Self::Shim(args) => shim::run(args),
+            #[cfg(target_os = "linux")]
+            Self::ServeDisk(args) => trialnet_agent::disk::server::run(&args),
             Self::Stress(args) => stress::run(&args),
             Self::RunTask(args) => runner::run(&args),
             Self::Agent(args) => node_agent::run(&args),

@@ -267,7 +267,8 @@ impl Summary<'_> {
     fn push_evidence(&mut self, finding: &Finding, extra_lines: usize) {
         for (label, text) in finding::evidence_rows(self.report, finding) {
             let max_lines = match label {
-                "expected" => 3,
+                // Enough for a block's hash, parent and time.
+                "expected" => 5,
                 "observed" => 4 + extra_lines,
                 "error" => 7 + extra_lines,
                 _ => 2,

@@ -5,19 +5,24 @@
 //! that faults share are in `validate/fault.rs`.
 
 mod bandwidth;
+mod clock_skew;
 mod cordon;
 mod cut_link;
 pub(crate) mod delay;
 mod disk_fill;
+mod disk_io;
 mod disk_read_only;
+mod dns;
 mod drain;
 mod isolate;
 mod kill;
 mod misbehave;
 mod node_failure;
+mod packet_anomalies;
 pub(crate) mod packet_loss;
 pub(crate) mod partition;
 mod pause;
+mod power_loss;
 mod restart;
 pub(crate) mod stop;
 mod stress;

@@ -50,6 +50,7 @@ fn free_port() -> u16 {
 fn spec(dir: &Path, args: &[&str]) -> Spec {
     let run: String = dir.to_str().unwrap().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
     Spec {
+        needs_fuse: false,
         protocol: VERSION,
         run,
         node: "n-0".to_owned(),

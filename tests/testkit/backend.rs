@@ -387,6 +387,7 @@ impl Links for Memory {
                 received: arrived(burst.count, lost).min(most),
                 took,
                 counted: took,
+                anomalies: [].into(),
             }
         };
         let evidence = pairs.iter().map(evidence).collect();

@@ -1,4 +1,4 @@
-//! Delays packets into a pod with NFQUEUE (`linux/netfilter/nfnetlink_queue.h`), over netlink (Linux).
+//! Delays, reorders and rewrites packets into a pod with NFQUEUE (`linux/netfilter/nfnetlink_queue.h`, Linux).
 //!
 //! An nf_tables rule (see `nft`) sends the packets to a kernel queue, and one thread per pod releases each after its
 //! delay. The delay ends when the rule expires or the node agent dies; in the second case, queued packets are lost. The
@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{MsgFlags, NetlinkAddr, SockFlag, SockProtocol, recv, sendto, setsockopt, sockopt};
-use trialnet_model::Ms;
 use trialnet_model::sync::lock;
+use trialnet_model::{Ms, PacketAnomaly};
 
 use super::nft;
 use super::protocol::Rules;
@@ -46,34 +46,93 @@ const BIND: u8 = 1;
 const COPY: u8 = 2;
 /// `NFQA_CFG_F_GSO`: the kernel queues large packets without segmenting them.
 const GSO: u32 = 4;
+const DROP: u32 = 0;
 const ACCEPT: u32 = 1;
+
+/// How much longer a reordered packet is held than the others.
+const REORDER_DELAY: Duration = Duration::from_millis(10);
+
+/// The most bytes of a packet that the kernel copies if packets may be rewritten. A longer packet is an aggregate of
+/// segments, which only corruption rewrites; it then also loses its end.
+const MAX_COPY: u32 = 16 << 10;
 
 /// The packet delays that currently apply, by pod UID and network namespace. One thread per entry releases the packets.
 #[derive(Clone, Default)]
 pub(super) struct Delays(Arc<Mutex<BTreeMap<String, DelayConfig>>>);
 
-/// The delays for a pod's incoming packets, and when they expire.
+/// The rules for a pod's incoming packets, and when they expire.
 #[derive(Clone, Debug)]
 struct DelayConfig {
-    by_sender: BTreeMap<Ipv4Addr, (Ms, Ms)>,
+    rules: Rules,
     until: Instant,
-    /// Whether all packet rules of the pod were removed. If so, its nf_tables table is deleted once the last delayed
-    /// packet has been released.
-    no_rules: bool,
+}
+
+/// What the node agent does with a queued packet.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Accept,
+    Drop,
+    /// Accepts this IP packet in its place.
+    Replace(Vec<u8>),
+}
+
+impl DelayConfig {
+    /// Returns how many bytes of each packet the rules need.
+    fn copy_length(&self) -> u32 {
+        let corrupts = self
+            .rules
+            .anomalies
+            .iter()
+            .any(|rule| rule.anomaly == PacketAnomaly::Corrupt);
+        if corrupts || self.rules.dns.is_some() {
+            MAX_COPY
+        } else {
+            HEADER
+        }
+    }
+
+    /// Adds the IP packet with this `id` to `delayed`, or returns a verdict that applies at once.
+    fn handle(&self, id: u32, mut packet: Vec<u8>, delayed: &mut DelayedPackets) -> Option<Verdict> {
+        let now = Instant::now();
+        if self.until < now {
+            return Some(Verdict::Accept);
+        }
+        if let Some(verdict) = self
+            .rules
+            .dns
+            .as_ref()
+            .and_then(|fault| super::dns::rewrite(&packet, fault))
+        {
+            return Some(verdict);
+        }
+        let from = field(&packet, SENDER).map_or(Ipv4Addr::UNSPECIFIED, Ipv4Addr::from);
+        let has = |anomaly| {
+            let mut rules = self.rules.anomalies.iter();
+            rules.any(|rule| rule.anomaly == anomaly && rule.peer.contains(&from) && rand::random_bool(rule.share))
+        };
+        // After the ports and UDP's length, so that the checksum is what rejects the packet.
+        let payload = HEADER as usize + 8..packet.len();
+        if has(PacketAnomaly::Corrupt) && !payload.is_empty() {
+            packet[rand::random_range(payload)] ^= 1 << rand::random_range(0..8);
+            return Some(Verdict::Replace(packet));
+        }
+        let delay = self.rules.delays.iter().find(|rule| rule.from.contains(&from));
+        let due = now + delay.map_or(Duration::ZERO, |rule| sample_delay(rule.latency, rule.jitter));
+        match has(PacketAnomaly::Reorder) {
+            true => delayed.push_out_of_order(id, from, due),
+            false => delayed.push(id, from, due),
+        }
+        None
+    }
 }
 
 impl Delays {
     /// Applies a pod's packet rules. If they include a delay, starts the thread that releases its queued packets. The
     /// calling thread must be in the pod's network namespace.
     pub(super) fn set(&self, pod: &str, rules: &Rules, lease: Ms) -> io::Result<()> {
-        let mut by_sender = BTreeMap::new();
-        for rule in &rules.delays {
-            by_sender.extend(rule.from.iter().map(|from| (*from, (rule.latency, rule.jitter))));
-        }
         let config = DelayConfig {
-            by_sender,
+            rules: rules.clone(),
             until: Instant::now() + lease.duration(),
-            no_rules: rules.has_no_packet_rules(),
         };
         // A pod can get a new network namespace, which needs its own queue thread.
         let pod = &format!("{pod} {}", std::fs::read_link("/proc/thread-self/ns/net")?.display());
@@ -81,7 +140,7 @@ impl Delays {
         let mut all = lock(&self.0);
         if let Some(known) = all.get_mut(pod) {
             *known = config;
-        } else if !rules.delays.is_empty() {
+        } else if rules.needs_queue() {
             let queue = Queue::open()?;
             let (pod, delays) = (pod.to_owned(), self.clone());
             all.insert(pod.clone(), config);
@@ -93,7 +152,7 @@ impl Delays {
     /// Releases each of a pod's queued packets after its delay. Returns once the queue is empty and the pod's delay
     /// rules were removed or have expired.
     fn serve(&self, pod: &str, queue: Queue) {
-        let mut delayed = DelayedPackets::default();
+        let (mut delayed, mut copy_length) = (DelayedPackets::default(), MAX_COPY);
         loop {
             let wait = delayed.due().map_or(POLL_INTERVAL, |due| {
                 due.saturating_duration_since(Instant::now()).min(POLL_INTERVAL)
@@ -104,14 +163,18 @@ impl Delays {
             // The lock prevents rule changes, so no packet queued under earlier rules is missed.
             let arrived = queue.drain();
             let Some(config) = all.get(pod) else { return };
-            let now = Instant::now();
-            for (packet, from) in arrived {
-                let (latency, jitter) = config.by_sender.get(&from).copied().unwrap_or_default();
-                delayed.push(packet, from, now + sample_delay(latency, jitter));
+            if std::mem::replace(&mut copy_length, config.copy_length()) != copy_length {
+                drop(queue.send(CONFIG, 0, |body| set_copy_length(body, copy_length)));
             }
-            if delayed.is_empty() && (config.by_sender.is_empty() || config.until < now) {
+            for (id, packet) in arrived {
+                if let Some(verdict) = config.handle(id, packet, &mut delayed) {
+                    drop(queue.release(id, &verdict));
+                }
+            }
+            let now = Instant::now();
+            if delayed.is_empty() && (!config.rules.needs_queue() || config.until < now) {
                 drop(queue);
-                if config.no_rules {
+                if config.rules.has_no_packet_rules() || config.until < now {
                     // A failure only leaves an empty table.
                     drop(nft::set(&Rules::default(), Ms(0), false));
                 }
@@ -120,7 +183,7 @@ impl Delays {
             }
             drop(all);
             while let Some(packet) = delayed.pop_due(now) {
-                drop(queue.release(packet));
+                drop(queue.release(packet, &Verdict::Accept));
             }
         }
     }
@@ -146,6 +209,14 @@ impl DelayedPackets {
         *last = due.max(*last);
         self.sequence += 1;
         self.waiting.push(Reverse((*last, self.sequence, packet)));
+    }
+
+    /// Adds a packet that the sender's following packets overtake.
+    fn push_out_of_order(&mut self, packet: u32, from: Ipv4Addr, due: Instant) {
+        let in_order = self.last.get(&from).map_or(due, |last| due.max(*last));
+        self.sequence += 1;
+        self.waiting
+            .push(Reverse((in_order + REORDER_DELAY, self.sequence, packet)));
     }
 
     fn due(&self) -> Option<Instant> {
@@ -175,7 +246,7 @@ impl Queue {
         let queue = Self(fd);
         queue.configure(|body| body.bytes(1, &[BIND, 0, 0, 0]))?;
         queue.configure(|body| {
-            body.bytes(2, &[&HEADER.to_be_bytes()[..], &[COPY]].concat());
+            set_copy_length(body, MAX_COPY);
             body.number(3, MAX_QUEUED);
             body.number(4, GSO);
             body.number(5, GSO);
@@ -220,9 +291,9 @@ impl Queue {
         }
     }
 
-    /// Returns the ID and source address of every packet that the kernel has queued since the last call.
-    fn drain(&self) -> Vec<(u32, Ipv4Addr)> {
-        let (mut buffer, mut packets) = ([0; 4096], Vec::new());
+    /// Returns the ID and the first bytes of every packet that the kernel has queued since the last call.
+    fn drain(&self) -> Vec<(u32, Vec<u8>)> {
+        let (mut buffer, mut packets) = ([0; MAX_COPY as usize + 4096], Vec::new());
         loop {
             match recv(self.0.as_raw_fd(), &mut buffer, MsgFlags::empty()) {
                 Ok(count) => packets.extend(parse_packet(&buffer[..count])),
@@ -233,22 +304,32 @@ impl Queue {
         }
     }
 
-    fn release(&self, packet: u32) -> io::Result<()> {
-        let verdict = [ACCEPT.to_be_bytes(), packet.to_be_bytes()].concat();
-        self.send(VERDICT, 0, |body| body.bytes(2, &verdict))
+    fn release(&self, packet: u32, verdict: &Verdict) -> io::Result<()> {
+        let code = if *verdict == Verdict::Drop { DROP } else { ACCEPT };
+        self.send(VERDICT, 0, |body| {
+            body.bytes(2, &[code.to_be_bytes(), packet.to_be_bytes()].concat());
+            if let Verdict::Replace(packet) = verdict {
+                // `NFQA_PAYLOAD`.
+                body.bytes(10, packet);
+            }
+        })
     }
 }
 
-/// Parses an NFQUEUE message into the queued packet's ID and source address; `None` if the message has no packet.
-fn parse_packet(message: &[u8]) -> Option<(u32, Ipv4Addr)> {
+/// Adds the setting for how many bytes of each packet the kernel sends (`NFQA_CFG_PARAMS`).
+fn set_copy_length(body: &mut Attributes, length: u32) {
+    body.bytes(2, &[&length.to_be_bytes()[..], &[COPY]].concat());
+}
+
+/// Parses an NFQUEUE message into the queued packet's ID and first bytes; `None` if the message has no packet.
+fn parse_packet(message: &[u8]) -> Option<(u32, Vec<u8>)> {
     let is_packet = field(message, 4).map(u16::from_ne_bytes) == Some(SUBSYSTEM << 8 | PACKET);
     // Skip `struct nlmsghdr` and `struct nfgenmsg`.
     let attributes = message.get(20..).filter(|_| is_packet)?;
     let find = |wanted| netlink::attributes(attributes).find_map(|(kind, value)| (kind == wanted).then_some(value));
     // `NFQA_PACKET_HDR` and `NFQA_PAYLOAD`.
     let id = u32::from_be_bytes(field(find(1)?, 0)?);
-    let sender = find(10).and_then(|ip| field(ip, SENDER));
-    Some((id, sender.map_or(Ipv4Addr::UNSPECIFIED, Ipv4Addr::from)))
+    Some((id, find(10).unwrap_or_default().to_vec()))
 }
 
 /// Checks that NFQUEUE works in this thread's network namespace, leaving nothing behind.

@@ -1,16 +1,22 @@
-//! Remounts a volume read-only, only in the mount namespaces of one pod's containers (Linux).
+//! Makes a volume read-only or mounts a FUSE file system over it, only in the mount namespaces of one pod's containers (Linux).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::{Arc, Mutex, Weak};
 
 use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
+use trialnet_model::Ms;
+use trialnet_model::sync::lock;
 
 use super::pods;
+use super::protocol::DiskRule;
+use crate::disk::{self, Disk, Mount};
+use crate::process_table;
 
 /// Remounts `path` read-only or read-write in each of the pod's mount namespaces. Returns `false` if none has that
 /// mount.
@@ -18,36 +24,101 @@ use super::pods;
 /// # Errors
 /// If a namespace cannot be entered or the remount fails: a file is open for writing, or the agent lacks the privilege.
 pub(super) fn set_read_only(pod: &str, path: &Path, read_only: bool) -> io::Result<bool> {
-    let found = pods::processes(&[pod])?;
-    let mut done = BTreeSet::new();
-    for pid in found.get(pod).into_iter().flatten() {
-        let process = Path::new("/proc").join(pid.to_string());
-        // Skip processes that have exited.
-        let (Ok(namespace), Ok(mounts)) = (
-            File::open(process.join("ns/mnt")),
-            fs::read_to_string(process.join("mountinfo")),
-        ) else {
-            continue;
-        };
-        let Some(kept) = flags(&mounts, path) else { continue };
-        if !pods::is_in_pod(pod, &process) || !done.insert(namespace.metadata()?.ino()) {
-            continue;
-        }
-        let mut flags = kept | MsFlags::MS_REMOUNT | MsFlags::MS_BIND;
+    let pids = pods::processes(&[pod])?.remove(pod).unwrap_or_default();
+    let containers = containers_with_mount(pod, &pids, path)?;
+    let is_mounted = !containers.is_empty();
+    for container in containers {
+        let mut flags = container.flags | MsFlags::MS_REMOUNT | MsFlags::MS_BIND;
         flags.set(MsFlags::MS_RDONLY, read_only);
-        let path = path.to_owned();
-        pods::on_own_thread(move || {
-            // A thread that shares its file system attributes cannot enter another mount namespace.
-            unshare(CloneFlags::CLONE_FS)?;
-            setns(&namespace, CloneFlags::CLONE_NEWNS)?;
-            let none: Option<&str> = None;
+        let (path, none) = (path.to_owned(), None::<&str>);
+        container.enter(move || {
             mount(none, &path, none, flags, none).map_err(|error| match error {
                 Errno::EBUSY => io::Error::other("a file on the volume is open for writing"),
                 error => error.into(),
             })
         })?;
     }
-    Ok(!done.is_empty())
+    Ok(is_mounted)
+}
+
+/// The disks that the node agent serves, by pod UID. A disk is dropped with its last mount.
+#[derive(Default)]
+pub(super) struct Disks(Mutex<BTreeMap<String, Weak<Disk>>>);
+
+impl Disks {
+    /// Sets the faults of a pod's disk, and mounts it in the containers that lack it. `pids` are the pod's processes.
+    pub(super) fn set(&self, pod: &str, pids: &[u32], rule: &DiskRule, lease: Ms) -> io::Result<()> {
+        let mut all = lock(&self.0);
+        all.retain(|_, disk| disk.strong_count() > 0);
+        let disk = all.get(pod).and_then(Weak::upgrade).unwrap_or_default();
+        all.insert(pod.to_owned(), Arc::downgrade(&disk));
+        disk.set_faults(rule.faults.clone(), lease);
+        for container in containers_with_mount(pod, pids, &rule.path)? {
+            if !container.has_disk {
+                let (device, path, supervisor) = (disk::open_device()?, rule.path.clone(), container.first_pid);
+                // The supervisor's own writes, such as configuration files and snapshots, are not under test.
+                container
+                    .enter(move || Mount::new(device, &path))?
+                    .serve(Arc::clone(&disk), Some(supervisor))?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn discard_writes(&self, pod: &str) -> io::Result<()> {
+        let disk = lock(&self.0).get(pod).and_then(Weak::upgrade);
+        disk.ok_or_else(|| io::Error::other("the pod has no FUSE mount"))?
+            .discard_writes()
+    }
+}
+
+/// The mount namespace of a container that has a volume.
+struct Container {
+    namespace: File,
+    /// The container's oldest process.
+    first_pid: u32,
+    /// The flags of the volume's mount.
+    flags: MsFlags,
+    /// Whether trialnet's FUSE file system is mounted.
+    has_disk: bool,
+}
+
+impl Container {
+    /// Runs `act` on a temporary thread in the container's mount namespace.
+    fn enter<T: Send + 'static>(self, act: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+        pods::on_own_thread(move || {
+            // A thread that shares its file system attributes cannot enter another mount namespace.
+            unshare(CloneFlags::CLONE_FS)?;
+            setns(&self.namespace, CloneFlags::CLONE_NEWNS)?;
+            act()
+        })
+    }
+}
+
+/// Returns the containers of a pod that have a mount at `path`. `pids` are the pod's processes.
+fn containers_with_mount(pod: &str, pids: &[u32], path: &Path) -> io::Result<Vec<Container>> {
+    let (mut pids, mut seen, mut containers) = (pids.to_vec(), BTreeSet::new(), Vec::new());
+    pids.sort_by_cached_key(|pid| process_table::process_status(*pid).map(|status| status.start));
+    for pid in pids {
+        let process = Path::new("/proc").join(pid.to_string());
+        // Skip processes that have exited. The mounts come first, because a starting container changes its namespace.
+        let (Ok(mounts), Ok(namespace)) = (
+            fs::read_to_string(process.join("mountinfo")),
+            File::open(process.join("ns/mnt")),
+        ) else {
+            continue;
+        };
+        let Some(flags) = flags(&mounts, path) else { continue };
+        if pods::is_in_pod(pod, &process) && seen.insert(namespace.metadata()?.ino()) {
+            containers.push(Container {
+                namespace,
+                first_pid: pid,
+                flags,
+                has_disk: mounts.contains(disk::FILESYSTEM_TYPE),
+            });
+        }
+    }
+    Ok(containers)
 }
 
 /// Returns the mount flags of `path`, such as `nosuid`, from the mountinfo text `mounts`; `None` if it is not mounted.

@@ -8,10 +8,10 @@ use std::io;
 use std::net::Ipv4Addr;
 
 use nix::sys::socket::SockProtocol;
-use trialnet_model::Ms;
+use trialnet_model::{Ms, PacketAnomaly};
 
-use super::protocol::{DelayRule, EgressLimit, LossRule, Rules};
-use super::{delays, tc};
+use super::protocol::{AnomalyRule, DelayRule, EgressLimit, LossRule, Rules};
+use super::{delays, dns, tc};
 use crate::netlink::{self, Attributes, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE};
 
 /// The name of trialnet's nf_tables table.
@@ -47,6 +47,9 @@ const REGISTER: u32 = 1;
 /// The nf_tables register for a rule's verdict, such as drop (`NFT_REG_VERDICT`).
 const VERDICT: u32 = 0;
 const NF_DROP: u32 = 0;
+/// The headers from which a rule can load bytes (`NFT_PAYLOAD_NETWORK_HEADER`, `NFT_PAYLOAD_TRANSPORT_HEADER`).
+const NETWORK_HEADER: u32 = 1;
+const TRANSPORT_HEADER: u32 = 2;
 /// `NFT_QUEUE_FLAG_BYPASS` and `NFQ_FLAG_BYPASS`: accept packets if the queue has no listener.
 const BYPASS: u16 = 1;
 /// The flag that lets the elements of an nf_tables set expire (`NFT_SET_TIMEOUT`).
@@ -64,7 +67,7 @@ pub(super) fn set(rules: &Rules, lease: Ms, has_queue: bool) -> io::Result<()> {
         netlink::send_and_wait(SockProtocol::NetlinkNetFilter, &batch.bytes, batch.acknowledged)
     };
     match commit(Queueing::Native) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound && !rules.delays.is_empty() => commit(Queueing::Iptables),
+        Err(error) if error.kind() == io::ErrorKind::NotFound && rules.needs_queue() => commit(Queueing::Iptables),
         done => done,
     }
 }
@@ -100,15 +103,40 @@ fn batch(rules: &Rules, lease: Ms, has_queue: bool, queueing: Queueing) -> Batch
     batch
 }
 
-/// Appends a test whether the address at `offset` in the IP header is in a set: `ip saddr @set` or `ip daddr @set`.
-fn match_set(list: &mut Attributes, offset: u32, (name, id): &(String, u32)) {
+/// Appends an expression that loads `length` bytes from one of the packet's headers.
+fn load(list: &mut Attributes, header: u32, offset: u32, length: u32) {
     expression(list, "payload", |payload| {
         payload.number(1, REGISTER);
-        // The base (network header), then the address's offset and length.
-        payload.number(2, 1);
+        payload.number(2, header);
         payload.number(3, offset);
-        payload.number(4, 4);
+        payload.number(4, length);
     });
+}
+
+/// Appends a test whether the packet is a DNS response: `ip protocol udp udp sport 53`.
+fn match_dns_response(list: &mut Attributes) {
+    let port = dns::PORT.to_be_bytes();
+    for (header, offset, value) in [(NETWORK_HEADER, 9, &[dns::UDP][..]), (TRANSPORT_HEADER, 0, &port)] {
+        load(list, header, offset, value.len() as u32);
+        expression(list, "cmp", |compare| {
+            compare.number(1, REGISTER);
+            // `NFT_CMP_EQ`.
+            compare.number(2, 0);
+            compare.nest(3, |data| data.bytes(1, value));
+        });
+    }
+}
+
+/// Appends an action that sends a copy of an outgoing packet with the probability `share`: `dup to ip daddr`.
+fn add_duplicate(list: &mut Attributes, share: f64) {
+    match_randomly(list, share);
+    load(list, NETWORK_HEADER, LOCAL_OUT.1, 4);
+    expression(list, "dup", |dup| dup.number(1, REGISTER));
+}
+
+/// Appends a test whether the address at `offset` in the IP header is in a set: `ip saddr @set` or `ip daddr @set`.
+fn match_set(list: &mut Attributes, offset: u32, (name, id): &(String, u32)) {
+    load(list, NETWORK_HEADER, offset, 4);
     expression(list, "lookup", |lookup| {
         lookup.text(1, name);
         lookup.number(2, REGISTER);
@@ -156,9 +184,9 @@ fn expression(list: &mut Attributes, name: &str, body: impl FnOnce(&mut Attribut
     });
 }
 
-/// Appends an action that drops the packet with the rule's probability: `[numgen random mod PARTS < n] drop`.
-fn add_drop(list: &mut Attributes, rule: &LossRule) {
-    let threshold = parts(rule.loss);
+/// Appends a test that passes with the probability `share`: `numgen random mod PARTS < n`.
+fn match_randomly(list: &mut Attributes, share: f64) {
+    let threshold = parts(share);
     if threshold < PARTS {
         expression(list, "numgen", |numgen| {
             numgen.number(1, REGISTER);
@@ -181,6 +209,11 @@ fn add_drop(list: &mut Attributes, rule: &LossRule) {
             compare.nest(3, |data| data.number(1, threshold));
         });
     }
+}
+
+/// Appends an action that drops the packet with the rule's probability.
+fn add_drop(list: &mut Attributes, rule: &LossRule) {
+    match_randomly(list, rule.loss);
     expression(list, "immediate", |drop| {
         drop.number(1, VERDICT);
         drop.nest(2, |data| data.nest(2, |verdict| verdict.number(1, NF_DROP)));
@@ -216,10 +249,24 @@ impl Batch {
         for rule in &rules.losses {
             self.rule(IN, LOCAL_IN.1, &rule.from, |list| add_drop(list, rule));
         }
-        if !rules.delays.is_empty() {
-            // Drop rules come first, so dropped packets are not queued. The queue thread knows each sender's delay.
-            let senders: Vec<Ipv4Addr> = rules.delays.iter().flat_map(|delay| delay.from.clone()).collect();
+        // Drop rules come first, so dropped packets are not queued. The queue thread knows each sender's faults.
+        let senders = Vec::from_iter(rules.queued_senders());
+        if !senders.is_empty() {
             self.rule(IN, LOCAL_IN.1, &senders, |list| add_queue(list, queueing));
+        }
+        if rules.dns.is_some() {
+            // This rule does not expire, but it accepts every packet once the queue thread's lease has ended.
+            self.unconditional_rule(IN, |list| {
+                match_dns_response(list);
+                add_queue(list, queueing);
+            });
+        }
+        for rule in rules
+            .anomalies
+            .iter()
+            .filter(|rule| rule.anomaly == PacketAnomaly::Duplicate)
+        {
+            self.rule(OUT, LOCAL_OUT.1, &rule.peer, |list| add_duplicate(list, rule.share));
         }
         for (index, limit) in (0..).zip(&rules.rate_limits) {
             self.rule(OUT, LOCAL_OUT.1, &limit.to, |list| set_class(list, tc::class(index)));
@@ -300,13 +347,18 @@ impl Batch {
     /// Adds a rule that applies `action` to packets whose IP header has one of `addresses` at `offset`.
     fn rule(&mut self, chain: &str, offset: u32, addresses: &[Ipv4Addr], action: impl FnOnce(&mut Attributes)) {
         let set = self.set(addresses);
+        self.unconditional_rule(chain, |list| {
+            match_set(list, offset, &set);
+            action(list);
+        });
+    }
+
+    /// Adds a rule that evaluates `expressions` for every packet.
+    fn unconditional_rule(&mut self, chain: &str, expressions: impl FnOnce(&mut Attributes)) {
         self.message(NEW_RULE, NLM_F_CREATE | NLM_F_APPEND, |message| {
             message.text(1, TABLE);
             message.text(2, chain);
-            message.nest(4, |list| {
-                match_set(list, offset, &set);
-                action(list);
-            });
+            message.nest(4, expressions);
         });
     }
 
@@ -351,6 +403,19 @@ pub(super) fn probe_classes() -> io::Result<()> {
     };
     try_rules(&Rules {
         rate_limits: vec![limit],
+        ..Rules::default()
+    })
+}
+
+/// Checks that the kernel accepts nf_tables rules that duplicate packets.
+pub(super) fn probe_duplicate() -> io::Result<()> {
+    let rule = AnomalyRule {
+        anomaly: PacketAnomaly::Duplicate,
+        peer: vec![UNUSED_ADDRESS],
+        share: 0.5,
+    };
+    try_rules(&Rules {
+        anomalies: vec![rule],
         ..Rules::default()
     })
 }

@@ -6,7 +6,9 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use trialnet_model::Ms;
+use trialnet_model::disk::DiskFault;
+use trialnet_model::dns::DnsFault;
+use trialnet_model::{Ms, PacketAnomaly};
 
 use crate::udp_probe::UdpProbe;
 
@@ -73,6 +75,18 @@ pub enum AgentRequest {
         /// How long to wait for each connection to be established.
         timeout: Ms,
     },
+    /// Looks up a name in the first search domain of a pod, from that pod. Returns a `DnsResult`.
+    Resolve {
+        /// The UID of the pod to query from.
+        pod: String,
+        /// The name, without the search domain.
+        name: String,
+    },
+    /// Discards the writes that a pod has not synced to the file system of its [`DiskRule`].
+    DiscardWrites {
+        /// The UID of the pod.
+        pod: String,
+    },
     /// Remounts a volume read-only or read-write in a pod's containers; the change lasts until they exit.
     ///
     /// Returns a list of skipped pods, which holds the pod's UID if no container has this mount and is otherwise empty.
@@ -103,9 +117,11 @@ impl AgentRequest {
                 (vec![pod], containers.iter().collect())
             }
             Self::MeasureStress { containers, .. } => (Vec::new(), containers.iter().collect()),
-            Self::Udp { pod, .. } | Self::ProbeConnections { pod, .. } | Self::Mount { pod, .. } => {
-                (vec![pod], Vec::new())
-            }
+            Self::Udp { pod, .. }
+            | Self::ProbeConnections { pod, .. }
+            | Self::Mount { pod, .. }
+            | Self::Resolve { pod, .. }
+            | Self::DiscardWrites { pod } => (vec![pod], Vec::new()),
         }
     }
 }
@@ -128,6 +144,12 @@ pub struct Rules {
     pub delays: Vec<DelayRule>,
     /// Rate limits for outgoing packets.
     pub rate_limits: Vec<EgressLimit>,
+    /// Rules that duplicate outgoing packets, and corrupt or reorder incoming ones.
+    pub anomalies: Vec<AnomalyRule>,
+    /// The fault that replaces incoming DNS responses.
+    pub dns: Option<DnsFault>,
+    /// The FUSE file system to mount in the pod's containers. A mount lasts as long as its container.
+    pub disk: Option<DiskRule>,
     /// The IDs of the containers to keep paused. A restarted container has a new ID, and is not paused.
     pub paused: Vec<String>,
     /// The CPU stressors to run in the pod's containers.
@@ -135,24 +157,64 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// Returns whether there is a delay, a pause or a CPU stressor. These end when the node agent exits, whereas the
-    /// kernel keeps loss and rate limit rules until they expire.
+    /// Returns whether a rule ends when the node agent exits. The kernel keeps the others until they expire.
     #[must_use]
-    pub const fn ends_with_agent(&self) -> bool {
-        !self.delays.is_empty() || !self.paused.is_empty() || !self.stressors.is_empty()
+    pub fn ends_with_agent(&self) -> bool {
+        self.needs_queue() || self.disk.is_some() || !self.paused.is_empty() || !self.stressors.is_empty()
     }
 
-    /// Returns whether there are no loss, delay or rate limit rules.
+    /// Returns whether any packets must pass through the node agent.
+    #[must_use]
+    pub fn needs_queue(&self) -> bool {
+        self.dns.is_some() || !self.queued_senders().is_empty()
+    }
+
+    /// Returns the addresses whose packets the node agent delays, corrupts or reorders.
+    #[must_use]
+    pub fn queued_senders(&self) -> BTreeSet<Ipv4Addr> {
+        let incoming = self
+            .anomalies
+            .iter()
+            .filter(|rule| rule.anomaly != PacketAnomaly::Duplicate);
+        let delayed = self.delays.iter().flat_map(|rule| &rule.from);
+        incoming.flat_map(|rule| &rule.peer).chain(delayed).copied().collect()
+    }
+
+    /// Returns whether no rule applies to packets.
     #[must_use]
     pub const fn has_no_packet_rules(&self) -> bool {
-        self.losses.is_empty() && self.delays.is_empty() && self.rate_limits.is_empty()
+        self.losses.is_empty()
+            && self.delays.is_empty()
+            && self.rate_limits.is_empty()
+            && self.anomalies.is_empty()
+            && self.dns.is_none()
     }
 
     /// Returns whether there are no rules at all.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.has_no_packet_rules() && self.paused.is_empty() && self.stressors.is_empty()
+        self.has_no_packet_rules() && self.disk.is_none() && self.paused.is_empty() && self.stressors.is_empty()
     }
+}
+
+/// A rule that duplicates the packets that a pod sends to one node, or corrupts or reorders those that it receives.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct AnomalyRule {
+    /// What happens to an affected packet.
+    pub anomaly: PacketAnomaly,
+    /// The IP addresses of the other node.
+    pub peer: Vec<Ipv4Addr>,
+    /// The probability for each packet, from 0 to 1.
+    pub share: f64,
+}
+
+/// A FUSE file system over a volume of a pod, and its faults.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskRule {
+    /// The volume's mount point inside the containers.
+    pub path: PathBuf,
+    /// The active delays and errors.
+    pub faults: Vec<DiskFault>,
 }
 
 /// An established connection of a pod.
@@ -220,8 +282,12 @@ pub struct AgentInfo {
 pub enum Feature {
     /// Dropping packets.
     Loss,
-    /// Delaying packets.
+    /// Delaying and rewriting packets.
     Delay,
+    /// Duplicating packets.
+    Duplicate,
+    /// Mounting a FUSE file system.
+    Disk,
     /// Limiting the rate of packets.
     RateLimit,
     /// Pausing a pod's processes.

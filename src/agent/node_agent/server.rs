@@ -94,6 +94,11 @@ fn find_unsupported() -> BTreeMap<Feature, String> {
     let reasons = [
         (Feature::Loss, in_netns("nf_tables", nft::probe)),
         (Feature::Delay, delay),
+        (
+            Feature::Duplicate,
+            in_netns("the nf_tables `dup` statement", nft::probe_duplicate),
+        ),
+        (Feature::Disk, directly("FUSE", || crate::disk::open_device().map(drop))),
         (Feature::RateLimit, rate_limit),
         (Feature::Pause, directly("ptrace of another process", pause::probe)),
         (Feature::Stress, stress),
@@ -112,6 +117,7 @@ struct Agent {
     key: Vec<u8>,
     info: AgentInfo,
     delays: Delays,
+    disks: mounts::Disks,
     pauses: Pauses,
     listeners: ProbeListeners,
     stressors: Stressors,
@@ -173,6 +179,16 @@ impl Agent {
                 };
                 reply(blocking(remount).await, failure)
             }
+            AgentRequest::DiscardWrites { pod } => {
+                let agent = Arc::clone(self);
+                reply(
+                    blocking(move || agent.disks.discard_writes(&pod)).await,
+                    "cannot discard unsynced writes",
+                )
+            }
+            AgentRequest::Resolve { pod, name } => {
+                reply(blocking(move || super::dns::resolve(&pod, &name)).await, PROBE)
+            }
             AgentRequest::Kill { pod, containers } => {
                 let failure = format!("cannot kill the containers {} of pod {pod}", containers.join(", "));
                 reply(blocking(move || kill_containers(&containers)).await, failure)
@@ -216,6 +232,9 @@ impl Agent {
                 Err(error) => return Err(error),
             }
             self.pauses.set(pod, &rules.paused, lease.duration())?;
+            if let Some(rule) = &rules.disk {
+                self.disks.set(pod, pids, rule, lease)?;
+            }
         }
         Ok(absent)
     }

@@ -113,6 +113,10 @@ fn try_run(spec: &Path) -> io::Result<u8> {
             Err(reason) => return Ok(launch::report_not_found(reason)),
         }
     }
+    #[cfg(target_os = "linux")]
+    while spec.needs_fuse && !crate::disk::is_mounted(&spec.home) {
+        std::thread::sleep(Duration::from_millis(50));
+    }
     // PID 1 adopts orphans anyway. As a subreaper, the supervisor also does when it is not PID 1, so no descendant
     // escapes.
     #[cfg(target_os = "linux")]
@@ -287,6 +291,10 @@ impl ContainerSupervisor {
             }),
             SupervisorRequest::Digests(pattern) => volume.map(|root| ProberRequest::Digests { root, pattern }),
             SupervisorRequest::Volume => volume.map(ProberRequest::Volume),
+            #[cfg(target_os = "linux")]
+            SupervisorRequest::MeasureDisk(operation) => volume.map(|root| ProberRequest::MeasureDisk(root, operation)),
+            #[cfg(target_os = "linux")]
+            SupervisorRequest::WriteMarkers => volume.map(ProberRequest::WriteMarkers),
             SupervisorRequest::MeasureStress(fault) => {
                 Ok(ProberRequest::MeasureStress(stressors.last.get(&fault).copied()))
             }

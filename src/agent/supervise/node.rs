@@ -9,6 +9,7 @@ use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use trialnet_model::Ms;
+use trialnet_model::clock::ClockSkew;
 use trialnet_model::crash::ExitLog;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::process::START_MARKER;
@@ -92,6 +93,7 @@ pub(super) struct Node {
     /// The process state of each component, in the order of `def.components`.
     pub(super) processes: Vec<Process>,
     pub(super) paused: bool,
+    pub(super) clock: ClockSkew,
     /// The requests that wait for a component to exit, each with that component's index; `None` waits for all.
     exit_waiters: Vec<(Responder, Option<usize>)>,
 }
@@ -106,6 +108,7 @@ impl Node {
             processes: processes.collect(),
             def,
             paused: false,
+            clock: previous.map(|node| node.clock).unwrap_or_default(),
             exit_waiters: Vec::new(),
         }
     }
@@ -189,6 +192,44 @@ impl Node {
             more.iter().for_each(|&pid| process_table::signal(pid, Signal::SIGSTOP));
             paused.extend(more);
         }
+    }
+
+    pub(super) fn is_skewed(&self) -> bool {
+        self.clock != ClockSkew::default()
+    }
+
+    /// Gives each of the node's processes the node's clock skew. With `inspect`, first checks their binaries.
+    #[cfg(target_os = "linux")]
+    pub(super) fn apply_clock(&self, members: &[Member], inspect: bool) -> Result<(), InfraError> {
+        let is_own = |member: &&Member| {
+            member.node.as_ref() == Some(&self.def.name) || self.groups().any(|group| group == member.group)
+        };
+        let mut result = Ok(());
+        for &Member { pid, .. } in members.iter().filter(is_own) {
+            let apply = || {
+                if inspect {
+                    crate::clock::check_program(pid)?;
+                }
+                crate::clock::set_skew(pid, self.clock, self.paused)
+            };
+            // The process may just be exiting or calling `exec`.
+            let retry = |_| {
+                std::thread::sleep(Duration::from_millis(20));
+                apply()
+            };
+            if let Err(error) = apply().or_else(retry)
+                && ProcessId::from_pid(pid).is_some_and(ProcessId::is_alive)
+            {
+                let message = format!("cannot skew the clock of process {pid}: {error}");
+                result = Err(self.error(InfraCode::Unsupported, message));
+            }
+        }
+        result
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(super) fn apply_clock(&self, _: &[Member], _: bool) -> Result<(), InfraError> {
+        Err(self.error(InfraCode::Unsupported, "clocks can be skewed only on Linux"))
     }
 
     /// Runs `work` while the node's processes are paused.

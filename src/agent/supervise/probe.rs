@@ -45,6 +45,12 @@ pub(super) enum ProberRequest {
     Digests { root: PathBuf, pattern: String },
     /// Checks whether this directory is writable.
     Volume(PathBuf),
+    /// Repeats an operation on a test file in this directory.
+    #[cfg(target_os = "linux")]
+    MeasureDisk(PathBuf, trialnet_model::disk::DiskOperation),
+    /// Writes the marker files of a power loss into this directory.
+    #[cfg(target_os = "linux")]
+    WriteMarkers(PathBuf),
     /// Measures the resource usage of a stressor process; `None` if the fault has not started one.
     MeasureStress(Option<ProcessId>),
     /// Listens for, sends or counts the datagrams that measure packet loss.
@@ -81,6 +87,10 @@ async fn handle_request(request: ProberRequest, listeners: &ProbeListeners) -> R
         #[cfg(target_os = "linux")]
         ProberRequest::MeasureStress(Some(process)) => encode(crate::usage::measure(process).await),
         ProberRequest::MeasureStress(_) => encode(None::<()>),
+        #[cfg(target_os = "linux")]
+        ProberRequest::MeasureDisk(root, operation) => encode(crate::disk::probe::measure(root, operation).await?),
+        #[cfg(target_os = "linux")]
+        ProberRequest::WriteMarkers(root) => encode(crate::disk::probe::write_markers(root).await?),
         ProberRequest::Udp(probe) => {
             (listeners.run(probe, None).await).context(InfraCode::Prober, "a UDP probe failed")
         }

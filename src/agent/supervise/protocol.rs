@@ -10,7 +10,9 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
+use trialnet_model::clock::ClockSkew;
 use trialnet_model::command::Exec;
+use trialnet_model::disk::DiskOperation;
 use trialnet_model::error::InfraError;
 use trialnet_model::link::{LinkId, LinkProbeOptions, LinkShape};
 use trialnet_model::process::RunState;
@@ -77,6 +79,9 @@ pub struct Spec {
     pub state: PathBuf,
     /// Whether the supervisor starts the process in a new pod at once; if `false`, it waits for a start request.
     pub started: bool,
+    /// Whether the supervisor first waits for the node agent to mount its FUSE file system on `home`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_fuse: bool,
     /// How long faults stay active without a lease renewal.
     pub lease: Ms,
     /// The link faults that the supervisor applies at startup in a new pod, so that cut links stay cut.
@@ -170,6 +175,8 @@ pub enum SupervisorRequest {
     Pause,
     /// Resumes the node's paused processes with SIGCONT.
     Resume,
+    /// Skews the wall clock of the node's current and future processes until the fault lease expires.
+    SkewClock(ClockSkew),
     /// Deletes the data in the node's volumes, except snapshots and these relative paths; the node must be down.
     Wipe(Vec<String>),
     /// Inverts bytes of files in the node's data volume. The node must be down.
@@ -231,6 +238,10 @@ pub enum SupervisorRequest {
     Digests(String),
     /// Tests whether the node's data volume is writable. Returns a `Writable`.
     Volume,
+    /// Repeats an operation on a test file in the node's data volume. Returns a `DiskSample`.
+    MeasureDisk(DiskOperation),
+    /// Writes the marker files that show whether a power loss discards exactly the unsynced writes.
+    WriteMarkers,
     /// Measures the stressor process of the fault with this ID. Returns a `StressUsage`, or `None` if none is running.
     MeasureStress(String),
     /// Listens for, sends or counts the UDP datagrams that measure packet loss to or from the pod.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::time::Instant;
+use trialnet_model::clock::ClockSkew;
 use trialnet_model::crash::ExitLog;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::LinkShape;
@@ -24,6 +25,9 @@ use crate::{corrupt, snapshots};
 
 /// How often the supervisor checks for remaining processes of a component whose main process has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How often the supervisor looks for new processes of a node whose clock is skewed.
+const CLOCK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The operations that differ between the supervisor in a container and the local supervisor on the host.
 pub(super) trait Platform {
@@ -109,6 +113,11 @@ impl<P: Platform> Supervisor<P> {
         let platform = &mut self.platform;
         match request {
             SupervisorRequest::Start => return to.respond(node.start(platform)),
+            SupervisorRequest::SkewClock(skew) => {
+                node.clock = skew;
+                to.respond(node.apply_clock(&platform.members(&Vec::from_iter(node.groups())), true));
+                self.next_poll = Some(Instant::now());
+            }
             SupervisorRequest::StartLeased => {
                 node.processes.iter_mut().for_each(|process| process.leased = true);
                 to.respond(node.start(platform));
@@ -198,7 +207,7 @@ impl<P: Platform> Supervisor<P> {
         }
     }
 
-    /// Kills the components whose grace period is over, and reports those that have exited.
+    /// Kills the components whose grace period is over, reports those that have exited, and skews new processes.
     pub(super) async fn poll_processes(&mut self) {
         let groups: Vec<u32> = self.nodes.values().flat_map(Node::groups).collect();
         let members = self.platform.members(&groups);
@@ -209,6 +218,11 @@ impl<P: Platform> Supervisor<P> {
         }
         let is_exiting = self.processes().any(|process| process.leader_exit.is_some());
         self.next_poll = is_exiting.then(|| Instant::now() + POLL_INTERVAL);
+        for node in self.nodes.values().filter(|node| node.is_skewed()) {
+            // The probe notices a process that stays unskewed.
+            drop(node.apply_clock(&members, false));
+            self.next_poll.get_or_insert(Instant::now() + CLOCK_INTERVAL);
+        }
     }
 
     /// Starts or extends the fault lease. Called when a fault is injected.
@@ -236,6 +250,7 @@ impl<P: Platform> Supervisor<P> {
             list("resumed", |node| node.paused),
             list("restarted", is_held_by_fault),
             list("killed", runs_under_lease),
+            list("reset the clock", Node::is_skewed),
         ];
         let reverted: Vec<String> = reverted.into_iter().flatten().chain(also).collect();
         if reverted.is_empty() {
@@ -249,6 +264,12 @@ impl<P: Platform> Supervisor<P> {
             node.kill(None, &mut self.platform);
         }
         let members = self.platform.members(&[]);
+        for node in self.nodes.values_mut().filter(|node| node.is_skewed()) {
+            node.clock = ClockSkew::default();
+            let members = self.platform.members(&Vec::from_iter(node.groups()));
+            node.apply_clock(&members, false)
+                .unwrap_or_else(|error| self.platform.report(error));
+        }
         for node in self.nodes.values_mut().filter(|node| node.paused) {
             node.resume(&members);
         }

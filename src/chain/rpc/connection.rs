@@ -194,6 +194,17 @@ impl Connection {
         fetched.map_err(|error| self.attribute_error(error))
     }
 
+    /// Returns the node's own time in whole seconds, from the `Date` header of its response to `GET /`.
+    ///
+    /// # Errors
+    /// If the node does not respond, or sends no valid date.
+    pub async fn server_date(&self) -> Result<std::time::SystemTime, RpcError> {
+        let (_, headers, _) = self.fetch(self.http().get(self.base.clone()), MAX_BODY).await?;
+        let date = headers.get(reqwest::header::DATE);
+        let date = date.and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
+        date.ok_or_else(|| RpcError::invalid_response("the response has no valid `Date` header"))
+    }
+
     /// Like [`Self::fetch`], but leaves the request open for up to a minute if the caller stops waiting for it.
     pub(super) async fn fetch_detached(&self, request: RequestBuilder, max_bytes: usize) -> Result<Fetched, RpcError> {
         let task = tokio::spawn(fetch(

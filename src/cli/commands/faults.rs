@@ -8,7 +8,9 @@ use serde::Serialize;
 use trialnet_kubernetes::capabilities::ClusterCapabilities;
 use trialnet_kubernetes::{capabilities, provider};
 use trialnet_model::error::InfraError;
-use trialnet_model::{BackendKind, Disruption, Impairment, KubeNodeAction, ProcessAction, VolumeCondition};
+use trialnet_model::{
+    BackendKind, Disruption, Impairment, KubeNodeAction, PacketAnomaly, ProcessAction, VolumeCondition,
+};
 use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::fault_text;
 
@@ -60,7 +62,13 @@ enum ClusterFeature {
 impl ClusterFeature {
     const fn required_by(disruption: &Disruption) -> Self {
         match disruption {
-            Disruption::Link(_, Impairment::OneWayCut | Impairment::Loss { .. } | Impairment::Rate(_))
+            Disruption::Link(
+                _,
+                Impairment::OneWayCut | Impairment::Loss { .. } | Impairment::Rate(_) | Impairment::Anomaly { .. },
+            )
+            | Disruption::DiskIo(_)
+            | Disruption::DiscardWrites
+            | Disruption::Dns(_)
             | Disruption::Volume(VolumeCondition::ReadOnly) => Self::Agents,
             Disruption::KubeNode(KubeNodeAction::Drain | KubeNodeAction::Cordon) => Self::Drains,
             Disruption::KubeNode(KubeNodeAction::Fail(_)) => Self::Outages,
@@ -70,6 +78,7 @@ impl ClusterFeature {
             | Disruption::Volume(VolumeCondition::Fill(_))
             | Disruption::Misbehave { .. }
             | Disruption::Twin { .. }
+            | Disruption::Clock(_)
             | Disruption::Halt(_) => Self::Nothing,
         }
     }
@@ -130,14 +139,24 @@ const OUTAGE: [&str; 2] = [
     "docker kills or pauses the container of a kind cluster node; a process on this host restores it if \
      trialnet stops renewing the fault",
 ];
+const QUEUE: [&str; 2] = [
+    "",
+    "the node agent (a privileged DaemonSet) delays or rewrites packets in a netfilter queue of the receiving pod, \
+     until trialnet stops renewing the fault",
+];
+const FUSE: [&str; 2] = [
+    "a FUSE file system over the node's home directory, in a mount namespace of the node; needs /dev/fuse",
+    "a FUSE file system over the node's volume, served by the node agent (a privileged DaemonSet)",
+];
+const VDSO: [&str; 2] = ["the supervisor patches the vDSO of the node's processes; needs Linux on x86-64"; 2];
 const REPEATED: [&str; 2] = ["the fault is injected again at fixed intervals after it first takes effect"; 2];
 
-/// Returns all entries of the `trialnet faults` listing: one per [`Disruption`] of each example fault, then
+/// Returns all entries of the `trialnet faults` listing: one for the last [`Disruption`] of each example fault, then
 /// [`OTHER_ENTRIES`].
 fn catalog() -> Vec<FaultEntry> {
     static EXAMPLES: LazyLock<Vec<(String, Vec<Disruption>)>> = LazyLock::new(fault_text::examples);
     let faults = (EXAMPLES.iter())
-        .flat_map(|(step, disruptions)| disruptions.iter().map(|disruption| entry_for(step, disruption)));
+        .flat_map(|(step, disruptions)| disruptions.last().map(|disruption| entry_for(step, disruption)));
     faults.chain(OTHER_ENTRIES).collect()
 }
 
@@ -205,6 +224,24 @@ fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
               stops renewing the fault"; 2],
             "the twin responds to RPC and catches up, and its key files have the same digests as the validator's",
         ),
+        Disruption::Link(_, Impairment::Anomaly { anomaly, .. }) => (
+            if *anomaly == PacketAnomaly::Duplicate {
+                AGENTS
+            } else {
+                QUEUE
+            },
+            "the receiver of numbered UDP datagrams counts duplicates, late arrivals and checksum errors",
+        ),
+        Disruption::Dns(_) => (QUEUE, "a query from the pod gets the fault's answer"),
+        Disruption::DiskIo(_) => (
+            FUSE,
+            "a separate process times reads, writes and syncs, and counts their errors",
+        ),
+        Disruption::DiscardWrites => (
+            FUSE,
+            "the process is gone, and of two test files only the synced one has its content",
+        ),
+        Disruption::Clock(_) => (VDSO, "the `Date` header of the node's RPC responses has the skew"),
         Disruption::Halt(_) => (
             ["a governance proposal"; 2],
             "the nodes halt at the height that the proposal sets",

@@ -141,6 +141,7 @@ pub fn objects_with_images(
         voting: voting.unwrap_or_default(),
         min_available,
         dedicated: plan.dedicated_nodes(),
+        fuse_nodes: plan.fuse_nodes(),
         reserved_kube_nodes: Vec::new(),
         pinned_to: None,
         shapes: Vec::new(),

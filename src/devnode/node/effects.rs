@@ -89,7 +89,8 @@ impl Host {
     }
 
     fn append_to_wal(&mut self, height: Height, input: Input<Ctx>) {
-        if let Err(error) = self.wal.append(height, input) {
+        let written = self.wal.append(height, input);
+        if let Err(error) = written.and_then(|()| if self.config.fsync { self.wal.sync() } else { Ok(()) }) {
             self.fatal = Some(error.into());
         }
     }
@@ -138,6 +139,7 @@ impl Host {
         let stored = StoredBlock::new(block.clone(), certificate, self.ledger.app().validators(height));
         self.wait_for_disk();
         let written = self.ledger.commit(&stored);
+        let written = written.and_then(|()| if self.config.fsync { self.ledger.sync() } else { Ok(()) });
         if let Err(error) = written.and_then(|()| self.wal.finish_height()) {
             self.fatal = Some(error.into());
             return;

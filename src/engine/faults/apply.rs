@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use trialnet_chain::rpc::RpcError;
+use trialnet_model::clock::ClockSkew;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::process::{NodeState, RunState};
 use trialnet_model::spec::NodeSpec;
@@ -74,8 +75,18 @@ impl FaultController {
                     for_each(targets, |node| self.set_misbehavior(node, Some(behavior))).await?
                 }
                 Disruption::Twin { copy } => for_each(targets, |node| self.start_twin(node, copy)).await?,
+                Disruption::DiscardWrites => {
+                    let disks = ops.disks()?;
+                    for_each(targets, |node| disks.write_markers(node)).await?;
+                    for_each(targets, |node| disks.discard_writes(node)).await?;
+                }
                 // Applied above.
-                Disruption::Link(..) | Disruption::Stress { .. } | Disruption::Volume(VolumeCondition::Fill(_)) => {}
+                Disruption::Link(..)
+                | Disruption::Stress { .. }
+                | Disruption::DiskIo(_)
+                | Disruption::Clock(_)
+                | Disruption::Dns(_)
+                | Disruption::Volume(VolumeCondition::Fill(_)) => {}
                 // These are procedures of their own, and never join the active faults.
                 Disruption::Process(ProcessAction::Restart | ProcessAction::Upgrade) | Disruption::Halt(_) => {}
             }
@@ -114,8 +125,14 @@ impl FaultController {
                         .await?
                 }
                 Disruption::Twin { .. } => self.control(&fault.fault.twins(), ProcessOp::Kill(None)).await?,
+                Disruption::DiscardWrites => {}
                 // Restored above.
-                Disruption::Link(..) | Disruption::Stress { .. } | Disruption::Volume(VolumeCondition::Fill(_)) => {}
+                Disruption::Link(..)
+                | Disruption::Stress { .. }
+                | Disruption::DiskIo(_)
+                | Disruption::Clock(_)
+                | Disruption::Dns(_)
+                | Disruption::Volume(VolumeCondition::Fill(_)) => {}
                 Disruption::Process(ProcessAction::Restart | ProcessAction::Upgrade) | Disruption::Halt(_) => {}
             }
         }
@@ -123,7 +140,8 @@ impl FaultController {
     }
 
     /// Applies the settings that overlapping faults share: the state of all links if `fault` affects links, and the
-    /// stressors on `nodes` if it runs a stressor. Each backend call sets the combined state for all active faults.
+    /// stressors, disk faults, clocks or DNS faults of `nodes`. Each backend call sets the combined state for all
+    /// active faults.
     pub(super) async fn apply_shared(
         &self,
         fault: &ActiveFault,
@@ -142,7 +160,35 @@ impl FaultController {
             let set = |node| stressors.set_stressors(node, &desired.node(node).stressors);
             for_each(nodes, set).await?;
         }
+        for disruption in fault.fault.disruptions() {
+            if let Disruption::DiskIo(_) = disruption {
+                let disks = ops.disks()?;
+                for_each(nodes, |node| {
+                    disks.set_disk_faults(node, &desired.node(node).disk_faults)
+                })
+                .await?;
+            } else if let Disruption::Clock(_) = disruption {
+                let clocks = ops.clocks()?;
+                for_each(nodes, |node| clocks.set_clock(node, desired.node(node).clock)).await?;
+            } else if let Disruption::Dns(_) = disruption {
+                let dns = ops.dns()?;
+                for_each(nodes, |node| dns.set_dns_fault(node, desired.node(node).dns.as_ref())).await?;
+            }
+        }
         Ok(())
+    }
+
+    /// Checks before the first step that the clocks that faults will skew can be skewed and read.
+    pub(crate) async fn calibrate_clocks(&self) -> Result<(), InfraError> {
+        let targets = self
+            .plan
+            .targets_of(|disruption| matches!(disruption, Disruption::Clock(_)));
+        let running = Vec::from_iter(&targets & &lock(&self.state).present);
+        for_each(&running, |node| async move {
+            self.prober.ops.clocks()?.set_clock(node, ClockSkew::default()).await?;
+            self.prober.calibrate_clock(node).await
+        })
+        .await
     }
 
     /// Applies a process operation to all `nodes` concurrently.

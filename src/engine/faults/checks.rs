@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
+use trialnet_model::clock::{ClockSkew, SKEW_VERIFY_TIMEOUT};
+use trialnet_model::disk::DiskFault;
+use trialnet_model::dns::DnsFault;
 use trialnet_model::evidence::Evidence;
 use trialnet_model::link::{LinkId, PacketShape, TYPICAL_MTU, rate_queue};
 use trialnet_model::{
-    BackendKind, Disruption, FaultDuration, Impairment, KubeNodeAction, Ms, NodeName, Plan, ProcessAction, Stress,
-    VolumeCondition,
+    BackendKind, Disruption, FaultDuration, Impairment, KubeNodeAction, Ms, NodeName, PacketAnomaly, Plan,
+    ProcessAction, Stress, VolumeCondition,
 };
 
 use super::desired::{DesiredNode, DesiredState, directions};
@@ -42,6 +45,8 @@ pub(super) enum Check {
     RateLimits(Vec<PacketShape>),
     /// The throughput in these link directions exceeds the given former rate limit (bits per second).
     Unthrottled(Vec<PacketShape>, u64),
+    /// In each of these link directions, the requested share of packets has the anomaly.
+    Anomaly(Vec<PacketShape>, PacketAnomaly, SampleSize),
 }
 
 /// A property that a probe verifies on a single node.
@@ -63,6 +68,19 @@ pub(super) enum NodeCheck {
     /// The node's volume is read-only if `true`, and otherwise writable.
     ReadOnly(bool),
     Misbehaves(String),
+    /// The node's clock has the `expected` skew, and not the `previous` one from before the injection or revert.
+    Clock {
+        expected: ClockSkew,
+        previous: ClockSkew,
+    },
+    /// The node's disk has this fault.
+    DiskFaulty(DiskFault),
+    /// The node's disk no longer has the first fault, but may have the others.
+    DiskHealed(DiskFault, Vec<DiskFault>),
+    /// Of the marker files in the node's home, only the synced one has its content.
+    WritesDiscarded,
+    /// The node's lookups have the fault's result if `true`, and otherwise do not.
+    Dns(DnsFault, bool),
     /// The node's twin runs with the node's key.
     Twinned,
 }
@@ -128,6 +146,17 @@ impl<'a> Checks<'a> {
         Check::Nodes(self.desired.select(&self.fault.remaining_targets(), matches), check)
     }
 
+    /// Like [`Self::on`], but derives the check of each target from its name.
+    fn on_each(&self, matches: impl Fn(&DesiredNode) -> bool, check: impl Fn(&str) -> NodeCheck) -> Vec<Check> {
+        let nodes = self
+            .desired
+            .select(&self.fault.remaining_targets(), matches)
+            .into_iter();
+        nodes
+            .map(|node| Check::Nodes(vec![node.clone()], check(&node)))
+            .collect()
+    }
+
     fn node_effect(&self, disruption: &Disruption, occasion: Occasion) -> Vec<Check> {
         let (fault, started) = (&self.fault.fault, &self.fault.started);
         let is_injection = occasion == Occasion::Injection;
@@ -156,6 +185,16 @@ impl<'a> Checks<'a> {
             }
             Disruption::Misbehave { behavior, .. } => {
                 self.on(|_| is_injection, NodeCheck::Misbehaves(behavior.clone()))
+            }
+            Disruption::DiskIo(disk) => self.on(DesiredNode::has_containers, NodeCheck::DiskFaulty(disk.clone())),
+            Disruption::DiscardWrites => self.on(|_| is_injection, NodeCheck::WritesDiscarded),
+            Disruption::Dns(dns) => self.on(DesiredNode::has_containers, NodeCheck::Dns(dns.clone(), true)),
+            Disruption::Clock(_) => {
+                let without = DesiredState::new(self.state, |other| other.id() != fault.id);
+                return self.on_each(DesiredNode::responds, |node| NodeCheck::Clock {
+                    expected: self.desired.node(node).clock,
+                    previous: without.node(node).clock,
+                });
             }
             // The judge reports a twin that exits later.
             Disruption::Twin { .. } => self.on(|_| is_injection, NodeCheck::Twinned),
@@ -197,7 +236,20 @@ impl<'a> Checks<'a> {
                 self.on(DesiredNode::is_paused, NodeCheck::Paused),
                 up(NodeCheck::Responds),
             ],
-            Disruption::Link(..) => Vec::new(),
+            Disruption::DiskIo(disk) => {
+                let healed =
+                    |node: &str| NodeCheck::DiskHealed(disk.clone(), self.desired.node(node).disk_faults.clone());
+                let mut checks = self.on_each(DesiredNode::has_containers, healed);
+                checks.extend(disk.error.map(|_| up(NodeCheck::Recovers)));
+                checks
+            }
+            Disruption::Clock(skew) => self.on_each(DesiredNode::responds, |node| {
+                let expected = self.desired.node(node).clock;
+                let previous = expected.with_fault(*skew, self.fault.injected_ms);
+                NodeCheck::Clock { expected, previous }
+            }),
+            Disruption::Dns(dns) => vec![self.on(DesiredNode::has_containers, NodeCheck::Dns(dns.clone(), false))],
+            Disruption::Link(..) | Disruption::DiscardWrites => Vec::new(),
         }
     }
 
@@ -220,6 +272,14 @@ impl<'a> Checks<'a> {
             Impairment::OneWayCut | Impairment::Loss { .. } => vec![Check::Loss(own_flows(), SampleSize::Quick)],
             Impairment::Delay { .. } if is_injection => vec![Check::Delayed(self.delays(), spared(), SampleSize::Full)],
             Impairment::Delay { .. } => vec![Check::Delayed(self.delays(), Vec::new(), SampleSize::Quick)],
+            Impairment::Anomaly { anomaly, .. } => {
+                let samples = if is_injection {
+                    SampleSize::Full
+                } else {
+                    SampleSize::Quick
+                };
+                vec![Check::Anomaly(own_flows(), anomaly, samples)]
+            }
             Impairment::Rate(_) if occasion == Occasion::Periodic => Vec::new(),
             Impairment::Rate(_) => {
                 let mut checks = vec![Check::RateLimits(own_flows())];
@@ -246,6 +306,7 @@ impl<'a> Checks<'a> {
                     former_delays.extend(self.fault.links_of(impaired).map(|link| (link, least)));
                 }
                 Impairment::OneWayCut | Impairment::Loss { .. } => checks.push(Check::Loss(flows(), SampleSize::Full)),
+                Impairment::Anomaly { anomaly, .. } => checks.push(Check::Anomaly(flows(), anomaly, SampleSize::Full)),
                 Impairment::Rate(rate) => {
                     let measurable = flows().into_iter().filter(|flow| !self.has_high_latency(flow));
                     checks.extend([
@@ -336,6 +397,10 @@ impl FaultController {
         let (timeout, delay_timeout) = (limit.unwrap_or(VERIFY_TIMEOUT), limit.unwrap_or(DELAY_VERIFY_TIMEOUT));
         for check in checks {
             evidence.extend(match check {
+                Check::Nodes(nodes, check @ NodeCheck::Clock { .. }) => {
+                    self.verify_nodes(nodes, check, limit.unwrap_or(SKEW_VERIFY_TIMEOUT))
+                        .await?
+                }
                 Check::Nodes(nodes, check) => self.verify_nodes(nodes, check, timeout).await?,
                 Check::KubeNodes(fault) => poll_probe(timeout, || prober.check_kube_nodes(fault)).await?,
                 Check::Cut(links) => prober.verify_cut(links, timeout).await?,
@@ -348,6 +413,9 @@ impl FaultController {
                     prober.verify_delay(links, spared, *samples, delay_timeout).await?
                 }
                 Check::Loss(flows, samples) => prober.verify_loss(flows, *samples, timeout).await?,
+                Check::Anomaly(flows, anomaly, samples) => {
+                    prober.verify_anomaly(flows, *anomaly, *samples, timeout).await?
+                }
                 Check::RateLimits(flows) => prober.verify_rate_limit(flows, timeout).await?,
                 Check::Unthrottled(flows, rate) => prober.verify_unthrottled(flows, *rate, timeout).await?,
             });
@@ -387,6 +455,15 @@ impl FaultController {
             NodeCheck::Stressed(fault, stress) => prober.verify_stress(node, fault, *stress, timeout).await,
             NodeCheck::Unstressed(fault) => poll_probe(timeout, || prober.check_unstressed(node, fault)).await,
             NodeCheck::ReadOnly(read_only) => poll_probe(timeout, || prober.check_volume(node, *read_only)).await,
+            NodeCheck::Clock { expected, previous } => {
+                poll_probe(timeout, || prober.check_clock(node, *expected, *previous)).await
+            }
+            NodeCheck::DiskFaulty(fault) => poll_probe(timeout, || prober.check_disk_fault(node, fault)).await,
+            NodeCheck::DiskHealed(fault, others) => {
+                poll_probe(timeout, || prober.check_disk_healed(node, fault, others)).await
+            }
+            NodeCheck::WritesDiscarded => poll_probe(timeout, || prober.check_markers(node)).await,
+            NodeCheck::Dns(fault, is_active) => poll_probe(timeout, || prober.check_dns(node, fault, *is_active)).await,
             NodeCheck::Twinned => self.verify_twin(node).await,
             NodeCheck::Misbehaves(behavior) => prober.verify_misbehavior(node, behavior, timeouts.run).await,
         }

@@ -6,6 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
+use trialnet_model::clock::ClockSkew;
+use trialnet_model::disk::DiskFault;
+use trialnet_model::dns::DnsFault;
 use trialnet_model::link::{LinkId, LinkShape, PacketShape};
 use trialnet_model::{
     Disruption, Impairment, KubeNodeAction, Ms, NodeName, OnRestart, ProcessAction, Stress, VolumeCondition, misbehave,
@@ -54,6 +57,9 @@ pub(super) struct DesiredNode {
     /// The node's stressors, by fault ID.
     pub(super) stressors: BTreeMap<String, Stress>,
     pub(super) read_only: bool,
+    pub(super) disk_faults: Vec<DiskFault>,
+    pub(super) clock: ClockSkew,
+    pub(super) dns: Option<DnsFault>,
     /// The misbehaviors that active faults require of the node, including those whose start height is not reached yet.
     pub(super) misbehaviors: Vec<String>,
     /// Whether a fault prevents writes to the node's volume, which may make the node exit.
@@ -84,11 +90,15 @@ impl DesiredNode {
                     self.stressors.insert(fault.id().to_owned(), stressor);
                 }
                 Disruption::Volume(VolumeCondition::ReadOnly) => self.read_only = true,
+                Disruption::DiskIo(disk) => self.disk_faults.push(disk.clone()),
+                Disruption::Clock(skew) => self.clock = self.clock.with_fault(*skew, fault.injected_ms),
+                Disruption::Dns(dns) => self.dns = Some(dns.clone()),
                 Disruption::Misbehave { behavior, .. } => self.misbehaviors.push(behavior.clone()),
                 Disruption::Process(ProcessAction::Restart | ProcessAction::Upgrade)
                 | Disruption::KubeNode(KubeNodeAction::Cordon)
                 | Disruption::Link(..)
                 | Disruption::Twin { .. }
+                | Disruption::DiscardWrites
                 | Disruption::Halt(_) => {}
             }
         }
@@ -171,6 +181,7 @@ impl DesiredState {
                 });
             }
             Impairment::OneWayCut => (1.0, None),
+            Impairment::Anomaly { .. } => (0.0, None),
             Impairment::Loss { percent } => (percent / 100.0, None),
             Impairment::Rate(rate) => (0.0, Some(rate)),
         };
@@ -180,6 +191,10 @@ impl DesiredState {
                 let mut flow = self.flow(from, to);
                 flow.loss = 1.0 - (1.0 - flow.loss) * (1.0 - loss);
                 flow.rate = flow.rate.into_iter().chain(rate).min();
+                if let Impairment::Anomaly { anomaly, percent } = impaired.impairment {
+                    flow.anomalies
+                        .insert(anomaly, 1.0 - (1.0 - flow.share(anomaly)) * (1.0 - percent / 100.0));
+                }
                 self.flows.insert((from.clone(), to.clone()), flow);
             }
         }
@@ -220,6 +235,7 @@ impl DesiredState {
             to: pair.1,
             loss: 0.0,
             rate: None,
+            anomalies: BTreeMap::new(),
         })
     }
 
@@ -229,6 +245,8 @@ impl DesiredState {
 
     /// Returns those of `links` whose ends are both up.
     pub(super) fn live_links(&self, mut links: Vec<LinkId>) -> Vec<LinkId> {
+        // A probe's new connection needs the name of the dialed node.
+        links.retain(|link| self.node(&link.from).dns.is_none());
         links.retain(|link| self.node(&link.from).accepts_peers() && self.node(&link.to).accepts_peers());
         links
     }

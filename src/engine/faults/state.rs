@@ -74,6 +74,8 @@ pub(super) struct ActiveFault {
     /// Whether this fault has had no observable effect so far, because other faults, such as a kill of its targets,
     /// hide it.
     pub(super) masked: bool,
+    /// The Unix time of the injection, in milliseconds, from which a clock drifts.
+    pub(super) injected_ms: i64,
     pub(super) expires: Option<Instant>,
     /// Cancelled when the fault leaves the set of active faults.
     pub(super) ended: CancellationToken,
@@ -112,6 +114,7 @@ impl ActiveFault {
             dropped: BTreeSet::new(),
             verified: false,
             masked: false,
+            injected_ms: crate::probe::unix_ms(),
             expires: None,
             ended: CancellationToken::new(),
         }

@@ -3,6 +3,7 @@
 //! A `check_*` method makes one attempt, which the caller repeats with [`poll_probe`].
 
 use futures::future::try_join_all;
+use trialnet_model::dns::DnsFault;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::evidence::{Evidence, RpcState};
 use trialnet_model::process::{ComponentState, NodeState, Replacement, RunState, StressEvidence, StressUsage};
@@ -189,6 +190,21 @@ impl Prober {
         };
         let volumes = self.ops.mounts()?.probe_volume(node).await?;
         volumes.into_iter().map(check).collect()
+    }
+
+    /// Checks that a lookup from a node's pod has the result of `fault` if it `is_active`, and otherwise another one.
+    pub(crate) async fn check_dns(&self, node: &str, fault: &DnsFault, is_active: bool) -> Probed {
+        let name = fault.names[0].replace('*', "trialnet-probe");
+        let result = self.ops.dns()?.probe_dns(node, &name).await?;
+        let evidence = Evidence::Dns {
+            node: node.to_owned(),
+            name,
+            result,
+        };
+        match (result == fault.result) == is_active {
+            true => Ok(vec![evidence]),
+            false => Err(ProbeFailure::mismatch(evidence.to_string())),
+        }
     }
 
     /// Waits until all components of a node run and it responds, or until a service is ready. Calls `on_down` whenever

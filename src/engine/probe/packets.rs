@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use itertools::Itertools as _;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::evidence::{Evidence, format_permille};
 use trialnet_model::link::{
     DATAGRAM_HEADERS, PacketEvidence, PacketShape, ProbeBurst, TYPICAL_MTU, rate_burst, rate_queue,
 };
 use trialnet_model::sync::lock;
-use trialnet_model::{Ms, format_rate};
+use trialnet_model::{Ms, PacketAnomaly, format_rate};
 
 use super::{Attempts, ProbeFailure, Probed, Prober, SampleSize, median, poll_probe, sample_evenly};
 
@@ -104,6 +105,43 @@ impl Prober {
         .await
     }
 
+    /// Verifies that the requested share of packets has the `anomaly`, in some of the link directions in `flows`.
+    pub(crate) async fn verify_anomaly(
+        &self,
+        flows: &[PacketShape],
+        anomaly: PacketAnomaly,
+        samples: SampleSize,
+        timeout: Ms,
+    ) -> Probed {
+        // One sender for each receiver, whose kernel counts corrupted packets without their source.
+        let open = flows.iter().filter(|flow| flow.loss < 1.0).unique_by(|flow| &flow.to);
+        let chosen = sample_evenly(&open.cloned().collect_vec(), MAX_RATE_PAIRS);
+        let Some(mut count) = chosen.iter().map(|flow| datagram_count(flow.share(anomaly))).max() else {
+            return Ok(Vec::new());
+        };
+        if samples == SampleSize::Quick {
+            count /= 2;
+        }
+        poll_probe(timeout, || async {
+            let burst = ProbeBurst {
+                count,
+                size: 0,
+                spread: None,
+            };
+            let (mut packets, mut affected) = (0, 0);
+            for (flow, (_, evidence)) in chosen.iter().zip(self.send_burst(&chosen, burst).await?) {
+                affected += check_anomaly(anomaly, flow.share(anomaly), &evidence)?;
+                packets += evidence.sent;
+            }
+            Ok(vec![Evidence::Anomaly {
+                anomaly,
+                packets,
+                affected,
+            }])
+        })
+        .await
+    }
+
     /// Sends a burst of datagrams for each sender and receiver in `flows`. Returns each result with the range of packet
     /// loss and rate limits that was configured during the burst.
     async fn send_burst(
@@ -120,7 +158,7 @@ impl Prober {
 }
 
 fn is_unimpaired(flow: &PacketShape) -> bool {
-    flow.rate.is_none() && flow.loss <= 0.0
+    flow.rate.is_none() && flow.loss <= 0.0 && flow.anomalies.is_empty()
 }
 
 /// Returns an evenly spaced sample of at most `max` of the link directions in `flows` that satisfy `keep`.
@@ -166,7 +204,7 @@ fn flow_range<'a>(
 ) -> FlowRange {
     let of = |shapes: &Vec<PacketShape>| {
         let shape = shapes.iter().find(|shape| (&shape.from, &shape.to) == (from, to));
-        let (loss, rate) = shape.map_or((0.0, None), |shape| (shape.loss, shape.rate));
+        let (loss, rate) = shape.map_or((0.0, None), |shape| (shape.effective_loss(), shape.rate));
         FlowRange {
             loss: (loss, loss),
             rate: (rate, rate),
@@ -233,6 +271,24 @@ fn check_loss(packets: u32, results: &[(FlowRange, PacketEvidence)]) -> Probed {
         requested_permille,
     };
     Ok(by_request.into_iter().map(summarize).collect())
+}
+
+/// Checks that between a third and twice the `requested` share of packets had the `anomaly`, and returns their number.
+///
+/// The bounds are loose because faults interact: a duplicate or an overtaken packet is noticed only if two packets
+/// arrive, and each copy of a packet can be corrupted. A healthy network also reorders a few packets.
+fn check_anomaly(anomaly: PacketAnomaly, requested: f64, evidence: &PacketEvidence) -> Result<u32, ProbeFailure> {
+    let PacketEvidence { from, to, sent, .. } = evidence;
+    let affected = evidence.anomalies.get(&anomaly).copied().unwrap_or(0);
+    let share = |count: u32| f64::from(count) / f64::from((*sent).max(1));
+    let allowed = requested * share(evidence.received).powi(2) / 3.0..=2.0 * requested + 0.003;
+    if allowed.contains(&share(affected)) && (affected > 0 || requested <= 0.0) {
+        return Ok(affected);
+    }
+    let (anomaly, percent) = (anomaly.as_str(), requested * 100.0);
+    Err(ProbeFailure::mismatch(format!(
+        "{affected} of {sent} packets from {from} to {to} were {anomaly}, but {percent:.1} % was requested"
+    )))
 }
 
 fn permille(share: f64) -> u32 {
@@ -329,12 +385,14 @@ mod tests {
             to: "b".to_owned(),
             loss,
             rate: None,
+            anomalies: [].into(),
         };
         let pair = |from: &str, to: &str| PacketShape {
             from: from.to_owned(),
             to: to.to_owned(),
             loss: 0.3,
             rate: None,
+            anomalies: [].into(),
         };
         let range = |states: &[Vec<PacketShape>], pair: &PacketShape| flow_range(states, pair).loss;
         let rules = ActiveRules::default();
@@ -368,6 +426,7 @@ mod tests {
             received: u32::try_from(received / whole).unwrap(),
             took: FLOOD_TIME,
             counted: Ms(counted),
+            anomalies: [].into(),
         };
         let range = FlowRange {
             rate: (Some(rate), Some(rate)),

@@ -14,7 +14,7 @@ impl Network {
     /// would take down more nodes than the chain tolerates is recorded as skipped.
     pub(crate) async fn run_chaos(&self) {
         let Some(chaos) = &self.plan.chaos else { return };
-        let (ready, mut restarts) = (Instant::now(), Vec::new());
+        let (mut ready, mut restarts) = (Instant::now(), Vec::new());
         for ScheduledFault { at, fault } in &chaos.schedule {
             tokio::time::sleep_until(ready + at.duration()).await;
             let (id, targets) = (fault.id.clone(), fault.targets.nodes().to_vec());
@@ -24,7 +24,12 @@ impl Network {
             } else if fault.impact().restarts {
                 restarts.push(self.faults.inject(fault.clone(), targets));
             } else {
+                let begun = Instant::now();
                 wait_for_injection(self.faults.inject(fault.clone(), targets)).await;
+                // A twin takes seconds to catch up. Otherwise the faults that are due meanwhile would collide.
+                if fault.impact().twins {
+                    ready += begun.elapsed();
+                }
             }
         }
         for restart in restarts {

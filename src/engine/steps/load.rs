@@ -1,8 +1,9 @@
 //! Sends single transactions and transaction loads, polls until they are committed, and reads account balances.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
 
 use futures::future::join_all;
 use tokio::sync::Semaphore;
@@ -20,6 +21,7 @@ use trialnet_model::{Condition, Expect, Load, Ms, NodeName, Tx, TxBody, effects}
 use super::StepFailure;
 use super::membership::Refusal;
 use crate::network::Network;
+use crate::probe::poll_until;
 
 /// The interval for asking a node whether it has committed a transaction.
 pub(super) const POLL_INTERVAL: Ms = Ms(100);
@@ -45,6 +47,12 @@ const FINALITY_BLOCKS: u64 = 128;
 /// How many tracked transactions must fail in a row for a load that has had commits to count as failing.
 const FAILURES_IN_A_ROW: u32 = 3;
 
+/// How many transactions per second are tracked if a fault discards writes. Only a tracked one can be found lost.
+const TRACKED_FOR_DURABILITY: f64 = 50.0;
+
+/// The hash and height of each transaction that a node has reported as committed, by node.
+type Commits = BTreeMap<NodeName, Vec<(String, u64)>>;
+
 /// The state of polling for the commits of one load's transactions.
 #[derive(Clone)]
 pub(crate) struct LoadTracker {
@@ -55,6 +63,8 @@ pub(crate) struct LoadTracker {
     first_commit: CancellationToken,
     /// The number of tracked transactions that have failed in a block since the last one that succeeded.
     failures: Arc<AtomicU32>,
+    /// The commits to look up again at the end of the run; `None` unless a fault discards writes.
+    commits: Option<Arc<Mutex<Commits>>>,
 }
 
 /// How long the responses to a chain definition's transaction lookup may be unusable before the run fails.
@@ -300,7 +310,9 @@ impl Network {
         let mut end = load.duration.map(|duration| Instant::now() + duration.duration());
         let mut counts = Counts::default();
         let mut sending = JoinSet::new();
+        let discards_writes = self.plan.every_fault().any(|fault| fault.impact().discards_writes);
         let tracker = LoadTracker {
+            commits: discards_writes.then(Arc::default),
             load: Arc::new(load.clone()),
             slots: Arc::new(Semaphore::new(TRACKED.1.into())),
             first_commit: CancellationToken::new(),
@@ -309,7 +321,12 @@ impl Network {
         lock(&self.loads).push(tracker.clone());
         let mut last_report = Instant::now();
         let targets: Vec<&NodeName> = load.nodes.iter().filter(|node| self.rpc.contains_key(*node)).collect();
-        let mut assigner = TxAssigner::new(load.rate, targets.len());
+        let tracked_rate = if discards_writes {
+            TRACKED_FOR_DURABILITY
+        } else {
+            TRACKED.0
+        };
+        let mut assigner = TxAssigner::new(load.rate, tracked_rate, targets.len());
         while !targets.is_empty() && self.wait_until_due(&mut tick, &mut end).await {
             while sending.len() >= IN_FLIGHT
                 && let Some(done) = sending.join_next().await
@@ -380,6 +397,12 @@ impl Network {
                 if tx.code == 0 {
                     let after = Ms::from(begun.elapsed());
                     self.engine.record(Record::Committed { id, after });
+                    if let Some(commits) = &tracker.commits {
+                        lock(commits)
+                            .entry(node.clone())
+                            .or_default()
+                            .push((hash.to_owned(), tx.height));
+                    }
                     tracker.first_commit.cancel();
                     tracker.failures.store(0, Ordering::Relaxed);
                     return;
@@ -399,6 +422,42 @@ impl Network {
                 tokio::time::sleep(POLL_INTERVAL.duration().max(begun.elapsed() / 10)).await;
             }
         }
+    }
+
+    /// Asks each node again for the load transactions that it has reported as committed, and records the result.
+    pub(crate) async fn recheck_commits(&self) {
+        let loads = lock(&self.loads).clone();
+        for LoadTracker { load, commits, .. } in loads {
+            let commits = commits.map(|commits| lock(&commits).clone()).unwrap_or_default();
+            join_all(
+                commits
+                    .into_iter()
+                    .map(|(node, txs)| self.recheck_commits_of(&load.id, node, txs)),
+            )
+            .await;
+        }
+    }
+
+    async fn recheck_commits_of(&self, id: &str, node: NodeName, txs: Vec<(String, u64)>) {
+        let (rpc, mut unanswered) = (&self.rpc[&node], txs.len() as u64);
+        let (mut confirmed, mut lost) = (0, Vec::new());
+        for (hash, height) in txs {
+            match poll_until(LOOKUP_TIMEOUT, || rpc.tx(&hash)).await {
+                Ok(Some(tx)) if tx.height == height => confirmed += 1,
+                Ok(None) if !self.is_lost(rpc, &hash, height).await => continue,
+                Ok(_) => lost.push((hash, height)),
+                Err(_) => break,
+            }
+            unanswered -= 1;
+        }
+        let id = id.to_owned();
+        self.engine.record(Record::CommitsRechecked {
+            id,
+            node,
+            confirmed,
+            lost,
+            unanswered,
+        });
     }
 
     /// Waits until a node reports a finalized height above `height`, and returns it; `None` after [`TRACK_TIMEOUT`].
@@ -449,8 +508,8 @@ impl TxAssigner {
         clippy::cast_sign_loss,
         reason = "the rate is bounded and not negative"
     )]
-    fn new(rate: f64, nodes: usize) -> Self {
-        let every = ((rate / TRACKED.0).ceil() as usize).max(1);
+    fn new(rate: f64, tracked_rate: f64, nodes: usize) -> Self {
+        let every = ((rate / tracked_rate).ceil() as usize).max(1);
         let until = (0..nodes).map(|node| node * every / nodes).collect();
         Self { every, until }
     }
@@ -513,7 +572,7 @@ mod tests {
             (12, 3),
             (100, 1),
         ] {
-            let mut assigner = TxAssigner::new(rate.into(), nodes);
+            let mut assigner = TxAssigner::new(rate.into(), TRACKED.0, nodes);
             let mut tracked = vec![0; nodes];
             for n in 0..u64::from(rate) * 10 {
                 let (node, tracks) = assigner.assign(n);

@@ -68,6 +68,7 @@ impl AttachedNetwork {
         });
         NodeOps {
             stressors: Some(self.clone()),
+            dns: self.agents.clone().map(|agents| agents as _),
             pods: Some(self.clone()),
             ..NodeOps::new(self)
         }

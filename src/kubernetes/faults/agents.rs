@@ -6,7 +6,7 @@ mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -17,7 +17,10 @@ use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_agent::node_agent::protocol::{AgentRequest, Feature, PodRules, Rules};
+use trialnet_agent::node_agent::protocol::{AgentRequest, DiskRule, Feature, PodRules, Rules};
+use trialnet_engine::backend::{Dns, async_trait};
+use trialnet_model::disk::DiskFault;
+use trialnet_model::dns::{DnsFault, DnsResult};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
@@ -216,7 +219,9 @@ impl NodeAgents {
         }
         let features = [
             (requirements.packets, Feature::Loss, "packet loss"),
-            (requirements.delays, Feature::Delay, "packet delay"),
+            (requirements.delays, Feature::Delay, "packet delay and rewriting"),
+            (requirements.duplicates, Feature::Duplicate, "packet duplication"),
+            (requirements.disks, Feature::Disk, "disk faults"),
             (requirements.rates, Feature::RateLimit, "rate limits"),
             (requirements.pauses, Feature::Pause, "pausing pod processes"),
             (requirements.stresses, Feature::Stress, "CPU stress in pods"),
@@ -268,6 +273,22 @@ impl NodeAgents {
             desired.stressors.retain(|_, (_, all)| !all.is_empty());
         })
         .await
+    }
+
+    /// Keeps the FUSE file system mounted on `path` in a node's containers, with these faults.
+    pub(crate) async fn set_disk(&self, node: &str, path: PathBuf, faults: &[DiskFault]) -> Result<(), InfraError> {
+        let rule = DiskRule {
+            path,
+            faults: faults.to_vec(),
+        };
+        self.update(|desired| drop(desired.disks.insert(node.to_owned(), rule)))
+            .await
+    }
+
+    /// Discards the writes that a node has not synced to the file system of [`Self::set_disk`].
+    pub(crate) async fn discard_writes(&self, node: &str) -> Result<(), InfraError> {
+        let Target { host, pod, .. } = self.target(node, None)?;
+        self.request(&host, &AgentRequest::DiscardWrites { pod }).await
     }
 
     /// Sends a request to the node agent on `host`, on a spare connection so that it does not delay rule updates.
@@ -326,6 +347,22 @@ impl NodeAgents {
         }
         tracing::debug!("could not renew the fault leases on the node agents: {failed}");
         Ok(())
+    }
+}
+
+#[async_trait]
+impl Dns for NodeAgents {
+    async fn set_dns_fault(&self, node: &str, fault: Option<&DnsFault>) -> Result<(), InfraError> {
+        self.update(|desired| {
+            desired.dns.remove(node);
+            desired.dns.extend(fault.map(|fault| (node.to_owned(), fault.clone())));
+        })
+        .await
+    }
+
+    async fn probe_dns(&self, node: &str, name: &str) -> Result<DnsResult, InfraError> {
+        let (Target { host, pod, .. }, name) = (self.target(node, None)?, name.to_owned());
+        self.request(&host, &AgentRequest::Resolve { pod, name }).await
     }
 }
 

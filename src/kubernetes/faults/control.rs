@@ -107,16 +107,20 @@ struct Shared {
     shapes: Mutex<Option<Vec<LinkShape>>>,
     /// The stressors last sent to the supervisor, to resend after a reconnect; `None` if none were ever sent.
     stress: Mutex<Option<BTreeMap<String, Stress>>>,
+    clock: Mutex<Option<trialnet_model::clock::ClockSkew>>,
 }
 
 impl Shared {
-    /// Stores the link faults or stressors that `request` sets, so that they can be resent to future containers.
+    /// Stores the link faults, stressors or clock skew that `request` sets, to resend them to future containers.
     fn remember(&self, request: &SupervisorRequest) {
         if let SupervisorRequest::Shape(shapes) = request {
             *lock(&self.shapes) = Some(shapes.clone());
         }
         if let SupervisorRequest::Stress(desired) = request {
             *lock(&self.stress) = Some(desired.clone());
+        }
+        if let SupervisorRequest::SkewClock(skew) = request {
+            *lock(&self.clock) = Some(*skew);
         }
     }
 
@@ -143,6 +147,7 @@ impl Control {
             exit_requested: AtomicBool::new(false),
             shapes: Mutex::default(),
             stress: Mutex::default(),
+            clock: Mutex::default(),
         });
         let follower = Follower {
             shared: Arc::clone(&shared),
@@ -342,9 +347,11 @@ impl Follower {
         }
         let shapes = lock(&shared.shapes).clone().map(SupervisorRequest::Shape);
         let stress = lock(&shared.stress).clone().map(SupervisorRequest::Stress);
+        let clock = lock(&shared.clock).map(SupervisorRequest::SkewClock);
         shapes
             .iter()
             .chain(&stress)
+            .chain(&clock)
             .for_each(|desired| connection.notify(desired));
         shared.client.attach(&connection, |request| shared.remember(request));
         shared.status.send_modify(|status| {

@@ -33,6 +33,7 @@ pub(crate) async fn set_packet_rules(
         to: to.clone(),
         loss: 1.0,
         rate: None,
+        anomalies: [].into(),
     };
     let cuts = (shapes.iter().filter(|shape| shape.cut))
         .flat_map(|LinkShape { link, .. }| [drop_all(&link.from, &link.to), drop_all(&link.to, &link.from)]);

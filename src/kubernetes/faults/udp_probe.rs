@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use trialnet_agent::udp_probe::{DatagramCounts, ProbePorts, UdpProbe};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{PacketEvidence, ProbeBurst};
-use trialnet_model::{Ms, NodeName};
+use trialnet_model::{Ms, NodeName, PacketAnomaly};
 
 /// Sends and counts UDP probe datagrams inside pods, through either their supervisors or the node agents.
 pub(crate) trait UdpProber: Sync {
@@ -57,23 +57,37 @@ pub(crate) async fn probe(
     let received = listeners
         .iter()
         .map(|(to, listener)| received_counts(pods, to, listener.port()));
-    let received: BTreeMap<&NodeName, BTreeMap<u16, u32>> =
+    let received: BTreeMap<&NodeName, DatagramCounts> =
         listeners.keys().copied().zip(try_join_all(received).await?).collect();
     let counted = started.elapsed().into();
     let senders: BTreeMap<&NodeName, (u16, Ms)> = sources.into_iter().zip((0..).zip(took)).collect();
-    let evidence = |(from, to): &(NodeName, NodeName)| PacketEvidence {
-        from: from.clone(),
-        to: to.clone(),
-        sent: burst.count,
-        received: received[to].get(&senders[from].0).copied().unwrap_or_default(),
-        took: senders[from].1,
-        counted,
+    let evidence = |(from, to): &(NodeName, NodeName)| {
+        let counts = received[to]
+            .by_sender
+            .get(&senders[from].0)
+            .copied()
+            .unwrap_or_default();
+        let anomalies = [
+            (PacketAnomaly::Duplicate, counts.duplicated),
+            (PacketAnomaly::Reorder, counts.reordered),
+            (PacketAnomaly::Corrupt, received[to].corrupted),
+        ];
+        PacketEvidence {
+            from: from.clone(),
+            to: to.clone(),
+            sent: burst.count,
+            received: counts.received,
+            anomalies: anomalies.into(),
+            took: senders[from].1,
+            counted,
+        }
     };
     Ok(pairs.iter().map(evidence).collect())
 }
 
-async fn received_counts(pods: &impl UdpProber, node: &str, port: u16) -> Result<BTreeMap<u16, u32>, InfraError> {
-    let (counts, overrun): DatagramCounts = pods.request(node, UdpProbe::ReadCounts(port)).await?;
+async fn received_counts(pods: &impl UdpProber, node: &str, port: u16) -> Result<DatagramCounts, InfraError> {
+    let counts @ DatagramCounts { overrun, .. }: DatagramCounts =
+        pods.request(node, UdpProbe::ReadCounts(port)).await?;
     if overrun > 0 {
         let message = format!("cannot measure packet loss: {overrun} probe datagrams arrived too fast to be counted");
         return Err(InfraError::new(InfraCode::Prober, message).on_node(node));

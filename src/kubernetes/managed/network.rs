@@ -193,6 +193,7 @@ impl Network {
             *lock(&node.uploader) = upload::spawn(&network.pods, &node.spec);
         }
         let ready = async {
+            network.mount_disks(env).await?;
             for node in network.nodes.values() {
                 for supervisor in &node.supervisors {
                     supervisor.control.wait_until_up(node.spec.started).await;
@@ -228,6 +229,9 @@ impl Network {
             volumes: Some(self.clone()),
             mounts: Some(Arc::new(ReadOnlyMounts::new(self.clone()))),
             stressors: Some(self.clone()),
+            disks: Some(self.clone()),
+            clocks: Some(self.clone()),
+            dns: self.agents.clone().map(|agents| agents as _),
             pods: Some(self.clone()),
             cluster: env.map(|env| Arc::new(ClusterDisruptor::new(self.clone(), env)) as _),
             ..NodeOps::new(self)

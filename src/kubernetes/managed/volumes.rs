@@ -7,7 +7,9 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
-use trialnet_engine::backend::{Mounts, Pods, Stressors, Volumes, async_trait};
+use trialnet_engine::backend::{Clocks, Disks, Mounts, Pods, Stressors, Volumes, async_trait, unsupported};
+use trialnet_model::clock::ClockSkew;
+use trialnet_model::disk::{DiskFault, DiskOperation, DiskSample};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::process::StressEvidence;
 use trialnet_model::sync::lock;
@@ -15,7 +17,9 @@ use trialnet_model::volume::{Damage, Digest, SnapshotOp, VolumeEvidence};
 use trialnet_model::{NodeName, Stress};
 
 use super::network::Network;
+use crate::faults::agents::NodeAgents;
 use crate::objects::pod::volume_path;
+use crate::run::Environment;
 
 /// Delay before making a volume read-only again, after its container was replaced or an attempt failed.
 const REMOUNT_DELAY: Duration = Duration::from_secs(1);
@@ -66,6 +70,36 @@ impl Stressors for Network {
     }
 }
 
+#[async_trait]
+impl Clocks for Network {
+    async fn set_clock(&self, node: &str, skew: ClockSkew) -> Result<(), InfraError> {
+        self.node(node)?.set_all(SupervisorRequest::SkewClock(skew)).await
+    }
+}
+
+#[async_trait]
+impl Disks for Network {
+    async fn set_disk_faults(&self, node: &str, faults: &[DiskFault]) -> Result<(), InfraError> {
+        let home = volume_path(trialnet_chain::HOME);
+        self.disk_agents()?.set_disk(node, home, faults).await
+    }
+
+    async fn discard_writes(&self, node: &str) -> Result<(), InfraError> {
+        self.disk_agents()?.discard_writes(node).await
+    }
+
+    async fn probe_disk(&self, node: &str, operation: DiskOperation) -> Result<DiskSample, InfraError> {
+        self.node(node)?
+            .first()
+            .request(SupervisorRequest::MeasureDisk(operation))
+            .await
+    }
+
+    async fn write_markers(&self, node: &str) -> Result<(), InfraError> {
+        self.node(node)?.first().request(SupervisorRequest::WriteMarkers).await
+    }
+}
+
 /// Injects `disk_read_only` faults, and remounts the volume read-only again after each container restart.
 pub(super) struct ReadOnlyMounts {
     network: Arc<Network>,
@@ -103,6 +137,31 @@ impl Mounts for ReadOnlyMounts {
 }
 
 impl Network {
+    /// Has the node agents mount their FUSE file system in the pods that wait for it. Each lease renewal does the same
+    /// for containers that start later.
+    pub(super) async fn mount_disks(&self, env: &Environment) -> Result<(), InfraError> {
+        let (options, mut watcher) = (&env.options, self.pods.watcher.clone());
+        if options.fuse_nodes.is_empty() {
+            return Ok(());
+        }
+        while !self.supervisors().iter().all(|supervisor| supervisor.is_running()) {
+            watcher.tick().await;
+        }
+        self.disk_agents()?
+            .wait_until_ready(options.agent_requirements, options.start)
+            .await?;
+        for node in &options.fuse_nodes {
+            self.set_disk_faults(node, &[]).await?;
+        }
+        Ok(())
+    }
+
+    fn disk_agents(&self) -> Result<&NodeAgents, InfraError> {
+        self.agents
+            .as_deref()
+            .ok_or_else(|| unsupported("inject disk faults without the node agents"))
+    }
+
     /// Makes the volume read-only again whenever the node's containers are replaced.
     async fn keep_read_only(self: Arc<Self>, node: NodeName) {
         while let Ok(change) = self.wait_for_replacement(&node).await {

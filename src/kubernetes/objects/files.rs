@@ -91,6 +91,7 @@ impl MountedFiles {
                 token_digest: options.token_digest.clone(),
                 state: Path::new(pod::STATE).join(&component.name),
                 started: spec.started,
+                needs_fuse: options.fuse_nodes.contains(&spec.name),
                 lease: options.lease,
                 shapes: initial_link_shapes(spec, component, options),
             };

@@ -138,6 +138,7 @@ pub(crate) fn options(specs: &[NodeSpec]) -> Options {
         voting: vec!["validator-0".into()],
         min_available: Some(1),
         dedicated: BTreeSet::new(),
+        fuse_nodes: BTreeSet::new(),
         reserved_kube_nodes: Vec::new(),
         pinned_to: None,
         arch: None,

@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::clock::ClockSkew;
+use crate::disk::DiskFault;
+use crate::dns::DnsFault;
 use crate::upgrade::Proposal;
 use crate::{Ms, NodeName};
 
@@ -23,6 +26,14 @@ pub enum Disruption {
     },
     /// Fills each target's home volume, or makes it read-only.
     Volume(VolumeCondition),
+    /// Delays or fails operations on each target's home volume.
+    DiskIo(DiskFault),
+    /// Discards the writes to each target's home volume that were not synced. The targets must be down.
+    DiscardWrites,
+    /// Skews the wall clock of the targets' processes.
+    Clock(ClockSkew),
+    /// Replaces the responses to the targets' DNS queries.
+    Dns(DnsFault),
     /// Acts on the cluster nodes that host the targets.
     KubeNode(KubeNodeAction),
     /// Makes devnodes misbehave.
@@ -56,6 +67,10 @@ impl Disruption {
             Self::Volume(VolumeCondition::Fill(_)) => Some("fill"),
             Self::Volume(VolumeCondition::ReadOnly) => Some("read-only"),
             Self::KubeNode(_) => Some("kube-nodes"),
+            Self::Link(_, Impairment::Anomaly { .. }) => Some("packet-anomalies"),
+            Self::DiskIo(_) | Self::DiscardWrites => Some("disk-io"),
+            Self::Clock(_) => Some("clock"),
+            Self::Dns(_) => Some("dns"),
             Self::Process(
                 ProcessAction::Kill
                 | ProcessAction::Stop
@@ -158,14 +173,33 @@ pub enum Impairment {
     },
     /// The rate is limited to this many bits per second, including IP headers; excess packets are dropped.
     Rate(u64),
+    /// Packets are duplicated, corrupted or reordered at random.
+    Anomaly {
+        /// What happens to an affected packet.
+        anomaly: PacketAnomaly,
+        /// The independent probability for each packet, in percent, from 1 to 50.
+        percent: f64,
+    },
+}
+
+crate::keywords! {
+    /// A way in which a network mishandles a packet without dropping it.
+    pub enum PacketAnomaly {
+        /// The packet arrives twice.
+        Duplicate = "duplicated",
+        /// One bit after the IP header is flipped, so that the receiver's checksum test fails.
+        Corrupt = "corrupted",
+        /// The packet is delayed, so that later ones overtake it.
+        Reorder = "reordered",
+    }
 }
 
 impl Impairment {
-    /// Returns whether the impairment drops individual packets, as opposed to cutting or delaying connections.
+    /// Returns whether the impairment acts on individual packets, as opposed to cutting or delaying connections.
     #[must_use]
     pub const fn drops_packets(self) -> bool {
         match self {
-            Self::OneWayCut | Self::Loss { .. } | Self::Rate(_) => true,
+            Self::OneWayCut | Self::Loss { .. } | Self::Rate(_) | Self::Anomaly { .. } => true,
             Self::Cut | Self::Delay { .. } => false,
         }
     }
@@ -175,7 +209,7 @@ impl Impairment {
     pub const fn is_cut(self) -> bool {
         match self {
             Self::Cut | Self::OneWayCut => true,
-            Self::Delay { .. } | Self::Loss { .. } | Self::Rate(_) => false,
+            Self::Delay { .. } | Self::Loss { .. } | Self::Rate(_) | Self::Anomaly { .. } => false,
         }
     }
 }

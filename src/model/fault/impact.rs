@@ -2,7 +2,12 @@
 //! disruption itself.
 
 use super::{Disruption, Impairment, KubeNodeAction, LinkSet, Outage, ProcessAction, Removal, VolumeCondition};
+use crate::clock::SKEW_VERIFY_TIMEOUT;
+use crate::disk::DiskError;
 use crate::{DRAIN_TIMEOUT, Ms, OUTAGE_TIMEOUT, REMOVAL_TIMEOUT, STOP_GRACE, TWIN_SYNC_TIMEOUT};
+
+/// How many disk operations a node is assumed to wait for per consensus message, for its log, signing state and stores.
+const DISK_OPERATIONS_PER_MESSAGE: u64 = 5;
 
 /// The effects of a fault on its targets, including the symptoms that the judge must tolerate. The default is none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,13 +55,15 @@ pub struct Impact {
     /// Whether the judge requires progress from a node then depends on the node's side. After the revert, all nodes
     /// must recover.
     pub partitions: bool,
-    /// The fault drops individual packets: a one-way cut, random loss or a rate limit.
+    /// The fault acts on individual packets, as a one-way cut, random loss or a rate limit does.
     pub drops_packets: bool,
-    /// The longest delay on any link, including jitter.
+    /// The longest delay of a message between two nodes, including jitter and the time to write it to disk.
     pub max_delay: Ms,
 
     /// The targets cannot write to disk, so blocks that they report during the fault may be lost afterwards.
     pub blocks_writes: bool,
+    /// The targets lose the writes that they have not synced. This excuses nothing: a commit must be durable.
+    pub discards_writes: bool,
     /// The fault consumes disk space, so it may explain a full disk.
     pub consumes_disk: bool,
     /// The fault consumes memory, so it may explain an out-of-memory error.
@@ -136,6 +143,22 @@ impl Impact {
                 self.explains_exit |= crate::misbehave::name_in(behavior) == "crash";
                 self.waits_for_height |= behavior.contains('@');
             }
+            Disruption::DiskIo(fault) => {
+                self.explains_rpc_failure = true;
+                self.max_delay = self.max_delay.max(fault.latency * DISK_OPERATIONS_PER_MESSAGE);
+                if let Some((error, _)) = fault.error {
+                    self.block_writes();
+                    self.consumes_disk |= error == DiskError::NoSpace;
+                }
+            }
+            Disruption::DiscardWrites => self.discards_writes = true,
+            // The node may reject every proposal as untimely.
+            Disruption::Clock(_) => {
+                (self.offline, self.may_stay_online) = (true, true);
+                self.injection_time = self.injection_time + SKEW_VERIFY_TIMEOUT;
+            }
+            // The node keeps its connections, but may be unable to open new ones.
+            Disruption::Dns(_) => (self.offline, self.may_stay_online) = (true, true),
             Disruption::Twin { .. } => {
                 self.twins = true;
                 self.duplicates_key = true;

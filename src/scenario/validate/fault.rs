@@ -205,6 +205,7 @@ impl Checker<'_> {
             Impairment::Delay { .. } => "there are no links to delay",
             Impairment::Loss { .. } => "there are no links to drop packets on",
             Impairment::Rate(_) => "there are no links to throttle",
+            Impairment::Anomaly { .. } => "there are no links to change packets on",
         };
         let help = match links {
             LinkSet::OfTargets => "these nodes have no peers; use `pause` or `kill` instead",
@@ -269,7 +270,7 @@ impl Checker<'_> {
     }
 
     /// Returns the ID of an active fault that targets one of these nodes and matches the predicate.
-    fn active_fault_on(&self, nodes: &[NodeName], matches: impl Fn(&Fault) -> bool) -> Option<String> {
+    pub(crate) fn active_fault_on(&self, nodes: &[NodeName], matches: impl Fn(&Fault) -> bool) -> Option<String> {
         let applies = |fault: &&Fault| matches(fault) && nodes.iter().any(|node| fault.targets.nodes().contains(node));
         let mut active = self.timeline.active_faults().map(|tracked| &tracked.fault);
         active.find(applies).map(|fault| fault.id.clone())
@@ -362,11 +363,15 @@ pub(super) const fn needs_supervisor(disruption: &Disruption) -> bool {
         Disruption::Process(ProcessAction::Stop | ProcessAction::Restart | ProcessAction::Upgrade)
         | Disruption::Volume(_)
         | Disruption::Misbehave { .. }
+        | Disruption::DiskIo(_)
+        | Disruption::DiscardWrites
+        | Disruption::Clock(_)
         | Disruption::Twin { .. }
         | Disruption::Halt(_) => true,
         Disruption::Process(ProcessAction::Kill | ProcessAction::Pause | ProcessAction::RemovePod(_))
         | Disruption::Link(..)
         | Disruption::Stress { .. }
+        | Disruption::Dns(_)
         | Disruption::KubeNode(_) => false,
     }
 }
@@ -375,7 +380,12 @@ pub(super) const fn needs_supervisor(disruption: &Disruption) -> bool {
 const fn applies_to_services(disruption: &Disruption) -> bool {
     matches!(
         disruption,
-        Disruption::Process(_) | Disruption::Stress { .. } | Disruption::Volume(_)
+        Disruption::Process(_)
+            | Disruption::Stress { .. }
+            | Disruption::Volume(_)
+            | Disruption::DiskIo(_)
+            | Disruption::DiscardWrites
+            | Disruption::Dns(_)
     )
 }
 
@@ -388,6 +398,13 @@ const fn leader_restriction(disruption: &Disruption) -> Option<(&'static str, &'
         Disruption::Volume(VolumeCondition::Fill(_)) => Some((code::DISK_FILL, reason)),
         Disruption::Volume(VolumeCondition::ReadOnly) => Some((code::DISK_READ_ONLY, reason)),
         Disruption::KubeNode(_) => Some((code::KUBE_NODES, "each target gets its own cluster node before the run")),
-        Disruption::Process(_) | Disruption::Link(..) | Disruption::Misbehave { .. } | Disruption::Halt(_) => None,
+        Disruption::Process(_)
+        | Disruption::Link(..)
+        | Disruption::Misbehave { .. }
+        | Disruption::DiskIo(_)
+        | Disruption::DiscardWrites
+        | Disruption::Clock(_)
+        | Disruption::Dns(_)
+        | Disruption::Halt(_) => None,
     }
 }

@@ -86,7 +86,7 @@ impl Checker<'_> {
     }
 
     /// Checks that a value is within an inclusive range.
-    pub(super) fn in_range<T: Copy + PartialOrd + std::fmt::Display>(
+    pub(crate) fn in_range<T: Copy + PartialOrd + std::fmt::Display>(
         &mut self,
         given: &At<T>,
         name: &str,

@@ -53,6 +53,7 @@ fn options(dir: &tempfile::TempDir) -> KubernetesOptions {
         voting: Vec::new(),
         min_available: None,
         dedicated: std::collections::BTreeSet::new(),
+        fuse_nodes: [].into(),
         outages: false,
         agent_requirements: trialnet_model::AgentRequirements::default(),
     }

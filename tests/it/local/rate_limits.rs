@@ -47,6 +47,7 @@ async fn a_rate_limit_throttles_one_direction_until_reverted() {
         to: name(to),
         loss: 0.0,
         rate: Some(RATE),
+        anomalies: [].into(),
     };
     // The limit applies regardless of which node dialed.
     let limits = [rate_limit(0, 1), rate_limit(2, 1)];

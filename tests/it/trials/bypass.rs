@@ -90,6 +90,6 @@ fn is_proxied(plan: &Plan, fault: &Fault, a: &str, b: &str) -> bool {
     on_link.any(|(_, impairment)| match impairment {
         Impairment::Cut | Impairment::Delay { .. } => true,
         Impairment::Rate(_) => plan.backend == BackendKind::Local,
-        Impairment::OneWayCut | Impairment::Loss { .. } => false,
+        Impairment::OneWayCut | Impairment::Anomaly { .. } | Impairment::Loss { .. } => false,
     })
 }

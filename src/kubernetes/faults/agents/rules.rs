@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use itertools::Itertools as _;
-use trialnet_agent::node_agent::protocol::{CpuStressor, DelayRule, EgressLimit, LossRule, Rules};
+use trialnet_agent::node_agent::protocol::{
+    AnomalyRule, CpuStressor, DelayRule, DiskRule, EgressLimit, LossRule, Rules,
+};
+use trialnet_model::dns::DnsFault;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkShape, PacketShape};
-use trialnet_model::{NodeName, Stress};
+use trialnet_model::{NodeName, PacketAnomaly, Stress};
 
 use crate::api::watch::{self, NamespaceView};
 
@@ -42,6 +45,8 @@ pub(crate) struct DesiredState {
     pub(crate) packets: Vec<PacketShape>,
     /// The links whose packets the node agents delay, in both directions.
     pub(crate) delayed: Vec<LinkShape>,
+    pub(super) dns: BTreeMap<NodeName, DnsFault>,
+    pub(super) disks: BTreeMap<NodeName, DiskRule>,
     /// The containers that were running when each node was paused. Containers that start later are not paused.
     pub(super) paused: BTreeMap<NodeName, Target>,
     /// The CPU stress of each node, as (IDs of the containers that were running at injection, stressors by fault ID).
@@ -50,7 +55,12 @@ pub(crate) struct DesiredState {
 
 impl DesiredState {
     pub(super) fn is_empty(&self) -> bool {
-        self.packets.is_empty() && self.delayed.is_empty() && self.paused.is_empty() && self.stressors.is_empty()
+        self.packets.is_empty()
+            && self.delayed.is_empty()
+            && self.paused.is_empty()
+            && self.stressors.is_empty()
+            && self.dns.is_empty()
+            && self.disks.is_empty()
     }
 
     /// Converts the desired faults into node agent rules for the pods in `view`, by pod UID.
@@ -61,6 +71,11 @@ impl DesiredState {
     ) -> Result<BTreeMap<String, PlacedRules>, InfraError> {
         let mut rules = packet_rules(view, services, &self.packets)?;
         add_delays(view, services, &self.delayed, &mut rules)?;
+        for node in self.dns.keys().chain(self.disks.keys()) {
+            if let Some(rules) = rules_of(&mut rules, view, node) {
+                (rules.dns, rules.disk) = (self.dns.get(node).cloned(), self.disks.get(node).cloned());
+            }
+        }
         for (node, target) in &self.paused {
             let same = view.pod_of(node).is_some_and(|pod| pod.uid == target.pod);
             if let Some(rules) = rules_of(&mut rules, view, node).filter(|_| same) {
@@ -85,10 +100,26 @@ fn packet_rules(
     shapes: &[PacketShape],
 ) -> Result<BTreeMap<String, PlacedRules>, InfraError> {
     let mut rules: BTreeMap<String, PlacedRules> = BTreeMap::new();
-    for PacketShape { from, to, loss, rate } in shapes {
+    for PacketShape {
+        from,
+        to,
+        loss,
+        rate,
+        anomalies,
+    } in shapes
+    {
         // The rules require both pods to have their own network namespace.
         let senders = addresses(view, services, from)?;
         let receivers = addresses(view, services, to)?;
+        for (&anomaly, &share) in anomalies {
+            let (node, peer) = match anomaly {
+                PacketAnomaly::Duplicate => (from, receivers.clone()),
+                PacketAnomaly::Corrupt | PacketAnomaly::Reorder => (to, senders.clone()),
+            };
+            if let Some(rules) = rules_of(&mut rules, view, node).filter(|_| !peer.is_empty()) {
+                rules.anomalies.push(AnomalyRule { anomaly, peer, share });
+            }
+        }
         if *loss > 0.0
             && let Some(rules) = rules_of(&mut rules, view, to).filter(|_| !senders.is_empty())
         {
@@ -262,6 +293,7 @@ mod tests {
 
     fn shape(from: &str, to: &str, loss: f64) -> PacketShape {
         PacketShape {
+            anomalies: [].into(),
             from: from.to_owned(),
             to: to.to_owned(),
             loss,

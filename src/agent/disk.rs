@@ -1,0 +1,129 @@
+//! A FUSE file system that is mounted over a node's home, to delay and fail its I/O and to simulate a power loss (Linux).
+//!
+//! Every operation is passed on to the directory below the mount, so all other processes see the node's files as usual.
+//! The mount exists only in the node's mount namespace, and disappears with the last process there. It is served by a
+//! [`server`] process on the local backend, and by the node agent on Kubernetes.
+
+mod filesystem;
+mod journal;
+pub mod probe;
+pub mod server;
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use nix::mount::MsFlags;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::statfs::{FUSE_SUPER_MAGIC, statfs};
+use nix::unistd::{getgid, getuid};
+use trialnet_model::Ms;
+use trialnet_model::disk::{DiskError, DiskFault, DiskOperation, combined_effect};
+use trialnet_model::sync::lock;
+
+use self::filesystem::Passthrough;
+use self::journal::Journal;
+
+/// The type of the file system in the mount table.
+pub(crate) const FILESYSTEM_TYPE: &str = "fuse.trialnet";
+
+/// How many operations one mount serves, and can delay, at the same time.
+const THREADS: usize = 16;
+
+/// The faults and the unsynced writes of one volume, which all its mounts share.
+#[derive(Default)]
+pub(crate) struct Disk {
+    /// The active faults, and when their lease expires.
+    faults: Mutex<Option<(Vec<DiskFault>, Instant)>>,
+    journal: Mutex<Journal>,
+}
+
+impl Disk {
+    /// Replaces the faults. They end after `lease`, unless they are set again.
+    pub(crate) fn set_faults(&self, faults: Vec<DiskFault>, lease: Ms) {
+        *lock(&self.faults) = Some((faults, Instant::now() + lease.duration()));
+    }
+
+    /// Returns every file to the content that it had at its last sync.
+    pub(crate) fn discard_writes(&self) -> io::Result<()> {
+        lock(&self.journal).roll_back()
+    }
+
+    /// Waits and fails as the active faults require for one operation.
+    fn inject(&self, operation: DiskOperation) -> io::Result<()> {
+        let (latency, errors) = match &*lock(&self.faults) {
+            Some((faults, until)) if Instant::now() < *until => combined_effect(faults, operation),
+            _ => return Ok(()),
+        };
+        std::thread::sleep(latency.duration());
+        match errors
+            .into_iter()
+            .find(|(_, percent)| rand::random_range(0..100) < *percent)
+        {
+            Some((DiskError::Io, _)) => Err(nix::Error::EIO.into()),
+            Some((DiskError::NoSpace, _)) => Err(nix::Error::ENOSPC.into()),
+            None => Ok(()),
+        }
+    }
+}
+
+/// A mount that is not served yet.
+pub(crate) struct Mount {
+    device: File,
+    /// The directory that the mount hides.
+    below: File,
+}
+
+impl Mount {
+    /// Mounts over the directory `path` in this thread's mount namespace. `device` comes from [`open_device`].
+    pub(crate) fn new(device: File, path: &Path) -> io::Result<Self> {
+        let below = fs_err::File::open(path)?.into_file();
+        let (fd, user, group) = (device.as_raw_fd(), getuid(), getgid());
+        let mut options = format!("fd={fd},rootmode=40000,user_id={user},group_id={group},default_permissions");
+        // Without root, the mount is in a user namespace, and `allow_other` would lock out the probes outside it.
+        if user.is_root() {
+            options.push_str(",allow_other");
+        }
+        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+        nix::mount::mount(
+            Some("trialnet"),
+            path,
+            Some(FILESYSTEM_TYPE),
+            flags,
+            Some(options.as_str()),
+        )?;
+        Ok(Self { device, below })
+    }
+
+    /// Serves the mount on new threads until it disappears. The operations of the thread with the ID `exempt` have no
+    /// faults, and its writes count as synced.
+    pub(crate) fn serve(self, disk: Arc<Disk>, exempt: Option<u32>) -> io::Result<()> {
+        // The file system keeps a descriptor for each file that the kernel has cached.
+        let (_, limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
+        setrlimit(Resource::RLIMIT_NOFILE, limit, limit)?;
+        // The kernel has already applied the node's umask.
+        nix::sys::stat::umask(nix::sys::stat::Mode::empty());
+        let mut config = fuser::Config::default();
+        config.n_threads = Some(THREADS);
+        let filesystem = Passthrough::new(self.below, disk, exempt);
+        let session = fuser::Session::from_fd(filesystem, self.device.into(), fuser::SessionACL::All, config)?;
+        std::thread::Builder::new().spawn(move || session.run()).map(drop)
+    }
+}
+
+/// Opens a new connection to the kernel's FUSE driver.
+pub(crate) fn open_device() -> io::Result<File> {
+    Ok(fs_err::OpenOptions::new()
+        .read(true)
+        .write(true)
+        .open("/dev/fuse")?
+        .into_file())
+}
+
+/// Returns whether `path` is on a FUSE file system whose server responds.
+pub(crate) fn is_mounted(path: &Path) -> bool {
+    statfs(path).is_ok_and(|filesystem| filesystem.filesystem_type() == FUSE_SUPER_MAGIC)
+}

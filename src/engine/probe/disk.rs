@@ -1,0 +1,79 @@
+//! Probes of a node's disk I/O. They use files in the node's home, through the same mount as the node.
+
+use trialnet_model::Ms;
+use trialnet_model::disk::{DiskFault, SYNCED_MARKER, UNSYNCED_MARKER, combined_effect};
+use trialnet_model::evidence::Evidence;
+
+use super::{ProbeFailure, Probed, Prober};
+
+/// How many failures must be expected for their absence to be conclusive. Chance explains it once in e¹⁰ attempts.
+const EXPECTED_FAILURES: u32 = 10;
+
+impl Prober {
+    /// Checks that each operation of `fault` is delayed, or fails at times.
+    pub(crate) async fn check_disk_fault(&self, node: &str, fault: &DiskFault) -> Probed {
+        let mut all = Vec::new();
+        for &operation in &fault.operations {
+            let sample = self.ops.disks()?.probe_disk(node, operation).await?;
+            let is_too_fast = sample.fastest < fault.latency;
+            let missing_error = fault.error.filter(|_| sample.failures == 0);
+            let missing_failures = missing_error.map(|(_, percent)| sample.attempts * u32::from(percent) / 100);
+            let evidence = Evidence::DiskIo {
+                node: node.to_owned(),
+                operation,
+                sample,
+            };
+            if is_too_fast || missing_failures >= Some(EXPECTED_FAILURES) {
+                return Err(ProbeFailure::mismatch(evidence.to_string()));
+            } else if missing_failures.is_some() {
+                return Err(ProbeFailure::inconclusive(evidence.to_string()));
+            }
+            all.push(evidence);
+        }
+        Ok(all)
+    }
+
+    /// Checks that the operations of the reverted `fault` have only the delays and errors of the `others`.
+    pub(crate) async fn check_disk_healed(&self, node: &str, fault: &DiskFault, others: &[DiskFault]) -> Probed {
+        let mut all = Vec::new();
+        for &operation in &fault.operations {
+            let sample = self.ops.disks()?.probe_disk(node, operation).await?;
+            let (latency, errors) = combined_effect(others, operation);
+            let is_slow = fault.latency > Ms(0) && sample.fastest >= latency + fault.latency;
+            let error = (errors.is_empty() && sample.failures > 0).then(|| format!(": {}", sample.error));
+            let evidence = Evidence::DiskIo {
+                node: node.to_owned(),
+                operation,
+                sample,
+            };
+            if is_slow || error.is_some() {
+                return Err(ProbeFailure::mismatch(format!(
+                    "{evidence}{}",
+                    error.unwrap_or_default()
+                )));
+            }
+            all.push(evidence);
+        }
+        Ok(all)
+    }
+
+    /// Checks that a power loss has emptied the marker file that was not synced, and has spared the other.
+    pub(crate) async fn check_markers(&self, node: &str) -> Probed {
+        for (marker, must_survive) in [(SYNCED_MARKER, true), (UNSYNCED_MARKER, false)] {
+            let size = self
+                .ops
+                .volumes()?
+                .digests(node, marker)
+                .await?
+                .first()
+                .map(|file| file.size);
+            if size.map(|size| size > 0) != Some(must_survive) {
+                let state = size.map_or("is missing".to_owned(), |size| format!("has {size} bytes"));
+                return Err(ProbeFailure::certain(format!(
+                    "the test file {marker} of {node} {state}"
+                )));
+            }
+        }
+        Ok(vec![Evidence::DiscardedWrites { node: node.to_owned() }])
+    }
+}

@@ -1,0 +1,63 @@
+//! Faults on the disk I/O of a running node, and the results of probing them.
+
+use serde::{Deserialize, Serialize};
+
+use crate::Ms;
+
+/// The file in a node's home that a probe writes and syncs before a power loss. It must keep its content.
+pub const SYNCED_MARKER: &str = ".trialnet-marker-synced";
+
+/// The file in a node's home that a probe writes without a sync before a power loss. It must lose its content.
+pub const UNSYNCED_MARKER: &str = ".trialnet-marker-unsynced";
+
+crate::keywords! {
+    /// An operation on a file that a fault can delay or fail.
+    pub enum DiskOperation {
+        /// A read of data that is not in the page cache.
+        Read = "read",
+        /// A write.
+        Write = "write",
+        /// `fsync` or `fdatasync`.
+        Sync = "sync",
+    }
+
+    /// The error with which a disk operation fails.
+    pub enum DiskError {
+        /// Input/output error.
+        Io = "EIO",
+        /// No space left on device.
+        NoSpace = "ENOSPC",
+    }
+}
+
+/// What one fault does to the operations on a node's home volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskFault {
+    /// The affected operations.
+    pub operations: Vec<DiskOperation>,
+    /// The time that each operation waits.
+    pub latency: Ms,
+    /// The error, and the percentage of operations that fail with it; `None` if none fail.
+    pub error: Option<(DiskError, u8)>,
+}
+
+/// Returns the total latency that `faults` add to an operation, and each error with its percentage.
+#[must_use]
+pub fn combined_effect(faults: &[DiskFault], operation: DiskOperation) -> (Ms, Vec<(DiskError, u8)>) {
+    let matching = faults.iter().filter(|fault| fault.operations.contains(&operation));
+    let latency = matching.clone().fold(Ms(0), |sum, fault| sum + fault.latency);
+    (latency, matching.filter_map(|fault| fault.error).collect())
+}
+
+/// The result of repeating one operation on a test file in a node's home.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskSample {
+    /// How many operations were made.
+    pub attempts: u32,
+    /// How many of them failed.
+    pub failures: u32,
+    /// The last error; empty if there was none.
+    pub error: String,
+    /// The duration of the fastest operation.
+    pub fastest: Ms,
+}

@@ -1,0 +1,62 @@
+//! The `clock_skew` fault.
+
+use trialnet_model::clock::{ClockSkew, format_offset};
+
+use super::prelude::*;
+
+/// The range of an offset's magnitude: from what a probe can measure, to ten years.
+const OFFSETS: std::ops::RangeInclusive<Ms> = Ms(200)..=Ms::secs(10 * 365 * 86_400);
+
+tables! {
+    /// Sets the wall clock of nodes ahead or back, or makes it drift. The revert steps the clock to the true time.
+    /// Requires Linux on x86-64.
+    Skew "`clock_skew`" {
+        /// How far the clock is ahead, such as "1m", or behind, such as "-1m". At least 200ms.
+        offset: String,
+        /// How much faster the clock runs, in percent: from 1 to 50, or from -1 to -50 for a slow clock.
+        drift: f64,
+    }
+}
+
+inventory::submit!(FaultType {
+    shared_keys: &["nodes", "pick", "for", "every", "times"],
+    examples: &[r#"offset = "1m", nodes = ["validator-0"], for = "10s""#],
+    sessions: Sessions::None,
+    ..FaultType::new::<Skew>()
+});
+
+impl FaultTable for Skew {
+    fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered> {
+        if !step.has("offset") && !step.has("drift") {
+            let (message, help) = ("`clock_skew` requires `offset` or `drift`", "write `offset = \"1m\"`");
+            return check.reject(code::MISSING_KEY, step.span(), message, "no skew", help);
+        }
+        let (mut skew, mut parts) = (ClockSkew::default(), Vec::new());
+        if let Some(offset) = &self.offset {
+            skew.offset_ms = parse_offset(offset).or_else(|| {
+                let message = format!("`offset` must be a duration between 200ms and ten years, found \"{offset}\"");
+                let help = "write \"1m\" for a clock that is ahead, or \"-1m\" for one that is behind";
+                check.reject(code::OUT_OF_RANGE, &offset.at, message, "invalid offset", help)
+            })?;
+            parts.push(format_offset(skew.offset_ms));
+        }
+        if let Some(drift) = &self.drift {
+            if !(1.0..=50.0).contains(&drift.abs()) {
+                let message = format!("`drift` must be between 1 and 50, or between -1 and -50, found {drift}");
+                let help = "a slower drift cannot be measured; use `offset` for its result";
+                return check.reject(code::OUT_OF_RANGE, &drift.at, message, "out of range", help);
+            }
+            skew.drift_ppm = (drift.value * 10_000.0).round() as i64;
+            parts.push(format!("a drift of {:+} %", drift.value));
+        }
+        let description = format!("skew the clock of {{targets}} by {}", parts.join(" and "));
+        Some(Lowered::new(Disruption::Clock(skew), description))
+    }
+}
+
+/// Parses a duration with an optional sign into milliseconds.
+fn parse_offset(text: &str) -> Option<i64> {
+    let magnitude = Ms::from(duration::parse(text.strip_prefix(['+', '-']).unwrap_or(text)).ok()?);
+    let sign = if text.starts_with('-') { -1 } else { 1 };
+    OFFSETS.contains(&magnitude).then(|| sign * magnitude.0.cast_signed())
+}
