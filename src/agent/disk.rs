@@ -127,3 +127,26 @@ pub(crate) fn open_device() -> io::Result<File> {
 pub(crate) fn is_mounted(path: &Path) -> bool {
     statfs(path).is_ok_and(|filesystem| filesystem.filesystem_type() == FUSE_SUPER_MAGIC)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fault_applies_to_its_operations_until_its_lease_expires() {
+        let disk = Disk::default();
+        let fault = DiskFault {
+            operations: vec![DiskOperation::Write],
+            latency: Ms(0),
+            error: Some((DiskError::NoSpace, 100)),
+        };
+        disk.set_faults(vec![fault.clone()], Ms::secs(3600));
+        assert_eq!(
+            disk.inject(DiskOperation::Write).unwrap_err().kind(),
+            io::ErrorKind::StorageFull
+        );
+        disk.inject(DiskOperation::Sync).unwrap();
+        disk.set_faults(vec![fault], Ms(0));
+        disk.inject(DiskOperation::Write).unwrap();
+    }
+}

@@ -115,7 +115,19 @@ impl Judge {
             !self.is_rpc_excused(i) && !conflict.groups.iter().any(|group| group.members.contains(i))
         };
         let all_reported = |conflict: &Conflict| !(0..self.chain_nodes().len()).any(|i| is_missing(i, conflict));
-        let is_due = |conflict: &Conflict| self.now > conflict_deadline(conflict) || all_reported(conflict);
+        // A status response has only the hash, and the header follows. The finding ends the run.
+        let lacks_header = |conflict: &Conflict| conflict.groups.iter().any(|group| group.header.is_none());
+        let mut forks = self
+            .agreement
+            .blocks
+            .conflicts
+            .values()
+            .filter(|conflict| conflict.is_between_nodes());
+        let awaits_header = forks
+            .next()
+            .is_some_and(|first| lacks_header(first) && self.now <= first.since + CONFLICT_WAIT);
+        let is_due =
+            |conflict: &Conflict| self.now > conflict_deadline(conflict) || all_reported(conflict) && !awaits_header;
         // A second report of the previous height shows whether that height is the wrong one.
         let is_decided = |link: &ParentMismatch| {
             self.now > link.since + CONFLICT_WAIT || self.agreement.blocks.reporter_count(link.height - 1) >= 2

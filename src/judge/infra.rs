@@ -20,7 +20,7 @@ const CONSEQUENCES: [&str; 4] = [
 const DELETIONS: [InfraCode; 3] = [InfraCode::PodDeleted, InfraCode::PodEvicted, InfraCode::NamespaceGone];
 
 /// The errors that mean that trialnet has lost control of the nodes, so that liveness can no longer be judged.
-const INFRA_LOST_CODES: [InfraCode; 2] = [InfraCode::SupervisorExited, InfraCode::LeaseLost];
+const INFRA_LOST_CODES: [InfraCode; 3] = [InfraCode::DiskLost, InfraCode::SupervisorExited, InfraCode::LeaseLost];
 
 impl Judge {
     /// Processes the record of an infrastructure error.
@@ -29,7 +29,8 @@ impl Judge {
         if self.run.closed.is_none() {
             self.track_infra_exhaustion(error);
         }
-        if self.accepts_deletion(code) {
+        // The teardown removes the node agents and the pods at the same time.
+        if self.accepts_deletion(code) || code == InfraCode::DiskLost && self.run.closed.is_some() {
             return;
         }
         self.run.deleted_externally |= self.ends_with_deletion(code);

@@ -8,6 +8,7 @@ mod conflicts;
 mod cuts;
 mod deadlines;
 mod decisions;
+mod disks;
 mod evidence;
 mod exhaustion;
 mod expectations;
@@ -22,6 +23,7 @@ mod readings;
 mod rollouts;
 mod services;
 mod topology;
+mod twins;
 mod upgrades;
 
 use std::collections::BTreeMap;

@@ -50,7 +50,10 @@ impl Local {
         // An absolute symbolic link would lead out of `/proc/PID/root`.
         let home = node.home.canonicalize()?;
         let (records, name) = (self.shared.records.clone(), node.name.clone());
-        let on_exit = move |error: InfraError| drop(records.send(error.on_node(name).into()));
+        let on_exit = move |error: InfraError| {
+            let lost = InfraError::new(InfraCode::DiskLost, error.to_string());
+            drop(records.send(lost.on_node(name).into()));
+        };
         let mut command = Command::new(&self.shared.options.exe);
         command.arg(SUBCOMMAND).arg(&home);
         let helper = Helper::spawn::<()>("disk server", &mut command, drop, on_exit)?;

@@ -137,7 +137,7 @@ fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
             let nodes = count(view.responding_nodes(), "node");
             format!("{}: {nodes} up after {}", paint::good("ready"), format_seconds(at.0))
         }
-        Record::Node { node, event } => describe_node_event(node, event)?,
+        Record::Node { node, event } => describe_node_event(view, node, event)?,
         Record::Step { step, state } => describe_step(view, *step, state, at),
         Record::Fault {
             id,
@@ -188,6 +188,7 @@ fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
             let label = paint::warn("interrupted");
             format!("{label} by {signal}: reverting faults and cleaning up; a second signal kills the nodes")
         }
+        Record::Tombstoned { validator, slashed } => format!("{validator} is tombstoned, and slashed by {slashed}"),
         Record::Stopped { network } => format!("{} because the network {network} failed", paint::warn("stopped")),
         Record::Observer { connected, detail } if *connected => format!("observing from inside the cluster; {detail}"),
         Record::Observer { detail, .. } => {
@@ -199,7 +200,7 @@ fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
     })
 }
 
-fn describe_node_event(node: &str, event: &NodeEvent) -> Option<String> {
+fn describe_node_event(view: &View, node: &str, event: &NodeEvent) -> Option<String> {
     Some(match event {
         NodeEvent::Started { pid, generation, .. } if *generation > 1 => match pid {
             0 => format!("{node} restarted (generation {generation})"),
@@ -219,10 +220,10 @@ fn describe_node_event(node: &str, event: &NodeEvent) -> Option<String> {
             };
             let output = output.iter().map(|line| format!("\n  | {}", ellipsize(line, width)));
             let (label, status) = (paint::bad("exit:"), describe_exit(*code, *signal));
-            format!(
-                "{label} {node} exited unexpectedly {status}{}",
-                output.collect::<String>()
-            )
+            let how = view
+                .disk_fault_of(node)
+                .map_or("unexpectedly".to_owned(), |id| format!("under the disk fault {id},"));
+            format!("{label} {node} exited {how} {status}{}", output.collect::<String>())
         }
         NodeEvent::Wiped => format!("{node}: data wiped, as planned"),
         NodeEvent::Damaged { file, offsets, .. } => {

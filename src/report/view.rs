@@ -129,6 +129,17 @@ impl View {
         }
     }
 
+    /// Returns the ID of an active fault that keeps `node` from writing to its disk, and so may make it exit.
+    pub(crate) fn disk_fault_of(&self, node: &str) -> Option<&String> {
+        let on_node = self
+            .faults
+            .iter()
+            .filter(|(_, fault)| fault.targets.iter().any(|target| target == node));
+        on_node
+            .map(|(id, _)| id)
+            .find(|id| self.plan.fault(id).is_some_and(|fault| fault.impact().blocks_writes))
+    }
+
     fn apply_fault(&mut self, id: &str, state: FaultState, targets: &[NodeName]) {
         let note = match state {
             FaultState::AlreadyEnded | FaultState::Skipped | FaultState::Dropped => return,

@@ -286,6 +286,28 @@ fn a_partition_without_effect_is_detected() {
 }
 
 #[test]
+#[ignore = "starts node processes, and needs FUSE"]
+fn disk_and_clock_faults_without_effect_are_detected() {
+    for (fault, tamper, observed) in [
+        (
+            "power_loss = {",
+            "disk-nothing",
+            "marker-unsynced of validator-3 has 8 bytes",
+        ),
+        ("disk_errors = {", "disk-nothing", "reads on validator-3 failed"),
+        ("disk_delay = { latency = \"1s\",", "disk-nothing", "the fastest took"),
+        ("clock_skew = { offset = \"-1m\",", "skew-nothing", "(-1m requested)"),
+    ] {
+        let network = CUT.split("[[steps]]").next().unwrap();
+        let result = run(
+            &format!("{network}[[steps]]\n{fault} nodes = [\"validator-3\"] }}"),
+            tamper,
+        );
+        result.assert_finding(96, INFRASTRUCTURE, NO_EFFECT, Some("validator-3"), observed);
+    }
+}
+
+#[test]
 #[ignore = "starts node processes"]
 fn a_rate_limit_without_effect_is_detected() {
     let result = run(BANDWIDTH, "cut-nothing");

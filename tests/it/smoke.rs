@@ -4,7 +4,7 @@
 
 use std::fs;
 
-use trialnet_model::verdict::Verdict;
+use trialnet_model::verdict::{Report, Verdict};
 
 use crate::killed::find_processes;
 use crate::support::{self, assert_verdict, require_binary, with_hang_guards};
@@ -12,6 +12,12 @@ use crate::support::{self, assert_verdict, require_binary, with_hang_guards};
 /// Runs a scenario that must pass and leave no process behind.
 #[track_caller]
 fn assert_passes(scenario: &str) {
+    run_to_verdict(scenario, Verdict::Passed);
+}
+
+/// Runs a scenario that must end with `verdict` and leave no process behind.
+#[track_caller]
+fn run_to_verdict(scenario: &str, verdict: Verdict) -> Report {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("scenario.toml"), with_hang_guards(scenario)).unwrap();
     let mut command = support::trialnet(dir.path());
@@ -24,9 +30,11 @@ fn assert_passes(scenario: &str) {
         .unwrap();
     let text = String::from_utf8_lossy(&output.stderr) + String::from_utf8_lossy(&output.stdout);
     let report = fs::read(dir.path().join("run/verdict.json")).unwrap_or_else(|_| panic!("no verdict:\n{text}"));
-    assert_verdict(&serde_json::from_slice(&report).unwrap(), Verdict::Passed, &text);
-    assert!(output.status.success(), "{text}");
+    let report = serde_json::from_slice(&report).unwrap();
+    assert_verdict(&report, verdict, &text);
+    assert_eq!(output.status.success(), verdict == Verdict::Passed, "{text}");
     assert_eq!(find_processes(dir.path()), [""; 0]);
+    serde_json::from_value(report).unwrap()
 }
 
 #[test]
@@ -63,4 +71,28 @@ fn a_cosmos_sdk_chain_is_upgraded_through_governance() {
 fn a_custom_chain_halts_while_it_is_paused() {
     require_binary("geth-1.13.15");
     assert_passes(include_str!("../../scenarios/own-chain/geth-dev.toml"));
+}
+
+#[test]
+#[ignore = "needs chain binaries"]
+fn one_twin_does_not_fork_cometbft_and_leaves_evidence() {
+    require_binary("cometbft-0.38.17");
+    assert_passes(include_str!("../../scenarios/cometbft/twin.toml"));
+}
+
+#[test]
+#[ignore = "needs chain binaries"]
+fn two_twins_fork_cometbft() {
+    require_binary("cometbft-0.38.17");
+    let scenario = include_str!("../../scenarios/expected-failures/cometbft-twins-fork.toml");
+    let report = run_to_verdict(scenario, Verdict::SafetyViolated);
+    let fork = report
+        .findings
+        .iter()
+        .find(|finding| finding.code == "safety/fork")
+        .unwrap();
+    assert!(
+        fork.expected.contains(", parent ") && fork.observed.contains(", parent "),
+        "{fork:?}"
+    );
 }

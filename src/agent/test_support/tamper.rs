@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 /// The environment variable that selects the malfunction: `cut-nothing` (no link, packet or mount fault is injected),
-/// `heal-nothing` (link faults are not reverted), `pause-nothing` or `resume-nothing`.
+/// `heal-nothing` (link faults are not reverted), `pause-nothing`, `resume-nothing`, `skew-nothing` or `disk-nothing`.
 pub const VARIABLE: &str = "TRIALNET_TAMPER";
 
 /// Serializes `request` to JSON. If the environment variable [`VARIABLE`] disables this kind of request, returns a
@@ -19,6 +19,8 @@ pub(crate) fn rewrite(request: &impl Serialize) -> Value {
         "heal-nothing" if request["SetLinks"] == json!({ "shapes": [], "rates": [] }) => json!("Renew"),
         "pause-nothing" if request["Node"]["request"] == "Pause" => json!("Renew"),
         "resume-nothing" if request["Node"]["request"] == "Resume" => json!("Renew"),
+        "skew-nothing" if request["Node"]["request"].get("SkewClock").is_some() => json!("Renew"),
+        "disk-nothing" if has("SetFaults") || request == "DiscardWrites" => json!({ "SetFaults": [[], 1] }),
         _ => request,
     }
 }

@@ -379,6 +379,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_anomaly_must_be_observed_at_about_its_share() {
+        let is_confirmed = |requested, affected| {
+            let anomalies = [(PacketAnomaly::Reorder, affected)].into();
+            let evidence = PacketEvidence {
+                from: "a".into(),
+                to: "b".into(),
+                sent: 1000,
+                received: 1000,
+                anomalies,
+                took: Ms(800),
+                counted: Ms(800),
+            };
+            check_anomaly(PacketAnomaly::Reorder, requested, &evidence).is_ok()
+        };
+        assert!(is_confirmed(0.1, 90) && is_confirmed(0.0, 1));
+        assert!(!is_confirmed(0.1, 0) && !is_confirmed(0.1, 300) && !is_confirmed(0.0, 10));
+    }
+
+    #[test]
     fn old_and_new_rules_are_allowed_during_an_update() {
         let shape = |loss| PacketShape {
             from: "a".to_owned(),

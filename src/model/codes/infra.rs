@@ -41,6 +41,10 @@ infra_codes! {
     SupervisorExited = "infra/supervisor-exited", "the local supervisor died",
         "The local supervisor is the helper process that owns all node processes, so they all terminate when it dies. \
          Look for an OOM kill or a stray signal.";
+    DiskLost = "infra/disk-lost", "the FUSE file system of a node has stopped",
+        "A node that gets disk faults reaches its home directory through a file system that a local disk server or \
+         the node agent serves. That process has exited, so the node's file operations fail. Look for an OOM kill, a \
+         stray signal, or a deleted pod in the namespace trialnet-system.";
     StartTimeout = "infra/start-timeout", "the network was not ready in time",
         "Within `timeouts.start`, the quorum did not commit a first block, or a node returned no valid response. The \
          finding states which, and quotes any invalid response. Check the node's log.";

@@ -250,3 +250,92 @@ impl Checker<'_> {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use trialnet_model::{LinkSet, Plan};
+
+    use crate::validate::tests::options;
+    use crate::{Options, load_text};
+
+    fn plan(validators: usize, seed: u64, rest: &str) -> Plan {
+        let text = format!(
+            "format = 2\nname = \"test\"\nnetwork.chain = \"cometbft\"\n\
+             network.groups.v = {{ role = \"validator\", count = {validators} }}\n{rest}"
+        );
+        load_text(
+            "test.toml",
+            &text,
+            &Options {
+                seed: Some(seed),
+                ..options()
+            },
+        )
+        .unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    fn twin(keys: &str) -> String {
+        format!("[[steps]]\ntwin = {{ {keys}, unsafe_double_sign = true }}\n")
+    }
+
+    #[test]
+    fn the_quorum_analysis_states_whether_safety_must_hold() {
+        let reason = |validators, keys| plan(validators, 1, &twin(keys)).quorum.remove(0).reason;
+        assert!(reason(4, "nodes = ['v-0']").contains("safety must hold: Byzantine power 10 of 40"));
+        assert!(reason(4, "pick = '2'").contains("safety is not guaranteed: Byzantine power 20 of 40"));
+        assert!(reason(3, "nodes = ['v-0']").contains("safety is not guaranteed"));
+    }
+
+    #[test]
+    fn a_twin_has_the_peers_of_its_validator_unless_it_lists_its_own() {
+        let dialed = |keys| {
+            let plan = plan(4, 1, &twin(keys));
+            plan.node_names(
+                plan.network
+                    .links
+                    .iter()
+                    .filter(|(from, _)| *from == 4)
+                    .map(|(_, to)| to),
+            )
+        };
+        assert_eq!(dialed("nodes = ['v-0', 'v-1']"), ["v-1", "v-2", "v-3", "v-1-twin"]);
+        assert_eq!(dialed("nodes = ['v-0'], peers = ['v-3']"), ["v-3"]);
+    }
+
+    #[test]
+    fn an_unlisted_twin_is_on_the_side_of_its_validator() {
+        let plan = plan(
+            4,
+            1,
+            &(twin("nodes = ['v-0']") + "[[steps]]\npartition.sides = [['!v-0'], ['v-0']]"),
+        );
+        let (links, _) = plan
+            .every_fault()
+            .flat_map(|fault| fault.link_impairments())
+            .next()
+            .unwrap();
+        assert_eq!(
+            *links,
+            LinkSet::Between(vec![plan.node_names(&[1, 2, 3]), plan.node_names(&[0, 4])])
+        );
+    }
+
+    #[test]
+    fn generated_twins_stay_below_a_third_and_opposite_their_validators() {
+        let chaos = "[chaos]\nduration = '20s'\nevery = '500ms'\nkinds = { twin = 1, partition = 1 }\n\
+                     unsafe_double_sign = true\n[[steps]]\nwait = '1s'";
+        for validators in 4..=10 {
+            let plan = plan(validators, validators as u64, chaos);
+            assert_eq!(plan.twins().count(), (validators - 1) / 3);
+            let started: Vec<_> = plan.every_fault().flat_map(|fault| fault.twins()).collect();
+            assert!(!started.is_empty() && started.iter().all(|twin| plan.node_index(twin).is_some()));
+            for (links, _) in plan.every_fault().flat_map(|fault| fault.link_impairments()) {
+                let name = |node: usize| &plan.network.nodes[node].name;
+                assert!(
+                    plan.twins()
+                        .all(|(twin, validator)| links.contains(&[], name(twin), name(validator)))
+                );
+            }
+        }
+    }
+}

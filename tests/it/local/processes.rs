@@ -211,3 +211,27 @@ async fn a_node_whose_grace_period_outlasts_the_lease_is_restarted_later() {
     wait_until("the node is restarted", async || net.generation(0).await == 2).await;
     net.down().await;
 }
+
+#[tokio::test]
+#[ignore = "starts node processes"]
+async fn a_twin_is_killed_and_a_clock_is_reset_when_the_lease_expires() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = NetConfig {
+        nodes: 2,
+        lease: Some(Ms::secs(3)),
+        ..NetConfig::default()
+    };
+    let mut net = Net::up(dir.path(), config).await;
+    let skew = trialnet_model::clock::ClockSkew {
+        offset_ms: 60_000,
+        drift_ppm: 0,
+    };
+    net.local.ops().clocks().unwrap().set_clock("n-0", skew).await.unwrap();
+    net.local.control("n-1", ProcessOp::Kill(None)).await.unwrap();
+    net.local.control("n-1", ProcessOp::StartLeased).await.unwrap();
+
+    let observed = net.wait_for_error("infra/lease-lost").await;
+    assert!(observed.ends_with("; killed: n-1; reset the clock: n-0"), "{observed}");
+    wait_until("the twin is gone", async || net.run_state(1).await == RunState::Gone).await;
+    assert_eq!(net.run_state(0).await, RunState::Running);
+}

@@ -235,7 +235,7 @@ impl Platform for Container {
         #[cfg(target_os = "linux")]
         if self.spec.needs_fuse && !crate::disk::is_mounted(&self.spec.home) {
             let message = "the node agent that served the node's home directory has exited";
-            self.report(InfraError::new(InfraCode::SupervisorExited, message));
+            self.report(InfraError::new(InfraCode::DiskLost, message));
         }
         if exit == Exit::KILLED && host::container_oom_kills() > self.oom_kills {
             let reason = "OOMKilled: the kernel killed the process; increase `memory_limit`";
