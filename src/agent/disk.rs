@@ -1,4 +1,4 @@
-//! A FUSE file system that is mounted over a node's home, to delay and fail its I/O and to simulate a power loss (Linux).
+//! A FUSE file system over a node's home, which delays and fails its I/O and simulates a power loss (Linux).
 //!
 //! Every operation is passed on to the directory below the mount, so all other processes see the node's files as usual.
 //! The mount exists only in the node's mount namespace, and disappears with the last process there. It is served by a

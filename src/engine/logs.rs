@@ -46,8 +46,7 @@ impl Logs {
     /// Starts searching the nodes' logs, until the network is removed.
     pub(super) fn start(network: &Network, clock: Clock) -> Self {
         let (plan, ops, engine) = (&network.plan, &network.ops, &network.engine);
-        // Only an upgrade needs the chain's fatal log patterns as evidence. Those of a definition are always searched
-        // for, so that a finding can quote the line that explains it.
+        // A liveness finding quotes a fatal error if one was found. Only an upgrade needs the search to be complete.
         let has_upgrade = plan.upgrades().next().is_some();
         let defined = plan
             .network
@@ -55,7 +54,7 @@ impl Logs {
             .iter()
             .flat_map(|chain| &chain.fatal_log_patterns);
         let builtin = network.chain.info().fatal_log_patterns.iter().copied();
-        let fatal = builtin.filter(|_| has_upgrade).chain(defined.map(String::as_str));
+        let fatal = builtin.chain(defined.map(String::as_str));
         let (mut sources, mut nodes) = (Vec::new(), BTreeSet::new());
         for spec in &network.prepared.rendered.nodes {
             let mut patterns: BTreeSet<LogPattern> = expected_patterns(plan, &spec.name).cloned().collect();

@@ -3,12 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_model::crash::TAIL_LABEL;
+use trialnet_model::crash::{FATAL_LINE_LABEL, TAIL_LABEL};
 use trialnet_model::{Condition, Expect, LogPattern, Ms, NodeName};
 
 use crate::Judge;
 use crate::findings::DraftFinding;
 
+/// How long before a stall a fatal error may be logged and still explain it. The last height is observed with a delay.
+const FATAL_LINE_LEAD: Ms = Ms::secs(5);
 /// The maximum number of stored log lines that match a fatal pattern.
 const MAX_FATAL_LINES: usize = 10_000;
 
@@ -77,10 +79,14 @@ impl Judge {
     }
 
     /// Returns the finding's "observed" text. If the node logged a fatal error, that line replaces the last log lines
-    /// in the text. An upgrade finding quotes the first fatal error, and a liveness finding quotes the last.
+    /// in the text. An upgrade finding quotes the first fatal error, and a liveness finding quotes the last. A finding about
+/// the whole network quotes the error of any node.
     pub(crate) fn with_fatal_line(&self, draft: &DraftFinding) -> String {
         let observed = draft.observed.as_str();
-        let mut matching = self.logs.fatal_lines.iter().filter(|(_, i, _)| Some(*i) == draft.node);
+        let mut matching = self.logs.fatal_lines.iter().filter(|(at, i, _)| match draft.node {
+Some(node) => node == *i,
+None => *at + FATAL_LINE_LEAD >= draft.since,
+});
         let line = if draft.code.starts_with("upgrade/") {
             matching.find(|(at, _, _)| *at >= draft.since)
         } else if draft.code.starts_with("liveness/") {
@@ -88,14 +94,17 @@ impl Judge {
         } else {
             None
         };
-        let Some((_, _, line)) = line else {
+        let Some((_, i, line)) = line else {
             return observed.to_owned();
         };
         let head = observed.split_once(TAIL_LABEL).map_or(observed, |(head, _)| head);
         if head.contains(line.trim()) {
             return head.to_owned();
         }
-        format!("{head}; log: {line}")
+        match draft.node {
+Some(_) => format!("{head}{FATAL_LINE_LABEL}{line}"),
+None => format!("{head}{FATAL_LINE_LABEL}{}: {line}", self.nodes[*i].name),
+}
     }
 
     /// Returns whether the logs of `nodes` were searched completely. `step` is `None` for the search at the end of the

@@ -107,6 +107,8 @@ static MATCHER: LazyLock<RegexSet> = LazyLock::new(|| {
 
 /// The text that introduces the cause of a crash in a finding's message.
 pub const CAUSE_LABEL: &str = "; cause: ";
+/// The text that introduces a fatal error from a node's log in a finding's message.
+pub const FATAL_LINE_LABEL: &str = "; log: ";
 
 /// The last lines of a process's output, kept to explain why the process exited. Memory use is bounded.
 #[derive(Clone, Debug, Default)]

@@ -187,8 +187,8 @@ pub fn evaluate(net: &NetworkModel, effects: &[Effect]) -> QuorumAnalysis {
     }
 }
 
-/// Evaluates `effects` against the budget of a chaos schedule, which keeps a quorum of validators connected. A validator
-/// counts even if it has a twin, because no partition could otherwise show the two instances to different honest nodes.
+/// Evaluates `effects` against the budget of a chaos schedule, which keeps a quorum of validators connected. A
+/// validator counts even if it has a twin, or no partition could show the two instances to different honest nodes.
 #[must_use]
 pub fn evaluate_budget(net: &NetworkModel, effects: &[Effect]) -> QuorumAnalysis {
     let others = effects.iter().filter(|effect| !matches!(effect, Effect::Twinned(_)));

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
-use trialnet_model::crash::CAUSE_LABEL;
+use trialnet_model::crash::{CAUSE_LABEL, FATAL_LINE_LABEL};
 use trialnet_model::error::InfraCode;
 use trialnet_model::exhaustion::is_exhaustion;
 use trialnet_model::quorum::ExpectedLiveness;
@@ -238,9 +238,16 @@ impl Summary<'_> {
         self.push_headline(&suffix);
         self.lines.push(String::new());
         // After a crash the log ends in a stack trace, so the cause takes the lines of the log tail.
-        let has_cause = first.is_some_and(|finding| finding.observed.contains(CAUSE_LABEL));
+        let has_label = |label| first.is_some_and(|finding| finding.observed.contains(label));
+        let has_cause = has_label(CAUSE_LABEL) || has_label(FATAL_LINE_LABEL);
+        // A fork shows two block headers, which take some of those lines.
+        let header_lines = if !has_cause && first.is_some_and(|finding| finding.code == "safety/fork") {
+            2
+        } else {
+            0
+        };
         if let Some(first) = first {
-            self.push_evidence(first, if has_cause { TAIL_LINES - 1 } else { 0 });
+            self.push_evidence(first, header_lines, if has_cause { TAIL_LINES - 1 } else { 0 });
         }
         self.push_list("clusters", crate::describe::describe_clusters(self.plan).into_iter());
         self.push_row("heights", &format_coverage(report), 1);
@@ -253,7 +260,7 @@ impl Summary<'_> {
         let tail_lines = if has_cause {
             0
         } else {
-            TAIL_LINES / logs.len().clamp(1, LOG_FILES)
+            (TAIL_LINES - header_lines) / logs.len().clamp(1, LOG_FILES)
         };
         for log in logs.iter().take(LOG_FILES) {
             self.push_unwrapped("log", run_dir.join(&log.file).display());
@@ -264,11 +271,10 @@ impl Summary<'_> {
         }
     }
 
-    fn push_evidence(&mut self, finding: &Finding, extra_lines: usize) {
+    fn push_evidence(&mut self, finding: &Finding, header_lines: usize, extra_lines: usize) {
         for (label, text) in finding::evidence_rows(self.report, finding) {
             let max_lines = match label {
-                // Enough for a block's hash, parent and time.
-                "expected" => 5,
+                "expected" => 3 + header_lines,
                 "observed" => 4 + extra_lines,
                 "error" => 7 + extra_lines,
                 _ => 2,

@@ -682,6 +682,8 @@ fn peak_memory(mut child: Child) -> u64 {
 const COVERED_ELSEWHERE: &[(&str, &str, &str)] = &[
     ("expect/balances", "tests/it/detection.rs", "balances_above_the_total_supply_are_detected"),
     ("expect/command", "tests/it/engine/commands.rs", "a_failure_shows_the_rendered_command_and_its_cause"),
+    ("expect/evidence", "src/judge/tests/twins.rs", "expected_evidence_needs_a_tombstone_on_a_chain_that_jails"),
+    ("safety/double-sign", "src/judge/tests/twins.rs", "evidence_is_a_finding_unless_that_validator_has_had_a_twin"),
     ("expect/finality", "tests/it/engine/finality.rs", "finality_continues_with_one_of_four_down"),
     ("expect/max-unavailable", "src/judge/tests/rollouts.rs", "a_rollout_beyond_its_limit_fails_and_names_the_nodes"),
     ("expect/resource", "tests/it/kubernetes/deployed.rs", "a_wrong_field_fails_its_step"),

@@ -1,4 +1,4 @@
-//! Makes a volume read-only or mounts a FUSE file system over it, only in the mount namespaces of one pod's containers (Linux).
+//! Makes a volume read-only or mounts a FUSE file system over it, only in one pod's mount namespaces (Linux).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

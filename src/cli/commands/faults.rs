@@ -220,8 +220,8 @@ fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
             "a crash or a hang is verified directly; other misbehavior is visible only as a finding",
         ),
         Disruption::Twin { .. } => (
-            ["a second node starts with a copy of the validator's key files and data; its supervisor kills it if trialnet \
-              stops renewing the fault"; 2],
+            ["a second node starts with a copy of the validator's key files and data; its supervisor kills it if \
+              trialnet stops renewing the fault"; 2],
             "the twin responds to RPC and catches up, and its key files have the same digests as the validator's",
         ),
         Disruption::Link(_, Impairment::Anomaly { anomaly, .. }) => (
