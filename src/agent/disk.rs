@@ -21,6 +21,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::statfs::{FUSE_SUPER_MAGIC, statfs};
 use nix::unistd::{getgid, getuid};
 use trialnet_model::Ms;
+use trialnet_model::disk::CacheFlush;
 use trialnet_model::disk::{DiskError, DiskFault, DiskOperation, combined_effect};
 use trialnet_model::sync::lock;
 
@@ -47,9 +48,14 @@ impl Disk {
         *lock(&self.faults) = Some((faults, Instant::now() + lease.duration()));
     }
 
-    /// Returns every file to the content that it had at its last sync.
-    pub(crate) fn discard_writes(&self) -> io::Result<()> {
-        lock(&self.journal).roll_back()
+    /// Keeps or discards all unsynced writes.
+    pub(crate) fn flush_cache(&self, flush: CacheFlush) -> io::Result<()> {
+        let mut journal = lock(&self.journal);
+        match flush {
+            CacheFlush::WriteBack => *journal = Journal::default(),
+            CacheFlush::Discard => journal.roll_back()?,
+        }
+        Ok(())
     }
 
     /// Waits and fails as the active faults require for one operation.
@@ -104,13 +110,18 @@ impl Mount {
         // The file system keeps a descriptor for each file that the kernel has cached.
         let (_, limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
         setrlimit(Resource::RLIMIT_NOFILE, limit, limit)?;
-        // The kernel has already applied the node's umask.
-        nix::sys::stat::umask(nix::sys::stat::Mode::empty());
+
         let mut config = fuser::Config::default();
         config.n_threads = Some(THREADS);
         let filesystem = Passthrough::new(self.below, disk, exempt);
         let session = fuser::Session::from_fd(filesystem, self.device.into(), fuser::SessionACL::All, config)?;
-        std::thread::Builder::new().spawn(move || session.run()).map(drop)
+        let run = move || {
+            // The kernel has already applied the node's umask. The process's other threads keep their own.
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_FS)?;
+            nix::sys::stat::umask(nix::sys::stat::Mode::empty());
+            session.run()
+        };
+        std::thread::Builder::new().spawn(run).map(drop)
     }
 }
 
@@ -131,6 +142,16 @@ pub(crate) fn is_mounted(path: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn writes_that_were_written_back_are_not_discarded() {
+        let (disk, file) = (Disk::default(), Arc::new(tempfile::tempfile().unwrap()));
+        for (offset, flush) in [(0, CacheFlush::WriteBack), (4, CacheFlush::Discard)] {
+            lock(&disk.journal).write(1, &file, offset, b"data").unwrap();
+            disk.flush_cache(flush).unwrap();
+        }
+        assert_eq!(file.metadata().unwrap().len(), 4);
+    }
 
     #[test]
     fn a_fault_applies_to_its_operations_until_its_lease_expires() {

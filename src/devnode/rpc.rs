@@ -10,7 +10,7 @@ use std::io;
 use axum::Router;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::{Query, Request as HttpRequest, State};
-use axum::http::header::LOCATION;
+use axum::http::header::{DATE, LOCATION};
 use axum::http::{self, StatusCode};
 use axum::response::{IntoResponse as _, Json, Response};
 use base64::Engine as _;
@@ -128,7 +128,17 @@ impl Arguments {
 
 /// Serves the RPC indefinitely.
 pub(crate) async fn serve(listener: TcpListener, events: mpsc::Sender<Event>) {
-    let router = Router::new().fallback(handle).with_state(events);
+    // The date that hyper would add is cached, and stands still after the clock has gone back.
+    let add_date = async |response: Response| {
+        (
+            [(DATE, httpdate::fmt_http_date(std::time::SystemTime::now()))],
+            response,
+        )
+    };
+    let router = Router::new()
+        .fallback(handle)
+        .layer(axum::middleware::map_response(add_date))
+        .with_state(events);
     let listener = axum::serve::ListenerExt::tap_io(listener, |stream| {
         // A failure only makes responses slower.
         let _slower = stream.set_nodelay(true);

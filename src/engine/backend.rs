@@ -15,6 +15,7 @@ pub use async_trait::async_trait;
 use trialnet_chain::endpoint::{Dialer, Endpoint};
 use trialnet_model::clock::ClockSkew;
 use trialnet_model::command::{Exec, ExecOutput};
+use trialnet_model::disk::CacheFlush;
 use trialnet_model::disk::{DiskFault, DiskOperation, DiskSample};
 use trialnet_model::dns::{DnsFault, DnsResult};
 use trialnet_model::error::{InfraCode, InfraError};
@@ -363,8 +364,8 @@ pub trait Disks: Send + Sync {
     /// Sets the delays and errors of a node's volume, replacing earlier ones. Idempotent.
     async fn set_disk_faults(&self, node: &str, faults: &[DiskFault]) -> Result<(), InfraError>;
 
-    /// Returns each file of a node that is down to the content that it had at its last sync.
-    async fn discard_writes(&self, node: &str) -> Result<(), InfraError>;
+    /// Keeps or discards the writes that a node has not synced.
+    async fn flush_cache(&self, node: &str, flush: CacheFlush) -> Result<(), InfraError>;
 
     /// Repeats an operation on a test file in the volume, through the same mount as the node.
     async fn probe_disk(&self, node: &str, operation: DiskOperation) -> Result<DiskSample, InfraError>;

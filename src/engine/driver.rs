@@ -297,6 +297,7 @@ impl RunDriver {
         engine.wait_until(self.plan.timeouts.settle, Judge::is_caught_up).await;
         Box::pin(network.faults.check_peer_ports()).await?;
         Box::pin(network.faults.calibrate_clocks()).await?;
+        Box::pin(network.faults.sync_initial_writes()).await?;
         self.coordinator.synchronize(Stage::Ready).await;
         Box::pin(network.start_services(ServiceStart::Auto)).await?;
         // The reports count time from `Ready`, so all networks record it at once.

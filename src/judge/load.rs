@@ -114,10 +114,9 @@ impl Judge {
 
     /// Reports the transactions of the load `id` that `node` had reported as committed, and has `lost` since.
     pub(crate) fn on_commits_rechecked(&mut self, id: &str, node: &str, lost: &[(String, u64)], unanswered: u64) {
-        // A step has removed or damaged the data of a wiped node.
-        let Some(i) = self.node_index(node).filter(|i| self.nodes[*i].wiped == Ms(0)) else {
-            return;
-        };
+        let Some(i) = self.node_index(node) else { return };
+        let wiped_height = self.nodes[i].wiped_height;
+        let lost: Vec<_> = lost.iter().filter(|(_, height)| *height > wiped_height).collect();
         if let Some((hash, height)) = lost.first() {
             let expected = format!("transaction {hash} of \"{id}\" stays committed at height {height}");
             let observed = format!(
@@ -126,7 +125,7 @@ impl Judge {
             );
             let draft = DraftFinding::new("safety/tx-lost", self.now, expected, observed);
             self.add_finding(draft.on_node(i).at_height(*height));
-        } else if unanswered > 0 && self.run.settling.is_some() {
+        } else if unanswered > 0 && wiped_height == 0 && self.run.settling.is_some() {
             let expected = format!("a second lookup of each committed transaction of \"{id}\"");
             let observed = format!("the node did not answer {unanswered} of the lookups");
             self.add_finding(DraftFinding::new("evidence/not-evaluated", self.now, expected, observed).on_node(i));

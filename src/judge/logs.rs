@@ -80,13 +80,13 @@ impl Judge {
 
     /// Returns the finding's "observed" text. If the node logged a fatal error, that line replaces the last log lines
     /// in the text. An upgrade finding quotes the first fatal error, and a liveness finding quotes the last. A finding about
-/// the whole network quotes the error of any node.
+    /// the whole network quotes the error of any node.
     pub(crate) fn with_fatal_line(&self, draft: &DraftFinding) -> String {
         let observed = draft.observed.as_str();
         let mut matching = self.logs.fatal_lines.iter().filter(|(at, i, _)| match draft.node {
-Some(node) => node == *i,
-None => *at + FATAL_LINE_LEAD >= draft.since,
-});
+            Some(node) => node == *i,
+            None => *at + FATAL_LINE_LEAD >= draft.since,
+        });
         let line = if draft.code.starts_with("upgrade/") {
             matching.find(|(at, _, _)| *at >= draft.since)
         } else if draft.code.starts_with("liveness/") {
@@ -102,9 +102,9 @@ None => *at + FATAL_LINE_LEAD >= draft.since,
             return head.to_owned();
         }
         match draft.node {
-Some(_) => format!("{head}{FATAL_LINE_LABEL}{line}"),
-None => format!("{head}{FATAL_LINE_LABEL}{}: {line}", self.nodes[*i].name),
-}
+            Some(_) => format!("{head}{FATAL_LINE_LABEL}{line}"),
+            None => format!("{head}{FATAL_LINE_LABEL}{}: {line}", self.nodes[*i].name),
+        }
     }
 
     /// Returns whether the logs of `nodes` were searched completely. `step` is `None` for the search at the end of the

@@ -85,13 +85,22 @@ impl Judge {
                 .any(|(_, node, power)| node == name && power == 0)
         };
         let names = lost.map(|(node, _)| node.name.clone());
-        let is_explained = |name: &NodeName| self.node_index(name).is_some_and(|i| self.may_double_sign(i));
-        let names: Vec<NodeName> = names.filter(|name| !is_removed(name) && !is_explained(name)).collect();
+        // A chaos schedule cannot declare the jailing, and checks its budget against the current powers.
+        let has_chaos_twin = |name: &NodeName| {
+            let mut schedule = self.plan.chaos.iter().flat_map(|chaos| &chaos.schedule);
+            schedule.any(|entry| entry.fault.twins().contains(&trialnet_model::Node::twin_name(name)))
+        };
+        let names: Vec<NodeName> = names
+            .filter(|name| !is_removed(name) && !has_chaos_twin(name))
+            .collect();
         let Some(first) = names.first() else { return };
         let node = self.node_index(first);
         self.run.power_mismatch = true;
         let expected = "validators keep their power unless a step changes it";
-        let observed = format!("the chain removed the voting power of {}", join_list(names));
+        let mut observed = format!("the chain removed the voting power of {}", join_list(names));
+        if node.is_some_and(|i| self.may_double_sign(i)) {
+            observed.push_str("; if it double-signed, declare that with `expect.evidence`");
+        }
         self.report_infra_error(DraftFinding::new("infra/jailed", self.now, expected, observed).on_node(node));
     }
 

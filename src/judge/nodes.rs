@@ -45,6 +45,8 @@ pub(crate) struct NodeTrack {
     pub(crate) floor: u64,
     /// When the node's data was last removed or corrupted; 0 if never.
     pub(crate) wiped: Ms,
+    /// An upper bound for the heights whose data a step has removed or damaged on this node.
+    pub(crate) wiped_height: u64,
     pub(crate) corruption: Corruption,
     /// Whether the node's process has restarted since trialnet last began to kill or stop it.
     pub(crate) restarted: bool,
@@ -311,6 +313,7 @@ impl Judge {
             // A new pod has none of the old pod's data, and a node loses the blocks that it could not write.
             self.nodes[i].floor = kept;
             self.nodes[i].wiped = sample.sent;
+            self.nodes[i].wiped_height = self.heights.max + self.plan.invariants.max_lag;
         }
         let node = &mut self.nodes[i];
         if sample.sent < node.wiped {

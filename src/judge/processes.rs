@@ -38,10 +38,12 @@ impl Judge {
                 self.on_unrequested_exit(i, &exit);
             }
             NodeEvent::Wiped => {
+                node.wiped_height = self.heights.max + self.plan.invariants.max_lag;
                 (node.wiped, node.floor) = (now, 0);
                 self.mark_wiped_after_txs(i);
             }
             NodeEvent::Damaged { .. } => {
+                node.wiped_height = self.heights.max + self.plan.invariants.max_lag;
                 (node.wiped, node.floor) = (now, 0);
                 node.corruption = Corruption::Down;
             }

@@ -9,6 +9,7 @@ use trialnet_agent::disk::server::{DiskRequest, SUBCOMMAND};
 use trialnet_agent::supervise::protocol::NodeDef;
 use trialnet_agent::wire::Helper;
 use trialnet_engine::backend::{Disks, async_trait, unsupported};
+use trialnet_model::disk::CacheFlush;
 use trialnet_model::disk::{DiskFault, DiskOperation, DiskSample};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::sync::lock;
@@ -100,11 +101,11 @@ impl Disks for Local {
         server.helper.request(request, REQUEST_TIMEOUT).await
     }
 
-    async fn discard_writes(&self, node: &str) -> Result<(), InfraError> {
+    async fn flush_cache(&self, node: &str, flush: CacheFlush) -> Result<(), InfraError> {
         let server = self.disk_server(node)?;
         server
             .helper
-            .request(DiskRequest::DiscardWrites, SLOW_REQUEST_TIMEOUT)
+            .request(DiskRequest::FlushCache(flush), SLOW_REQUEST_TIMEOUT)
             .await
     }
 

@@ -30,6 +30,15 @@ crate::keywords! {
     }
 }
 
+/// What happens to the writes that a node has not synced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CacheFlush {
+    /// They become permanent, as if the node had synced them.
+    WriteBack,
+    /// Each file returns to the content that it had at its last sync. The node must be down.
+    Discard,
+}
+
 /// What one fault does to the operations on a node's home volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskFault {

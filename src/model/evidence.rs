@@ -235,7 +235,7 @@ impl fmt::Display for Evidence {
                     let (measured, requested) = (format_offset(*measured), format_offset(*requested_ms));
                     write!(
                         f,
-                        "the HTTP date of {node} is off by about {measured} ({requested} requested)"
+                        "the HTTP date of {node} is off by {measured} in whole seconds ({requested} requested)"
                     )
                 }
                 None => write!(
@@ -255,10 +255,10 @@ impl fmt::Display for Evidence {
                     ..
                 } = sample;
                 let name = operation.as_str();
-                write!(
-                    f,
-                    "{failures} of {attempts} {name}s on {node} failed, the fastest took {fastest}"
-                )
+                match failures {
+                    0 => write!(f, "{attempts} {name}s on {node} succeeded, the fastest took {fastest}"),
+                    _ => write!(f, "{failures} of {attempts} {name}s on {node} failed"),
+                }
             }
             Self::DiscardedWrites { node } => write!(f, "{node} kept a synced write and lost an unsynced one"),
             Self::Dns { node, name, result } => write!(f, "{node} gets {result} for {name}"),

@@ -167,6 +167,9 @@ fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
                 None => describe_upgrade(node, (from, to), *rollback, state)?,
             }
         }
+        Record::DoubleSign { validator, height, .. } if !view.double_signers.contains(validator) => {
+            format!("block {height} has evidence that {validator} double-signed")
+        }
         Record::Membership { node, power, state, .. } => {
             let state = match state {
                 MembershipState::Requested { through } => format!("requested through {}", format_node_names(through)),

@@ -34,6 +34,8 @@ pub(crate) struct View {
     pub(crate) failed: BTreeMap<usize, Class>,
     /// The IDs of the transactions that at least one node reports as committed.
     pub(crate) committed: BTreeSet<String>,
+    /// The validators against which a node has reported evidence.
+    pub(crate) double_signers: BTreeSet<String>,
 }
 
 #[derive(Default)]
@@ -87,6 +89,7 @@ impl View {
             steps: BTreeMap::new(),
             failed: BTreeMap::new(),
             committed: BTreeSet::new(),
+            double_signers: BTreeSet::new(),
         }
     }
 
@@ -107,6 +110,7 @@ impl View {
         match record {
             Record::Phase(phase) => self.phase = Some(*phase),
             Record::Ready => self.ready = Some(*at),
+            Record::DoubleSign { validator, .. } => _ = self.double_signers.insert(validator.clone()),
             Record::Step {
                 step,
                 state: StepState::Began,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use trialnet_model::Impact;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::effects::{cut_off_nodes, effects_of, net_of};
 use trialnet_model::quorum::{Effect, Pick};
@@ -264,17 +265,18 @@ impl Checker<'_> {
         self.reject(code::PICK, &selector.at, message, "targets the current leader", help)
     }
 
-    /// Resolves a fault's `nodes` and `pick` to its targets. Rejects nodes that are down or, with `not_paused`, paused.
-    pub(super) fn resolve_targets(&mut self, step: &FaultStep<'_>, not_paused: bool) -> Option<Targets> {
+    /// Resolves a fault's `nodes` and `pick` to its targets. Rejects nodes that cannot have a fault of this `impact`.
+    pub(super) fn resolve_targets(&mut self, step: &FaultStep<'_>, impact: Impact) -> Option<Targets> {
         let (nodes, pick) = (step.shared.nodes.as_ref(), step.shared.pick.as_ref());
-        let healthy = self.timeline.healthy_nodes();
+        let mut healthy = self.timeline.healthy_nodes();
+        healthy.retain(|node| !impact.twins || self.plan.twins().any(|(_, own)| own == *node && self.powers[own] > 0));
         let candidates = match nodes {
             Some(selectors) => {
                 let selected = self.select_started(selectors)?;
                 if pick.is_some() {
                     &selected & &healthy
                 } else {
-                    self.require_up(&selected, &selectors.at, not_paused)?;
+                    self.require_up(&selected, &selectors.at, impact.needs_running_targets())?;
                     selected
                 }
             }

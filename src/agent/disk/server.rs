@@ -12,6 +12,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::unistd::{getgid, getuid};
 use serde::{Deserialize, Serialize};
 use trialnet_model::Ms;
+use trialnet_model::disk::CacheFlush;
 use trialnet_model::disk::DiskFault;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 
@@ -33,8 +34,8 @@ pub struct DiskArgs {
 pub enum DiskRequest {
     /// Replaces the faults, which end after this lease unless they are set again.
     SetFaults(Vec<DiskFault>, Ms),
-    /// Returns every file to the content that it had at its last sync.
-    DiscardWrites,
+    /// Keeps or discards all unsynced writes.
+    FlushCache(CacheFlush),
 }
 
 /// Runs a disk server until its standard input closes.
@@ -81,9 +82,9 @@ async fn serve(disk: Result<Arc<Disk>, InfraError>) -> io::Result<()> {
                     disk.set_faults(faults, lease);
                     Ok(())
                 }
-                DiskRequest::DiscardWrites => disk
-                    .discard_writes()
-                    .context(InfraCode::Home, "cannot discard unsynced writes"),
+                DiskRequest::FlushCache(flush) => disk
+                    .flush_cache(flush)
+                    .context(InfraCode::Home, "cannot flush unsynced writes"),
             }
         }));
     }

@@ -11,6 +11,7 @@ use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 use trialnet_model::Ms;
+use trialnet_model::disk::CacheFlush;
 use trialnet_model::sync::lock;
 
 use super::pods;
@@ -65,10 +66,10 @@ impl Disks {
         Ok(())
     }
 
-    pub(super) fn discard_writes(&self, pod: &str) -> io::Result<()> {
+    pub(super) fn flush_cache(&self, pod: &str, flush: CacheFlush) -> io::Result<()> {
         let disk = lock(&self.0).get(pod).and_then(Weak::upgrade);
         disk.ok_or_else(|| io::Error::other("the pod has no FUSE mount"))?
-            .discard_writes()
+            .flush_cache(flush)
     }
 }
 

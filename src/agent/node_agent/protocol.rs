@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use trialnet_model::disk::CacheFlush;
 use trialnet_model::disk::DiskFault;
 use trialnet_model::dns::DnsFault;
 use trialnet_model::{Ms, PacketAnomaly};
@@ -82,10 +83,12 @@ pub enum AgentRequest {
         /// The name, without the search domain.
         name: String,
     },
-    /// Discards the writes that a pod has not synced to the file system of its [`DiskRule`].
-    DiscardWrites {
+    /// Keeps or discards the writes that a pod has not synced to the file system of its [`DiskRule`].
+    FlushCache {
         /// The UID of the pod.
         pod: String,
+        /// What happens to the writes.
+        flush: CacheFlush,
     },
     /// Remounts a volume read-only or read-write in a pod's containers; the change lasts until they exit.
     ///
@@ -121,7 +124,7 @@ impl AgentRequest {
             | Self::ProbeConnections { pod, .. }
             | Self::Mount { pod, .. }
             | Self::Resolve { pod, .. }
-            | Self::DiscardWrites { pod } => (vec![pod], Vec::new()),
+            | Self::FlushCache { pod, .. } => (vec![pod], Vec::new()),
         }
     }
 }

@@ -179,11 +179,11 @@ impl Agent {
                 };
                 reply(blocking(remount).await, failure)
             }
-            AgentRequest::DiscardWrites { pod } => {
+            AgentRequest::FlushCache { pod, flush } => {
                 let agent = Arc::clone(self);
                 reply(
-                    blocking(move || agent.disks.discard_writes(&pod)).await,
-                    "cannot discard unsynced writes",
+                    blocking(move || agent.disks.flush_cache(&pod, flush)).await,
+                    "cannot flush unsynced writes",
                 )
             }
             AgentRequest::Resolve { pod, name } => {

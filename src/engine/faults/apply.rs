@@ -8,6 +8,7 @@ use std::sync::Arc;
 use futures::future::try_join_all;
 use trialnet_chain::rpc::RpcError;
 use trialnet_model::clock::ClockSkew;
+use trialnet_model::disk::CacheFlush;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::process::{NodeState, RunState};
 use trialnet_model::spec::NodeSpec;
@@ -78,7 +79,7 @@ impl FaultController {
                 Disruption::DiscardWrites => {
                     let disks = ops.disks()?;
                     for_each(targets, |node| disks.write_markers(node)).await?;
-                    for_each(targets, |node| disks.discard_writes(node)).await?;
+                    for_each(targets, |node| disks.flush_cache(node, CacheFlush::Discard)).await?;
                 }
                 // Applied above.
                 Disruption::Link(..)
@@ -187,6 +188,17 @@ impl FaultController {
         for_each(&running, |node| async move {
             self.prober.ops.clocks()?.set_clock(node, ClockSkew::default()).await?;
             self.prober.calibrate_clock(node).await
+        })
+        .await
+    }
+
+    /// Protects what the nodes wrote during their first start from a power loss. Nodes rarely sync such files, as geth
+    /// does not sync its JWT secret, and a real kernel would write them back within 30 seconds.
+    pub(crate) async fn sync_initial_writes(&self) -> Result<(), InfraError> {
+        let targets = self.plan.targets_of(|disruption| disruption.impact().discards_writes);
+        let running = Vec::from_iter(&targets & &lock(&self.state).present);
+        for_each(&running, |node| async move {
+            self.prober.ops.disks()?.flush_cache(node, CacheFlush::WriteBack).await
         })
         .await
     }

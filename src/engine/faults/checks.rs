@@ -83,6 +83,8 @@ pub(super) enum NodeCheck {
     Dns(DnsFault, bool),
     /// The node's twin runs with the node's key.
     Twinned,
+    /// The node's twin has reached this height.
+    TwinCaughtUp(u64),
 }
 
 /// The occasion on which an active fault is checked. It determines how thorough and how intrusive the checks are.
@@ -197,7 +199,10 @@ impl<'a> Checks<'a> {
                 });
             }
             // The judge reports a twin that exits later.
-            Disruption::Twin { .. } => self.on(|_| is_injection, NodeCheck::Twinned),
+            Disruption::Twin { .. } => match self.fault.twin_goal {
+                Some(goal) => self.on(|_| occasion == Occasion::Final, NodeCheck::TwinCaughtUp(goal)),
+                None => self.on(|_| is_injection, NodeCheck::Twinned),
+            },
             Disruption::Process(ProcessAction::Restart | ProcessAction::Upgrade)
             | Disruption::Link(..)
             | Disruption::Halt(_) => return Vec::new(),
@@ -465,6 +470,7 @@ impl FaultController {
             NodeCheck::WritesDiscarded => poll_probe(timeout, || prober.check_markers(node)).await,
             NodeCheck::Dns(fault, is_active) => poll_probe(timeout, || prober.check_dns(node, fault, *is_active)).await,
             NodeCheck::Twinned => self.verify_twin(node).await,
+            NodeCheck::TwinCaughtUp(goal) => self.verify_twin_height(node, *goal, timeout).await,
             NodeCheck::Misbehaves(behavior) => prober.verify_misbehavior(node, behavior, timeouts.run).await,
         }
     }

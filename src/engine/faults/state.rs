@@ -76,6 +76,8 @@ pub(super) struct ActiveFault {
     pub(super) masked: bool,
     /// The Unix time of the injection, in milliseconds, from which a clock drifts.
     pub(super) injected_ms: i64,
+    /// The height that the fault's twins must reach before its revert, if they could not catch up when they started.
+    pub(super) twin_goal: Option<u64>,
     pub(super) expires: Option<Instant>,
     /// Cancelled when the fault leaves the set of active faults.
     pub(super) ended: CancellationToken,
@@ -114,6 +116,7 @@ impl ActiveFault {
             dropped: BTreeSet::new(),
             verified: false,
             masked: false,
+            twin_goal: None,
             injected_ms: crate::probe::unix_ms(),
             expires: None,
             ended: CancellationToken::new(),

@@ -5,11 +5,12 @@ use trialnet_model::evidence::Evidence;
 use trialnet_model::record::NodeEvent;
 use trialnet_model::sync::lock;
 use trialnet_model::volume::{Digest, SnapshotOp};
-use trialnet_model::{Node, TWIN_SYNC_TIMEOUT};
+use trialnet_model::{Ms, Node, NodeName, Plan, TWIN_SYNC_TIMEOUT, effects, quorum};
 
 use super::FaultController;
+use super::state::ActiveFault;
 use crate::backend::ProcessOp;
-use crate::probe::{ProbeFailure, Probed, poll_until};
+use crate::probe::{ProbeFailure, Probed, poll_probe, poll_until};
 
 /// The name of the snapshot of a twin's home from before its first start. It cannot collide with a step ID.
 const INITIAL_HOME: &str = "[twin]";
@@ -41,7 +42,7 @@ impl FaultController {
     }
 
     /// Verifies that the twin of `validator` runs with the validator's key. A twin votes only once it has caught up, so
-    /// this also waits for that, unless another fault may prevent it.
+    /// this also waits for that, unless other faults separate it from a quorum.
     pub(super) async fn verify_twin(&self, validator: &str) -> Probed {
         let twin = Node::twin_name(validator);
         let goal = self.engine.query(|judge| judge.quorum_height()).await;
@@ -58,8 +59,7 @@ impl FaultController {
         let height = poll_until(TWIN_SYNC_TIMEOUT, || async {
             let status = self.prober.rpc[&twin].status().await;
             let status = status.map_err(|error| format!("{twin} does not respond to RPC: {error}"))?;
-            let may_lag = (lock(&self.state).active.iter()).any(|other| !other.impact.only_degrades());
-            if may_lag || status.height >= goal && !status.catching_up {
+            if status.height >= goal && !status.catching_up || self.defer_catch_up(&twin, goal) {
                 return Ok(status.height);
             }
             Err(format!(
@@ -73,6 +73,39 @@ impl FaultController {
             height,
             key_files,
         }])
+    }
+
+    /// Returns whether the active faults separate `twin` from a quorum. A step's twin must then reach the height `goal`
+    /// before its revert; chaos faults are not required to have an effect.
+    fn defer_catch_up(&self, twin: &NodeName, goal: u64) -> bool {
+        let mut state = lock(&self.state);
+        if reaches_quorum(&self.plan, state.active.iter().chain(&state.reverting), twin) {
+            return false;
+        }
+        for active in &mut state.active {
+            if active.fault.twins().contains(twin) && self.plan.faults().any(|(_, planned)| planned.id == active.id()) {
+                active.twin_goal = Some(goal);
+            }
+        }
+        true
+    }
+
+    /// Verifies that the twin of `validator` has reached the height `goal`.
+    pub(super) async fn verify_twin_height(&self, validator: &str, goal: u64, timeout: Ms) -> Probed {
+        let twin = Node::twin_name(validator);
+        let probe = || async {
+            match self.prober.rpc[&twin].status().await {
+                Ok(status) if status.height >= goal => Ok(Vec::new()),
+                Ok(status) => Err(ProbeFailure::mismatch(format!(
+                    "{twin} never caught up: it is at height {} of {goal}",
+                    status.height
+                ))),
+                Err(error) => Err(ProbeFailure::inconclusive(format!(
+                    "{twin} does not respond to RPC: {error}"
+                ))),
+            }
+        };
+        poll_probe(timeout, probe).await
     }
 
     /// Returns the digests of a node's key files, and of the files up to two levels below its key directories.
@@ -91,4 +124,17 @@ impl FaultController {
         }
         Ok(digests)
     }
+}
+
+/// Returns whether `twin` is connected to a quorum of validators under `faults`.
+fn reaches_quorum<'a>(plan: &Plan, faults: impl Iterator<Item = &'a ActiveFault>, twin: &str) -> bool {
+    let net = effects::net_of(plan, plan.network.consensus);
+    let effects_of =
+        |active: &ActiveFault| effects::effects_of(plan, &active.fault, &plan.node_indices::<Vec<_>>(&active.targets));
+    let sides = quorum::connected_components(&net, &faults.flat_map(effects_of).collect::<Vec<_>>());
+    let side = sides
+        .into_iter()
+        .find(|side| plan.node_index(twin).is_some_and(|twin| side.contains(&twin)));
+    let others: Vec<_> = side.into_iter().flatten().filter(|node| !plan.is_twin(*node)).collect();
+    quorum::fault_tolerance(&net, &others).is_some()
 }

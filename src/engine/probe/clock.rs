@@ -89,7 +89,7 @@ impl Prober {
     /// Checks that a node's clock has the `expected` skew instead of the `previous` one.
     pub(crate) async fn check_clock(&self, node: &str, expected: ClockSkew, previous: ClockSkew) -> Probed {
         let baseline = lock(&self.clock_baselines).get(node).copied().unwrap_or_default();
-        let end = Instant::now() + SAMPLE_TIME;
+        let (end, mut first_date) = (Instant::now() + SAMPLE_TIME, None);
         loop {
             let sample = self.sample_date(node).await;
             let sample = sample
@@ -97,6 +97,7 @@ impl Prober {
             if let Some(evidence) = sample.confirm(node, expected, previous, baseline) {
                 return Ok(vec![evidence]);
             }
+            let is_frozen = *first_date.get_or_insert(sample.date) == sample.date;
             if Instant::now() >= end {
                 let (least, most) = sample.residual(ClockSkew::default());
                 let [least, most, requested] = [least, most, expected.at(sample.received)].map(format_offset);
@@ -105,6 +106,9 @@ impl Prober {
                     (false, false) => {
                         ProbeFailure::inconclusive(format!("{observed}; the skew is too small to measure"))
                     }
+                    (_, true) if is_frozen => ProbeFailure::inconclusive(format!(
+                        "{observed}; the server repeats a date that it cached before its clock went back"
+                    )),
                     _ => ProbeFailure::mismatch(observed),
                 });
             }

@@ -129,6 +129,9 @@ impl Judge {
             (Some(since), Some(recovered), _) => {
                 format!("recovered {} after the revert", format_duration(recovered.since(since)))
             }
+            (Some(_), None, Some(_)) if self.unrecovered_nodes(at).is_empty() => {
+                format!("other faults still affect every node that must recover from \"{of}\"")
+            }
             (Some(_), None, Some((mark, _))) => {
                 let returning = join_list(self.unrecovered_nodes(at).into_iter().map(|i| self.nodes[i].describe()));
                 let quorum = self.heights.quorum;

@@ -562,6 +562,22 @@ fn a_finding_quotes_the_fatal_log_line() {
     assert_eq!(sim.findings[0].observed, "node exited with code 13; log: it is broken");
 }
 
+#[test]
+fn a_stall_quotes_a_recent_fatal_log_line_of_any_node() {
+    for (age, is_quoted) in [(0, true), (20_000, false)] {
+        let mut sim = Sim::up(&plan(4));
+        log_line(&mut sim, 1, "panic", "it is broken");
+        sim.run(age);
+        sim.live = false;
+        sim.run(10_000);
+        assert_eq!(sim.findings[0].code, "liveness/stall");
+        assert_eq!(
+            sim.findings[0].observed.ends_with("; log: validator-1: it is broken"),
+            is_quoted
+        );
+    }
+}
+
 /// Jailing invalidates the quorum analysis. It is reported if most nodes show it and no step removes that validator's
 /// power.
 #[test]

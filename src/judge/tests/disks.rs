@@ -14,7 +14,7 @@ fn recheck(sim: &mut Sim, lost: &[u64], unanswered: u64) {
 }
 
 #[test]
-fn a_lost_transaction_is_named_unless_a_step_wiped_the_node() {
+fn a_lost_transaction_is_named_unless_a_step_wiped_it() {
     let mut sim = Sim::up(&plan(4));
     recheck(&mut sim, &[3], 0);
     let report = sim.finish();
@@ -28,7 +28,10 @@ fn a_lost_transaction_is_named_unless_a_step_wiped_the_node() {
     recheck(&mut sim, &[], 0);
     sim.node(2, NodeEvent::Wiped);
     recheck(&mut sim, &[3], 0);
-    assert_passed(&sim.finish());
+    assert_eq!(sim.summaries(), []);
+    sim.run(10_000);
+    recheck(&mut sim, &[3, 12], 0);
+    assert_eq!(summarize(&sim.findings), ["SafetyViolated safety/tx-lost of 2 at 12"]);
 }
 
 #[test]

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::node_agent::protocol::{AgentRequest, DiskRule, Feature, PodRules, Rules};
 use trialnet_engine::backend::{Dns, async_trait};
+use trialnet_model::disk::CacheFlush;
 use trialnet_model::disk::DiskFault;
 use trialnet_model::dns::{DnsFault, DnsResult};
 use trialnet_model::error::{InfraCode, InfraError};
@@ -285,10 +286,10 @@ impl NodeAgents {
             .await
     }
 
-    /// Discards the writes that a node has not synced to the file system of [`Self::set_disk`].
-    pub(crate) async fn discard_writes(&self, node: &str) -> Result<(), InfraError> {
+    /// Keeps or discards the writes that a node has not synced to the file system of [`Self::set_disk`].
+    pub(crate) async fn flush_cache(&self, node: &str, flush: CacheFlush) -> Result<(), InfraError> {
         let Target { host, pod, .. } = self.target(node, None)?;
-        self.request(&host, &AgentRequest::DiscardWrites { pod }).await
+        self.request(&host, &AgentRequest::FlushCache { pod, flush }).await
     }
 
     /// Sends a request to the node agent on `host`, on a spare connection so that it does not delay rule updates.

@@ -109,7 +109,8 @@ infra_codes! {
     Jailed = "infra/jailed", "the chain jailed a validator unexpectedly",
         "A Cosmos SDK chain removes the voting power of a validator that signs too few blocks. The quorum analysis \
          assumed that power, so it no longer shows whether the chain had to make progress. Declare the jailing with \
-         `validators = { jailed = [\"…\"] }` after the fault, or make `signed_blocks_window` longer than the fault.";
+         `validators = { jailed = [\"…\"] }` after the fault, or make `signed_blocks_window` longer than the fault. Declare \
+         a jailing for a double sign with `expect.evidence`.";
     Rpc = "infra/rpc", "a request to a node failed",
         "A step's request got no valid response, although the node responds to other requests. If the node of a `tx` \
          step does not respond at all and no fault explains it, the unresponsive node is reported instead of this \

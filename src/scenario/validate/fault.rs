@@ -115,9 +115,8 @@ impl Checker<'_> {
         let on_services = step.shared.pick.is_none()
             && lowered.component.is_none()
             && lowered.disruptions.iter().all(applies_to_services);
-        let not_paused = impact.needs_running_targets();
-        let resolve =
-            |check: &mut Self| check.with_services(on_services, |check| check.resolve_targets(step, not_paused));
+
+        let resolve = |check: &mut Self| check.with_services(on_services, |check| check.resolve_targets(step, impact));
         let targets = self.with_twins(impact.on_links, resolve)?;
         match lowered.disruptions.iter().find_map(leader_restriction) {
             Some((code, reason)) => self.forbid_leader(step, &targets, code, reason).map(|()| targets),
@@ -149,7 +148,7 @@ impl Checker<'_> {
         lower: Option<impl FnOnce(LinkSet) -> Lowered>,
     ) -> Option<Lowered> {
         let Some(between) = &step.shared.between else {
-            let targets = self.resolve_targets(step, false)?;
+            let targets = self.resolve_targets(step, Impact::default())?;
             let reason = "the affected links must be known before the run";
             self.forbid_leader(step, &targets, code::PICK, reason)?;
             let links = self.plan.links_of(&self.plan.node_indices(targets.nodes()));

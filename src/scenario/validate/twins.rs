@@ -1,6 +1,6 @@
 //! Adds twins to the network, and validates the steps that start them, select them or expect their double signs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::effects::net_of;
@@ -43,7 +43,7 @@ impl Checker<'_> {
         let known = self.problems.len();
         let selected = selectors.and_then(|selectors| self.select(selectors));
         self.problems.truncate(known);
-        selected.unwrap_or_else(|| self.all_nodes())
+        selected.unwrap_or_else(|| self.nodes_where(|node| node.power > 0))
     }
 
     /// Returns the validators that a generated schedule may twin. They are the same for the whole run, because a
@@ -93,11 +93,25 @@ impl Checker<'_> {
 
     /// Links each twin to its `peers`, or else to its validator's peers and their twins.
     fn link_twins(&mut self) -> Option<()> {
-        let (mut links, mut has_own_peers) = (BTreeSet::new(), Nodes::new());
+        let (mut links, mut own_peers) = (BTreeSet::new(), BTreeMap::new());
         for (name, selectors) in std::mem::take(&mut self.twin_peers) {
             let twin = self.plan.node_index(&name)?;
-            has_own_peers.insert(twin);
-            for peer in &self.with_twins(true, |check| check.select(&selectors))? - &[twin].into() {
+            let peers = &self.with_twins(true, |check| check.select(&selectors))? - &[twin].into();
+            if own_peers
+                .insert(twin, peers.clone())
+                .is_some_and(|earlier| earlier != peers)
+                || peers.is_empty()
+            {
+                let help = "a twin keeps its peers for the whole run; list the same other nodes in each `twin` step";
+                return self.reject(
+                    code::TWIN,
+                    &selectors.at,
+                    format!("invalid peers for `{name}`"),
+                    "invalid peers",
+                    help,
+                );
+            }
+            for peer in peers {
                 // The chain decides which of two peers dials the other.
                 let pair = [peer.min(twin), peer.max(twin)];
                 let dials = self
@@ -109,7 +123,7 @@ impl Checker<'_> {
         let twins: Vec<_> = self
             .plan
             .twins()
-            .filter(|(twin, _)| !has_own_peers.contains(twin))
+            .filter(|(twin, _)| !own_peers.contains_key(twin))
             .collect();
         let twin_of = |node| {
             twins
@@ -300,6 +314,12 @@ mod tests {
         };
         assert_eq!(dialed("nodes = ['v-0', 'v-1']"), ["v-1", "v-2", "v-3", "v-1-twin"]);
         assert_eq!(dialed("nodes = ['v-0'], peers = ['v-3']"), ["v-3"]);
+    }
+
+    #[test]
+    fn only_validators_are_picked() {
+        let rest = "network.groups.f = { role = 'full', count = 8 }\n".to_owned() + &twin("pick = '1'");
+        (0..8).for_each(|seed| assert_eq!(plan(4, seed, &rest).twins().count(), 4));
     }
 
     #[test]
