@@ -1,5 +1,5 @@
 //! The disk server of the local backend: one process for each node, which mounts the file system in a private mount
-//! namespace. The node's processes [`join`] that namespace. Without root, the server also creates a user namespace, in
+//! namespace. The node's processes join that namespace. Without root, the server also creates a user namespace, in
 //! which it may mount.
 
 use std::io;
