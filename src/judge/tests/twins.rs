@@ -91,6 +91,10 @@ fn expected_evidence_needs_a_tombstone_on_a_chain_that_jails() {
             ),
             "{outcome:?}"
         );
+        assert_eq!(
+            sim.findings.iter().any(|finding| finding.code == "expect/evidence"),
+            !is_met
+        );
     }
 }
 
