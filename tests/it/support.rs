@@ -94,6 +94,10 @@ pub(crate) fn with_hang_guards(scenario: &str) -> String {
     }
     parts.join("within = \"2m\"")
         + "\n[timeouts]\nstart = \"4m\"\nsettle = \"2m\"\n[invariants]\nmax_stall = \"2m\"\nmax_lag = 200\n"
+        + scenario
+            .split_inclusive('\n')
+            .find(|line| line.starts_with("disabled = "))
+            .unwrap_or_default()
 }
 
 /// Asserts the `verdict` field of a `verdict.json`. `output` is what the run printed.
