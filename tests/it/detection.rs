@@ -294,7 +294,7 @@ fn disk_and_clock_faults_without_effect_are_detected() {
             "disk-nothing",
             "marker-unsynced of validator-3 has 8 bytes",
         ),
-        ("disk_errors = {", "disk-nothing", "reads on validator-3 failed"),
+        ("disk_errors = {", "disk-nothing", "reads on validator-3 succeeded"),
         ("disk_delay = { latency = \"1s\",", "disk-nothing", "the fastest took"),
         ("clock_skew = { offset = \"-1m\",", "skew-nothing", "(-1m requested)"),
     ] {
