@@ -7,6 +7,7 @@ pub mod binary;
 #[cfg(target_os = "linux")]
 mod clock;
 pub mod corrupt;
+pub mod cpu_wait;
 #[cfg(target_os = "linux")]
 pub mod disk;
 pub mod files;

@@ -134,7 +134,7 @@ async fn observe_all(mut config: Config, client: &Client, output: Output) {
     let max_delay = Arc::new(AtomicU64::new(0));
     let count = targets.len() as u64;
     // With many nodes, fetch headers less often and in larger batches.
-    let pause = Duration::from_millis((5 * count).clamp(100, 1_000));
+    let pause = Duration::from_millis((5 * count).clamp(100, 5_000));
     let eager = if count <= EAGER_MAX_NODES {
         EAGER_INTERVAL.min(interval)
     } else {

@@ -11,13 +11,14 @@ pub(crate) mod readings;
 
 use std::sync::Arc;
 
+use trialnet_model::Bounds;
 use trialnet_model::{Action, Condition, Expect, ExpectScope, Ms, Window};
 
 use crate::expect::conditions::{Check, define, describe_condition};
 use crate::expect::metrics::{Comparison, SLOW_READ};
 use crate::findings::DraftFinding;
 use crate::logs::LogStatus;
-use crate::{Judge, MAX_GAP, StepOutcome, format_duration};
+use crate::{Judge, MAX_GAP, StepOutcome};
 
 /// How long an expectation without a time window waits for a complete observation.
 const NOW_TIMEOUT: Ms = Ms(5000);
@@ -110,10 +111,12 @@ impl Judge {
         if check != Check::Impossible && !observed {
             return self.mark_unobserved(step, expect, "no node was observed before the deadline");
         }
-        if matches!(expect.condition, Condition::Progress { .. } | Condition::Finality(_))
-            && let Some(late) = self.starvation_delay(began, within)
-        {
-            return self.mark_starved(step, expect, late, began);
+        let needs_progress = matches!(
+            expect.condition,
+            Condition::Progress { .. } | Condition::Finality(_) | Condition::Height(Bounds { at_most: None, .. })
+        );
+        if needs_progress && let Some(cause) = self.describe_starvation(began, within) {
+            return self.mark_starved(step, expect, &cause, began);
         }
         let unattributed = match expect.condition {
             Condition::Progress { blocks } if nodes.is_empty() => self.has_unattributed_progress(step, blocks),
@@ -240,13 +243,12 @@ impl Judge {
         self.mark_inconclusive(step, draft.on_node(node));
     }
 
-    fn mark_starved(&mut self, step: usize, expect: &Expect, late: Ms, since: Ms) {
+    fn mark_starved(&mut self, step: usize, expect: &Expect, cause: &str, since: Ms) {
         let expected = format!(
-            "polls on schedule, to check the expectation ({})",
+            "enough CPU time to check the expectation ({})",
             describe_condition(expect)
         );
-        let (late, observed) = (format_duration(late), self.describe(expect, step));
-        let observed = format!("trialnet's polls were up to {late} late; {observed}");
+        let observed = format!("{cause}; {}", self.describe(expect, step));
         self.mark_inconclusive(step, DraftFinding::new("evidence/starved", since, expected, observed));
     }
 

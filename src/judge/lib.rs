@@ -33,6 +33,7 @@ mod processes;
 mod report;
 mod rollout;
 mod settle;
+mod starvation;
 mod steps;
 mod txs;
 mod upgrade;
@@ -40,7 +41,7 @@ mod upgrade;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use trialnet_model::quorum::NetworkModel;
@@ -92,9 +93,7 @@ pub struct Judge {
     txs: BTreeMap<String, TxTrack>,
     /// The first evidence against each validator, by the name of the node that has its key or else by its address.
     double_signs: BTreeMap<String, double_signs::DoubleSignTrack>,
-    /// The observer's recent late polls, as (when it was recorded, how late the poll was). They indicate CPU
-    /// starvation.
-    poll_delays: VecDeque<(Ms, Ms)>,
+    starvation: starvation::Starvation,
     // Actions.
     faults: Vec<FaultTrack>,
     liveness_view: LivenessView,
@@ -156,7 +155,7 @@ impl Judge {
             exhaustion: Exhaustion::default(),
             txs: BTreeMap::new(),
             double_signs: BTreeMap::new(),
-            poll_delays: VecDeque::new(),
+            starvation: starvation::Starvation::default(),
             faults: FaultTrack::all(plan),
             liveness_view: LivenessView::default(),
             safety_view: SafetyView::default(),
@@ -238,7 +237,9 @@ impl Judge {
     /// Whether a quorum has committed a block, and every node that starts automatically responds to RPC.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.waiting_for_ready().is_none()
+        // This runs for every record, and describing a large network is slow.
+        let responds = |node: &NodeTrack| !node.started || node.last.is_some();
+        self.heights.quorum > 0 && self.chain_nodes().iter().all(responds) && self.waiting_for_ready().is_none()
     }
 
     /// Whether every running node is within `max_lag` blocks of the quorum height; always `true` if `max_lag` is
@@ -288,12 +289,7 @@ impl Judge {
             self.observe_node(i, record);
         }
         match record {
-            Record::PollDelay { by, .. } => {
-                self.poll_delays.push_back((self.now, *by));
-                if self.poll_delays.len() > 1000 {
-                    self.poll_delays.pop_front();
-                }
-            }
+            Record::PollDelay { by, .. } => self.starvation.add_poll_delay(self.now, *by),
             Record::Reorg { depth, .. } => self.finality.count_reorg(*depth),
             Record::LogsFollowed => self.logs.reads = Some(BTreeMap::new()),
             Record::LogsRead { step, gaps } => {
@@ -355,6 +351,7 @@ impl Judge {
                 pattern, line, written, ..
             } => self.on_log_line(i, pattern, line, written.unwrap_or(self.now)),
             Record::Node { event, .. } => self.on_node_event(i, event),
+            Record::CpuWait { waited, .. } => self.on_cpu_wait(i, *waited),
             Record::Reading { step, reading, .. } => _ = self.on_reading(*step, i, reading),
             Record::Balances {
                 step, height, result, ..
@@ -494,6 +491,7 @@ fn observed_node(record: &Record) -> Option<&str> {
         | Record::Log { node, .. }
         | Record::Node { node, .. }
         | Record::Reading { node, .. }
+        | Record::CpuWait { node, .. }
         | Record::Balances { node, .. } => Some(node),
         _ => None,
     }

@@ -2,7 +2,7 @@
 
 use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::record::{RpcFailure, Sample};
-use trialnet_model::verdict::Class;
+
 use trialnet_model::{Action, Invariant, Ms};
 
 use crate::effects::can_build_blocks;
@@ -254,45 +254,4 @@ impl Judge {
             self.nodes[i].behind = (0, sent);
         }
     }
-
-    /// Returns the longest delay of any poll since the time `since`; `None` if no delay exceeded `tolerance`.
-    pub(crate) fn late_polls(&self, since: Ms, tolerance: Ms) -> Option<Ms> {
-        let late = self.poll_delays.iter().rev().take_while(|(at, _)| *at >= since);
-        late.map(|(_, by)| *by).max().filter(|by| *by > tolerance)
-    }
-
-    /// Returns the longest delay of any poll since the time `since`, if that delay exceeds a fifth of `timeout`. Such a
-    /// delay means that the host was overloaded, so that an expired `timeout` proves nothing about the chain.
-    pub(crate) fn starvation_delay(&self, since: Ms, timeout: Ms) -> Option<Ms> {
-        self.late_polls(since, tolerable_delay(timeout))
-    }
-
-    /// Returns the time from which `timeout` is counted for an ongoing failure, normally `from`. If late polls have
-    /// made the failure inconclusive, the count restarts after the last late poll.
-    pub(crate) fn timer_start(&self, reported: Reported, from: Ms, timeout: Ms) -> Ms {
-        let is_excessive = |(_, by): &&(Ms, Ms)| *by > tolerable_delay(timeout);
-        let last = self.poll_delays.iter().rev().find(is_excessive);
-        let last = last.filter(|_| reported == Reported::Inconclusive);
-        last.map_or(from, |(at, _)| from.max(*at + Ms(1)))
-    }
-
-    /// Reports a liveness failure. If an overloaded host delayed polls after `since`, reports `evidence/starved`.
-    pub(crate) fn report_unless_starved(&mut self, draft: DraftFinding, since: Ms, timeout: Ms) -> Reported {
-        let liveness = draft.class == Class::LivenessFailed;
-        let Some(late) = self.starvation_delay(since, timeout).filter(|_| liveness) else {
-            self.add_finding(draft);
-            return Reported::Yes;
-        };
-        let (tolerable, late) = (format_duration(tolerable_delay(timeout)), format_duration(late));
-        let expected = format!("polls at most {tolerable} late, to check liveness ({})", draft.expected);
-        let observed = format!("trialnet's polls were up to {late} late; {}", draft.observed);
-        let starved = DraftFinding::new("evidence/starved", draft.since, expected, observed);
-        self.add_finding(starved.on_node(draft.node).at_height(draft.height));
-        Reported::Inconclusive
-    }
-}
-
-/// Returns how late a poll may be before the expiry of `timeout` is blamed on an overloaded host instead of the chain.
-const fn tolerable_delay(timeout: Ms) -> Ms {
-    Ms(timeout.0 / 5)
 }

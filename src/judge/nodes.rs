@@ -403,7 +403,7 @@ impl Judge {
     pub(crate) fn report_gap(&mut self, i: usize, since: Ms, gap: Ms) {
         let expected = format!("an observation at least every {MAX_GAP}");
         let mut observed = format!("no observation for {}", format_duration(gap));
-        let late = self.late_polls(since, Ms(0));
+        let late = self.starvation.longest_poll_delay(since);
         observed.extend(late.map(|by| format!("; polls were up to {} late", format_duration(by))));
         let draft = DraftFinding::new("evidence/gap", since, expected, observed);
         self.add_finding(draft.on_node(i).at_height(self.nodes[i].max_height));

@@ -67,7 +67,7 @@ impl Judge {
             let streak = self.nodes[*i].rpc_failure.as_ref()?;
             // On an overloaded host, the polls of a healthy node time out too.
             let is_starved =
-                streak.cause == RpcFailure::Timeout && self.starvation_delay(streak.since, MIN_OVERLAP).is_some();
+                streak.cause == RpcFailure::Timeout && self.describe_starvation(streak.since, MIN_OVERLAP).is_some();
             let counts = !streak.cause.is_infrastructure() && !is_starved && !has_other_fault(*i);
             counts.then_some((*i, streak.first_seen.max(tracked.planned?), streak.last))
         };

@@ -29,6 +29,8 @@ pub enum StepOutcome {
 /// The state of a step, built from the records.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StepTrack {
+    /// When the step began to wait for its `when` condition.
+    waiting: Option<Ms>,
     pub(crate) began: Option<Ms>,
     pub(crate) ended: Option<Ms>,
     /// What was observed when the step failed; `None` if it has not failed.
@@ -94,7 +96,7 @@ impl Judge {
         };
         let now = self.now;
         match state {
-            StepState::Waiting => {}
+            StepState::Waiting => self.steps[step].waiting = Some(now),
             StepState::Began => {
                 self.on_step_started(step);
                 self.end_membership_halts(action);
@@ -122,7 +124,8 @@ impl Judge {
                 let reported = self.is_explained_by_fault(code, step) || self.is_explained_by_node(code, step);
                 if !self.findings.has_for_step(code, step) && !reported {
                     let draft = DraftFinding::new(code.clone(), self.began(step), expected, observed);
-                    self.add_finding(draft.with_class(*class).in_step(step));
+                    let since = self.steps[step].began.or(self.steps[step].waiting).unwrap_or(now);
+                    self.report_unless_starved(draft.with_class(*class).in_step(step), since, now.since(since));
                 }
             }
         }

@@ -22,6 +22,7 @@ mod properties;
 mod readings;
 mod rollouts;
 mod services;
+mod starvation;
 mod topology;
 mod twins;
 mod upgrades;

@@ -7,6 +7,7 @@ mod cluster_faults;
 mod groups;
 mod job;
 mod links;
+mod milestones;
 mod network;
 mod replace;
 pub mod session;
@@ -25,6 +26,7 @@ use trialnet_engine::backend::{Deployer, NodeOps, Observer, Teardown, async_trai
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::link::LinkId;
 use trialnet_model::objects::{Change, ComponentImage};
+use trialnet_model::record::Milestone;
 use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, Component, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec, SCRATCH};
 use trialnet_model::sync::lock;
@@ -223,6 +225,7 @@ impl Deployer for Kubernetes {
             ..
         } = lock(&self.0.blueprint).clone();
         let (mut options, later_images) = env.object_options(specs, &replacements).await?;
+        self.0.run.record_milestone(Milestone::ImagesLoaded);
         let dedicated = options.dedicated.len();
         if dedicated > 0 {
             options.reserved_kube_nodes = reserve_kube_nodes(&env.api, dedicated, specs.len() > dedicated).await?;
@@ -238,6 +241,11 @@ impl Deployer for Kubernetes {
         let pods = self.0.run.track(&env.api, watcher, addresses)?;
         let mut network = Network::connect(Arc::clone(&pods), specs, &env.control_token, settings.link_faults);
         env.api.apply(&objects).await?;
+        self.0.run.record_milestone(Milestone::ObjectsApplied);
+        pods.spawn(milestones::record(
+            Arc::clone(&pods),
+            specs.iter().map(|spec| spec.name.clone()).collect(),
+        ));
         if !deployed.is_empty() {
             Box::pin(groups::create(env, &pods, &changes)).await?;
         }
@@ -253,7 +261,9 @@ impl Deployer for Kubernetes {
             links,
             replacements: replacements.into_iter().zip(later_images).collect(),
         });
-        Ok(groups::add_to(network.start(env).await?, env, attached))
+        let ops = network.start(env).await?;
+        self.0.run.record_milestone(Milestone::ContainersStarted);
+        Ok(groups::add_to(ops, env, attached))
     }
 
     fn pending_reason(&self) -> String {

@@ -33,6 +33,8 @@ pub struct Flags {
     pub allow_remote: bool,
     /// Whether to create a kind cluster for this run.
     pub create: bool,
+    /// Whether the teardown returns once the pods are deleted, without waiting for the namespace to disappear.
+    pub background_deletion: bool,
 }
 
 /// The Kubernetes cluster chosen for a run: its provider and name, and how to connect to it.

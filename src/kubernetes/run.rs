@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use trialnet_agent::registry::ClusterLocation;
 use trialnet_agent::supervise::protocol::token_digest;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::record::Milestone;
 use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, NodeSpec};
 use trialnet_model::{AgentRequirements, Ms, NodeName, Persistence, Provider, env};
@@ -155,6 +156,7 @@ impl Run {
         if let Some(pin) = pin.as_ref().filter(|_| !options.dedicated.is_empty()) {
             return Err(pin.conflict());
         }
+        self.record_milestone(Milestone::ClusterConnected);
         Ok(Arc::new(Environment {
             options,
             namespace: self.namespace.clone(),
@@ -166,6 +168,10 @@ impl Run {
             credentials,
             pin,
         }))
+    }
+
+    pub(crate) fn record_milestone(&self, milestone: Milestone) {
+        drop(self.records.send(Record::Milestone(milestone)));
     }
 
     /// Fails once the teardown has begun, after which nothing may be created.
@@ -196,6 +202,7 @@ impl Run {
             },
             expiry,
             renewal: Ms(expiry.0 / 4).min(RENEWAL),
+            background_deletion: self.options.flags.background_deletion,
         };
         let reaper = Reaper::spawn(exe, &logs.join(REAPER_LOG), setup, self.records.clone()).await?;
         Ok(Arc::clone(self.reaper.get_or_init(|| reaper.into())))

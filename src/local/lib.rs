@@ -25,6 +25,7 @@ use nix::sys::signal::Signal;
 use serde::de::DeserializeOwned;
 use tokio::process::Command;
 use tokio::sync::{OnceCell, mpsc};
+use trialnet_agent::cpu_wait::CpuWaitMeter;
 use trialnet_agent::host::{self, OomKills};
 use trialnet_agent::process_table::{self, ProcessId};
 use trialnet_agent::registry;
@@ -121,6 +122,7 @@ struct Shared {
     /// teardown cannot remove a directory during a write.
     homes_open: Mutex<bool>,
     oom_kills: Mutex<OomKills>,
+    cpu_wait: Mutex<CpuWaitMeter>,
     #[cfg(target_os = "linux")]
     disk_servers: Mutex<BTreeMap<NodeName, Arc<disks::DiskServer>>>,
 }
@@ -159,6 +161,7 @@ impl Local {
                 nodes: Mutex::default(),
                 homes_open: Mutex::new(true),
                 oom_kills: Mutex::default(),
+                cpu_wait: Mutex::default(),
                 #[cfg(target_os = "linux")]
                 disk_servers: Mutex::default(),
             }),
@@ -243,6 +246,26 @@ impl Local {
 }
 
 impl Shared {
+    /// Records each node that has been starved of CPU since the last call. Blocks while it reads the process table.
+    fn record_cpu_waits(&self) {
+        let Ok(mut meter) = self.cpu_wait.try_lock() else {
+            return;
+        };
+        // The main process of a component leads its process group.
+        let mut nodes = BTreeMap::new();
+        for (name, tracked) in lock(&self.nodes).iter() {
+            nodes.extend(
+                tracked
+                    .processes
+                    .values()
+                    .map(|(_, process)| (process.pid, name.clone())),
+            );
+        }
+        for (group, waited) in meter.find_starved(&Vec::from_iter(nodes.keys().copied())) {
+            let node = nodes[&group].clone();
+            self.record(Record::CpuWait { node, waited });
+        }
+    }
     fn on_node_event(&self, node: &str, event: NodeEvent) {
         // Any exit status counts: a launcher script hides that its child was killed.
         if matches!(event, NodeEvent::Exited { requested: false, .. }) && lock(&self.oom_kills).poll() {

@@ -137,6 +137,8 @@ impl Nodes for Local {
     }
 
     async fn renew_leases(&self) -> Result<(), InfraError> {
+        let shared = self.shared.clone();
+        tokio::task::spawn_blocking(move || shared.record_cpu_waits());
         #[cfg(target_os = "linux")]
         self.renew_disk_leases().await?;
         self.command(LocalRequest::Renew).await

@@ -306,8 +306,12 @@ impl Plan {
     /// Returns the interval at which the observer polls each node's height.
     #[must_use]
     pub fn poll_interval(&self) -> Ms {
-        let least = if self.network.nodes.len() > 20 { Ms(200) } else { Ms(50) };
-        Ms((self.network.block_time.0 / 3).clamp(least.0, 500))
+        let least = match self.network.nodes.len() as u64 {
+            ..=20 => 50,
+            // At most 1,000 polls per second, but each node at least once per second.
+            nodes => nodes.clamp(200, 1000),
+        };
+        Ms((self.network.block_time.0 / 3).min(500).max(least))
     }
 
     /// Returns whether a fault causes its targets' pods or containers to be replaced.

@@ -66,6 +66,8 @@ pub enum Record {
     },
     /// The run enters a phase.
     Phase(Phase),
+    /// The backend has finished a part of the network's start. `trialnet run --timings` shows these.
+    Milestone(Milestone),
     /// The network is ready: the chain has a block, and every started node responds. Reports count time from here.
     Ready,
     /// An event of a node's process.
@@ -174,6 +176,13 @@ pub enum Record {
         by: Ms,
         /// The intended interval between polls.
         interval: Ms,
+    },
+    /// A node was ready to run, but got no CPU for most of a period that has just ended.
+    CpuWait {
+        /// The node that waited.
+        node: NodeName,
+        /// How long the node's most delayed thread waited in that period.
+        waited: Ms,
     },
     /// Trialnet's connection to the observer pod, which polls the nodes from inside the cluster, came up or went down.
     /// Records that the pod wrote while disconnected follow later, with their original times.
@@ -383,6 +392,8 @@ impl Record {
             | Self::DoubleSign { .. }
             | Self::Tombstoned { .. }
             | Self::PollDelay { .. }
+            | Self::CpuWait { .. }
+            | Self::Milestone(_)
             | Self::Observer { .. }
             | Self::Log { .. }
             | Self::LogsFollowed
@@ -442,6 +453,26 @@ pub enum Phase {
     Settling,
     /// The network is being removed. Later observations are not judged.
     TearingDown,
+}
+
+/// A point in the start of a network on Kubernetes. Each is reached when it holds for all nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Milestone {
+    /// The API server responds, and trialnet has the permissions that it needs.
+    ClusterConnected,
+    /// The images that trialnet builds are on the cluster nodes.
+    ImagesLoaded,
+    /// The API server has accepted the network's objects.
+    ObjectsApplied,
+    /// The controllers have created the pods.
+    PodsCreated,
+    /// The PersistentVolumeClaims are bound.
+    VolumesBound,
+    /// The scheduler has assigned the pods to cluster nodes.
+    PodsScheduled,
+    /// The containers run, and trialnet is connected to their supervisors.
+    ContainersStarted,
 }
 
 /// An event of a node's process.

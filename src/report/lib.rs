@@ -15,6 +15,7 @@ pub mod run_dir;
 pub mod stored_run;
 pub mod summary;
 pub mod terminal;
+mod timings;
 pub mod ui;
 mod view;
 

@@ -15,6 +15,7 @@ use crate::describe::{
     count, describe_exit, describe_power, describe_when, ellipsize, format_node_names, format_seconds, prefixed,
 };
 use crate::run_dir::{network_path, relative_path};
+use crate::timings::Timings;
 use crate::ui::{LiveStatus, Ui, paint};
 use crate::view::{View, phase_name};
 use crate::{finding, summary};
@@ -41,6 +42,8 @@ pub struct Terminal {
     next_status: Ms,
     /// The reporter of each network of a scenario with `[networks]`.
     networks: Vec<Self>,
+    /// The stages of the run; `None` unless they are to be printed.
+    timings: Option<Timings>,
 }
 
 impl Terminal {
@@ -59,6 +62,7 @@ impl Terminal {
         });
         Self {
             networks: networks.collect(),
+            timings: None,
             ui: ui.clone(),
             file: file.to_owned(),
             prefix,
@@ -68,13 +72,19 @@ impl Terminal {
         }
     }
 
+    /// Makes the reporter print the duration of each stage of the run, before the summary.
+    pub fn show_timings(&mut self) {
+        self.timings = self.networks.is_empty().then(|| Timings::new(&self.view.plan));
+        self.networks.iter_mut().for_each(Self::show_timings);
+    }
+
     /// Prints an event of the run and updates the live status. `run_dir` is the directory that stores the event.
     pub fn event(&mut self, run_dir: &Path, event: &Event) {
         let is_source = |one: &&mut Self| run_dir.ends_with(network_path(Path::new(""), &one.view.plan));
         if let Some(network) = self.networks.iter_mut().find(is_source) {
             match event {
                 // The summary of the whole run includes that of each network.
-                Event::Done(_) => network.live = None,
+                Event::Done(_) => network.finish(),
                 _ => network.event(run_dir, event),
             }
             return;
@@ -84,6 +94,7 @@ impl Terminal {
             Event::Record(timed) => {
                 // The text depends on the state before the record.
                 let text = describe_record(&self.view, timed.at, &timed.record);
+                self.timings.iter_mut().for_each(|timings| timings.apply(timed));
                 self.view.apply(timed);
                 for line in text.unwrap_or_default().lines() {
                     self.print(line);
@@ -96,12 +107,22 @@ impl Terminal {
                 self.print(&format!("{class}: {}", finding::one_line(found, FINDING_WIDTH)));
             }
             Event::Done(report) => {
-                // Clear the live status before printing the summary.
-                self.live = None;
+                self.finish();
                 self.ui.err("");
                 let summary = summary::summary(report, &self.view.plan, &self.file, &relative_path(run_dir));
                 self.ui.out(&summary);
             }
+        }
+    }
+
+    /// Clears the live status, and prints the tables that precede the summary.
+    fn finish(&mut self) {
+        self.live = None;
+        for table in self.timings.iter().map(Timings::table) {
+            self.ui.err("");
+            table
+                .lines()
+                .for_each(|line| self.ui.out(&format!("{}{line}", self.prefix)));
         }
     }
 

@@ -123,8 +123,8 @@ tables! {
 
     /// Settings for the observer, which polls the nodes.
     Observe "`observe`" {
-        /// Where the observer runs: "host" (default) in the trialnet process, or "cluster" in a pod next to the
-        /// nodes.
+        /// Where the observer runs: "host" in the trialnet process, or "cluster" in a pod next to the nodes. Default:
+        /// "cluster" for more than 20 nodes on Kubernetes if the scenario allows it, and otherwise "host".
         from: ObserveFrom,
     }
 

@@ -32,6 +32,7 @@ use super::node::{Exit, Node};
 use super::probe::ProberRequest;
 use super::protocol::{ComponentDef, NodeDef, Spec, SupervisorRequest, token_digest};
 use super::supervisor::{Platform, Supervisor, Wakeup, data_volume, describe_count};
+use crate::cpu_wait::CpuWaitMeter;
 use crate::link_probe::LinkProbe;
 use crate::wire::{self, Responder, Server};
 use crate::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE, files, large_files, launch, proxy};
@@ -192,6 +193,7 @@ struct ContainerSupervisor {
     /// Whether a fault keeps another component of the node down.
     sibling_down: bool,
     exit_plan: Option<ExitPlan>,
+    cpu_wait: CpuWaitMeter,
 }
 
 impl ContainerSupervisor {
@@ -224,6 +226,7 @@ impl ContainerSupervisor {
             core,
             sibling_down: false,
             exit_plan: None,
+            cpu_wait: CpuWaitMeter::default(),
         })
     }
 
@@ -237,7 +240,11 @@ impl ContainerSupervisor {
         match request {
             SupervisorRequest::Hello { after, .. } => return core.platform.subscribe(after, responder),
             SupervisorRequest::Acknowledge(id) => core.platform.acknowledge(id),
-            SupervisorRequest::Renew => core.renew_lease(),
+            SupervisorRequest::Renew => {
+                core.renew_lease();
+                let groups = Vec::from_iter(self.node().groups());
+                return responder.respond(Ok(self.cpu_wait.find_starved(&groups).into_values().max()));
+            }
             SupervisorRequest::Crash => {
                 self.exit_container();
                 return self.node().respond_after_exit(None, responder);

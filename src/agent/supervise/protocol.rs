@@ -197,7 +197,8 @@ pub enum SupervisorRequest {
     },
     /// Confirms receipt of the [`Event::Error`] with this ID, so that the supervisor does not send it again.
     Acknowledge(u64),
-    /// Renews the fault lease, so that active faults are not reverted.
+    /// Renews the fault lease, so that active faults are not reverted. The response is an `Option<Ms>`: how long the
+    /// node has waited for a CPU since the last renewal, if it was [starved](crate::cpu_wait).
     Renew,
     /// Kills the node's process and exits the supervisor with code 137, so that the kubelet restarts the container.
     Crash,

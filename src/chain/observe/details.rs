@@ -16,8 +16,8 @@ use crate::rpc::{MAX_HEADERS, Peers, Rpc, RpcError};
 
 /// The polling interval for peers, validators and application states.
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval at which headers are fetched again to detect changed blocks: the latest ones and a batch of older ones.
-const REREAD_INTERVAL: Duration = Duration::from_secs(5);
+/// After this many polls of the peers, the latest headers and some older ones are fetched again to detect changes.
+const REREAD_ROUNDS: u32 = 5;
 /// The number of headers that are fetched again at a time, to detect changed blocks.
 const REREAD_COUNT: u64 = MAX_HEADERS;
 /// The maximum number of requests for new headers before the node's other queries get their turn.
@@ -105,13 +105,14 @@ impl Details {
                 slow = Instant::now() + SLOW_INTERVAL;
             }
             if now.reachable {
-                self.poll(now, slow_due).await?;
+                self.poll(now, slow_due, pause.max(SLOW_INTERVAL) * REREAD_ROUNDS)
+                    .await?;
             }
             sleep(pause).await;
         }
     }
 
-    async fn poll(&mut self, mut view: NodeView, slow_due: bool) -> Result<(), Closed> {
+    async fn poll(&mut self, mut view: NodeView, slow_due: bool, reread_interval: Duration) -> Result<(), Closed> {
         if let Some(head) = view.head
             && let Some((height, depth)) = self.branch.follow(&self.rpc, view.height, head).await
         {
@@ -122,7 +123,7 @@ impl Details {
         if view.epoch != self.epoch {
             self.epoch = view.epoch;
             self.reset(view.height);
-        } else if self.last_reread.elapsed() >= REREAD_INTERVAL {
+        } else if self.last_reread.elapsed() >= reread_interval {
             self.rewind(view.height);
             self.older = self.hashes.next_reread_range(self.next, REREAD_COUNT);
         }

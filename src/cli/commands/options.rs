@@ -62,7 +62,7 @@ impl ClusterArgs {
             }),
             kubeconfig: self.kubeconfig.clone(),
             allow_remote: self.allow_remote,
-            create: false,
+            ..Flags::default()
         }
     }
 }

@@ -73,6 +73,12 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "PORT", num_args = 0..=1, require_equals = true, default_missing_value = "0")]
     serve: Option<u16>,
 
+    /// Print how long each stage of the run took, such as loading images and starting containers.
+    #[arg(long)]
+    timings: bool,
+    /// Exit only when the namespace and its volumes are gone, instead of when its pods are deleted.
+    #[arg(long, help_heading = "Cluster")]
+    wait: bool,
     /// Create a kind cluster for this run, and delete it afterwards.
     #[arg(long, conflicts_with_all = ["context", "allow_remote"], help_heading = "Cluster")]
     create: bool,
@@ -131,7 +137,10 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
             if is_repeated {
                 shown_plan.scenario = format!("{} #{repetition}", shown_plan.scenario);
             }
-            let terminal = Terminal::new(ui, &shown_plan, &file, prefix_lines);
+            let mut terminal = Terminal::new(ui, &shown_plan, &file, prefix_lines);
+            if args.timings {
+                terminal.show_timings();
+            }
             let run_dir = run_dirs.as_mut().map(|dirs| dirs.allocate(&loaded.plan.scenario));
             let options = RunOptions {
                 run_dir,
@@ -179,6 +188,7 @@ fn run_options(args: &RunArgs, context: Context<'_>) -> Result<RunOptions> {
     }
     let mut options = context.run_options(None, args.cluster.flags());
     options.cluster.create = args.create;
+    options.cluster.background_deletion = !args.wait;
     options.keep = match args.keep {
         Keep::Never => trialnet_engine::Keep::Never,
         Keep::OnFailure => trialnet_engine::Keep::OnFailure,

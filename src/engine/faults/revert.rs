@@ -305,8 +305,7 @@ impl FaultController {
         faults.reverse();
         faults.retain(|ActiveFault { fault, impact, .. }| {
             // Attached pods outlive the run, and so would their DNS faults.
-            let is_dns = matches!(fault.disruptions(), [trialnet_model::Disruption::Dns(_)]);
-            impact.pauses || impact.on_links || impact.on_kube_nodes || is_dns || fault.stressor().is_some()
+            impact.pauses || impact.on_links || impact.on_kube_nodes || impact.on_dns || fault.stressor().is_some()
         });
         // Revert concurrently: an unreachable agent must not keep a node paused.
         let released = join_all(faults.iter().map(|fault| self.release_fault(fault, &before))).await;

@@ -214,7 +214,7 @@ impl Judge {
             let from = tracked.commits?.grew.max(self.liveness_view.live_since?);
             let active_until = tracked.active_until().unwrap_or(self.now);
             let until = self.stall_confirmed_until()?.min(active_until);
-            Some(until.since(from) > limit && self.starvation_delay(from, limit).is_none())
+            Some(until.since(from) > limit && self.describe_starvation(from, limit).is_none())
         };
         let mut repetitions = self.repetitions(id);
         !self.is_disabled(Invariant::MaxStall) && repetitions.any(|tracked| stalled(tracked) == Some(true))

@@ -102,8 +102,8 @@ impl Judge {
         if !returning.iter().any(observed) && recovered.is_none() {
             return self.mark_unobserved(step, expect, "no recovering node was polled before the deadline");
         }
-        if let Some(late) = self.starvation_delay(from, within) {
-            return self.mark_starved(step, expect, late, from);
+        if let Some(cause) = self.describe_starvation(from, within) {
+            return self.mark_starved(step, expect, &cause, from);
         }
         self.mark_failed(step, expect, returning.first().copied(), &format!("within {within}"));
     }

@@ -206,8 +206,14 @@ impl NamespaceView {
         if uid.is_some() || self.is_attached() {
             return self.pods.values().find(|pod| Some(pod.uid.as_str()) == uid);
         }
-        let named = self.pods.values().find(|pod| pod.node.as_deref() == Some(node));
-        named.or_else(|| self.pods.get(&format!("{node}-0")))
+        // The lookup by name saves a search through the pods of a large network.
+        let (by_name, runs_node) = (self.pods.get(&format!("{node}-0")), |pod: &&Pod| {
+            pod.node.as_deref() == Some(node)
+        });
+        by_name
+            .filter(runs_node)
+            .or_else(|| self.pods.values().find(runs_node))
+            .or(by_name)
     }
 
     fn apply(&mut self, pod: v1::Pod) {

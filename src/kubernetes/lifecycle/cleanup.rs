@@ -40,17 +40,31 @@ async fn remove_from_cluster(run: &str, cluster: &ClusterLocation, timeout: Dura
         Ok(api) => api,
         Err(error) => return vec![format!("namespace {namespace}: {error}")],
     };
-    let release = || {
-        Box::pin(async move {
-            let agents = node_agents::deregister(api, run, timeout);
-            let (agents, kube_nodes) = tokio::join!(agents, kube_nodes::release(api, namespace, timeout));
-            [agents, kube_nodes].concat()
-        })
-    };
+    let release = || Box::pin(release_shared(api, run, namespace, timeout));
     // A request from a killed trialnet process may reach the API server after the first release, so there are two. The
     // namespace deletion handles such late requests itself.
     let (left, _) = tokio::join!(teardown::remove(api, namespace, timeout), release());
     [left, release().await].concat()
+}
+
+/// Deletes a run's namespace and pods, and releases what it holds outside the namespace. Returns `true` if Kubernetes
+/// will remove the rest by itself, which matters because a CI runner kills the reaper when its job ends.
+pub(super) async fn begin_removal(run: &str, cluster: &ClusterLocation, timeout: Duration) -> bool {
+    let (None, Ok(api)) = (&cluster.created, connect(cluster).await) else {
+        return false;
+    };
+    let (has_begun, left) = tokio::join!(
+        Box::pin(teardown::begin(&api, &cluster.namespace)),
+        Box::pin(release_shared(&api, run, &cluster.namespace, timeout)),
+    );
+    has_begun && left.is_empty()
+}
+
+/// Releases a run's share of the node agents and its cluster nodes. Returns a description of each leftover.
+async fn release_shared(api: &Api, run: &str, namespace: &str, timeout: Duration) -> Vec<String> {
+    let agents = node_agents::deregister(api, run, timeout);
+    let (agents, kube_nodes) = tokio::join!(agents, kube_nodes::release(api, namespace, timeout));
+    [agents, kube_nodes].concat()
 }
 
 async fn delete_cluster(run: &str, name: &str) -> Vec<String> {

@@ -29,6 +29,7 @@ use trialnet_model::Ms;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::record::Record;
 
+use super::cleanup::begin_removal;
 use super::cleanup::{clean_up, connect};
 use super::{kube_nodes, teardown};
 use crate::api::deletions::namespace_deleted;
@@ -75,6 +76,8 @@ pub struct Setup {
     pub expiry: Ms,
     /// The interval at which the reaper extends the namespace's expiry.
     pub renewal: Ms,
+    /// Whether the reaper responds to the teardown request as soon as the cluster can finish the removal by itself.
+    pub background_deletion: bool,
 }
 
 impl Setup {
@@ -100,7 +103,7 @@ enum Request {
 struct Outcome {
     /// A description of each resource that the reaper has not removed.
     left: Vec<String>,
-    /// Whether the reaper keeps trying to remove the run after this response, because the API server was unreachable.
+    /// Whether the reaper continues to remove the run after this response.
     continues: bool,
 }
 
@@ -157,7 +160,13 @@ async fn serve_run(setup: &Setup, ready: Responder, connection: &mut Connection,
 /// Removes the run from its cluster. If the API server is unreachable, responds to trialnet early and keeps trying.
 async fn tear_down(setup: &Setup, timeout: Ms, responder: Responder) {
     let cluster = &setup.cluster;
-    let mut cleaning = Box::pin(setup.clean_up(timeout.duration()));
+    let (begun, has_begun) = tokio::sync::oneshot::channel();
+    let mut cleaning = Box::pin(async {
+        if setup.background_deletion && begin_removal(&setup.run, cluster, timeout.duration()).await {
+            _ = begun.send(());
+        }
+        setup.clean_up(timeout.duration()).await
+    });
     let unreachable = async {
         // A whole cluster is deleted through kind, without the API server. The cleanup reports a connection error.
         if cluster.created.is_none()
@@ -169,6 +178,10 @@ async fn tear_down(setup: &Setup, timeout: Ms, responder: Responder) {
     };
     tokio::select! {
         left = &mut cleaning => responder.respond(Ok(Outcome { left, continues: false })),
+        Ok(()) = has_begun => {
+            responder.respond(Ok(Outcome { left: Vec::new(), continues: true }));
+            cleaning.await;
+        }
         error = Box::pin(unreachable) => {
             let (namespace, pid) = (&cluster.namespace, std::process::id());
             let left = vec![format!(
@@ -436,6 +449,7 @@ mod tests {
             },
             expiry: Ms::secs(120),
             renewal: Ms::secs(30),
+            background_deletion: false,
         };
         // Responds to the setup and to one more request, and exits.
         let script = r#"#!/bin/sh

@@ -48,6 +48,19 @@ pub async fn remove(api: &Api, namespace: &str, timeout: Duration) -> Vec<String
     Box::pin(Removal::new(api, namespace, None).finish(timeout)).await
 }
 
+/// Sends the requests of [`remove`] without waiting for their effect. Returns whether all of them succeeded, and the
+/// volumes will be deleted too.
+pub(super) async fn begin(api: &Api, namespace: &str) -> bool {
+    let mut removal = Removal::new(api, namespace, None);
+    let is_sent = removal.poll().await.is_ok() && removal.uid.is_some() && removal.last_failure.is_none();
+    is_sent
+        && volumes(api, namespace)
+            .await
+            .iter()
+            .flatten()
+            .all(is_deleted_with_claim)
+}
+
 /// Like [`remove`], but deletes nothing and returns `None` if the namespace has changed since the snapshot `read`.
 pub(super) async fn remove_if_unchanged(api: &Api, read: &Namespace, timeout: Duration) -> Option<Vec<String>> {
     let namespace = read.name_any();
@@ -305,8 +318,7 @@ async fn reclaim_volumes(api: &Api, namespace: &str) {
 /// Sets the reclaim policy `Delete` on a dynamically provisioned PersistentVolume. Returns `Some(reason)` if the
 /// PersistentVolume will not be deleted.
 async fn reclaim_volume(api: &Api, volume: &PersistentVolume) -> Option<String> {
-    let spec = volume.spec.as_ref()?;
-    if spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete") {
+    if is_deleted_with_claim(volume) {
         return None;
     }
     let name = volume.name_any();
@@ -325,6 +337,10 @@ async fn reclaim_volume(api: &Api, volume: &PersistentVolume) -> Option<String> 
         failure.message
     );
     (!failure.cause.is_transient()).then(|| format!("{reason}; to have Kubernetes delete the volume, run `{command}`"))
+}
+
+fn is_deleted_with_claim(volume: &PersistentVolume) -> bool {
+    (volume.spec.iter()).all(|spec| spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete"))
 }
 
 fn claim_of(volume: &PersistentVolume) -> Option<&ObjectReference> {

@@ -147,19 +147,21 @@ impl Node {
         remove.await.inspect_err(|_| expect(false))
     }
 
-    /// Tells one supervisor to keep its faults active for another lease period.
+    /// Tells one supervisor to keep its faults active for another lease period, and records if its node is starved.
     ///
     /// Returns the time at which the request finished, to measure latency. Returns `None` if the container was down or
     /// restarting, because the latency is meaningless then.
-    async fn renew(&self, supervisor: &Supervisor) -> Option<Instant> {
+    async fn renew(&self, supervisor: &Supervisor, pods: &RunPods) -> Option<Instant> {
         let control = &supervisor.control;
         let is_up = || control.status().connected && !self.is_restarting();
         if !control.status().connected {
             return None;
         }
         let before = supervisor.container().filter(|(_, is_running)| *is_running && is_up());
-        let renewal = control.request_within::<()>(SupervisorRequest::Renew, RENEW_TIMEOUT);
-        drop(renewal.await);
+        if let Ok(Some(waited)) = control.request_within(SupervisorRequest::Renew, RENEW_TIMEOUT).await {
+            let node = self.spec.name.clone();
+            pods.record(Record::CpuWait { node, waited });
+        }
         (before.is_some() && before == supervisor.container() && is_up()).then(Instant::now)
     }
 }
@@ -306,7 +308,11 @@ impl Network {
         let sent_at = Instant::now();
         let mut renewals = Vec::new();
         for node in self.nodes.values() {
-            renewals.extend(node.supervisors.iter().map(|supervisor| node.renew(supervisor)));
+            renewals.extend(
+                node.supervisors
+                    .iter()
+                    .map(|supervisor| node.renew(supervisor, &self.pods)),
+            );
         }
         let last = join_all(renewals).await.into_iter().flatten().max().unwrap_or(sent_at);
         let mut pending_since = lock(&self.renewal_pending_since);

@@ -379,11 +379,11 @@ pub const CODES: &[(&str, &str, &str)] = &[
     ),
     (
         "evidence/starved",
-        "trialnet was starved of CPU",
-        "A timeout expired, but trialnet's polls of the nodes were late by more than a fifth of that timeout, so the \
-         expiry proves nothing about the chain. In a cluster, this also happens when trialnet's process in a node's \
-         pod responds late, because its container is starved of CPU or the connection is slow. Use fewer nodes or a \
-         longer block time on this host.",
+        "the nodes or trialnet were starved of CPU",
+        "A timeout expired, but for more than a fifth of that time nodes were waiting for a CPU, or trialnet's polls \
+         were late by that much. The expiry then proves nothing about the chain. Use fewer nodes, a longer \
+         `block_time`, a higher `cpu_limit`, or a host with more idle CPUs. In a cluster, a slow connection to the \
+         pods also delays polls.",
     ),
     (
         "evidence/load-short",

@@ -68,6 +68,10 @@ pub struct Impact {
     pub consumes_disk: bool,
     /// The fault consumes memory, so it may explain an out-of-memory error.
     pub consumes_memory: bool,
+    /// The fault consumes CPU time, so it explains why its targets wait for a CPU.
+    pub consumes_cpu: bool,
+    /// The fault changes the responses to the targets' DNS queries.
+    pub on_dns: bool,
     /// The targets are devnodes that misbehave. If the misbehavior cannot be switched off, the revert restarts the
     /// nodes.
     pub misbehaves: bool,
@@ -123,6 +127,7 @@ impl Impact {
             }
             Disruption::Stress { cpu, memory } => {
                 self.explains_rpc_failure |= *cpu > 0;
+                self.consumes_cpu |= *cpu > 0;
                 self.consumes_memory |= *memory > 0;
             }
             Disruption::Volume(VolumeCondition::Fill(fill)) => {
@@ -158,7 +163,7 @@ impl Impact {
                 self.injection_time = self.injection_time + SKEW_VERIFY_TIMEOUT;
             }
             // The node keeps its connections, but may be unable to open new ones.
-            Disruption::Dns(_) => (self.offline, self.may_stay_online) = (true, true),
+            Disruption::Dns(_) => (self.on_dns, self.offline, self.may_stay_online) = (true, true, true),
             Disruption::Twin { .. } => {
                 self.twins = true;
                 self.duplicates_key = true;

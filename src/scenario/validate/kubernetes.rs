@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use trialnet_model::BackendKind;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{
     Action, Attach, AttachGroup, Kubernetes, LinkFaults, MAX_API_OUTAGE, Ms, ObserveFrom, PullSecret, Resources, Step,
@@ -17,6 +18,9 @@ const CONFIGURATION_KEYS: [&str; 14] = [
     "config", "chain_id", "accounts", "genesis", "app", "keys", "env", "args", "files", "peers", "topology", "seeds",
     "deploy", "context",
 ];
+
+/// The largest network that is observed from the host by default.
+const MAX_OBSERVED_FROM_HOST: usize = 20;
 
 impl Checker<'_> {
     pub(super) fn kubernetes(&mut self, raw: &raw::Scenario) {
@@ -69,6 +73,9 @@ impl Checker<'_> {
     /// Validates `[observe]`. Must be called after `[network]` is validated, because it depends on `attach`.
     pub(super) fn observe(&mut self, raw: &raw::Scenario) {
         let Some(from) = raw.observe.as_ref().and_then(|observe| observe.from.as_ref()) else {
+            if self.prefers_cluster_observer() {
+                self.plan.kubernetes.observe = ObserveFrom::Cluster;
+            }
             return;
         };
         self.plan.kubernetes.observe = from.value;
@@ -80,8 +87,20 @@ impl Checker<'_> {
             let message = "an in-cluster observer would create a pod in a namespace that trialnet does not own";
             let help = "use `from = \"host\"`, which leaves the namespace unchanged";
             self.forbid_attached(&from.at, message, help);
-            self.check_queries_from_cluster(&from.at);
+            if let Some(message) = self.describe_query_needing_host() {
+                self.report(code::QUERY, &from.at, message, "not supported", "use `from = \"host\"`");
+            }
         }
+    }
+
+    /// Returns whether the network is too large to poll through port-forwards, and can have an in-cluster observer.
+    fn prefers_cluster_observer(&self) -> bool {
+        let plan = &self.plan;
+        plan.backend == BackendKind::Kubernetes
+            && plan.network.nodes.len() > MAX_OBSERVED_FROM_HOST
+            && plan.network.attach.is_none()
+            && plan.kubernetes.contexts.is_empty()
+            && self.describe_query_needing_host().is_none()
     }
 
     pub(super) fn api_outage(&mut self, ctx: &StepContext, time: &At<Ms>) -> Option<Action> {

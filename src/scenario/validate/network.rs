@@ -1,5 +1,6 @@
 //! Validates the network: groups, voting power, versions and configuration.
 
+use trialnet_model::BackendKind;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::{App, Keys, Ms, Node, Role, Start, SyncMode};
@@ -8,10 +9,13 @@ use super::Checker;
 use crate::diag::{Problem, Span};
 use crate::raw::{self, At, Config, Named, OptionalKey as _, Power};
 
-/// Maximum number of nodes. The local backend gives each node its own loopback address in one /24.
-const MAX_NODES: u64 = 254;
+/// Maximum number of nodes on the local backend, which gives each node its own loopback address in one /24.
+const MAX_LOCAL_NODES: u64 = 254;
 
-/// Maximum voting power of a node. The sum over 254 nodes stays far below the chains' integer limits.
+/// The number of loopback addresses that a pod has for its link proxies, one for each node.
+const MAX_NODES: u64 = 64_000;
+
+/// Maximum voting power of a node. The sum over all nodes stays below the chains' integer limits.
 pub(super) const MAX_POWER: u64 = 1_000_000_000_000;
 
 /// Default voting power of a validator, the same as in genesis files that CometBFT generates.
@@ -175,7 +179,18 @@ impl Checker<'_> {
         if groups.0.is_empty() {
             let help = "add `[network.groups.validator]` with `role = \"validator\"` and `count = 4`";
             self.report(code::NO_NODES, at, "the network has no node groups", "no groups", help);
+        } else if total > MAX_LOCAL_NODES && self.plan.backend != BackendKind::Kubernetes {
+            let message = format!("the local backend runs at most {MAX_LOCAL_NODES} nodes, found {total}");
+            self.report(
+                code::OUT_OF_RANGE,
+                at,
+                message,
+                "too many nodes",
+                "use `--backend kubernetes`",
+            );
+            self.nodes_known = false;
         } else if total > MAX_NODES {
+            self.nodes_known = false;
             let message = format!("a network can have at most {MAX_NODES} nodes, found {total}");
             self.problems
                 .push(Problem::new(code::OUT_OF_RANGE, at, message).label("too many nodes"));

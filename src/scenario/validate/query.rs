@@ -150,11 +150,11 @@ impl Checker<'_> {
         })
     }
 
-    /// Reports the first query that the in-cluster observer, which is selected at the span `at`, cannot send.
-    pub(super) fn check_queries_from_cluster(&mut self, at: &Span) {
+    /// Describes the first query that the in-cluster observer cannot send; `None` if it can send all.
+    pub(super) fn describe_query_needing_host(&self) -> Option<String> {
         let variables = Variables::default().with("height", &1.into());
         let mut polled = self.plan.network.queries().into_iter().flat_map(Queries::polled);
-        let problem = polled.find_map(|(name, Query { request, .. })| {
+        polled.find_map(|(name, Query { request, .. })| {
             let variables = with_responses(&variables, request.with.keys().map(String::as_str).chain([RESPONSE]));
             let transformed = variables.render(request.transform.as_deref().unwrap_or_default());
             let reason = request.with.values().chain([request]).find_map(|request| {
@@ -168,11 +168,7 @@ impl Checker<'_> {
             Some(format!(
                 "the in-cluster observer cannot send the `{name}` query, which {reason}"
             ))
-        });
-        drop(polled);
-        if let Some(message) = problem {
-            self.report(code::QUERY, at, message, "not supported", "use `from = \"host\"`");
-        }
+        })
     }
 
     /// Validates a query that must depend on the template variable `name`, of which `examples` are two values.

@@ -1,0 +1,75 @@
+//! Failures while the nodes wait for a CPU.
+
+use super::*;
+
+/// Runs the network for `seconds`, during most of which the `nodes` wait for a CPU.
+fn starve(sim: &mut Sim, nodes: &[usize], seconds: u64) {
+    for _ in 0..seconds {
+        sim.run(1000);
+        for node in names(nodes) {
+            sim.push(Record::CpuWait { node, waited: Ms(800) });
+        }
+    }
+}
+
+#[test]
+fn a_stall_of_starved_nodes_is_inconclusive() {
+    let mut sim = Sim::up(&plan(4));
+    sim.live = false;
+    starve(&mut sim, &[0, 1, 2], 10);
+    let report = sim.tear_down();
+    let finding = assert_only_finding(&report, "evidence/starved", Class::Inconclusive, None);
+    // Simultaneous waits count once.
+    assert!(
+        finding.observed.starts_with("nodes were starved of CPU for 2"),
+        "{}",
+        finding.observed
+    );
+}
+
+#[test]
+fn a_stall_that_outlasts_the_starvation_is_a_failure() {
+    let mut sim = Sim::up(&plan(4));
+    sim.live = false;
+    starve(&mut sim, &[0], 5);
+    sim.run(5000);
+    assert_finding(&sim.tear_down(), "liveness/stall", Class::LivenessFailed, None);
+}
+
+#[test]
+fn starvation_alone_is_not_a_finding() {
+    let mut sim = Sim::up(&plan(4));
+    starve(&mut sim, &[0], 5);
+    assert_passed(&sim.finish());
+}
+
+#[test]
+fn a_stressed_node_does_not_excuse_a_stall() {
+    let mut plan = plan(4);
+    let stress = plan.with_fault(
+        "s",
+        Disruption::Stress { cpu: 4, memory: 0 },
+        &[0],
+        FaultDuration::UntilHealed,
+    );
+    for (node, code, class) in [
+        (0, "liveness/stall", Class::LivenessFailed),
+        (1, "evidence/starved", Class::Inconclusive),
+    ] {
+        let mut sim = Sim::up(&plan);
+        sim.inject(stress);
+        sim.live = false;
+        starve(&mut sim, &[node], 10);
+        assert_finding(&sim.tear_down(), code, class, None);
+    }
+}
+
+#[test]
+fn a_height_that_starved_nodes_miss_is_inconclusive() {
+    let mut plan = plan(4);
+    let step = plan.with_expect(Condition::Height(at_least(100)), None, Window::Within(Ms(2000)));
+    let mut sim = Sim::up(&plan);
+    sim.began(step);
+    starve(&mut sim, &[0], 3);
+    assert_only_finding(&sim.finish(), "evidence/starved", Class::Inconclusive, None);
+}
