@@ -115,15 +115,16 @@ pub use trialnet_scenario::{Diagnostics, LoadedScenario};
 /// ```
 pub mod chain {
     pub use trialnet_chain::rpc::{
-        AppState, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS, Misbehavior, NodeClient, Peers,
-        Rpc, RpcError, Status, Validator, ValidatorSet,
+        AppState, BatchFuture, BlockTxs, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS,
+        Misbehavior, NodeClient, Peers, Rpc, RpcError, Status, Validator, ValidatorSet,
     };
     pub use trialnet_chain::template::PLACEHOLDER;
     pub use trialnet_chain::{
         Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables,
         ConfigProblem, Configuration, Contracts, GenesisReports, Governance, HOME, Jailing, JobOutputs,
         MembershipMethod, Messages, P2P, PathError, PowerTransactions, ProposalStatus, Queries, RPC, Registry,
-        RpcFuture, StateSync, Transactions, TrustOptions, ValidatorKey, ValidatorVotes, chain_id, parse_definition,
+        RpcFuture, SENDERS, StateSync, Transactions, TrustOptions, ValidatorKey, ValidatorVotes, chain_id,
+        parse_definition,
     };
     pub use trialnet_model::command::{CommandLine, Exec};
     pub use trialnet_model::definition::{Component, Definition, Executable, Handshake, Job, Port};

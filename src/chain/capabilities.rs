@@ -8,6 +8,7 @@ use trialnet_model::spec::NodeSpec;
 use trialnet_model::upgrade::Proposal;
 use trialnet_model::{Load, Ms, Network, Plan};
 
+use crate::rpc::BatchFuture;
 use crate::rpc::Rpc;
 use crate::{ConfigProblem, MembershipMethod, PathError, RpcFuture, ValidatorKey};
 
@@ -138,8 +139,11 @@ pub trait Transactions: Send + Sync {
     /// Encodes the transaction of the `tx` step `id`, with `text` as its payload.
     fn text_tx(&self, plan: &Plan, id: &str, text: &str) -> Vec<u8>;
 
-    /// Sends the `n`th transaction of a `load` step and returns its hash.
-    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String>;
+    /// Sends the transactions of a `load` step that have these `numbers`, and returns the result of each.
+    ///
+    /// There is at least one number. They are consecutive transactions of one sender: `number % SENDERS` identifies the
+    /// sender, and `number / SENDERS` counts its earlier transactions (see [`SENDERS`](crate::SENDERS)).
+    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, numbers: &'a [u64]) -> BatchFuture<'a>;
 
     /// Returns whether a node's reason for rejecting a transaction, or the log of its failure in a block, shows that
     /// the transaction was built wrongly. Such a failure is an infrastructure error.

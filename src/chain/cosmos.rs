@@ -50,6 +50,7 @@ use super::{
     Configuration, Jailing, JobOutputs, MembershipMethod, PowerTransactions, Queries, RpcFuture, SENDERS, Transactions,
     TrustOptions, ValidatorKey, chain_id, parse_definition,
 };
+use crate::rpc::BatchFuture;
 
 /// The [`Chain`] implementation that configures and queries Cosmos SDK nodes.
 #[derive(Clone, Copy, Debug)]
@@ -246,13 +247,12 @@ impl Accounts for CosmosSdk {
 
 impl Transactions for CosmosSdk {
     fn text_tx(&self, plan: &Plan, id: &str, text: &str) -> Vec<u8> {
-        transfer(plan, id, 0, text)
+        transfer_builder(plan, id.to_owned(), text.to_owned())(0)
     }
 
-    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String> {
-        let (sender, memo) = (sender(load, n), "x".repeat(load.size));
-        let build = move |sequence| transfer(plan, &sender, sequence, &memo);
-        Box::pin(send_with_sequence(rpc, n / SENDERS, build))
+    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, numbers: &'a [u64]) -> BatchFuture<'a> {
+        let build = transfer_builder(plan, sender(load, numbers[0]), "x".repeat(load.size));
+        Box::pin(send_in_sequence(rpc, numbers[0] / SENDERS, numbers.len(), build))
     }
 
     fn is_malformed(&self, log: &str) -> bool {
@@ -384,22 +384,31 @@ fn set_app_key(document: &mut Value, key: &str, value: &Value) -> Result<(), Pat
     Ok(())
 }
 
-/// Sends the transaction that `make` builds for the account sequence number (nonce) `sequence`. If the node rejects it
-/// and names the sequence number that it expects, retries once with the expected number. If the node then expects yet
-/// another number, the error is not one of [`MALFORMED`], because faults cause that too.
+/// Sends the transaction that `make` builds for the account sequence number `sequence`, like [`send_in_sequence`].
 async fn send_with_sequence(rpc: &Rpc, sequence: u64, make: impl Fn(u64) -> Vec<u8>) -> Result<String, RpcError> {
-    let sent = rpc.send_tx(&make(sequence)).await;
-    let Some(sequence) = sent.as_ref().err().and_then(expected_sequence) else {
-        return sent;
-    };
-    let sent = rpc.send_tx(&make(sequence)).await;
-    sent.map_err(|error| match (expected_sequence(&error), error) {
-        (Some(next), RpcError::Refused { code, .. }) => {
-            let message = format!("the node expected the sequence number {sequence}, and then {next}");
-            RpcError::Refused { code, message }
+    send_in_sequence(rpc, sequence, 1, make).await.remove(0)
+}
+
+/// Sends the `count` transactions that `make` builds for the account sequence numbers (nonces) from `first` on. If the
+/// node rejects the first one and names the number that it expects, retries once from that number. Any further mismatch
+/// is not one of [`MALFORMED`], because faults and the rejection of an earlier transaction cause that too.
+async fn send_in_sequence(
+    rpc: &Rpc,
+    first: u64,
+    count: usize,
+    make: impl Fn(u64) -> Vec<u8>,
+) -> Vec<Result<String, RpcError>> {
+    let build = |first: u64| Vec::from_iter((first..=u64::MAX).take(count).map(&make));
+    let mut results = rpc.send_txs(&build(first)).await;
+    if let Some(expected) = results[0].as_ref().err().and_then(expected_sequence) {
+        results = rpc.send_txs(&build(expected)).await;
+    }
+    for error in results.iter_mut().filter_map(|result| result.as_mut().err()) {
+        if let (Some(expected), RpcError::Refused { message, .. }) = (expected_sequence(error), error) {
+            *message = format!("the node now expects the sequence number {expected}");
         }
-        (_, error) => error,
-    })
+    }
+    results
 }
 
 /// Parses the expected sequence from an `ErrWrongSequence`: `account sequence mismatch, expected 5, got 4`.
@@ -411,10 +420,11 @@ fn expected_sequence(error: &RpcError) -> Option<u64> {
     after.split(|char: char| !char.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// Builds a signed transaction that transfers one token, with a memo, from the account derived from the name `from`.
-fn transfer(plan: &Plan, from: &str, sequence: u64, memo: &str) -> Vec<u8> {
-    let (sender, receiver) = (account(plan, from), account(plan, &format!("to {from}")));
-    sign(plan, from, &sender, sequence, &send(&sender, &receiver), memo)
+/// Returns a function that signs, for a sequence number, a transfer of one token from the account named `from`.
+fn transfer_builder(plan: &Plan, from: String, memo: String) -> impl Fn(u64) -> Vec<u8> {
+    let sender = account(plan, &from);
+    let message = send(&sender, &account(plan, &format!("to {from}")));
+    move |sequence| sign(plan, &from, &sender, sequence, &message, &memo)
 }
 
 /// Builds a transaction with one message that the account derived from `name` signs, and whose fee it pays.

@@ -14,13 +14,14 @@ use trialnet_model::{Load, Network, Node, Plan, Resources, Start, Version};
 pub use self::jobs::{job_variables, next_jobs, placeholder_outputs};
 use self::program::resolve_component;
 pub(crate) use self::program::to_program;
+use crate::rpc::BatchFuture;
 use crate::rpc::{Connection, NodeClient, QueryClient, Rpc};
 use crate::service::render_initial;
 use crate::template::{NetworkVariables, OMIT, PLACEHOLDER, TemplateError, Variables};
 use crate::tx::Kvstore;
 use crate::{
     Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, HOME, JobOutputs, NodeLayout,
-    Queries, Rendered, RpcFuture, Transactions, ValidatorKey, ethereum, overrides,
+    Queries, Rendered, Transactions, ValidatorKey, ethereum, overrides,
 };
 
 /// The [`Chain`] implementation for the definitions that scenarios supply.
@@ -84,8 +85,8 @@ impl Transactions for Defined {
         Self::transactions(plan).text_tx(plan, id, text)
     }
 
-    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String> {
-        Self::transactions(plan).send_load(plan, load, rpc, n)
+    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, numbers: &'a [u64]) -> BatchFuture<'a> {
+        Self::transactions(plan).send_load(plan, load, rpc, numbers)
     }
 }
 

@@ -20,9 +20,10 @@ use tx::Transaction;
 
 use crate::accounts::account_key;
 use crate::keys::Purpose;
+use crate::rpc::BatchFuture;
 use crate::rpc::{EthClient, Rpc};
 use crate::tx::{sender, senders};
-use crate::{Accounts, Contracts, RpcFuture, Transactions, chain_id};
+use crate::{Accounts, Contracts, Transactions, chain_id};
 
 /// The name of the template variable that funds the senders of transactions and the scenario's accounts. It has the
 /// format of `alloc` in an execution client's genesis.
@@ -48,16 +49,20 @@ impl Transactions for Signer {
     ///
     /// The nonce is queried from the node instead of counted locally, because a lost transaction would leave a gap in
     /// the nonces that blocks all later transactions.
-    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String> {
+    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, numbers: &'a [u64]) -> BatchFuture<'a> {
         Box::pin(async move {
-            let sender = sender(load, n);
+            let sender = sender(load, numbers[0]);
             let address = account(plan, &sender).address();
-            let nonce = EthClient::new(rpc.connection()).nonce(&address).await?;
-            let bytes = match &load.call {
+            let first = match EthClient::new(rpc.connection()).nonce(&address).await {
+                Ok(nonce) => nonce,
+                Err(error) => return vec![Err(error); numbers.len()],
+            };
+            let build = |nonce| match &load.call {
                 Some(Call { contract, input }) => deploy_or_call(plan, &sender, nonce, Some(contract), input),
                 None => transfer(plan, &sender, nonce, &vec![b'x'; load.size]),
             };
-            rpc.send_tx(&bytes).await
+            rpc.send_txs(&Vec::from_iter((first..).take(numbers.len()).map(build)))
+                .await
         })
     }
 }

@@ -31,6 +31,9 @@ use super::{Chain, RpcFuture};
 
 /// The maximum number of block headers that one [`NodeClient::headers`] request returns.
 pub const MAX_HEADERS: u64 = 20;
+/// The most transactions in one [`NodeClient::send_txs`] request: CometBFT's default `max_request_batch_size`.
+pub const MAX_BATCH: usize = 10;
+
 /// The JSON-RPC 2.0 error code for a method that the server does not have.
 pub const METHOD_NOT_FOUND: i64 = -32601;
 
@@ -74,6 +77,16 @@ pub trait NodeClient: Send + Sync {
     /// [`RpcError::Refused`] if the check rejects it.
     fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> RpcFuture<'a, String>;
 
+    /// Submits transactions in order, in one request if the protocol has batches. Returns the result of each.
+    fn send_txs<'a>(&'a self, txs: &'a [Vec<u8>]) -> BatchFuture<'a> {
+        send_one_by_one(self, txs)
+    }
+
+    /// Lists the transactions in the block at `height`. Without this, a load's throughput is unknown.
+    fn block_txs(&self, _height: u64) -> RpcFuture<'_, BlockTxs> {
+        Box::pin(async { Err(RpcError::unsupported("block_txs")) })
+    }
+
     /// Submits a chain definition's request to give the validator `id` this voting power, of which 0 removes it.
     /// Returns and fails like [`Self::send_tx`].
     fn set_validator<'a>(&'a self, _id: &'a str, _power: u64) -> RpcFuture<'a, String> {
@@ -87,6 +100,34 @@ pub trait NodeClient: Send + Sync {
     fn misbehavior(&self) -> Option<&dyn Misbehavior> {
         None
     }
+}
+
+/// The future results of submitting several transactions: for each, its hash or why it was not accepted.
+pub type BatchFuture<'a> = futures::future::BoxFuture<'a, Vec<Result<String, RpcError>>>;
+
+/// Submits each transaction in its own request. If the node does not respond to one, the rest fail with that error.
+fn send_one_by_one<'a>(client: &'a (impl NodeClient + ?Sized), txs: &'a [Vec<u8>]) -> BatchFuture<'a> {
+    Box::pin(async move {
+        let mut results = Vec::new();
+        while let Some(tx) = txs.get(results.len()) {
+            match client.send_tx(tx).await {
+                failed @ Err(RpcError::Failed { .. }) => results.resize(txs.len(), failed),
+                result => results.push(result),
+            }
+        }
+        results
+    })
+}
+
+/// The transactions in a block.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BlockTxs {
+    /// The block's hash. It and `parent` may be empty if blocks are never replaced.
+    pub hash: String,
+    /// The parent block's hash.
+    pub parent: String,
+    /// The transactions' hashes, as [`NodeClient::send_tx`] returns them.
+    pub txs: Vec<String>,
 }
 
 /// Requests that turn a node's Byzantine behavior on and off.

@@ -8,7 +8,8 @@ use trialnet_model::{Action, Call, Load, Plan, Tx, TxBody};
 
 use super::membership::power_tx;
 use super::rpc::Rpc;
-use super::{Chain, ChainError, ExternalKeys, RpcFuture, Transactions};
+use super::{Chain, ChainError, ExternalKeys, Transactions};
+use crate::rpc::BatchFuture;
 
 /// Encodes a `tx` step. `version` is the version of the receiving node.
 ///
@@ -74,12 +75,13 @@ impl Transactions for Kvstore {
         text.as_bytes().to_vec()
     }
 
-    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String> {
-        Box::pin(async move { rpc.send_tx(&load_tx(plan.seed, &load.id, n, load.size)).await })
+    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, numbers: &'a [u64]) -> BatchFuture<'a> {
+        let txs = Vec::from_iter(numbers.iter().map(|n| load_tx(plan.seed, &load.id, *n, load.size)));
+        Box::pin(async move { rpc.send_txs(&txs).await })
     }
 }
 
-/// The number of concurrent senders of a `load` step. Each sends one transaction at a time, always to the same node.
+/// The number of concurrent senders of a `load` step. Each sends one request at a time, always to the same node.
 pub const SENDERS: u64 = 64;
 
 /// Returns the name from which the account that sends the `n`th transaction of a `load` step is derived.

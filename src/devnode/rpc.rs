@@ -158,21 +158,45 @@ struct JsonRequest {
     params: Value,
 }
 
+/// The body of a POST.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Calls {
+    One(JsonRequest),
+    Batch(Vec<JsonRequest>),
+}
+
 async fn handle(State(events): State<mpsc::Sender<Event>>, request: HttpRequest) -> Response {
-    let (id, method, arguments) = match *request.method() {
+    let call_json = |json: JsonRequest| call(&events, json.id, json.method, Arguments::from_json(&json.params));
+    match *request.method() {
         http::Method::GET => {
             let method = request.uri().path().trim_matches('/').to_owned();
             match Query::<BTreeMap<String, String>>::try_from_uri(request.uri()) {
-                Ok(query) => (json!(-1), method, Arguments::from_uri(query.0)),
-                Err(error) => return error_response(&json!(-1), &RpcError::arguments(error)),
+                Ok(query) => call(&events, json!(-1), method, Arguments::from_uri(query.0)).await,
+                Err(error) => error_response(&json!(-1), &RpcError::arguments(error)),
             }
         }
         http::Method::POST => match read_json(request).await {
-            Ok(json) => (json.id, json.method, Arguments::from_json(&json.params)),
-            Err(error) => return error_response(&json!(-1), &error),
+            Ok(Calls::One(json)) => call_json(json).await,
+            Ok(Calls::Batch(calls)) => {
+                let mut bodies = Vec::new();
+                for json in calls {
+                    bodies.push(
+                        to_bytes(call_json(json).await.into_body(), MAX_BODY)
+                            .await
+                            .unwrap_or_default(),
+                    );
+                }
+                [b"[", &bodies.join(&b',')[..], b"]"].concat().into_response()
+            }
+            Err(error) => error_response(&json!(-1), &error),
         },
-        _ => return StatusCode::METHOD_NOT_ALLOWED.into_response(),
-    };
+        _ => StatusCode::METHOD_NOT_ALLOWED.into_response(),
+    }
+}
+
+/// Has the node task answer one call.
+async fn call(events: &mpsc::Sender<Event>, id: Value, method: String, arguments: Arguments) -> Response {
     let Some(&(_, method)) = METHODS.iter().find(|(name, _)| *name == method) else {
         let names: Vec<&str> = METHODS.iter().map(|(name, _)| *name).collect();
         let body = format!("no such method; valid methods: {}\n", names.join(", "));
@@ -197,7 +221,7 @@ async fn handle(State(events): State<mpsc::Sender<Event>>, request: HttpRequest)
     }
 }
 
-async fn read_json(request: HttpRequest) -> Result<JsonRequest, RpcError> {
+async fn read_json(request: HttpRequest) -> Result<Calls, RpcError> {
     let body = to_bytes(request.into_body(), MAX_BODY).await;
     let body = body.map_err(RpcError::arguments)?;
     serde_json::from_slice(&body).map_err(|error| RpcError::new(-32700, "Parse error", error))

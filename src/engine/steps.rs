@@ -16,6 +16,7 @@ mod services;
 mod snapshots;
 mod state_sync;
 mod tx_results;
+mod txs;
 mod upgrade;
 
 use std::collections::BTreeMap;

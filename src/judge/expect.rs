@@ -6,6 +6,7 @@
 pub(crate) mod conditions;
 pub(crate) mod fault_scope;
 mod halts;
+mod load_goals;
 pub(crate) mod metrics;
 pub(crate) mod readings;
 
@@ -49,6 +50,7 @@ impl Judge {
             (Condition::Halt { of }, _) => self.evaluate_halt(step, expect, of, began),
             (Condition::Recovery { of }, _) => self.evaluate_recovery(step, expect, of, began),
             (Condition::Value(_, test), _) => self.evaluate_readings(step, expect, began, test.same),
+            (Condition::Load { of, goal }, Window::For(time)) => self.evaluate_load_goal(step, expect, of, *goal, time),
             (_, Window::Now) => self.evaluate_now(step, expect, began),
             (_, Window::Within(within)) => self.evaluate_within(step, expect, began, within, moment),
             (_, Window::For(time)) => self.evaluate_for(step, expect, began, time),

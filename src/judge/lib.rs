@@ -316,9 +316,10 @@ impl Judge {
                 ..
             } => self.on_double_sign(validator, *signed_height, *height),
             Record::Tombstoned { validator, slashed } => self.on_tombstone(validator, slashed),
-            Record::Load { id, .. } | Record::Followed { id } | Record::Committed { id, .. } => {
-                self.on_load(id, record)
-            }
+            Record::Load { id, .. }
+            | Record::LoadBlock { id, .. }
+            | Record::Followed { id }
+            | Record::Committed { id, .. } => self.on_load(id, record),
             _ => {}
         }
     }

@@ -1,5 +1,8 @@
 //! Checks that a `load` step sends its transactions, and that the chain accepts and commits at least one of them.
 
+pub(crate) mod rates;
+
+use trialnet_model::load::{Latencies, LoadCounts};
 use trialnet_model::record::Record;
 use trialnet_model::{Action, Load, Ms, Step};
 
@@ -9,8 +12,16 @@ use crate::findings::DraftFinding;
 /// The transaction counts and commit latencies of a `load` step so far.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LoadTrack {
-    /// The numbers of sent, accepted and rejected transactions.
-    counts: Option<(u64, u64, u64)>,
+    /// The load's totals at each time at which they were recorded.
+    counts: Vec<(Ms, LoadCounts)>,
+    /// When a transaction was last not accepted, and why.
+    last_error: Option<(Ms, String)>,
+    /// The commit time of each block that was read, and the latencies of the load's transactions in it.
+    blocks: Vec<(Ms, Latencies)>,
+    /// The height of the last of `blocks`.
+    read_height: u64,
+    /// The number of transactions in `blocks`.
+    committed: u64,
     /// The number of transactions whose commit trialnet watched for, whether or not they were committed.
     tracked: usize,
     /// The commit latencies of the tracked transactions.
@@ -20,33 +31,44 @@ pub(crate) struct LoadTrack {
 }
 
 impl LoadTrack {
-    fn describe_counts(&self) -> String {
-        let describe = |(sent, accepted, rejected)| format!("sent {sent}, accepted {accepted}, rejected {rejected}");
-        self.counts.map(describe).unwrap_or_default()
-    }
-
     /// Describes how many of the load's transactions were sent, accepted and committed, and their commit latencies.
     pub(crate) fn describe(&self) -> String {
-        let counts = self.describe_counts();
-        if self.counts.is_none() || self.tracked == 0 {
-            return counts;
+        let Some((
+            _,
+            LoadCounts {
+                sent,
+                accepted,
+                refused,
+                ..
+            },
+        )) = self.counts.last()
+        else {
+            return String::new();
+        };
+        let mut parts = vec![format!("sent {sent}, accepted {accepted}, rejected {refused}")];
+        let with_latencies = |text: String, latencies: Latencies| match [50, 95, 99]
+            .map(|share| latencies.percentile(share))
+        {
+            [Some(median), Some(p95), Some(p99)] => format!("{text} after {median} (median), {p95} (p95), {p99} (p99)"),
+            _ => text,
+        };
+        if self.committed > 0 {
+            let latencies = Latencies::merge(self.blocks.iter().map(|(_, latencies)| latencies));
+            parts.push(with_latencies(format!("{} were in blocks", self.committed), latencies));
+        } else if self.tracked > 0 {
+            let text = format!(
+                "{} of {} tracked transactions were committed",
+                self.latencies.len(),
+                self.tracked
+            );
+            parts.push(with_latencies(text, self.latencies.iter().copied().collect()));
         }
-        let mut times = self.latencies.clone();
-        times.sort_unstable();
-        let text = format!(
-            "{counts}; {} of {} tracked transactions were committed",
-            times.len(),
-            self.tracked
+        parts.extend(
+            self.confirmed
+                .map(|count| format!("{count} were looked up and still committed at the end")),
         );
-        if times.is_empty() {
-            return text;
-        }
-        // Nearest-rank percentiles.
-        let [median, p95, p99] = [50, 95, 99].map(|share| times[(times.len() * share).div_ceil(100) - 1]);
-        let confirmed = self
-            .confirmed
-            .map(|count| format!("; {count} were still committed at the end"));
-        format!("{text} after {median} (median), {p95} (p95), {p99} (p99)") + &confirmed.unwrap_or_default()
+        parts.extend(self.last_error.iter().map(|(_, error)| format!("last error: {error}")));
+        parts.join("; ")
     }
 }
 
@@ -59,12 +81,22 @@ impl Judge {
         };
         let load = &mut self.steps[step].load;
         match *record {
-            Record::Load {
-                sent,
-                accepted,
-                refused,
+            Record::Load { ref counts, .. } => {
+                let mut counts = counts.clone();
+                if let Some(error) = counts.error.take() {
+                    load.last_error = Some((self.now, error));
+                }
+                load.counts.push((self.now, counts));
+            }
+            Record::LoadBlock {
+                height,
+                age,
+                ref latencies,
                 ..
-            } => load.counts = Some((sent, accepted, refused)),
+            } => {
+                load.blocks.push((self.now.since(age), latencies.clone()));
+                (load.read_height, load.committed) = (height, load.committed + latencies.count());
+            }
             Record::Followed { .. } => load.tracked += 1,
             Record::CommitsRechecked { confirmed, .. } => *load.confirmed.get_or_insert(0) += confirmed,
             Record::Committed { after, .. } => {
@@ -83,12 +115,19 @@ impl Judge {
         if track.began.is_none() || self.run.closed.is_some() || self.run.infra_lost {
             return;
         }
-        match track.load.counts {
-            Some((1.., 0, _)) => {
+        match track.load.counts.last() {
+            Some((
+                _,
+                LoadCounts {
+                    accepted: 0,
+                    refused: 1..,
+                    ..
+                },
+            )) => {
                 let expected = "some of the load's transactions are accepted";
-                self.fail_load(step, expected, track.load.describe_counts());
+                self.fail_load(step, expected, track.load.describe());
             }
-            Some((sent, ..)) => self.check_load_rate(step, load, sent),
+            Some((_, counts)) => self.check_load_rate(step, load, counts.sent.saturating_sub(counts.undelivered)),
             None => {}
         }
     }
@@ -157,7 +196,7 @@ impl Judge {
         }
         let rate = load.rate;
         let expected = format!("about {requested:.0} transactions are sent: {rate} per second for {lasted}");
-        let observed = self.steps[step].load.describe_counts();
+        let observed = self.steps[step].load.describe();
         self.add_finding(DraftFinding::new("evidence/load-short", began, expected, observed).in_step(step));
     }
 }

@@ -57,6 +57,7 @@ impl Judge {
                 .filter(|tracked| tracked.planned.is_some() || !tracked.impact.upgrades)
                 .map(|tracked| self.fault_report(tracked))
                 .collect(),
+            load: self.load_periods(),
             upgrades: self.upgrade_reports(),
             mixed_versions: self.upgrades.mixed_periods.clone(),
             versions: self.current_versions(),

@@ -17,6 +17,7 @@ mod fault_scope;
 mod finality;
 mod initial_height;
 mod invariants;
+mod load_goals;
 mod logs;
 mod properties;
 mod readings;

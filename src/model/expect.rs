@@ -35,7 +35,13 @@ impl Expect {
     #[must_use]
     pub fn scope(&self) -> ExpectScope<'_> {
         match (&self.condition, &self.nodes) {
-            (Condition::Halt { .. } | Condition::Recovery { .. } | Condition::Evidence { .. }, _)
+            (
+                Condition::Halt { .. }
+                | Condition::Recovery { .. }
+                | Condition::Evidence { .. }
+                | Condition::Load { .. },
+                _,
+            )
             | (Condition::Height(_) | Condition::Progress { .. } | Condition::Finality(Finality::Stalls), None) => {
                 ExpectScope::Network
             }
@@ -129,6 +135,13 @@ pub enum Condition {
     Tx {
         /// The ID of the `tx` step that sent the transaction.
         of: String,
+    },
+    /// The throughput or latency of a load, over the whole window.
+    Load {
+        /// The ID of the load.
+        of: String,
+        /// What the load must achieve.
+        goal: crate::load::LoadGoal,
     },
     /// The sum of all account balances equals the chain's total supply, and every node reports the same sum for the
     /// same block.

@@ -18,6 +18,7 @@ pub mod evidence;
 pub mod exhaustion;
 pub mod labels;
 pub mod link;
+pub mod load;
 pub mod membership;
 pub mod misbehave;
 pub mod networks;

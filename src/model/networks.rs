@@ -81,6 +81,7 @@ impl Report {
             findings,
             steps: Vec::new(),
             faults: Vec::new(),
+            load: Vec::new(),
             upgrades: Vec::new(),
             mixed_versions: Vec::new(),
             versions: BTreeMap::new(),

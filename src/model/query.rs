@@ -170,6 +170,9 @@ pub struct BlockQuery {
     pub parent: Option<String>,
     /// A JSON pointer to the application state after the block; `None` if the chain does not report it.
     pub state: Option<String>,
+    /// A JSON pointer to the list of the block's transaction hashes; `None` if the chain does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub txs: Option<String>,
 }
 
 /// The query for a list of validators. The pointers are relative to each element.
@@ -247,6 +250,12 @@ impl Queries {
     #[must_use]
     pub const fn can_find_tx(&self) -> bool {
         self.tx.is_some() || self.client.is_some()
+    }
+
+    /// Returns whether trialnet can list the transactions of a block.
+    #[must_use]
+    pub fn can_list_txs(&self) -> bool {
+        self.client.is_some() || self.block.as_ref().is_some_and(|block| block.txs.is_some())
     }
 
     /// Returns the queries that the observer polls, each with its name.

@@ -316,16 +316,25 @@ pub enum Record {
         /// The value of each of [`crate::Plan::metrics`]; `None` if it is missing or not finite.
         values: Vec<Option<f64>>,
     },
-    /// A summary of a `load` step, once a second and at its end.
+    /// The totals of a `load` step, twice a second and at its end.
     Load {
         /// The ID of the `load` step.
         id: String,
-        /// The number of transactions sent so far.
-        sent: u64,
-        /// The number of transactions that nodes have accepted so far.
-        accepted: u64,
-        /// The number of transactions that were rejected or failed so far.
-        refused: u64,
+        /// The totals so far.
+        #[serde(flatten)]
+        counts: crate::load::LoadCounts,
+    },
+    /// The transactions of a `load` step in one block. Every block is recorded, in order, until all accepted
+    /// transactions are committed.
+    LoadBlock {
+        /// The ID of the `load` step.
+        id: String,
+        /// The block's height.
+        height: u64,
+        /// How long ago a quorum was first observed at this height.
+        age: Ms,
+        /// The time from when each transaction was due until then.
+        latencies: crate::load::Latencies,
     },
     /// The engine has begun to track one transaction of a `load` step until it is committed; only a sample is tracked.
     /// Recorded when the node that accepted the transaction first answers a query about it.
@@ -409,6 +418,7 @@ impl Record {
             | Self::Reading { .. }
             | Self::Metrics { .. }
             | Self::Load { .. }
+            | Self::LoadBlock { .. }
             | Self::Followed { .. }
             | Self::Committed { .. }
             | Self::CommitsRechecked { .. }

@@ -81,6 +81,9 @@ pub struct Report {
     pub steps: Vec<StepReport>,
     /// The timeline of each fault.
     pub faults: Vec<FaultReport>,
+    /// The performance of each load: in total, and before, during and after each fault.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub load: Vec<crate::load::LoadPeriod>,
     /// The result of each `upgrade` step, with a timeline for each node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub upgrades: Vec<UpgradeReport>,

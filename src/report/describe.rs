@@ -440,6 +440,7 @@ fn describe_expectation(expect: &Expect) -> String {
         Condition::Restarts(bounds) => format!("restarts {bounds}"),
         Condition::Tx { of } => format!("transaction {of} committed on every node"),
         Condition::Evidence { against } => format!("evidence against {}", format_node_names(against)),
+        Condition::Load { goal, .. } => goal.to_string(),
         Condition::Balances => "consistent balances on every node".to_owned(),
     };
     let nodes = prefixed(" on ", expect.nodes.as_deref().map(format_node_names));

@@ -8,6 +8,7 @@ pub mod finding;
 pub mod heal_socket;
 mod junit;
 pub mod live;
+mod load;
 mod logs;
 pub mod page;
 pub mod repeated;

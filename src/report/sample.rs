@@ -417,6 +417,7 @@ pub fn passed() -> Report {
             fault_report("victim", "kill", vec!["validator-2".into()], 1_100),
             fault_report("split", "partition", names("validator", 4), 10_300),
         ],
+        load: Vec::new(),
         upgrades: Vec::new(),
         mixed_versions: Vec::new(),
         versions: std::collections::BTreeMap::new(),

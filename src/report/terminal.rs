@@ -8,7 +8,7 @@ use trialnet_model::record::{
     Event, FaultState, MembershipState, NodeEvent, Phase, ProposalState, Record, StepState, TxEvent, UpgradeState,
 };
 use trialnet_model::upgrade::KeyMove;
-use trialnet_model::verdict::Class;
+use trialnet_model::verdict::{Class, Report};
 use trialnet_model::{Ms, Plan};
 
 use crate::describe::{
@@ -84,7 +84,7 @@ impl Terminal {
         if let Some(network) = self.networks.iter_mut().find(is_source) {
             match event {
                 // The summary of the whole run includes that of each network.
-                Event::Done(_) => network.finish(),
+                Event::Done(report) => network.finish(report),
                 _ => network.event(run_dir, event),
             }
             return;
@@ -107,7 +107,7 @@ impl Terminal {
                 self.print(&format!("{class}: {}", finding::one_line(found, FINDING_WIDTH)));
             }
             Event::Done(report) => {
-                self.finish();
+                self.finish(report);
                 self.ui.err("");
                 let summary = summary::summary(report, &self.view.plan, &self.file, &relative_path(run_dir));
                 self.ui.out(&summary);
@@ -116,9 +116,14 @@ impl Terminal {
     }
 
     /// Clears the live status, and prints the tables that precede the summary.
-    fn finish(&mut self) {
+    fn finish(&mut self, report: &Report) {
         self.live = None;
-        for table in self.timings.iter().map(Timings::table) {
+        for table in self
+            .timings
+            .iter()
+            .map(Timings::table)
+            .chain(crate::load::tables(&report.load))
+        {
             self.ui.err("");
             table
                 .lines()

@@ -10,6 +10,7 @@ mod fault;
 mod finality;
 mod jail;
 mod kubernetes;
+mod load_goals;
 mod membership;
 mod move_key;
 mod network;
@@ -178,6 +179,8 @@ pub(super) struct Checker<'a> {
     current: usize,
     /// For each step in the plan, the byte range of its action key in the scenario file.
     spans: Vec<Span>,
+    /// The `rate` of the top-level `[load]`, if there is one; infinite if it is invalid.
+    steady_rate: Option<f64>,
     /// The byte range of the `timeouts.run` value, if the scenario sets it.
     run_limit: Option<Span>,
     /// The working directory of commands on the host.
@@ -263,6 +266,7 @@ impl<'a> Checker<'a> {
             ids: Vec::new(),
             current: 0,
             spans: Vec::new(),
+            steady_rate: None,
             run_limit: None,
             directory: ".".into(),
             powers: Vec::new(),

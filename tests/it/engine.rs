@@ -8,6 +8,7 @@ mod commands;
 mod corrupt;
 mod finality;
 mod link_faults;
+mod load;
 mod manual_heal;
 mod membership;
 mod networks;

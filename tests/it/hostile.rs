@@ -411,6 +411,7 @@ fn custom_answers() {
         Queries {
             height: Some(query("/height")),
             block: Some(BlockQuery {
+                txs: None,
                 query: query("/block"),
                 hash: "/hash".into(),
                 parent: Some("/parent".into()),

@@ -3,6 +3,7 @@
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use sha2::{Digest as _, Sha256};
+use trialnet_chain::rpc::BlockTxs;
 use trialnet_chain::rpc::{
     Committed, Connection, Leader, MAX_HEADERS, Misbehavior, NodeClient, Peers, RpcError, Status, Validator,
     ValidatorSet,
@@ -220,6 +221,24 @@ impl NodeClient for Rpc {
                 world.change_power(bytes);
             }
             Ok(hash)
+        }
+        .boxed()
+    }
+
+    fn block_txs(&self, height: u64) -> BoxFuture<'_, Result<BlockTxs, RpcError>> {
+        async move {
+            self.height().await?;
+            let world = self.memory.lock();
+            let txs = world
+                .txs
+                .iter()
+                .filter(|(_, at)| **at == height)
+                .map(|(hash, _)| hash.clone())
+                .collect();
+            Ok(BlockTxs {
+                txs,
+                ..BlockTxs::default()
+            })
         }
         .boxed()
     }

@@ -10,6 +10,7 @@ use serde_json::Value;
 use trialnet_model::record::Header;
 
 use super::json::{number, truncate};
+use super::{BatchFuture, BlockTxs};
 use super::{Committed, Connection, EthClient, Leader, NodeClient, Peers, RpcError, Status, Validator, ValidatorSet};
 use crate::{BEACON, RpcFuture};
 
@@ -105,6 +106,14 @@ impl NodeClient for BeaconClient {
 
     fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> RpcFuture<'a, String> {
         self.execution.send_tx(bytes)
+    }
+
+    fn send_txs<'a>(&'a self, txs: &'a [Vec<u8>]) -> BatchFuture<'a> {
+        self.execution.send_txs(txs)
+    }
+
+    fn block_txs(&self, height: u64) -> RpcFuture<'_, BlockTxs> {
+        self.execution.block_txs(height)
     }
 
     fn tx<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, Option<Committed>> {

@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::json;
+use sha2::{Digest as _, Sha256};
 use trialnet_model::record::Header;
 
 use super::json::{Number, Response, check_height, from_json, normalize_hex, request, truncate};
@@ -12,10 +13,13 @@ use super::{
     AppState, Committed, Connection, DoubleSign, Leader, MAX_BODY, Misbehavior, NodeClient, Peers, RpcError, Status,
     Validator, ValidatorSet,
 };
+use super::{BatchFuture, BlockTxs};
 use crate::RpcFuture;
 
 /// The maximum size of a `/status` response in bytes. It is below [`MAX_BODY`] because status is polled very often.
 const MAX_STATUS: usize = 256 * 1024;
+/// The maximum size of a `/block` response in bytes: a block of the default maximum size, 21 MiB, in base64.
+const MAX_BLOCK: usize = 32 * 1024 * 1024;
 /// The number of validators requested per page of `/validators`.
 const PAGE: usize = 100;
 const MAX_PAGES: usize = 100;
@@ -106,7 +110,11 @@ impl CometClient {
         if !query.is_empty() {
             url.query_pairs_mut().extend_pairs(query);
         }
-        let max_bytes = if path == "status" { MAX_STATUS } else { MAX_BODY };
+        let max_bytes = match path {
+            "status" => MAX_STATUS,
+            "block" => MAX_BLOCK,
+            _ => MAX_BODY,
+        };
         let (.., received) = self
             .connection
             .fetch(self.connection.http().get(url), max_bytes)
@@ -234,14 +242,31 @@ impl NodeClient for CometClient {
     }
 
     fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> RpcFuture<'a, String> {
+        Box::pin(async { self.send_txs(&[bytes.to_vec()]).await.remove(0) })
+    }
+
+    fn send_txs<'a>(&'a self, txs: &'a [Vec<u8>]) -> BatchFuture<'a> {
+        let params = txs.iter().map(|tx| json!({ "tx": BASE64.encode(tx) })).collect();
+        let to_hash = |Broadcast { code, log, hash }| match code.0 {
+            0 => normalize_hex(hash),
+            code if log.is_empty() => Err(RpcError::refused(code, "no reason given".into())),
+            code => Err(RpcError::refused(code, log)),
+        };
         Box::pin(async move {
-            let body = request(1, "broadcast_tx_sync", &json!({ "tx": BASE64.encode(bytes) }));
-            let Broadcast { code, log, hash } = self.connection.post_json(&body).await?.decode(parse)?;
-            match code.0 {
-                0 => normalize_hex(hash),
-                code if log.is_empty() => Err(RpcError::refused(code, "no reason given".into())),
-                code => Err(RpcError::refused(code, log)),
-            }
+            let results = self.connection.call_each("broadcast_tx_sync", params).await;
+            results.into_iter().map(|result| to_hash(result?)).collect()
+        })
+    }
+
+    fn block_txs(&self, height: u64) -> RpcFuture<'_, BlockTxs> {
+        Box::pin(async move {
+            let BlockResult { block } = self.get("block", &[("height", height.to_string())]).await?;
+            let hash = |tx: &String| Ok(hex::encode_upper(Sha256::digest(decode_base64(tx)?)));
+            let txs = block.data.txs.iter().map(hash).collect::<Result<_, _>>()?;
+            Ok(BlockTxs {
+                txs,
+                ..BlockTxs::default()
+            })
         })
     }
 
@@ -362,7 +387,15 @@ struct BlockResult {
 
 #[derive(Deserialize)]
 struct Block {
+    #[serde(default)]
+    data: BlockData,
     evidence: EvidenceList,
+}
+
+#[derive(Default, Deserialize)]
+struct BlockData {
+    #[serde(deserialize_with = "nullable")]
+    txs: Vec<String>,
 }
 
 #[derive(Deserialize)]

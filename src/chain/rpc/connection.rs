@@ -19,6 +19,7 @@ use trialnet_model::record::RpcFailure;
 
 use super::grpc::Channel;
 use super::json::{from_json, quote, truncate};
+use super::json::{parse_responses, request};
 use super::{ClientFactory, Rpc, RpcError};
 use crate::endpoint::{Endpoint, NodeAccess, PortForwardStatus};
 
@@ -44,7 +45,7 @@ impl Client {
             http_client(builder.pool_max_idle_per_host(idle_connections))
         };
         Ok(Self {
-            pooled: build(4)?,
+            pooled: build(usize::MAX)?,
             unpooled: build(0)?,
             transactions: Arc::default(),
         })
@@ -157,6 +158,31 @@ impl Connection {
     /// Sends a JSON-RPC call, or a batch of calls, to the root path.
     pub(super) async fn post_json(&self, body: &Value) -> Result<Received, RpcError> {
         Ok(self.fetch(self.http().post(self.url("")).json(body), MAX_BODY).await?.2)
+    }
+
+    /// Calls a JSON-RPC method once with each of `params`, in one request. Returns the result of each call.
+    pub(super) async fn call_each<T: DeserializeOwned>(
+        &self,
+        method: &str,
+        params: Vec<Value>,
+    ) -> Vec<Result<T, RpcError>> {
+        let mut calls = Vec::from_iter(
+            params
+                .iter()
+                .enumerate()
+                .map(|(id, params)| request(id, method, params)),
+        );
+        let body = if calls.len() == 1 {
+            calls.remove(0)
+        } else {
+            calls.into()
+        };
+        let received = self.post_json(&body).await;
+        let empty = || RpcError::invalid_response("the response has neither result nor error");
+        match received.and_then(|received| received.decode(|body| parse_responses(body, params.len()))) {
+            Ok(results) => results.into_iter().map(|result| result?.ok_or_else(empty)).collect(),
+            Err(error) => params.iter().map(|_| Err(error.clone())).collect(),
+        }
     }
 
     pub(super) fn url(&self, path: &str) -> String {

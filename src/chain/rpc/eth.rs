@@ -2,7 +2,6 @@
 //!
 //! Hashes and addresses are in upper-case hex without `0x`, as everywhere else in trialnet.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde::de::{DeserializeOwned, Error as _};
@@ -10,9 +9,8 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use trialnet_model::record::Header;
 
-use super::json::{
-    MAX_NUMBER, Response, check_height, from_json, normalize_hex, parse_result, quote, request, truncate,
-};
+use super::json::{MAX_NUMBER, check_height, normalize_hex, parse_responses, parse_result, quote, request, truncate};
+use super::{BatchFuture, BlockTxs};
 use super::{Committed, Connection, Leader, MAX_HEADERS, NodeClient, Peers, RpcError, Status, Validator, ValidatorSet};
 use crate::RpcFuture;
 
@@ -201,8 +199,34 @@ impl NodeClient for EthClient {
     }
 
     fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> RpcFuture<'a, String> {
-        let params = json!([format!("0x{}", ::hex::encode(bytes))]);
-        Box::pin(async { Ok(self.call::<Hash>("eth_sendRawTransaction", params).await?.0) })
+        Box::pin(async { self.send_txs(&[bytes.to_vec()]).await.remove(0) })
+    }
+
+    fn send_txs<'a>(&'a self, txs: &'a [Vec<u8>]) -> BatchFuture<'a> {
+        let params = txs
+            .iter()
+            .map(|tx| json!([format!("0x{}", ::hex::encode(tx))]))
+            .collect();
+        Box::pin(async {
+            let results = self
+                .connection
+                .call_each::<Hash>("eth_sendRawTransaction", params)
+                .await;
+            results.into_iter().map(|result| Ok(result?.0)).collect()
+        })
+    }
+
+    fn block_txs(&self, height: u64) -> RpcFuture<'_, BlockTxs> {
+        Box::pin(async move {
+            let (method, params) = get_block(height);
+            let block: Option<BlockContent> = self.call(method, params).await?;
+            let block = block.ok_or_else(|| RpcError::no_block(height))?;
+            Ok(BlockTxs {
+                hash: block.hash.0,
+                parent: block.parent_hash.0,
+                txs: block.transactions.into_iter().map(|hash| hash.0).collect(),
+            })
+        })
     }
 
     fn tx<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, Option<Committed>> {
@@ -237,18 +261,7 @@ fn overflow_error() -> RpcError {
 
 /// Parses the response to a batch of `count` calls, and returns the array of their results.
 fn parse_batch(body: &[u8], count: usize) -> Result<Value, RpcError> {
-    // A node that rejects the batch responds with a single error.
-    if body.trim_ascii_start().starts_with(b"{") {
-        parse_result(body)?;
-        return Err(RpcError::invalid_response(
-            "the node sent a single response to a batch request",
-        ));
-    }
-    let responses = from_json::<Vec<Response>>(body)?.into_iter();
-    let mut by_id = BTreeMap::from_iter(responses.map(|response| (response.id.as_u64(), response)));
-    let missing = |id| RpcError::invalid_response(format!("no response to request {id} in a batch of {count}"));
-    let results = (0..count as u64).map(|id| by_id.remove(&Some(id)).ok_or_else(|| missing(id))?.into_result());
-    results.collect()
+    parse_responses::<Value>(body, count)?.into_iter().collect()
 }
 
 fn decode_result<T: DeserializeOwned>(result: &Value) -> Result<T, RpcError> {
@@ -284,6 +297,14 @@ impl Block {
             has_evidence: false,
         })
     }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct BlockContent {
+    hash: Hash,
+    parent_hash: Hash,
+    transactions: Vec<Hash>,
 }
 
 /// The fields of an Ethereum block from which its burned fees are computed.

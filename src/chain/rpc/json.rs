@@ -1,5 +1,7 @@
 //! JSON-RPC messages, and parsers that limit the size of the values in a node's response.
 
+use std::collections::BTreeMap;
+
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -80,6 +82,25 @@ impl<T> Response<T> {
         let data = data.map(|data| format!(": {data}")).unwrap_or_default();
         Err(RpcError::refused(code, message + &data))
     }
+}
+
+/// Parses the response to `count` calls whose IDs count from 0, and returns the result of each.
+pub(super) fn parse_responses<T: DeserializeOwned>(
+    body: &[u8],
+    count: usize,
+) -> Result<Vec<Result<Option<T>, RpcError>>, RpcError> {
+    // A node that rejects a batch responds with a single error.
+    if body.trim_ascii_start().starts_with(b"{") {
+        let result = from_json::<Response<T>>(body)?.into_result()?;
+        let single = || RpcError::invalid_response("the node sent a single response to a batch request");
+        return (count == 1).then(|| vec![Ok(result)]).ok_or_else(single);
+    }
+    let responses = from_json::<Vec<Response<T>>>(body)?.into_iter();
+    let mut by_id = BTreeMap::from_iter(responses.map(|response| (response.id.as_u64(), response)));
+    let missing = |id| RpcError::invalid_response(format!("no response to request {id} in a batch of {count}"));
+    Ok(Vec::from_iter((0..count as u64).map(|id| {
+        by_id.remove(&Some(id)).ok_or_else(|| missing(id))?.into_result()
+    })))
 }
 
 /// Parses a JSON-RPC response and returns its result, which may be `null`.

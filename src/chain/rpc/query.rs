@@ -13,6 +13,7 @@ use super::{
     AppState, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS, METHOD_NOT_FOUND, NodeClient, Peers,
     RpcError, Status, Validator, ValidatorSet,
 };
+use super::{BatchFuture, BlockTxs, send_one_by_one};
 use crate::RpcFuture;
 use crate::template::Variables;
 
@@ -275,6 +276,30 @@ impl NodeClient for QueryClient {
             let sent = self.connection.client.transactions.fetch_add(1, Ordering::Relaxed);
             let tx = json!({ "text": String::from_utf8_lossy(bytes), "number": sent });
             self.submit(send, ("tx", tx)).await
+        })
+    }
+
+    fn send_txs<'a>(&'a self, txs: &'a [Vec<u8>]) -> BatchFuture<'a> {
+        match &self.builtin {
+            Some(builtin) if self.queries.send_tx.is_none() => builtin.send_txs(txs),
+            _ => send_one_by_one(self, txs),
+        }
+    }
+
+    fn block_txs(&self, height: u64) -> RpcFuture<'_, BlockTxs> {
+        Box::pin(async move {
+            let Some(block @ BlockQuery { txs: Some(txs), .. }) = &self.queries.block else {
+                return self.builtin("block_txs")?.block_txs(height).await;
+            };
+            let decode = |found: &Value| {
+                let Header { hash, parent, .. } = parse_header(block, height, found)?;
+                // An empty list may be omitted.
+                let txs = found.pointer(txs).and_then(Value::as_array).into_iter().flatten();
+                let txs = txs.map(text).collect::<Result<_, _>>()?;
+                Ok(BlockTxs { hash, parent, txs })
+            };
+            let found = self.look_up(&block.query, ("height", height.into()), decode).await?;
+            found.ok_or_else(|| RpcError::no_block(height))
         })
     }
 

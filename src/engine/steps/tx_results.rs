@@ -84,7 +84,7 @@ pub(super) async fn wait_for_failure(rpc: &Rpc, hash: &str) -> Committed {
         match rpc.tx(hash).await {
             Ok(Some(tx)) if tx.code != 0 => return tx,
             Ok(Some(_)) => std::future::pending().await,
-            _ => tokio::time::sleep(super::load::POLL_INTERVAL.duration()).await,
+            _ => tokio::time::sleep(super::txs::POLL_INTERVAL.duration()).await,
         }
     }
 }

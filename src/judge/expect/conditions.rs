@@ -1,5 +1,6 @@
 //! Checks and describes the condition of an expectation at one moment.
 
+use trialnet_model::load::LoadGoal;
 use trialnet_model::reading::ValueSource;
 use trialnet_model::record::BalancesResult;
 use trialnet_model::{Condition, Expect, ExpectScope, SyncMode, Window};
@@ -41,6 +42,11 @@ pub(crate) fn define(condition: &Condition) -> (&'static str, String) {
         Condition::Value(source, test) => ("expect/metric", format!("{source} {test}")),
         Condition::Tx { of } => ("expect/tx", format!("transaction \"{of}\" committed on every node")),
         Condition::Evidence { against } => ("expect/evidence", format!("evidence against {}", against.join(", "))),
+        Condition::Load {
+            goal: goal @ LoadGoal::Throughput(_),
+            ..
+        } => ("expect/throughput", goal.to_string()),
+        Condition::Load { goal, .. } => ("expect/latency", goal.to_string()),
         Condition::Balances => (
             "expect/balances",
             "balances sum to the total supply on every node".into(),
@@ -208,6 +214,7 @@ impl Judge {
                 format!("{growth}; {}", self.describe_heights())
             }
             Condition::Halt { of } => self.describe_halt(of),
+            Condition::Load { of, goal } => self.describe_load_goal(step, expect, of, *goal).unwrap_or_default(),
             Condition::Evidence { against } => self.describe_double_signs(against),
             Condition::Recovery { of } => self.describe_recovery(of),
             Condition::Log(pattern) => self.describe_log(pattern, step, &nodes),

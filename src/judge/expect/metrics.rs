@@ -133,6 +133,7 @@ impl<'a> Comparison<'a> {
             | Condition::Value(..)
             | Condition::Tx { .. }
             | Condition::Evidence { .. }
+            | Condition::Load { .. }
             | Condition::Balances => return None,
         };
         Some(Self { metric, predicate })

@@ -329,9 +329,12 @@ fn a_paused_receiver_excuses_a_short_load() {
         sim.run(1000);
         sim.push(Record::Load {
             id: "l".to_owned(),
-            sent: 49,
-            accepted: 49,
-            refused: 0,
+            counts: trialnet_model::load::LoadCounts {
+                sent: 49,
+                accepted: 49,
+                refused: 0,
+                ..Default::default()
+            },
         });
         sim.ended(load);
         assert_eq!(

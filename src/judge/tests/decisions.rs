@@ -456,9 +456,12 @@ fn a_load_that_sends_too_little_is_reported() {
         sim.run(1000);
         sim.push(Record::Load {
             id: "l".to_owned(),
-            sent,
-            accepted,
-            refused: sent - accepted,
+            counts: trialnet_model::load::LoadCounts {
+                sent,
+                accepted,
+                refused: sent - accepted,
+                ..Default::default()
+            },
         });
         events(&mut sim);
         sim.ended(step);
@@ -498,9 +501,12 @@ fn an_open_ended_load_ends_with_the_other_steps() {
         sim.run(2000);
         sim.push(Record::Load {
             id: "l".to_owned(),
-            sent,
-            accepted: sent,
-            refused: 0,
+            counts: trialnet_model::load::LoadCounts {
+                sent,
+                accepted: sent,
+                refused: 0,
+                ..Default::default()
+            },
         });
         sim.ended(step);
         let found: &[&str] = if short { &["evidence/load-short"] } else { &[] };

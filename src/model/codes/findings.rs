@@ -314,6 +314,19 @@ pub const CODES: &[(&str, &str, &str)] = &[
          expectation is not evaluated.",
     ),
     (
+        "expect/throughput",
+        "the chain committed too few of a load's transactions per second",
+        "The finding has the offered, accepted and committed rates, and says what limited them. Transactions for a \
+         node that is down are not sent to another one, so list only nodes without a fault in the load's `nodes`.",
+    ),
+    (
+        "expect/latency",
+        "a load's transactions took too long to be committed",
+        "Latency counts from the time at which a transaction was due until a quorum was observed to have its block, \
+         so it includes up to one poll interval. Transactions that are still waiting at the end of the window count \
+         once they are older than the bound.",
+    ),
+    (
         "expect/load",
         "no transaction of a load was accepted or committed",
         "Either the receiving nodes were down or rejected every transaction, or none of the tracked transactions \
@@ -387,10 +400,10 @@ pub const CODES: &[(&str, &str, &str)] = &[
     ),
     (
         "evidence/load-short",
-        "less than half of a load's transactions were sent",
-        "At most 64 transactions are in flight at once, so slow nodes throttle the load; the host may also be too \
-         slow for the rate. The results therefore apply to a smaller load than requested. Lower the rate, or send the \
-         load to more nodes.",
+        "trialnet sent fewer transactions than the load offers",
+        "Less than half of a load reached the nodes, or trialnet or its port-forwards may have limited the rate that \
+         an expectation checks. The results therefore apply to a smaller load than requested. The load table says \
+         what the limit was. Lower the rate, send the load to more nodes, or use a host with more CPUs.",
     ),
     (
         "evidence/not-ready",

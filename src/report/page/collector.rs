@@ -220,17 +220,12 @@ impl Collector {
                     Phase::Preparing | Phase::Starting | Phase::Running => {}
                 }
             }
-            Record::Load {
-                id,
-                sent,
-                accepted,
-                refused,
-            } => timeline.load.push(LoadPoint {
+            Record::Load { id, counts } => timeline.load.push(LoadPoint {
                 id: id.clone(),
                 at,
-                sent: *sent,
-                accepted: *accepted,
-                refused: *refused,
+                sent: counts.sent,
+                accepted: counts.accepted,
+                refused: counts.refused,
             }),
             Record::PollDelay { by, .. } => timeline.poll_delays.push((at, ms(*by))),
             Record::Metrics { node, values } => add_scrape(&mut timeline.metrics, node, at, values, max_len),

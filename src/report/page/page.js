@@ -78,6 +78,15 @@ function faultTable() {
   return section("faults", "Faults", table(["fault", "kind", "time to recovery", "active for", "blocks committed", "targets", "planned at", "→ injected", "→ verified", "revert → verified"], rows, [2, 3, 4, 6, 7, 8, 9]));
 }
 
+function loadTable() {
+  const rate = (value) => value === null ? "–" : value.toFixed(value < 100 ? 1 : 0);
+  const rows = (report.load ?? []).map((one) => [one.load, one.name, formatDuration(one.duration_ms),
+    ...[one.offered, one.sent, one.accepted, one.committed].map(rate),
+    one.latency_ms?.map((time) => formatDuration(time)).join(" / ") ?? "–", one.limit ? spaced(one.limit) : "–"]);
+  const heads = ["load", "period", "duration", "offered tx/s", "sent", "accepted", "committed", "p50 / p95 / p99"];
+  return rows.length ? section("load", "Load", table([...heads, "limit"], rows, [2, 3, 4, 5, 6, 7])) : null;
+}
+
 function upgradeTable() {
   const rows = (report.upgrades ?? []).flatMap((upgrade) => upgrade.nodes.map((one) => {
     const after = (from, to) => from === null || to === null || from === undefined || to === undefined ? "–" : formatDuration(to - from);
@@ -208,6 +217,7 @@ function refresh() {
   updatePart("active-faults", perNetwork(activeFaults));
   updatePart("findings", perNetwork(findings));
   updatePart("faults", perNetwork(faultTable));
+  updatePart("load", perNetwork(loadTable));
   updatePart("upgrades", perNetwork(upgradeTable));
   updatePart("blocks", perNetwork(blocks));
   updatePart("steps", perNetwork(stepTable));
@@ -249,7 +259,7 @@ function follow() {
 setData(JSON.parse(document.getElementById("data").textContent));
 const part = (name) => h("div", { id: `part-${name}` });
 document.getElementById("head").append(part("head"), part("active-faults"));
-document.getElementById("main").append(figure(), part("findings"), part("faults"), part("upgrades"), part("blocks"), part("steps"),
+document.getElementById("main").append(figure(), part("findings"), part("faults"), part("load"), part("upgrades"), part("blocks"), part("steps"),
   section("nodes", "Nodes", eachNetwork(nodeTimelines), h("p"), part("nodes")), part("foot"));
 width = chart.clientWidth || width;
 refresh();

@@ -72,6 +72,15 @@ impl Analyzer<'_> {
                 self.check_progress(step, required("expect.lag", blocks(bounds.at_least.unwrap_or(0))), None);
             }
             Condition::Tx { .. } => self.check_progress(step, required("expect.tx", block), None),
+            Condition::Load { .. } => {
+                let Window::For(within) = expect.window else { return };
+                let required = RequiredProgress {
+                    key: "expect",
+                    within,
+                    min_time: block,
+                };
+                self.check_progress(step, Some(required), None);
+            }
             Condition::Evidence { .. } => self.check_progress(step, required("expect.evidence", block), None),
             Condition::Recovery { of } => self.check_recovery(step, of, required("expect.recovery", block)),
             // These need no progress; balances are queried at an existing block. Finality is checked in its own pass.

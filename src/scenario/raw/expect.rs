@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use trialnet_model::Ms;
+use trialnet_model::load::Threshold;
 
 use super::{Advances, Named, QueryKeys, Selectors, tables};
 
@@ -38,6 +39,10 @@ tables! {
         restarts: ExpectNumber,
         /// Expects a transaction to be committed at the same height on every node.
         tx: ExpectTx,
+        /// Checks how many of a load's transactions are committed per second.
+        throughput: Throughput,
+        /// Checks how long a load's transactions take to be committed.
+        latency: Latency,
         /// Expects all balances to add up to the total supply, on every node.
         balances: Balances,
         /// Expects the chain to commit evidence that validators have double-signed.
@@ -214,6 +219,32 @@ tables! {
         of: String = required,
         /// Time within which the transaction must be committed.
         within: Ms = required,
+    }
+
+    /// The load that an expectation measures, and for how long.
+    LoadKeys "this expectation" {
+        /// ID of a `load` step that runs in the background. Default: the top-level `[load]`.
+        of: String,
+        /// How long to measure, from the start of this step; at least five block times.
+        r#for: Ms = required,
+    }
+
+    /// Checks how many of a load's transactions are committed per second, on average.
+    Throughput "`throughput`" {
+        /// Minimum rate: transactions per second, or a percentage such as "80%" of the load's rate without faults
+        /// before this step.
+        at_least: Threshold<f64> = required,
+        ..load: LoadKeys,
+    }
+
+    /// Checks how long a load's transactions take from the time at which they are due until their commit.
+    Latency "`latency`" {
+        /// The percentage of transactions that must meet the bound, from 1 to 100. Default: 95.
+        percentile: u64,
+        /// Maximum latency: a duration, or a percentage such as "300%" of the load's latency without faults before
+        /// this step.
+        at_most: Threshold<Ms> = required,
+        ..load: LoadKeys,
     }
 
     /// Expects a block of this run to hold evidence that validators signed conflicting votes. On a Cosmos SDK chain,

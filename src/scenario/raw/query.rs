@@ -84,8 +84,8 @@ tables! {
         ..defaults: TransportKeys,
     }
 
-    /// Query for a block. A `null` or error response means that the node does not have the block. `hash`, `parent` and
-    /// `state` are relative to `pointer`.
+    /// Query for a block. A `null` or error response means that the node does not have the block. The other pointers
+    /// are relative to `pointer`.
     BlockQuery "`block`" {
         /// JSON pointer to the block hash. Default: the whole value.
         hash: String,
@@ -93,6 +93,9 @@ tables! {
         parent: String,
         /// JSON pointer to the state hash after the block.
         state: String,
+        /// JSON pointer to the list of the block's transaction hashes, as `send_tx` returns them. A load's throughput
+        /// is counted from it.
+        txs: String,
         ..query: QueryKeys,
     }
 

@@ -304,7 +304,7 @@ tables! {
 
     /// Sends transactions at a fixed rate in the background, until the steps and the chaos schedule finish.
     SteadyLoad "`load`" {
-        /// Transactions per second: greater than 0, at most 10000.
+        /// Transactions per second: greater than 0, at most 1000000.
         rate: f64 = required,
         /// Transaction size in bytes, from 32 to 65536. Default: 64.
         size: u64,

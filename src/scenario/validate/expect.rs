@@ -88,6 +88,8 @@ impl Checker<'_> {
                 let of = self.reference(&raw.of, RefKind::Tx);
                 self.within(of.map(|of| Condition::Tx { of }), &raw.within)
             }
+            "throughput" => self.expect_throughput(ctx, expect.throughput.as_ref()?),
+            "latency" => self.expect_latency(ctx, expect.latency.as_ref()?),
             "balances" => {
                 let raw = expect.balances.as_ref()?;
                 let supported = self.require_balances(&raw.key);

@@ -94,6 +94,7 @@ impl Checker<'_> {
                     hash: self.pointer(block.hash.as_ref()).unwrap_or_default(),
                     parent: self.pointer(block.parent.as_ref()),
                     state: self.pointer(block.state.as_ref()),
+                    txs: self.pointer(block.txs.as_ref()),
                     query: query?,
                 })
             }),

@@ -30,6 +30,8 @@ pub(crate) enum RefKind {
     Healable,
     Tx,
     Background,
+    /// A `load` step with `background = true`.
+    BackgroundLoad,
     /// An `upgrade` step with `background = true`.
     BackgroundUpgrade,
     /// An `upgrade` step, with or without `background = true`.
@@ -93,6 +95,7 @@ impl Checker<'_> {
             RefKind::Tx => "a `tx` step",
             RefKind::Background => "a step with `background = true`",
             RefKind::BackgroundUpgrade => "an `upgrade` with `background = true`",
+            RefKind::BackgroundLoad => "a `load` with `background = true`",
             RefKind::AnyUpgrade => "an `upgrade`",
             RefKind::Snapshot => "a `snapshot`",
         };
@@ -112,6 +115,7 @@ impl Checker<'_> {
             RefKind::Tx => known.action == "tx",
             RefKind::Background => known.background,
             RefKind::BackgroundUpgrade => known.background && known.action == "upgrade",
+            RefKind::BackgroundLoad => known.background && known.action == "load",
             RefKind::AnyUpgrade => known.action == "upgrade",
             RefKind::Snapshot => known.action == "snapshot",
         };

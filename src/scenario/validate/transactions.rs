@@ -43,6 +43,7 @@ impl Checker<'_> {
 
     /// Validates the top-level `[load]`, against the network's initial state.
     pub(super) fn steady_load(&mut self, raw: &At<raw::SteadyLoad>) -> Option<Load> {
+        self.steady_rate = Some(raw.rate.as_ref().map_or(f64::INFINITY, |rate| rate.value));
         self.require_transactions(&raw.key)?;
         self.common_load(raw, &raw.key)
     }
@@ -50,11 +51,11 @@ impl Checker<'_> {
     /// Validates the keys that `[load]` and `load` steps share. The returned load has no duration; a step sets its own.
     fn common_load(&mut self, raw: &raw::SteadyLoad, key: &Span) -> Option<Load> {
         let rate = raw.rate.as_ref().and_then(|At { value: rate, at, .. }| {
-            if *rate > 0.0 && *rate <= 10_000.0 {
+            if *rate > 0.0 && *rate <= 1_000_000.0 {
                 return Some(*rate);
             }
             let message =
-                format!("`rate` must be greater than 0 and at most 10000 transactions per second, found {rate}");
+                format!("`rate` must be greater than 0 and at most 1000000 transactions per second, found {rate}");
             self.problems
                 .push(Problem::new(code::OUT_OF_RANGE, at, message).label("out of range"));
             None

@@ -127,8 +127,9 @@ async fn sealers_produce_blocks_and_commit_transfers() {
                     .capabilities()
                     .transactions
                     .unwrap()
-                    .send_load(&net.plan, &load(), &rpc, n)
+                    .send_load(&net.plan, &load(), &rpc, &[n])
                     .await
+                    .remove(0)
                     .unwrap(),
             );
         }

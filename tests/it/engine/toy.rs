@@ -66,8 +66,14 @@ impl Transactions for Toy {
     }
 
     /// Accepts every transaction and never commits it.
-    fn send_load<'a>(&'a self, _plan: &'a Plan, _load: &'a Load, _rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String> {
-        Box::pin(async move { Ok(n.to_string()) })
+    fn send_load<'a>(
+        &'a self,
+        _plan: &'a Plan,
+        _load: &'a Load,
+        _rpc: &'a Rpc,
+        numbers: &'a [u64],
+    ) -> trialnet_chain::rpc::BatchFuture<'a> {
+        Box::pin(async move { numbers.iter().map(|n| Ok(n.to_string())).collect() })
     }
 }
 

@@ -112,6 +112,7 @@ async fn json_rpc_calls_have_a_path_headers_and_typed_parameters() {
     let queries = Queries {
         version: Some(version),
         block: Some(BlockQuery {
+            txs: None,
             query: call("hash", json!(["{{ height }}"])),
             hash: String::new(),
             parent: None,
@@ -137,6 +138,7 @@ async fn http_paths_give_blocks_peers_and_validators() {
         finalized: Some(get("/tip", "/final")),
         peers: Some(get("/tip", "/peers")),
         block: Some(BlockQuery {
+            txs: None,
             query: get("/block/{{ height }}", "/block"),
             hash: "/id".into(),
             parent: Some("/before".into()),

@@ -112,9 +112,12 @@ fn a_load_of_which_nothing_was_accepted_is_a_failure() {
             sim.run(1000);
             sim.push(Record::Load {
                 id: "l".to_owned(),
-                sent,
-                accepted,
-                refused: sent - accepted,
+                counts: trialnet_model::load::LoadCounts {
+                    sent,
+                    accepted,
+                    refused: sent - accepted,
+                    ..Default::default()
+                },
             });
         }
         sim.ended(load);
@@ -140,9 +143,12 @@ fn a_load_reports_commit_latencies() {
     sim.run(1000);
     sim.push(Record::Load {
         id: "l".to_owned(),
-        sent: 100,
-        accepted: 100,
-        refused: 0,
+        counts: trialnet_model::load::LoadCounts {
+            sent: 100,
+            accepted: 100,
+            refused: 0,
+            ..Default::default()
+        },
     });
     sim.ended(load);
     // The last commits are observed after the load has ended.
@@ -172,9 +178,12 @@ fn a_load_of_which_nothing_was_committed_is_a_failure() {
         (0..3).for_each(|_| sim.push(Record::Followed { id: id() }));
         sim.push(Record::Load {
             id: id(),
-            sent: 20,
-            accepted: 20,
-            refused: 0,
+            counts: trialnet_model::load::LoadCounts {
+                sent: 20,
+                accepted: 20,
+                refused: 0,
+                ..Default::default()
+            },
         });
         sim.ended(load);
         if committed {
@@ -255,9 +264,12 @@ fn a_load_that_was_not_sent_is_no_evidence() {
         sim.run(2000);
         sim.push(Record::Load {
             id: "l".to_owned(),
-            sent,
-            accepted: sent,
-            refused: 0,
+            counts: trialnet_model::load::LoadCounts {
+                sent,
+                accepted: sent,
+                refused: 0,
+                ..Default::default()
+            },
         });
         sim.ended(load);
         if killed {

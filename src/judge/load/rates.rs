@@ -1,0 +1,209 @@
+//! Computes the rates and latencies of a load for any period, and what limited them.
+
+use trialnet_model::load::{Latencies, Limit, LoadCounts, LoadPeriod, MIN_BLOCKS};
+use trialnet_model::{Action, Load, Ms, Step};
+
+use crate::Judge;
+use crate::steps::StepTrack;
+
+/// The share of a period's transactions that may be missing without any limit being reported.
+const TOLERANCE: f64 = 0.1;
+/// The share of its time from which the sending task counts as saturated. HTTP takes about as long in other tasks.
+const SATURATED: f64 = 0.4;
+/// How many block times' worth of accepted transactions may be on their way into a block.
+const PIPELINE_BLOCKS: u64 = 3;
+
+/// A load that has begun.
+pub(crate) struct LoadView<'a> {
+    judge: &'a Judge,
+    load: &'a Load,
+    step: &'a StepTrack,
+    start: Ms,
+}
+
+impl Judge {
+    fn load_views(&self) -> impl Iterator<Item = LoadView<'_>> {
+        self.plan
+            .steps
+            .iter()
+            .zip(&self.steps)
+            .filter_map(|(Step { action, .. }, step)| match action {
+                Action::Load(load) => Some(LoadView {
+                    judge: self,
+                    load,
+                    step,
+                    start: step.began?,
+                }),
+                _ => None,
+            })
+    }
+
+    pub(crate) fn load_view(&self, id: &str) -> Option<LoadView<'_>> {
+        self.load_views().find(|view| view.load.id == id)
+    }
+
+    /// Returns the performance of each load: in total, and before, during and after each fault that overlaps it.
+    pub(crate) fn load_periods(&self) -> Vec<LoadPeriod> {
+        self.load_views().flat_map(|view| view.periods()).collect()
+    }
+}
+
+impl LoadView<'_> {
+    /// Returns the time up to which the load's totals are known.
+    pub(crate) fn end(&self) -> Ms {
+        let last = self.step.load.counts.last().map_or(self.start, |(at, _)| *at);
+        self.load
+            .duration
+            .map_or(last, |duration| last.min(self.start + duration))
+    }
+
+    /// Whether the load has run between two times, or may still do so. A load that began together with the period
+    /// counts, although its record may be a moment later.
+    pub(crate) fn may_cover(&self, from: Ms, to: Ms) -> bool {
+        self.start <= from + self.judge.plan.network.block_time && (self.step.is_running() || self.end() >= to)
+    }
+
+    /// Whether the load's transactions have been counted in all blocks that were committed by the time `to`.
+    pub(crate) fn has_read_blocks(&self, to: Ms) -> bool {
+        let track = &self.step.load;
+        let is_read = track.read_height.max(self.step.start_height) >= self.judge.heights.quorum
+            || track.blocks.last().is_some_and(|(at, _)| *at >= to)
+            || track
+                .counts
+                .last()
+                .is_some_and(|(_, counts)| track.committed >= counts.accepted);
+        // If lookups find commits but the blocks do not, the blocks name the transactions differently.
+        is_read && (track.committed > 0 || track.latencies.is_empty())
+    }
+
+    /// Returns by how much one of the load's totals grew between two times, interpolating between its records.
+    pub(crate) fn increase(&self, from: Ms, to: Ms, total: fn(&LoadCounts) -> u64) -> f64 {
+        let records = &self.step.load.counts;
+        let point = |(at, counts): &(Ms, LoadCounts)| (*at, total(counts) as f64);
+        let value_at = |time: Ms| {
+            let (earlier, later) = records.split_at(records.partition_point(|(at, _)| *at <= time));
+            let (since, before) = earlier.last().map_or((self.start, 0.0), point);
+            later.first().map(point).map_or(before, |(until, after)| {
+                before + (after - before) * time.since(since).0 as f64 / until.since(since).0.max(1) as f64
+            })
+        };
+        value_at(to) - value_at(from)
+    }
+
+    /// Returns the latencies of the transactions that were committed after `from` and up to `to`.
+    pub(crate) fn latencies(&self, from: Ms, to: Ms) -> Latencies {
+        let blocks = self.step.load.blocks.iter().filter(|(at, _)| from < *at && *at <= to);
+        Latencies::merge(blocks.map(|(_, latencies)| latencies))
+    }
+
+    pub(crate) fn last_error(&self, since: Ms) -> Option<&str> {
+        let last = self.step.load.last_error.as_ref();
+        last.filter(|(at, _)| *at > since).map(|(_, error)| error.as_str())
+    }
+
+    /// Returns the committed rate and the latencies without faults before the time `until`; `None` if that time is too
+    /// short. It consists of whole block intervals, from the load's first commit on.
+    pub(crate) fn baseline(&self, until: Ms) -> Option<(f64, Latencies)> {
+        let is_disturbed = |from: Ms, to: Ms| {
+            self.judge.faults.iter().any(|tracked| {
+                let over = tracked.recovered.or(tracked.gated);
+                tracked.planned.is_some_and(|planned| planned < to) && over.is_none_or(|over| over > from)
+            })
+        };
+        let pairs = self
+            .step
+            .load
+            .blocks
+            .windows(2)
+            .skip_while(|pair| pair[0].1.count() == 0);
+        let pairs = Vec::from_iter(pairs.filter(|pair| pair[1].0 <= until && !is_disturbed(pair[0].0, pair[1].0)));
+        let time = Ms(pairs.iter().map(|pair| pair[1].0.since(pair[0].0).0).sum());
+        let latencies = Latencies::merge(pairs.iter().map(|pair| &pair[1].1));
+        let is_enough = time >= self.judge.plan.network.block_time * MIN_BLOCKS && latencies.count() > 0;
+        is_enough.then(|| (latencies.count() as f64 / seconds(time), latencies))
+    }
+
+    /// Returns what kept the committed rate below the offered one between two times; `None` if nothing did.
+    pub(crate) fn find_limit(&self, from: Ms, to: Ms) -> Option<Limit> {
+        let (increase, time) = (
+            |total: fn(&LoadCounts) -> u64| self.increase(from, to, total),
+            to.since(from),
+        );
+        let (offered, accepted) = (self.load.rate * seconds(time), increase(|counts| counts.accepted));
+        let (refused, undelivered) = (increase(|counts| counts.refused), increase(|counts| counts.undelivered));
+        let is_saturated = increase(|counts| counts.busy.0) > SATURATED * time.0 as f64;
+        let in_pipeline = accepted / seconds(time) * seconds(self.judge.plan.network.block_time * PIPELINE_BLOCKS);
+        let backlog = accepted - in_pipeline - self.latencies(from, to).count() as f64;
+        // The stage that lost the most transactions is the limit.
+        let losses = [
+            (undelivered, Limit::Trialnet),
+            (
+                offered - accepted - refused - undelivered,
+                if is_saturated {
+                    Limit::Trialnet
+                } else {
+                    Limit::SlowResponses
+                },
+            ),
+            (refused, Limit::Rejections),
+            (if self.has_read_blocks(to) { backlog } else { 0.0 }, Limit::Blocks),
+        ];
+        let (lost, limit) = losses.into_iter().max_by(|a, b| a.0.total_cmp(&b.0))?;
+        let is_starved = limit != Limit::Trialnet && self.judge.starvation.excessive_cpu_wait(from, to).is_some();
+        (lost > (TOLERANCE * offered).max(2.0)).then_some(if is_starved { Limit::HostCpu } else { limit })
+    }
+
+    pub(crate) fn summarize(&self, name: String, from: Ms, to: Ms) -> LoadPeriod {
+        let (time, latencies) = (to.since(from), self.latencies(from, to));
+        // Rounded, so that `verdict.json` holds the exact value.
+        let rate = |count: f64| (count / seconds(time) * 100.0).round() / 100.0;
+        let percentiles = [50, 95, 99].map(|percent| latencies.percentile(percent).unwrap_or_default().0);
+        LoadPeriod {
+            load: self.load.id.clone(),
+            name,
+            duration_ms: time.0,
+            offered: self.load.rate,
+            sent: rate(self.increase(from, to, |counts| counts.sent)),
+            accepted: rate(self.increase(from, to, |counts| counts.accepted)),
+            committed: self.has_read_blocks(to).then(|| rate(latencies.count() as f64)),
+            latency_ms: (latencies.count() > 0).then_some(percentiles),
+            limit: self.find_limit(from, to),
+        }
+    }
+
+    /// Returns the whole period of the load, and those around each fault. The time between two faults is listed once,
+    /// as after the first. Periods shorter than one block time are omitted.
+    fn periods(&self) -> Vec<LoadPeriod> {
+        let (start, end) = (self.start, self.end());
+        let mut faults = Vec::from_iter(self.judge.faults.iter().filter_map(|tracked| {
+            let (from, to) = (
+                tracked.planned?.max(start),
+                tracked.revert_verified.unwrap_or(end).min(end),
+            );
+            (from <= to).then_some((from, to, &tracked.fault.id))
+        }));
+        faults.sort();
+        let mut periods = vec![("total".to_owned(), start, end)];
+        periods.extend(
+            faults
+                .first()
+                .map(|(from, _, id)| (format!("before {id}"), start, *from)),
+        );
+        for (from, to, id) in &faults {
+            let next = faults
+                .iter()
+                .find(|(_, other_end, _)| other_end > to)
+                .map_or(end, |(next, ..)| *next);
+            periods.extend([(format!("during {id}"), *from, *to), (format!("after {id}"), *to, next)]);
+        }
+        periods.retain(|(_, from, to)| to.since(*from) >= self.judge.plan.network.block_time);
+        periods
+            .into_iter()
+            .map(|(name, from, to)| self.summarize(name, from, to))
+            .collect()
+    }
+}
+
+fn seconds(time: Ms) -> f64 {
+    time.duration().as_secs_f64()
+}

@@ -1,0 +1,174 @@
+//! The measurements of a load, and the expectations on them.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Ms;
+
+/// The shortest period over which a load's rate is compared, in block times. Commits arrive one block at a time.
+pub const MIN_BLOCKS: u64 = 5;
+
+/// The totals of a load since its start.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LoadCounts {
+    /// The number of transactions whose request has begun.
+    pub sent: u64,
+    /// The number of transactions that nodes have accepted.
+    pub accepted: u64,
+    /// The number of transactions that a node rejected, or did not respond to.
+    pub refused: u64,
+    /// The number of transactions that did not reach their node because of trialnet or its port-forward.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub undelivered: u64,
+    /// The time that trialnet spent on building transactions and handling responses.
+    pub busy: Ms,
+    /// The latest error since the previous record, with the node's name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// A histogram of commit latencies: ascending pairs of a latency, rounded to two significant digits, and a count.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Latencies(Box<[(Ms, u64)]>);
+
+impl Latencies {
+    /// Combines several histograms.
+    pub fn merge<'a>(parts: impl IntoIterator<Item = &'a Self>) -> Self {
+        Self::from_counts(parts.into_iter().flat_map(|part| part.0.iter().copied()))
+    }
+
+    fn from_counts(counts: impl Iterator<Item = (Ms, u64)>) -> Self {
+        let mut buckets = BTreeMap::new();
+        counts.for_each(|(latency, count)| *buckets.entry(latency).or_default() += count);
+        Self(buckets.into_iter().collect())
+    }
+
+    /// Returns the number of transactions.
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        self.count_up_to(Ms(u64::MAX))
+    }
+
+    /// Returns the number of transactions whose latency is at most `limit`.
+    #[must_use]
+    pub fn count_up_to(&self, limit: Ms) -> u64 {
+        self.0
+            .iter()
+            .take_while(|(latency, _)| *latency <= limit)
+            .map(|(_, count)| count)
+            .sum()
+    }
+
+    /// Returns the nearest-rank percentile for `percent` from 1 to 100; `None` without transactions.
+    #[must_use]
+    pub fn percentile(&self, percent: u64) -> Option<Ms> {
+        let (rank, mut seen) = ((self.count() * percent).div_ceil(100), 0);
+        self.0.iter().find_map(|(latency, count)| {
+            seen += count;
+            (seen >= rank).then_some(*latency)
+        })
+    }
+}
+
+impl FromIterator<Ms> for Latencies {
+    fn from_iter<I: IntoIterator<Item = Ms>>(latencies: I) -> Self {
+        Self::from_counts(latencies.into_iter().map(|Ms(latency)| {
+            let unit = 10_u64.pow(latency.max(10).ilog10() - 1);
+            (Ms(latency.saturating_add(unit / 2) / unit * unit), 1)
+        }))
+    }
+}
+
+/// A bound that is given either directly, or relative to the load's fault-free time before the step.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Threshold<T> {
+    /// The bound itself.
+    Absolute(T),
+    /// A percentage of the fault-free value.
+    Percent(f64),
+}
+
+/// What an `expect.throughput` or `expect.latency` requires of the transactions that are committed in its window.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LoadGoal {
+    /// At least this many transactions are committed per second.
+    Throughput(Threshold<f64>),
+    /// This percentile of the latencies, from 1 to 100, is at most the threshold.
+    Latency(u64, Threshold<Ms>),
+}
+
+impl fmt::Display for LoadGoal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        use Threshold::{Absolute, Percent};
+        match self {
+            Self::Throughput(Absolute(rate)) => write!(f, "at least {rate} committed tx/s"),
+            Self::Throughput(Percent(share)) => write!(f, "at least {share}% of the fault-free throughput"),
+            Self::Latency(percent, Absolute(time)) => write!(f, "a p{percent} latency of at most {time}"),
+            Self::Latency(percent, Percent(share)) => {
+                write!(f, "at most {share}% of the fault-free p{percent} latency")
+            }
+        }
+    }
+}
+
+crate::keywords! {
+    /// Why a load's transactions were committed at less than the offered rate.
+    pub enum Limit {
+        /// Trialnet could not build or deliver the transactions fast enough.
+        Trialnet = "trialnet",
+        /// The nodes were starved of CPU.
+        HostCpu = "host-cpu",
+        /// The nodes rejected transactions, or were down.
+        Rejections = "rejections",
+        /// The nodes responded too slowly. On Kubernetes, that includes the time in the port-forwards.
+        SlowResponses = "slow-responses",
+        /// The nodes accepted more transactions than the blocks held.
+        Blocks = "blocks",
+    }
+}
+
+impl fmt::Display for Limit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Trialnet => "trialnet",
+            Self::HostCpu => "host (CPU)",
+            Self::Rejections => "nodes (rejections)",
+            Self::SlowResponses => "slow responses",
+            Self::Blocks => "chain (blocks)",
+        })
+    }
+}
+
+/// The performance of a load in a period. Rates are in transactions per second.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LoadPeriod {
+    /// The ID of the load.
+    pub load: String,
+    /// `total`, or `before`, `during` or `after` with the ID of a fault.
+    pub name: String,
+    /// The length of the period.
+    pub duration_ms: u64,
+    /// The rate that the scenario sets.
+    pub offered: f64,
+    /// The rate at which trialnet sent transactions.
+    pub sent: f64,
+    /// The rate at which the nodes accepted them.
+    pub accepted: f64,
+    /// The rate at which they appeared in blocks; `None` if the period's blocks could not be read.
+    pub committed: Option<f64>,
+    /// The p50, p95 and p99 of the time from when a transaction was due until its commit; `None` without commits.
+    pub latency_ms: Option<[u64; 3]>,
+    /// What held the rate down; `None` if the chain kept up.
+    pub limit: Option<Limit>,
+}
+
+/// Formats a rate, with a decimal only if it is low.
+#[must_use]
+pub fn format_rate(rate: f64) -> String {
+    format!("{rate:.*}", usize::from(rate < 99.95))
+}

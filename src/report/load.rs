@@ -1,0 +1,48 @@
+//! The terminal's table of load rates and latencies.
+
+use trialnet_model::Ms;
+use trialnet_model::load::{LoadPeriod, format_rate};
+
+use crate::describe::table_with_header;
+
+/// The most periods that are shown for one load.
+const MAX_ROWS: usize = 12;
+
+/// Returns one table for each load, without a trailing newline.
+pub(crate) fn tables(periods: &[LoadPeriod]) -> impl Iterator<Item = String> {
+    periods.chunk_by(|a, b| a.load == b.load).map(|periods| {
+        let title = format!("{} (tx/s)", periods[0].load);
+        let header = [
+            &title,
+            "offered",
+            "sent",
+            "accepted",
+            "committed",
+            "p50",
+            "p95",
+            "p99",
+            "limit",
+        ];
+        let table = table_with_header("  ", header, periods.iter().take(MAX_ROWS).map(to_row));
+        match periods.len().saturating_sub(MAX_ROWS) {
+            0 => table,
+            more => format!("{table}\n  and {more} more in the HTML report"),
+        }
+    })
+}
+
+fn to_row(period: &LoadPeriod) -> [String; 9] {
+    let latency = |index: usize| period.latency_ms.map(|all| Ms(all[index]).to_string());
+    let cells = [
+        Some(period.name.clone()),
+        Some(format_rate(period.offered)),
+        Some(format_rate(period.sent)),
+        Some(format_rate(period.accepted)),
+        period.committed.map(format_rate),
+        latency(0),
+        latency(1),
+        latency(2),
+        period.limit.map(|limit| limit.to_string()),
+    ];
+    cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
+}
