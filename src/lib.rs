@@ -122,8 +122,8 @@ pub mod chain {
     pub use trialnet_chain::{
         Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables,
         ConfigProblem, Configuration, Contracts, GenesisReports, Governance, HOME, Jailing, JobOutputs,
-        MembershipMethod, Messages, P2P, PathError, PowerTransactions, ProposalStatus, Queries, RPC, Registry,
-        RpcFuture, SENDERS, StateSync, Transactions, TrustOptions, ValidatorKey, ValidatorVotes, chain_id,
+        MembershipMethod, Messages, NodeCost, P2P, PathError, PowerTransactions, ProposalStatus, Queries, RPC,
+        Registry, RpcFuture, SENDERS, StateSync, Transactions, TrustOptions, ValidatorKey, ValidatorVotes, chain_id,
         parse_definition,
     };
     pub use trialnet_model::command::{CommandLine, Exec};

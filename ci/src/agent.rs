@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::command::{cargo, run};
+use crate::command::{cargo, run, target_dir};
 
 const ARM64_AGENT: &str = "aarch64-unknown-linux-musl";
 const AGENT_TARGETS: [&str; 2] = ["x86_64-unknown-linux-musl", ARM64_AGENT];
@@ -11,30 +11,37 @@ const MACOS: &str = "aarch64-apple-darwin";
 
 /// Builds the agents and copies them to `dirs`, by default to where cargo puts `trialnet`.
 pub(crate) fn build(dirs: &[&str]) -> Result<(), String> {
-    let target_dir = PathBuf::from(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()));
-    for target in AGENT_TARGETS {
-        add_target(target)?;
-        // rust-lld comes with Rust and links for any target, so no C toolchain for the target is needed.
-        let linker = format!("--config=target.{target}.linker='rust-lld'");
-        let build = ["build", "--package=trialnet-pod", "--profile=agent", "--target", target];
-        run(cargo(&build).arg(linker))?;
+    AGENT_TARGETS
+        .iter()
+        .try_for_each(|target| build_for(target, dirs).map(drop))
+}
 
-        let mut dirs: Vec<PathBuf> = dirs.iter().map(PathBuf::from).collect();
-        if dirs.is_empty() {
-            dirs.push(target_dir.join("release"));
-            // A debug build for Linux is its own agent. A copy beside it would be outdated after the next edit.
-            let is_native = cfg!(target_os = "linux") && target.starts_with(std::env::consts::ARCH);
-            dirs.extend((!is_native).then(|| target_dir.join("debug")));
-        }
-        let built = target_dir.join(target).join("agent/trialnet-agent");
-        for dir in dirs {
-            let copy = dir.join(format!("trialnet-agent-{target}"));
-            let size = std::fs::create_dir_all(&dir).and_then(|()| std::fs::copy(&built, &copy));
-            let size = size.map_err(|error| format!("could not write {}: {error}", copy.display()))?;
-            println!("{} ({} kB)", copy.display(), size / 1000);
-        }
+/// Builds the agent for this host's architecture, and returns its size in bytes.
+pub(crate) fn build_native() -> Result<u64, String> {
+    build_for(&format!("{}-unknown-linux-musl", std::env::consts::ARCH), &[])
+}
+
+fn build_for(target: &str, dirs: &[&str]) -> Result<u64, String> {
+    add_target(target)?;
+    // rust-lld comes with Rust and links for any target, so no C toolchain for the target is needed.
+    let linker = format!("--config=target.{target}.linker='rust-lld'");
+    run(cargo(&["build", "--package=trialnet-pod", "--profile=agent", "--target", target]).arg(linker))?;
+
+    let mut dirs: Vec<PathBuf> = dirs.iter().map(PathBuf::from).collect();
+    if dirs.is_empty() {
+        dirs.push(target_dir().join("release"));
+        // A debug build for Linux is its own agent. A copy beside it would be outdated after the next edit.
+        let is_native = cfg!(target_os = "linux") && target.starts_with(std::env::consts::ARCH);
+        dirs.extend((!is_native).then(|| target_dir().join("debug")));
     }
-    Ok(())
+    let (built, mut size) = (target_dir().join(target).join("agent/trialnet-agent"), 0);
+    for dir in dirs {
+        let copy = dir.join(format!("trialnet-agent-{target}"));
+        let copied = std::fs::create_dir_all(&dir).and_then(|()| std::fs::copy(&built, &copy));
+        size = copied.map_err(|error| format!("could not write {}: {error}", copy.display()))?;
+        println!("{} ({} kB)", copy.display(), size / 1000);
+    }
+    Ok(size)
 }
 
 /// Type-checks `trialnet` for macOS, and the agent for arm64 with musl.

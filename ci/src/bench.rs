@@ -1,10 +1,5 @@
-//! Benchmarks. Each prints a table of measurements and their targets. Both sides of a ratio are measured in one run on
-//! one host.
-//!
-//! A noisy host sometimes misses a target, which only shows in the table. If a measurement exceeds its target by more
-//! than [`TOLERANCE`] times, the task fails at the end and lists all such measurements, except with `--quick`, which
-//! has too few repetitions to be reliable. The memory and size targets of `judge` and `report` are not subject to noise
-//! and must be met.
+//! Benchmarks. They end with one table of all measurements, their baselines and their targets. Both sides of a ratio
+//! are measured in one run on one host.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -15,247 +10,159 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
-use crate::command::{self, cargo};
+use self::results::Results;
+use crate::command::{self, cargo, target_dir};
 
+mod build;
 mod faults;
 mod kubernetes;
+mod local;
 mod logs;
 mod records;
+mod results;
+mod scale;
 
 /// The CometBFT binary that the benchmarks use.
 const COMETBFT: &str = "cometbft-0.38.17";
 
-/// The factor by which a measurement may exceed its target before the task fails.
-const TOLERANCE: f64 = 4.0;
+/// A benchmark's name, and its function, which takes the number of repetitions.
+type Benchmark = (&'static str, fn(usize, &mut Results) -> Result<(), String>);
 
-/// Descriptions of the measurements that exceeded the tolerance.
-#[derive(Default)]
-struct MissedTargets(Vec<String>);
+/// The benchmarks of the performance targets, which run if none is named.
+const DEFAULT: &[Benchmark] = &[
+    ("local-start", local::bench_devnode_start),
+    ("cometbft-start", local::bench_cometbft_start),
+    ("kubernetes", kubernetes::bench_cluster),
+    ("render", scale::bench_render),
+    ("observe", scale::bench_observer),
+    ("load", scale::bench_load),
+    ("proxies", local::bench_proxies),
+    ("build", build::bench_build),
+];
 
-impl MissedTargets {
-    /// Records a lower-is-better measurement if it exceeds the tolerance.
-    fn check(&mut self, what: &str, measured: f64, target: f64) {
-        if measured > target * TOLERANCE {
-            self.0.push(format!("{what}: {measured:.2} (target {target})"));
-        }
-    }
+/// The benchmarks that run only if they are named.
+const OPTIONAL: &[Benchmark] = &[
+    ("node-cost", local::bench_node_cost),
+    ("logs", |_, results| logs::bench_throughput(results)),
+    ("records", |_, _| records::bench_one_hour()),
+    ("faults", |repeats, results| {
+        let file = std::env::args()
+            .any(|arg| arg == "--write")
+            .then_some("docs/fault-measurements.md");
+        faults::bench_faults(repeats, file, results)
+    }),
+    ("soak", kubernetes::soak),
+];
 
-    fn into_result(self) -> Result<(), String> {
-        if self.0.is_empty() {
-            return Ok(());
-        }
-        Err(format!(
-            "targets exceeded by more than a factor of {TOLERANCE}: {}",
-            self.0.join("; ")
-        ))
-    }
+/// Returns the names of the benchmarks, for help and error messages.
+pub(crate) fn list() -> String {
+    let names = |all: &[Benchmark]| Vec::from_iter(all.iter().map(|(name, _)| *name)).join(", ");
+    format!(
+        "Benchmarks:\n  by default: {}\n  if named: {}",
+        names(DEFAULT),
+        names(OPTIONAL)
+    )
 }
 
-/// Runs the named benchmarks, or the default set if none is named.
+/// Runs the named benchmarks, or the default ones. One that fails does not stop the others.
 pub(crate) fn run(arguments: &[&str]) -> Result<(), String> {
-    let quick = arguments.contains(&"--quick");
-    let names: Vec<_> = arguments.iter().copied().filter(|arg| !arg.starts_with("--")).collect();
-    let is_selected = |name: &str| names.is_empty() || names.contains(&name);
-    let mut misses = MissedTargets::default();
-    command::run(&mut cargo(&["build", "--release", "--bin", "trialnet"]))?;
-    let repeats = if quick { 2 } else { 5 };
-    if is_selected("local-start") {
-        local_start(repeats, &mut misses)?;
-    }
-    if is_selected("cometbft-start") {
-        cometbft_start(repeats, &mut misses)?;
-    }
-    if is_selected("observe") {
-        bench_observe(if quick { 10 } else { 60 }, &mut misses)?;
-    }
-    if is_selected("devnode") {
-        bench_devnode(if quick { 10 } else { 60 }, &mut misses)?;
-    }
-    if is_selected("logs") {
-        logs::bench_throughput(&mut misses)?;
-    }
-    if is_selected("judge") || is_selected("report") {
-        records::bench_one_hour(is_selected("judge"), is_selected("report"))?;
-    }
-    // Each repetition on a cluster takes a minute or more.
-    let repeats = if quick { 1 } else { repeats };
-    if is_selected("kubernetes-start") {
-        kubernetes::bench_start(repeats, names.contains(&"kubernetes-start"), &mut misses)?;
-    }
-    // Takes several minutes, so it runs only when named.
-    if names.contains(&"faults") {
-        let write = arguments.contains(&"--write").then_some("docs/fault-measurements.md");
-        faults::bench_faults(repeats, write, &mut misses)?;
-    }
-    match misses.into_result() {
-        Err(message) if quick => {
-            println!("\n{message}");
-            Ok(())
+    let find = |name: &&str| {
+        let found = DEFAULT.iter().chain(OPTIONAL).find(|(known, _)| known == name);
+        found
+            .copied()
+            .ok_or_else(|| format!("there is no benchmark `{name}`\n{}", list()))
+    };
+    let named = arguments
+        .iter()
+        .filter(|arg| !arg.starts_with("--"))
+        .map(find)
+        .collect::<Result<Vec<_>, _>>()?;
+    command::run(&mut cargo(&[
+        "build",
+        "--release",
+        "--package=trialnet",
+        "--package=trialnet-simulator",
+    ]))?;
+    let repeats = if arguments.contains(&"--quick") { 1 } else { 5 };
+    let mut results = Results::default();
+    for (name, bench) in if named.is_empty() { DEFAULT } else { &named } {
+        println!("=== {name}");
+        if let Err(error) = bench(repeats, &mut results) {
+            results.add_error(format!("{name}: {error}"));
         }
-        result => result,
     }
+    results.finish()
 }
 
-/// The binary under test.
-const TRIALNET: &str = "target/release/trialnet";
+/// Returns a command for the binary under test.
+fn trialnet() -> Command {
+    Command::new(target_dir().join("release/trialnet"))
+}
 
 /// The timings of one run, in milliseconds.
 struct RunTimings {
-    /// The time from process start until every node responds to RPC. The next two fields are the times until every node
-    /// is at height 1 and 3.
-    rpc_up: u64,
+    /// The time from process start until every node is at height 1. The next field is the same for height 3.
     height_1: u64,
     height_3: u64,
     /// The time from the start of teardown until the process exits.
     teardown: u64,
 }
 
-fn local_start(repeats: usize, misses: &mut MissedTargets) -> Result<(), String> {
-    println!("\nlocal-start (median of {repeats})");
-    println!("{:<34} {:>12} {:>9}", "network", "measured", "target");
-    let four = median_timings(repeats, || measure(&devnode_scenario(4, 0, "500ms"), LOCAL))?;
-    print_row("4 devnodes: all at height 3", four.height_3, 1500, misses);
-    let hundred = median_timings(repeats, || measure(&devnode_scenario(10, 90, "500ms"), LOCAL))?;
-    print_row("100 nodes: all at height 3", hundred.height_3, 5000, misses);
-    print_row("100 nodes: teardown", hundred.teardown, 1000, misses);
-    Ok(())
+/// The resources that some processes use, on average per process.
+struct Usage {
+    /// In percent of one CPU.
+    cpu_percent: f64,
+    peak_mb: f64,
 }
 
-fn cometbft_start(repeats: usize, misses: &mut MissedTargets) -> Result<(), String> {
-    if Command::new(COMETBFT)
-        .arg("version")
-        .stdout(Stdio::null())
-        .status()
-        .is_err()
-    {
-        println!("\ncometbft-start: skipped, {COMETBFT} is not on PATH");
-        return Ok(());
-    }
-    println!("\ncometbft-start, 4 validators (median of {repeats}; bare: the same processes started without trialnet)");
-    let mut bare = Vec::new();
-    let mut ours = Vec::new();
-    for _ in 0..repeats {
-        // Alternate, so that both run under the same host load.
-        bare.push(bare_cometbft()?);
-        ours.push(measure(COMET_SCENARIO, LOCAL)?);
-    }
-    let rpc = (
-        median(bare.iter().map(|times| times.0)),
-        median(ours.iter().map(|run| run.rpc_up)),
-    );
-    let first = (
-        median(bare.iter().map(|times| times.1)),
-        median(ours.iter().map(|run| run.height_1)),
-    );
-    print_ratios(rpc, first, 1.15, misses);
-    Ok(())
-}
-
-/// Prints the ratios to the baseline. `rpc` and `first` are (bare, trialnet) times in milliseconds until all nodes
-/// serve RPC and reach height 1.
-fn print_ratios(rpc: (u64, u64), first: (u64, u64), target: f64, misses: &mut MissedTargets) {
-    println!(
-        "{:<20} {:>10} {:>10} {:>8} {:>8}",
-        "until", "bare", "trialnet", "ratio", "target"
-    );
-    for (what, (bare, ours)) in [("all RPC up", rpc), ("all at height 1", first)] {
-        let ratio = ours as f64 / bare as f64;
-        println!("{what:<20} {bare:>7} ms {ours:>7} ms {ratio:>8.2} {target:>8.2}");
-        misses.check(&format!("ratio to bare for {what}"), ratio, target);
+impl Usage {
+    /// Watches the processes for `seconds`. `memory_field` is the line of `/proc/PID/status` to read.
+    fn measure(pids: &[u32], memory_field: &str, seconds: u64) -> Self {
+        let mean = |value: &dyn Fn(u32) -> f64| pids.iter().copied().map(value).sum::<f64>() / pids.len() as f64;
+        let (start, before, mut peak_mb) = (Instant::now(), mean(&cpu_seconds), 0.0);
+        while start.elapsed().as_secs() < seconds {
+            std::thread::sleep(Duration::from_millis(250));
+            peak_mb = mean(&|pid| memory_kb(pid, memory_field) as f64 / 1024.0).max(peak_mb);
+        }
+        let cpu_percent = 100.0 * (mean(&cpu_seconds) - before) / start.elapsed().as_secs_f64();
+        Self { cpu_percent, peak_mb }
     }
 }
 
-fn bench_devnode(seconds: u64, misses: &mut MissedTargets) -> Result<(), String> {
-    println!("\ndevnode: each of 4 validators, a block every 200 ms, for {seconds} s");
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let (mut child, records) =
-        spawn_trialnet(&devnode_scenario(4, 0, &format!("{}s", seconds + 5)), dir.path(), LOCAL)?;
-    let pids = poll_until(Duration::from_secs(60), "ready", || {
-        let text = fs::read_to_string(&records).unwrap_or_default();
-        text.contains("\"record\":\"ready\"").then(|| started_pids(&text))
-    });
-    let pids = pids?;
-    let started_at = Instant::now();
-    let before: Vec<f64> = pids.iter().map(|pid| cpu_seconds(*pid)).collect();
-    std::thread::sleep(Duration::from_secs(seconds));
-    let elapsed = started_at.elapsed().as_secs_f64();
-    let used = (pids.iter().zip(before)).map(|(pid, before)| 100.0 * (cpu_seconds(*pid) - before) / elapsed);
-    let used = used.fold(0.0, f64::max);
-    // Excludes the binary's pages, which all nodes share.
-    let peak_kb = pids.iter().map(|pid| memory_kb(*pid, "RssAnon:")).max().unwrap_or(0);
-    let status = child.wait().map_err(|error| error.to_string())?;
-    println!("{:<20} {:>10} {:>10}", "maximum per node", "measured", "target");
-    println!("{:<20} {:>8.1} % {:>8} %", "CPU (one core)", used, 2);
-    println!("{:<20} {:>7} MB {:>7} MB", "memory", peak_kb / 1024, 10);
-    misses.check("devnode CPU (% of one core)", used, 2.0);
-    misses.check("devnode memory (MB)", peak_kb as f64 / 1024.0, 10.0);
-    if status.success() && pids.len() == 4 {
-        Ok(())
-    } else {
-        Err(format!("the run with {} nodes failed ({status})", pids.len()))
+/// Waits until a run's network is ready, and returns its records so far.
+fn wait_until_ready(run: &mut Child, records: &Path) -> Result<String, String> {
+    loop {
+        let exit = run.try_wait().map_err(|error| error.to_string())?;
+        let text = fs::read_to_string(records).unwrap_or_default();
+        match exit {
+            _ if text.contains("\"record\":\"ready\"") => return Ok(text),
+            Some(status) => return Err(format!("the network did not become ready ({status})")),
+            None => std::thread::sleep(Duration::from_millis(200)),
+        }
     }
 }
 
-/// Returns the PIDs of the started nodes from the records.
-fn started_pids(records: &str) -> Vec<u32> {
-    let lines = records
-        .lines()
-        .filter_map(|line| serde_json::from_str::<Value>(line).ok());
-    let pid = |line: Value| u32::try_from(line["record"]["node"]["event"]["started"]["pid"].as_u64()?).ok();
-    lines.filter_map(pid).collect()
+/// Waits for a run to exit, and returns its `verdict.json`.
+fn read_report(mut run: Child, records: &Path) -> Result<Value, String> {
+    let status = run.wait().map_err(|error| error.to_string())?;
+    let text = fs::read(records.with_file_name("verdict.json")).unwrap_or_default();
+    serde_json::from_slice(&text).map_err(|_| format!("the run wrote no verdict ({status})"))
 }
 
-fn bench_observe(seconds: u64, misses: &mut MissedTargets) -> Result<(), String> {
-    println!("\nobserve: 100 nodes at 5 Hz for {seconds} s, trialnet's own process");
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    // Nodes are polled three times per block.
-    let text = devnode_scenario(10, 90, &format!("{}s", seconds + 5))
-        .replace("block_time = \"200ms\"", "block_time = \"600ms\"");
-    let (mut child, records) = spawn_trialnet(&text, dir.path(), LOCAL)?;
-    let ready = poll_until(Duration::from_secs(60), "ready", || {
-        let text = fs::read_to_string(&records).unwrap_or_default();
-        text.contains("\"record\":\"ready\"").then_some(())
-    });
-    let started_at = (Instant::now(), cpu_seconds(child.id()));
-    let mut peak_kb = 0;
-    while ready.is_ok() && started_at.0.elapsed() < Duration::from_secs(seconds) {
-        peak_kb = peak_kb.max(memory_kb(child.id(), "VmRSS:"));
-        std::thread::sleep(Duration::from_millis(250));
-    }
-    let (elapsed, used) = (
-        started_at.0.elapsed().as_secs_f64(),
-        cpu_seconds(child.id()) - started_at.1,
-    );
-    let status = child.wait().map_err(|error| error.to_string())?;
-    ready?;
-    println!("{:<20} {:>10} {:>10}", "", "measured", "target");
-    println!("{:<20} {:>8.1} % {:>8} %", "CPU (one core)", 100.0 * used / elapsed, 15);
-    println!("{:<20} {:>7} MB {:>7} MB", "memory", peak_kb / 1024, 60);
-    misses.check("observer CPU (% of one core)", 100.0 * used / elapsed, 15.0);
-    misses.check("observer memory (MB)", peak_kb as f64 / 1024.0, 60.0);
-    if status.success() {
-        Ok(())
-    } else {
-        Err(format!("the run failed ({status})"))
+/// Waits for a run to exit, and fails unless it has passed.
+fn require_pass(run: Child, records: &Path) -> Result<(), String> {
+    match read_report(run, records)? {
+        report if report["verdict"] == "passed" => Ok(()),
+        report => Err(format!("the run did not pass: {}", report["findings"][0])),
     }
 }
 
-fn print_row(what: &str, measured: u64, target: u64, misses: &mut MissedTargets) {
-    println!("{what:<34} {measured:>9} ms {target:>6} ms");
-    misses.check(&format!("{what} (ms)"), measured as f64, target as f64);
-}
-
-fn median_timings(
-    repeats: usize,
-    mut measure_once: impl FnMut() -> Result<RunTimings, String>,
-) -> Result<RunTimings, String> {
-    let runs = (0..repeats).map(|_| measure_once()).collect::<Result<Vec<_>, _>>()?;
-    Ok(RunTimings {
-        rpc_up: median(runs.iter().map(|run| run.rpc_up)),
-        height_1: median(runs.iter().map(|run| run.height_1)),
-        height_3: median(runs.iter().map(|run| run.height_3)),
-        teardown: median(runs.iter().map(|run| run.teardown)),
-    })
+/// Waits for a run to exit, and returns one of the rates of its whole load, whatever the verdict.
+fn read_load_total(run: Child, records: &Path, rate: &str) -> Result<f64, String> {
+    let report = read_report(run, records)?;
+    report["load"][0][rate]
+        .as_f64()
+        .ok_or_else(|| format!("the load was not measured: {}", report["findings"][0]))
 }
 
 fn median(values: impl Iterator<Item = u64>) -> u64 {
@@ -300,7 +207,7 @@ fn spawn_trialnet(text: &str, dir: &Path, backend: &str) -> Result<(Child, PathB
     let file = dir.join("bench.toml");
     let run_dir = dir.join("run");
     fs::write(&file, text).map_err(|error| error.to_string())?;
-    let child = Command::new(TRIALNET)
+    let child = trialnet()
         .arg("run")
         .arg(&file)
         .args(["--backend", backend])
@@ -309,7 +216,7 @@ fn spawn_trialnet(text: &str, dir: &Path, backend: &str) -> Result<(Child, PathB
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
-        .map_err(|error| format!("start {TRIALNET}: {error}"))?;
+        .map_err(|error| format!("start trialnet: {error}"))?;
     Ok((child, run_dir.join("records.jsonl")))
 }
 
@@ -323,16 +230,11 @@ fn measure(text: &str, backend: &str) -> Result<RunTimings, String> {
 
 /// Waits for a run to exit and computes its timings from the records. `spawned` is its start as Unix time in
 /// milliseconds.
-fn collect_timings(mut child: Child, records: &Path, spawned: u64) -> Result<RunTimings, String> {
-    let status = child.wait().map_err(|error| error.to_string())?;
+fn collect_timings(child: Child, records: &Path, spawned: u64) -> Result<RunTimings, String> {
+    require_pass(child, records)?;
     let ended = now();
     let text = fs::read_to_string(records).map_err(|error| format!("{}: {error}", records.display()))?;
-    if !status.success() {
-        return Err(format!(
-            "the run failed ({status}); last record: {}",
-            text.lines().last().unwrap_or_default()
-        ));
-    }
+
     let lines: Vec<Value> = text
         .lines()
         .filter_map(|line| serde_json::from_str(line).ok())
@@ -359,89 +261,10 @@ fn collect_timings(mut child: Child, records: &Path, spawned: u64) -> Result<Run
         .find(|line| line["record"]["phase"] == "tearing-down")
         .map_or(ended, at);
     Ok(RunTimings {
-        rpc_up: reached(0),
         height_1: reached(1),
         height_3: reached(3),
         teardown: ended.saturating_sub(torn_down),
     })
-}
-
-/// Runs the same four processes without trialnet. Returns the milliseconds until all serve RPC and until all reach
-/// height 1.
-fn bare_cometbft() -> Result<(u64, u64), String> {
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let started_at = Instant::now();
-    // Uses an address range that trialnet does not allocate.
-    let status = Command::new(COMETBFT)
-        .args(["testnet", "--v", "4", "--starting-ip-address", "127.200.0.1", "--o"])
-        .arg(dir.path())
-        .stdout(Stdio::null())
-        .status()
-        .map_err(|error| error.to_string())?;
-    if !status.success() {
-        return Err(format!("{COMETBFT} testnet failed ({status})"));
-    }
-    let mut nodes = Vec::new();
-    for index in 0..4 {
-        let ip = format!("127.200.0.{}", index + 1);
-        let home = dir.path().join(format!("node{index}"));
-        let config = home.join("config/config.toml");
-        let text = fs::read_to_string(&config).map_err(|error| error.to_string())?;
-        fs::write(&config, with_trialnet_settings(&text)).map_err(|error| error.to_string())?;
-        let child = Command::new(COMETBFT)
-            .args(["start", "--proxy_app", "persistent_kvstore", "--home"])
-            .arg(&home)
-            .args([
-                format!("--p2p.laddr=tcp://{ip}:26656"),
-                format!("--rpc.laddr=tcp://{ip}:26657"),
-            ])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .map_err(|error| error.to_string())?;
-        nodes.push((child, ip));
-    }
-    let at_least = |height: u64| {
-        let all = nodes
-            .iter()
-            .all(|(_, ip)| query_height(ip).is_some_and(|observed| observed >= height));
-        all.then(|| u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX))
-    };
-    let up = poll_until(Duration::from_secs(60), "all RPC up", || at_least(0));
-    let first = poll_until(Duration::from_secs(60), "height 1", || at_least(1));
-    for (mut child, _) in nodes {
-        child.kill().map_err(|error| error.to_string())?;
-        child.wait().map_err(|error| error.to_string())?;
-    }
-    Ok((up?, first?))
-}
-
-/// Applies the settings that trialnet uses for a 500 ms block time, so that the baseline is comparable.
-fn with_trialnet_settings(config: &str) -> String {
-    let set = [
-        ("flush_throttle_timeout", "10ms"),
-        ("peer_gossip_sleep_duration", "20ms"),
-        ("timeout_propose", "1500ms"),
-        ("timeout_propose_delta", "500ms"),
-        ("timeout_prevote", "500ms"),
-        ("timeout_prevote_delta", "500ms"),
-        ("timeout_precommit", "500ms"),
-        ("timeout_precommit_delta", "500ms"),
-        ("timeout_commit", "500ms"),
-    ];
-    let line = |line: &str| match line.split_once(" = ") {
-        Some((key, _)) => match set.iter().find(|(known, _)| *known == key) {
-            Some((key, value)) => format!("{key} = \"{value}\"\n"),
-            None => format!("{line}\n"),
-        },
-        None => format!("{line}\n"),
-    };
-    config.lines().map(line).collect()
-}
-
-/// Queries the height of the node at `ip`.
-fn query_height(ip: &str) -> Option<u64> {
-    parse_height(&http_get(format!("{ip}:26657").parse().ok()?, "/status")?)
 }
 
 /// Parses the height from a `/status` response.
@@ -502,18 +325,4 @@ fn memory_kb(pid: u32, field: &str) -> u64 {
 fn now() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_measurements_beyond_the_tolerance_fail() {
-        let mut misses = MissedTargets::default();
-        misses.check("ms", 3.9, 1.0);
-        assert_eq!(misses.0, [""; 0]);
-        misses.check("ms", 4.1, 1.0);
-        assert!(misses.into_result().unwrap_err().contains("ms: 4.10"));
-    }
 }

@@ -1,5 +1,6 @@
 //! Runs the commands that the tasks consist of.
 
+use std::path::PathBuf;
 use std::process::Command;
 
 /// Returns a `cargo` command with these arguments.
@@ -7,6 +8,11 @@ pub(crate) fn cargo(arguments: &[&str]) -> Command {
     let mut command = Command::new("cargo");
     remove_package_variables(&mut command).args(arguments);
     command
+}
+
+/// Returns the directory of cargo's output.
+pub(crate) fn target_dir() -> PathBuf {
+    std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| "target".into(), PathBuf::from)
 }
 
 /// Prints a command and runs it.

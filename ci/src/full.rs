@@ -107,7 +107,11 @@ const PARTS: &[Part] = &[
     Part {
         name: "benchmarks",
         description: "the benchmarks; those on Kubernetes only if a cluster is allowed",
-        run: |_| bench::run(&[]).map(|()| String::new()),
+        run: |_| {
+            bench::run(&[])
+                .and(bench::run(&["logs", "records"]))
+                .map(|()| String::new())
+        },
     },
     Part {
         name: "agent",

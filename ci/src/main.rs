@@ -32,7 +32,7 @@ Other tasks:
   record [FILTER…]       run the real-chain scenarios and replace their recordings
   byzantine              print the finding for each misbehavior of a devnode
   bench [--quick] [--write] [NAME…]
-                         local-start, cometbft-start, observe, devnode, logs, judge, report, kubernetes-start, faults
+                         measure performance, and compare it with the targets
 ";
 
 fn main() -> ExitCode {
@@ -54,7 +54,7 @@ fn main() -> ExitCode {
         ["byzantine"] => print_byzantine(),
         ["bench", rest @ ..] => bench::run(rest),
         _ => {
-            eprintln!("{USAGE}\n{}", full::list_parts());
+            eprintln!("{USAGE}\n{}\n\n{}", full::list_parts(), bench::list());
             return ExitCode::from(2);
         }
     };

@@ -160,6 +160,13 @@ fn number_after(label: &str, text: &str) -> Option<usize> {
     rest.split_whitespace().next()?.parse().ok()
 }
 
+/// Returns this host's memory in MB; `None` without `/proc`.
+#[must_use]
+pub fn total_memory_mb() -> Option<u64> {
+    let kilobytes = number_after("MemTotal:", &std::fs::read_to_string("/proc/meminfo").ok()?)?;
+    Some(kilobytes as u64 / 1024)
+}
+
 /// Watches the kernel's count of OOM kills, which covers the whole host and every cgroup.
 #[derive(Debug, Default)]
 pub struct OomKills {

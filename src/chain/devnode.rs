@@ -66,6 +66,10 @@ static INFO: ChainInfo = ChainInfo {
     halt_key: Some(HALT),
     can_misbehave: true,
     template: Some(include_str!("starter/devnode.toml")),
+    node_cost: crate::NodeCost {
+        cpu_per_block: Ms(4),
+        memory_mb: 3,
+    },
     ..ChainInfo::new(
         "devnode",
         "Trialnet's built-in minimal BFT chain. Needs no installation.",

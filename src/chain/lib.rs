@@ -171,6 +171,8 @@ pub struct ChainInfo {
     pub block_time_step: Ms,
     /// The highest voting power of a node, if the chain's limit is lower than trialnet's.
     pub max_power: Option<u64>,
+    /// What a node needs, for the warning of `trialnet plan` about a network that is too large.
+    pub node_cost: NodeCost,
     /// Whether a version must name a binary or an image. If `false`, nodes can run trialnet's own executable.
     pub needs_binary: bool,
     /// How to install a built-in version, with the placeholders `{version}` and `{binary}`.
@@ -210,6 +212,15 @@ pub struct ChainInfo {
     pub detected_keys: &'static [&'static str],
 }
 
+/// The resources of one of four idle validators, as `cargo xtask bench node-cost` measures them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NodeCost {
+    /// The CPU time for each block.
+    pub cpu_per_block: Ms,
+    /// The memory that the node does not share with others.
+    pub memory_mb: u64,
+}
+
 impl ChainInfo {
     /// Creates a `ChainInfo` with defaults: an unknown consensus model, one block per second and no optional features.
     #[must_use]
@@ -224,6 +235,10 @@ impl ChainInfo {
             default_block_time: Ms::secs(1),
             block_time_step: Ms(1),
             max_power: None,
+            node_cost: NodeCost {
+                cpu_per_block: Ms(20),
+                memory_mb: 50,
+            },
             needs_binary: true,
             install_hint: None,
             template: None,

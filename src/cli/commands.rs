@@ -107,6 +107,7 @@ pub(crate) async fn run(cli: Cli, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
         Command::Rbac(args) => rbac::run(args, ui),
         Command::Image(args) => image::run(args, ui, exe),
         Command::Gc(args) => Box::pin(gc::run(args, ui)).await,
+        Command::Man(args) => reference::write_man_pages(args),
         Command::Init(args) => reference::init(args, ui),
         Command::Completions(args) => reference::completions(args, ui),
     };
@@ -177,6 +178,8 @@ pub(crate) enum Command {
     Init(reference::InitArgs),
     /// Print a completion script for a shell.
     Completions(reference::CompletionsArgs),
+    /// Write the manual pages to a directory.
+    Man(reference::ManArgs),
 }
 
 impl Command {

@@ -12,6 +12,8 @@ mod network;
 mod replace;
 pub mod session;
 mod supervisor;
+#[cfg(test)]
+mod tests;
 mod upload;
 mod volumes;
 

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::SystemTime;
 
+use itertools::Itertools as _;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{LimitRange, Namespace, ResourceQuota, Secret, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -357,15 +358,20 @@ pub fn nodes(
     links: &[LinkId],
     options: &Options,
 ) -> Result<Vec<Manifest>, InfraError> {
-    let mut objects = Vec::new();
-    let links = if options.settings.deployed.is_empty() {
-        links
-    } else {
-        &[]
-    };
+    let (mut objects, mut shared_files) = (Vec::new(), BTreeSet::new());
+    let proxied = links.iter().filter(|_| options.settings.deployed.is_empty());
+    let mut outbound = proxied.cloned().into_group_map_by(|link| link.from.clone());
     for spec in specs.iter().filter(|spec| !options.settings.is_deployed(&spec.name)) {
         validate_spec(spec, addresses)?;
-        let mounted = files::MountedFiles::new(spec, addresses, links, options)?;
+        let links = outbound.remove(&spec.name).unwrap_or_default();
+        let mounted = files::MountedFiles::new(spec, addresses, &links, options)?;
+        for (name, content) in mounted
+            .shared
+            .iter()
+            .filter(|(name, _)| shared_files.insert((*name).clone()))
+        {
+            objects.push(files::config_map(&meta(name, options), [(name, content.as_slice())]));
+        }
         objects.extend(mounted.objects(&node_meta(&spec.name, options)));
         let all_ports = (spec.components.iter()).flat_map(|component| ports(spec, component, addresses));
         objects.extend(node_service(&spec.name, all_ports.collect(), options));

@@ -1,4 +1,4 @@
-//! `kubernetes-start`: compares trialnet on the current context with a bare `kubectl apply` of the same objects.
+//! Compares trialnet on the current context with a bare `kubectl apply` of the same objects.
 //!
 //! The objects are read from the cluster during a run, so they have the same images and commands. All observation goes
 //! through one `kubectl proxy`: the pod list, and the nodes' RPC through the pod proxy.
@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use super::results::{Results, Target};
 use super::{
-    COMET_SCENARIO, MissedTargets, RunTimings, collect_timings, devnode_scenario, http_get, measure, median, now,
-    parse_height, poll_until, print_ratios, print_row,
+    COMET_SCENARIO, Usage, collect_timings, devnode_scenario, http_get, measure, median, now, parse_height, poll_until,
+    require_pass, wait_until_ready,
 };
 use crate::tiers;
 
@@ -25,69 +26,98 @@ const NAME: &str = "bench-kubernetes";
 const SELECTOR: &str = "trialnet.dev%2Fscenario%3Dbench-kubernetes";
 /// The namespace of the bare objects.
 const BARE_NAMESPACE: &str = "bench-kubernetes-bare";
-/// The number of validators in the CometBFT network.
-const VALIDATORS: usize = 4;
+
 /// The timeout for each wait.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Runs the benchmark and prints its table. Without `TRIALNET_TEST_CONTEXT` it is skipped, unless `required` is set.
-pub(super) fn bench_start(repeats: usize, required: bool, misses: &mut MissedTargets) -> Result<(), String> {
-    let Some(api) = connect(required, "kubernetes-start")? else {
+/// Measures the start and teardown of two networks, and the agent. Skipped without `TRIALNET_TEST_CONTEXT`.
+pub(super) fn bench_cluster(repeats: usize, results: &mut Results) -> Result<(), String> {
+    let Some(api) = connect("kubernetes")? else {
         return Ok(());
     };
-    let comet = with_bench_name(COMET_SCENARIO);
-    let persistent = with_bench_name(&devnode_scenario(20, 0, "500ms"));
-    // Use ephemeral storage, because provisioning time depends only on the cluster.
-    let ephemeral = persistent.replace("block_time", "persistence = \"ephemeral\"\nblock_time");
-    // Unmeasured warm-up runs build the images and load them into the cluster.
-    let objects = api.capture_objects(&format!("{comet}[[steps]]\nwait = \"3s\"\n"))?;
-    measure(&with_bench_name(&devnode_scenario(1, 0, "500ms")), KUBERNETES)?;
-    println!(
-        "\nkubernetes-start, {VALIDATORS} CometBFT validators, images loaded (median of {repeats}; bare: `kubectl \
-         apply` of the same objects)"
-    );
-    let mut bare = Vec::new();
-    let mut ours = Vec::new();
-    for _ in 0..repeats {
-        // Alternate, so that both run under the same cluster load.
-        bare.push(bare_apply(&api, &objects)?);
-        ours.push(api.measure(&comet)?);
+    let size = crate::agent::build_native()?;
+    let comet = api.compare(COMET_SCENARIO, 4, 2 * repeats - 1)?;
+    let devnodes = api.compare(&devnode_scenario(20, 0, "500ms").replace("200ms", "1s"), 20, repeats)?;
+    for (name, [ours, bare], target) in [
+        (
+            "kind, 4 CometBFT nodes: to height 1 (ms)",
+            comet.start,
+            Target::RatioAtMost(1.0),
+        ),
+        ("kind, 20 devnodes: to height 1 (ms)", devnodes.start, Target::None),
+        (
+            "kind, 20 pods: teardown (ms)",
+            devnodes.teardown,
+            Target::AtMost(3000.0),
+        ),
+    ] {
+        results.add(name, ours, Some(bare), target);
     }
-    let of_ours = |value: fn(&RunTimings) -> u64| median(ours.iter().map(|(run, _)| value(run)));
-    let rpc = (median(bare.iter().map(|times| times.0)), of_ours(|run| run.rpc_up));
-    let first = (median(bare.iter().map(|times| times.1)), of_ours(|run| run.height_1));
-    print_ratios(rpc, first, 1.25, misses);
-    let all = |text: &str| (0..repeats).map(|_| api.measure(text)).collect::<Result<Vec<_>, _>>();
-    let runs = all(&ephemeral)?;
-    println!("{:<34} {:>12} {:>9}", "network", "measured", "target");
-    print_row(
-        "4 CometBFT: pod teardown",
-        median(ours.iter().map(|(_, gone)| *gone)),
-        3000,
-        misses,
+    results.add(
+        "the agent: static binary (MB)",
+        size as f64 / 1e6,
+        None,
+        Target::AtMost(8.0),
     );
-    print_row(
-        "20 devnodes: all at height 3",
-        median(runs.iter().map(|(run, _)| run.height_3)),
-        15_000,
-        misses,
+    results.add(
+        "the agent: resident in a pod (MB)",
+        comet.agent_mb,
+        None,
+        Target::AtMost(10.0),
     );
-    print_row(
-        "20 devnodes: pod teardown",
-        median(runs.iter().map(|(_, gone)| *gone)),
-        3000,
-        misses,
-    );
-    // Skipped with `--quick`: it takes nearly a minute, mostly for volume provisioning.
-    if repeats > 1 {
-        print_row(
-            "20 devnodes with a volume each: all at height 3",
-            median(all(&persistent)?.iter().map(|(run, _)| run.height_3)),
-            15_000,
-            misses,
+    Ok(())
+}
+
+/// Runs `ci/soak.toml`, and compares the peak memory near its end with that after its first half hour.
+pub(super) fn soak(_repeats: usize, results: &mut Results) -> Result<(), String> {
+    tiers::require_cluster()?;
+    crate::agent::build_native()?;
+    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let (mut child, records) = super::spawn_trialnet(include_str!("../../soak.toml"), dir.path(), KUBERNETES)?;
+    wait_until_ready(&mut child, &records)?;
+    let (processes, mut samples) = ([vec![child.id()], find_supervisors()], Vec::new());
+    while samples.len() < 23 && child.try_wait().is_ok_and(|exit| exit.is_none()) {
+        let [trialnet, agent] = processes
+            .each_ref()
+            .map(|pids| Usage::measure(pids, "RssAnon:", 150).peak_mb);
+        samples.push([trialnet, agent]);
+        println!(
+            "minute {}: trialnet {trialnet:.1} MB, agent {agent:.1} MB",
+            5 * samples.len()
+        );
+    }
+    require_pass(child, &records)?;
+    for (index, name) in ["soak: trialnet's memory (MB)", "soak: the agent's memory (MB)"]
+        .into_iter()
+        .enumerate()
+    {
+        results.add(
+            name,
+            samples[samples.len() - 1][index],
+            Some(samples[5][index]),
+            Target::RatioAtMost(1.2),
         );
     }
     Ok(())
+}
+
+/// Returns the PIDs of the pods' supervisors, which kind runs on this host.
+fn find_supervisors() -> Vec<u32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let is_supervisor = |entry: &fs::DirEntry| {
+        fs::read_to_string(entry.path().join("cmdline")).is_ok_and(|line| line.contains("\0supervise\0--spec\0"))
+    };
+    entries
+        .filter(is_supervisor)
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .collect()
+}
+
+/// The median milliseconds of trialnet and of kubectl for one network, and the agent's memory in it.
+struct Comparison {
+    start: [f64; 2],
+    teardown: [f64; 2],
+    agent_mb: f64,
 }
 
 /// Counts the cluster nodes without taints.
@@ -102,13 +132,13 @@ pub(super) fn count_schedulable_nodes() -> Result<usize, String> {
 /// Returns whether a cluster is available for the named benchmark. An unavailable cluster is an error if
 /// `TRIALNET_TEST_CONTEXT` is set.
 pub(super) fn has_cluster(bench: &str) -> Result<bool, String> {
-    Ok(connect(false, bench)?.is_some())
+    Ok(connect(bench)?.is_some())
 }
 
-fn connect(required: bool, bench: &str) -> Result<Option<ApiProxy>, String> {
+fn connect(bench: &str) -> Result<Option<ApiProxy>, String> {
     match tiers::require_cluster().and_then(|()| ApiProxy::open()) {
         Ok(api) => Ok(Some(api)),
-        Err(reason) if required || std::env::var_os(tiers::CONTEXT).is_some() => Err(format!("{bench}: {reason}")),
+        Err(reason) if std::env::var_os(tiers::CONTEXT).is_some() => Err(format!("{bench}: {reason}")),
         Err(reason) => {
             println!("\n{bench}: skipped on Kubernetes: {reason}");
             Ok(None)
@@ -185,22 +215,18 @@ impl ApiProxy {
         self.list(path)?.iter().map(name).collect()
     }
 
-    /// Runs a scenario and returns its objects as a `List` for `kubectl apply` in the namespace [`BARE_NAMESPACE`].
-    fn capture_objects(&self, text: &str) -> Result<Vec<u8>, String> {
+    /// Runs a scenario. Returns its objects as a `List` for `kubectl apply` in the namespace [`BARE_NAMESPACE`], and
+    /// the resident memory of its agents in MB.
+    fn capture_objects(&self, text: &str) -> Result<(Vec<u8>, f64), String> {
         let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
         let spawned = now();
-        let (child, records) = super::spawn_trialnet(text, dir.path(), KUBERNETES)?;
-        let up = poll_until(TIMEOUT, "ready", || {
-            let text = fs::read_to_string(&records).unwrap_or_default();
-            text.contains("\"record\":\"ready\"").then_some(())
-        });
-        let objects = up.and_then(|()| {
-            self.objects()
-                .ok_or_else(|| "could not read the run's objects".to_owned())
-        });
+        let (mut child, records) = super::spawn_trialnet(text, dir.path(), KUBERNETES)?;
+        wait_until_ready(&mut child, &records)?;
+        let objects = self.objects().ok_or("could not read the run's objects");
+        let agents = Usage::measure(&find_supervisors(), "VmRSS:", 2);
         collect_timings(child, &records, spawned)?;
         let list = json!({ "apiVersion": "v1", "kind": "List", "items": objects? });
-        Ok(list.to_string().into_bytes())
+        Ok((list.to_string().into_bytes(), agents.peak_mb))
     }
 
     /// Returns the run's objects, without the fields that the API server and controllers added.
@@ -232,22 +258,36 @@ impl ApiProxy {
         Some(objects)
     }
 
-    /// Runs a scenario. Returns its timings and the milliseconds from the start of teardown until its pods are deleted.
-    fn measure(&self, text: &str) -> Result<(RunTimings, u64), String> {
-        let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-        let spawned = now();
-        let (mut child, records) = super::spawn_trialnet(text, dir.path(), KUBERNETES)?;
-        let removing = poll_until(TIMEOUT, "teardown", || {
-            let ended = child.try_wait().is_ok_and(|status| status.is_some());
-            let text = fs::read_to_string(&records).unwrap_or_default();
-            (ended || text.contains("\"tearing-down\"")).then(now)
-        });
-        let ours = format!("/api/v1/pods?labelSelector={SELECTOR}");
-        let gone = poll_until(TIMEOUT, "pod deletion", || {
-            self.pods(&ours).is_some_and(|pods| pods.is_empty()).then(now)
-        });
-        let measured = collect_timings(child, &records, spawned)?;
-        Ok((measured, gone?.saturating_sub(removing?)))
+    /// Starts and removes the network of a scenario with this many `nodes`, with trialnet and kubectl in turn.
+    fn compare(&self, text: &str, nodes: usize, repeats: usize) -> Result<Comparison, String> {
+        let text = with_bench_name(text);
+        self.wait_until_idle()?;
+        // This run also loads the images.
+        let (objects, agent_mb) = self.capture_objects(&format!("{text}[[steps]]\nwait = \"3s\"\n"))?;
+        let mut runs = Vec::new();
+        for _ in 0..repeats {
+            self.wait_until_idle()?;
+            let (start, teardown) = bare_apply(self, &objects, nodes)?;
+            self.wait_until_idle()?;
+            let ours = measure(&text, KUBERNETES)?;
+            runs.push([ours.height_1, start, ours.teardown, teardown]);
+        }
+        self.wait_until_idle()?;
+        let column = |index: usize| median(runs.iter().map(|run| run[index])) as f64;
+        Ok(Comparison {
+            start: [0, 1].map(column),
+            teardown: [2, 3].map(column),
+            agent_mb,
+        })
+    }
+
+    /// Waits until the namespace and the volumes of the previous measurement are gone.
+    fn wait_until_idle(&self) -> Result<(), String> {
+        let is_gone = |path: &str| http_get(self.address, path).is_some_and(|list| !list.contains(NAME));
+        poll_until(TIMEOUT, "an idle cluster", || {
+            std::thread::sleep(Duration::from_millis(300));
+            (is_gone("/api/v1/namespaces") && is_gone("/api/v1/persistentvolumes")).then_some(())
+        })
     }
 }
 
@@ -271,13 +311,15 @@ fn to_manifest(version: &str, kind: &str, mut object: Value) -> Value {
 }
 
 /// Applies the same objects without trialnet. Returns the milliseconds from the start of `kubectl apply` until all
-/// nodes serve RPC and until all reach height 1.
-fn bare_apply(api: &ApiProxy, objects: &[u8]) -> Result<(u64, u64), String> {
+/// `nodes` reach height 1, and the milliseconds that kubectl takes to delete the pods.
+fn bare_apply(api: &ApiProxy, objects: &[u8], nodes: usize) -> Result<(u64, u64), String> {
     let started_at = Instant::now();
     let times = apply(objects).and_then(|()| {
         let list = format!("/api/v1/namespaces/{BARE_NAMESPACE}/pods");
         let at_least = |height: u64| {
-            let pods = api.pods(&list).filter(|pods| pods.len() == VALIDATORS)?;
+            // Faster polling would slow the cluster down, and so favor trialnet.
+            std::thread::sleep(Duration::from_millis(100));
+            let pods = api.pods(&list).filter(|pods| pods.len() == nodes)?;
             let reached = |pod: &String| {
                 let status = format!("/api/v1/namespaces/{BARE_NAMESPACE}/pods/{pod}:26657/proxy/status");
                 let observed = http_get(api.address, &status).and_then(|response| parse_height(&response));
@@ -287,11 +329,12 @@ fn bare_apply(api: &ApiProxy, objects: &[u8]) -> Result<(u64, u64), String> {
                 .all(reached)
                 .then(|| u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX))
         };
-        let up = poll_until(TIMEOUT, "all RPC up", || at_least(0))?;
-        Ok((up, poll_until(TIMEOUT, "height 1", || at_least(1))?))
+        poll_until(TIMEOUT, "height 1", || at_least(1))
     });
-    delete_bare_namespace()?;
-    times
+    let deleting = Instant::now();
+    delete(&["namespace", BARE_NAMESPACE, "--ignore-not-found", "--wait=false"])?;
+    delete(&["pods", "--all", "--force", "--namespace", BARE_NAMESPACE])?;
+    Ok((times?, deleting.elapsed().as_millis() as u64))
 }
 
 fn apply(objects: &[u8]) -> Result<(), String> {
@@ -313,24 +356,15 @@ fn apply(objects: &[u8]) -> Result<(), String> {
     }
 }
 
-/// Deletes the baseline's namespace and waits for the deletion to finish.
-fn delete_bare_namespace() -> Result<(), String> {
-    let status = Command::new("kubectl")
-        .args([
-            "delete",
-            "namespace",
-            BARE_NAMESPACE,
-            "--ignore-not-found",
-            "--timeout=120s",
-        ])
-        .stdout(Stdio::null())
-        .status()
-        .map_err(|error| format!("start kubectl: {error}"))?;
-    if status.success() {
-        Ok(())
-    } else {
-        Err(format!("could not delete namespace {BARE_NAMESPACE} ({status})"))
-    }
+/// Runs `kubectl delete` with these arguments.
+fn delete(arguments: &[&str]) -> Result<(), String> {
+    let output = Command::new("kubectl").arg("delete").args(arguments).output();
+    let output = output.map_err(|error| format!("start kubectl: {error}"))?;
+    output
+        .status
+        .success()
+        .then_some(())
+        .ok_or_else(|| String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
 #[cfg(test)]

@@ -4,7 +4,8 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use super::{LOCAL, MissedTargets, memory_kb, spawn_trialnet};
+use super::results::Target;
+use super::{LOCAL, Results, memory_kb, spawn_trialnet};
 
 /// The size of each log.
 const MEGABYTES: u32 = 1000;
@@ -24,7 +25,7 @@ expect.log = { contains = "the last line", within = "5m" }
 "#;
 
 /// Prints how fast a running trialnet finds the last line of a large log.
-pub(super) fn bench_throughput(misses: &mut MissedTargets) -> Result<(), String> {
+pub(super) fn bench_throughput(results: &mut Results) -> Result<(), String> {
     println!("\nlogs ({MEGABYTES} MB each; target: {TARGET} MB/s in {MAX_MEMORY} MB of memory)");
     for (name, line) in [
         (
@@ -40,7 +41,7 @@ pub(super) fn bench_throughput(misses: &mut MissedTargets) -> Result<(), String>
         let (time, peak) = measure(line).map_err(|error| format!("logs, {name}: {error}"))?;
         let rate = f64::from(MEGABYTES) / time.as_secs_f64();
         println!("{name:<34} {rate:>7.0} MB/s {peak:>6} MB");
-        misses.check(&format!("ms per MB of {name}"), 1000.0 / rate, 1000.0 / TARGET);
+        results.add(&format!("searching {name} (MB/s)"), rate, None, Target::AtLeast(TARGET));
         if peak > MAX_MEMORY.into() {
             return Err(format!("searching {name} took {peak} MB of memory"));
         }

@@ -3,10 +3,10 @@
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use super::{TRIALNET, memory_kb};
+use super::{memory_kb, trialnet};
 
 /// The total number of nodes, of which ten are validators.
 const NODES: u64 = 100;
@@ -38,7 +38,7 @@ wait = "1h"
 ///
 /// # Errors
 /// If memory use or the report size exceeds its target; these barely vary between hosts.
-pub(super) fn bench_one_hour(judge: bool, report: bool) -> Result<(), String> {
+pub(super) fn bench_one_hour() -> Result<(), String> {
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let run_dir = dir.path().join("run");
     let (records, bytes) = write_run_dir(dir.path(), &run_dir)?;
@@ -56,18 +56,16 @@ pub(super) fn bench_one_hour(judge: bool, report: bool) -> Result<(), String> {
             ));
         }
     };
-    if judge {
-        let (time, peak) = measure_command("judge", &run_dir)?;
-        print_row("judge", time, "ms", 2000);
-        bounded("judge, memory", peak, "MB", 300);
-    }
-    if report {
-        let (time, peak) = measure_command("report", &run_dir)?;
-        let page = fs::metadata(run_dir.join("report.html")).map_err(|error| error.to_string())?;
-        print_row("report", time, "ms", 3000);
-        bounded("report, memory", peak, "MB", 300);
-        bounded("report.html", page.len() >> 10, "KB", 5 << 10);
-    }
+
+    let (time, peak) = measure_command("judge", &run_dir)?;
+    print_row("judge", time, "ms", 2000);
+    bounded("judge, memory", peak, "MB", 300);
+
+    let (time, peak) = measure_command("report", &run_dir)?;
+    let page = fs::metadata(run_dir.join("report.html")).map_err(|error| error.to_string())?;
+    print_row("report", time, "ms", 3000);
+    bounded("report, memory", peak, "MB", 300);
+    bounded("report.html", page.len() >> 10, "KB", 5 << 10);
     if over.is_empty() { Ok(()) } else { Err(over.join("; ")) }
 }
 
@@ -78,12 +76,12 @@ fn print_row(what: &str, measured: u64, unit: &str, target: u64) {
 /// Runs a subcommand on the run directory. Returns its duration in milliseconds and its peak memory in MB.
 fn measure_command(command: &str, run_dir: &Path) -> Result<(u64, u64), String> {
     let started_at = Instant::now();
-    let mut child = Command::new(TRIALNET)
+    let mut child = trialnet()
         .arg(command)
         .arg(run_dir)
         .stdout(Stdio::null())
         .spawn()
-        .map_err(|error| format!("start {TRIALNET}: {error}"))?;
+        .map_err(|error| format!("start trialnet: {error}"))?;
     let mut peak = 0;
     let status = loop {
         if let Some(status) = child.try_wait().map_err(|error| error.to_string())? {
@@ -107,11 +105,11 @@ fn write_run_dir(dir: &Path, run_dir: &Path) -> Result<(u64, u64), String> {
     let to_message = |error: std::io::Error| error.to_string();
     let file = dir.join("hour.toml");
     fs::write(&file, SCENARIO).map_err(to_message)?;
-    let plan = Command::new(TRIALNET)
+    let plan = trialnet()
         .args(["plan", "--json", "--seed", "1"])
         .arg(&file)
         .output()
-        .map_err(|error| format!("start {TRIALNET}: {error}"))?;
+        .map_err(|error| format!("start trialnet: {error}"))?;
     if !plan.status.success() {
         return Err(String::from_utf8_lossy(&plan.stderr).into_owned());
     }

@@ -1,5 +1,7 @@
 //! `trialnet plan`: shows a scenario's nodes, steps, fault targets and quorum analysis.
 
+mod sizing;
+
 use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
@@ -47,6 +49,13 @@ pub(super) fn run(args: &PlanArgs, ui: &Ui) -> Result {
     match args.json {
         true => plans.for_each(|plan| super::print_json(ui, plan)),
         false => ui.out(&plans.flat_map(Plan::each_network).map(render_plan).join("\n\n")),
+    }
+    for warning in runs
+        .iter()
+        .flat_map(|(_, run)| sizing::check(&run.plan, sizing::Host::read()))
+        .unique()
+    {
+        ui.err(&format!("{} {warning}", paint::warn("warning:")));
     }
     Ok(exit::PASSED)
 }

@@ -1,4 +1,4 @@
-//! `trialnet schema`, `explain`, `init` and `completions`: commands that output built-in text.
+//! `trialnet schema`, `explain`, `init`, `completions` and `man`: commands that output built-in text.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -93,6 +93,21 @@ pub(super) fn completions(args: &CompletionsArgs, ui: &Ui) -> Result {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut super::Cli::command(), "trialnet", &mut script);
     ui.out(&String::from_utf8_lossy(&script));
+    Ok(exit::PASSED)
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ManArgs {
+    /// The directory, such as ~/.local/share/man/man1.
+    #[arg(value_hint = ValueHint::DirPath)]
+    dir: PathBuf,
+}
+
+/// Writes one manual page for trialnet, and one for each command.
+pub(super) fn write_man_pages(ManArgs { dir }: &ManArgs) -> Result {
+    fs_err::create_dir_all(dir)
+        .and_then(|()| clap_mangen::generate_to(super::Cli::command(), dir))
+        .usage_error("choose a writable directory")?;
     Ok(exit::PASSED)
 }
 

@@ -163,6 +163,8 @@ async fn tear_down(setup: &Setup, timeout: Ms, responder: Responder) {
     let (begun, has_begun) = tokio::sync::oneshot::channel();
     let mut cleaning = Box::pin(async {
         if setup.background_deletion && begin_removal(&setup.run, cluster, timeout.duration()).await {
+            // From here on the run is no longer active, and `trialnet ps` shows its namespace as terminating.
+            registry::remove_cluster_run(&setup.state_dir, &setup.run);
             _ = begun.send(());
         }
         setup.clean_up(timeout.duration()).await

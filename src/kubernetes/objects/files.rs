@@ -21,6 +21,10 @@ pub(super) const MAX_OBJECT_BYTES: usize = 1024 * 1024;
 /// The share of a ConfigMap or Secret that a node's files may take, in bytes. The rest is for the supervisors.
 const MAX_MOUNTED_BYTES: u64 = 768 * 1024;
 
+/// The size in bytes from which a file gets a ConfigMap of its own, named after its content. Nodes then share one copy
+/// of a genesis, which grows with their number.
+const MIN_SHARED_BYTES: u64 = 32 * 1024;
+
 /// Returns the files that trialnet uploads to the node's pod, because they are on the host or do not fit into its
 /// ConfigMap or Secret.
 pub(crate) fn select_uploads(spec: &NodeSpec) -> Vec<&File> {
@@ -40,6 +44,8 @@ pub(crate) fn select_uploads(spec: &NodeSpec) -> Vec<&File> {
 pub(super) struct MountedFiles {
     /// Non-secret files, by ConfigMap key.
     pub(super) files: BTreeMap<String, Vec<u8>>,
+    /// Non-secret files that have their own ConfigMap, by its name, which is also its only key.
+    pub(super) shared: BTreeMap<String, Vec<u8>>,
     /// Secret files, by Secret key.
     pub(super) secrets: BTreeMap<String, Vec<u8>>,
     /// The JSON configuration of each component's supervisor, by file name.
@@ -150,6 +156,10 @@ impl MountedFiles {
                 let name = large_files::derive_name(&file.content);
                 self.uploads.insert(name.clone(), file.content.size());
                 large_files_directory(spec).join(name)
+            } else if !file.secret && file.content.size() >= MIN_SHARED_BYTES {
+                let name = format!("trialnet-file-{}", large_files::derive_name(&file.content));
+                self.shared.insert(name.clone(), file.content.inline_bytes().to_vec());
+                Path::new(pod::SHARED).join(name)
             } else {
                 let key = format!("f{}", self.files.len() + self.secrets.len());
                 let (kept, dir) = if file.secret {
@@ -173,14 +183,9 @@ impl MountedFiles {
 
     /// Builds the node's ConfigMap and, if it has secret files, its Secret.
     pub(super) fn objects(&self, metadata: &Value) -> Vec<Manifest> {
-        let mut config_map = json!({ "metadata": metadata, "data": self.specs });
-        for (key, content) in &self.files {
-            match str::from_utf8(content) {
-                Ok(text) => config_map["data"][key] = text.into(),
-                Err(_) => config_map["binaryData"][key] = json!(ByteString(content.clone())),
-            }
-        }
-        let mut objects = vec![Manifest::new::<ConfigMap>(config_map)];
+        let specs = self.specs.iter().map(|(key, text)| (key, text.as_bytes()));
+        let files = self.files.iter().map(|(key, content)| (key, content.as_slice()));
+        let mut objects = vec![config_map(metadata, specs.chain(files))];
         if !self.secrets.is_empty() {
             let encoded = (self.secrets.iter()).map(|(key, content)| (key, ByteString(content.clone())));
             let secret = json!({ "metadata": metadata, "type": "Opaque", "data": BTreeMap::from_iter(encoded) });
@@ -188,6 +193,18 @@ impl MountedFiles {
         }
         objects
     }
+}
+
+/// Builds a ConfigMap from the keys and contents of `files`.
+pub(super) fn config_map<'a>(metadata: &Value, files: impl IntoIterator<Item = (&'a String, &'a [u8])>) -> Manifest {
+    let mut object = json!({ "metadata": metadata });
+    for (key, content) in files {
+        match str::from_utf8(content) {
+            Ok(text) => object["data"][key] = text.into(),
+            Err(_) => object["binaryData"][key] = json!(ByteString(content.to_vec())),
+        }
+    }
+    Manifest::new::<ConfigMap>(object)
 }
 
 /// Returns the name of the configuration file of a component's supervisor.

@@ -31,6 +31,8 @@ const BIN: &str = "/trialnet/bin";
 pub(super) const SPEC: &str = "/trialnet/spec";
 /// The container directory at which the node's non-secret files are mounted from its ConfigMap.
 pub(super) const FILES: &str = "/trialnet/files";
+/// The container directory at which the files that have their own ConfigMap are mounted.
+pub(super) const SHARED: &str = "/trialnet/shared";
 /// The container directory at which the node's Secret, with its private keys, is mounted.
 pub(super) const SECRETS: &str = "/trialnet/secrets";
 /// The container directory in which supervisors keep the state that must survive a container restart.
@@ -258,6 +260,9 @@ fn container(
     if !mounted.files.is_empty() {
         mounts.push(read_only_mount("trialnet-files", FILES));
     }
+    if !mounted.shared.is_empty() {
+        mounts.push(read_only_mount("trialnet-shared", SHARED));
+    }
     if !mounted.secrets.is_empty() {
         mounts.push(read_only_mount("trialnet-secrets", SECRETS));
     }
@@ -293,6 +298,14 @@ fn volumes(spec: &NodeSpec, mounted: &MountedFiles, options: &Options, foreign: 
     }
     if !mounted.files.is_empty() {
         volumes.push(config_map("trialnet-files", mounted.files.keys().map(item).collect()));
+    }
+    if !mounted.shared.is_empty() {
+        let sources: Value = mounted
+            .shared
+            .keys()
+            .map(|name| json!({ "configMap": { "name": name } }))
+            .collect();
+        volumes.push(json!({ "name": "trialnet-shared", "projected": { "sources": sources } }));
     }
     if !mounted.secrets.is_empty() {
         let items: Value = mounted.secrets.keys().map(item).collect();

@@ -88,6 +88,19 @@ fn two_component_node(name: &str) -> NodeSpec {
     node(name, vec![core, app])
 }
 
+/// Returns `count` nodes that have the same genesis of 100 bytes per node, and their addresses.
+pub(crate) fn large_network(count: usize) -> (Vec<NodeSpec>, Addresses) {
+    let genesis = file("genesis.json", &vec![b'x'; 100 * count], false, WritePolicy::Always);
+    let core = Component {
+        files: vec![genesis],
+        ports: vec!["rpc".into()],
+        ..component("core")
+    };
+    let specs = Vec::from_iter((0..count).map(|index| node(&format!("full-{index}"), vec![core.clone()])));
+    let addresses = addresses(&node_requests(&specs), &[]).unwrap();
+    (specs, addresses)
+}
+
 fn node_requests(specs: &[NodeSpec]) -> Vec<NodeRequest> {
     let port = |name, number| Port::new(name, number);
     let of = |spec: &NodeSpec| NodeRequest {

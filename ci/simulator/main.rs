@@ -1,0 +1,142 @@
+//! Runs a scenario without faults against simulated RPC endpoints, so that benchmarks can measure trialnet alone.
+//!
+//! `trialnet-simulator SCENARIO RUN_DIR` runs the engine on one thread. Its child, `trialnet-simulator SCENARIO`, serves
+//! one loopback port for each node.
+
+mod server;
+
+use std::collections::BTreeMap;
+use std::io::{BufRead as _, BufReader};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+
+use trialnet_chain::endpoint::Endpoint;
+use trialnet_engine::backend::{
+    Deployer, LinkState, Links, NodeOps, Nodes, ProcessOp, Teardown, async_trait, unsupported,
+};
+use trialnet_engine::{Cancel, Keep, Setup};
+use trialnet_model::error::InfraError;
+use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};
+use trialnet_model::process::NodeState;
+use trialnet_model::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
+use trialnet_model::{BackendKind, NodeName};
+use trialnet_report::run_dir::{LOGS, RunDir};
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    trialnet_agent::host::raise_file_limit();
+    let mut args = std::env::args_os().skip(1).map(PathBuf::from);
+    let file = args.next().ok_or("usage: trialnet-simulator SCENARIO RUN_DIR")?;
+    let options = trialnet_scenario::Options {
+        seed: Some(1),
+        backend: BackendKind::Kubernetes,
+        capabilities: trialnet_kubernetes::capabilities(),
+    };
+    let loaded = trialnet_scenario::load(&file, &options)?;
+    let Some(path) = args.next() else {
+        return Ok(server::serve(&loaded.plan).await?);
+    };
+
+    let mut command = Command::new(std::env::current_exe()?);
+    let mut server = command
+        .arg(&file)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let lines = BufReader::new(server.stdout.take().ok_or("the server has no output")?).lines();
+    let mut run_dir = RunDir::create(&path, &loaded.plan, &loaded.text)?;
+    let mut backend = Simulated {
+        addresses: BTreeMap::new(),
+        logs: path.join(LOGS).into(),
+    };
+    for (node, line) in loaded.plan.network.nodes.iter().zip(lines) {
+        backend.addresses.insert(node.name.clone(), line?.parse()?);
+        std::fs::write(backend.log(&node.name, ""), "")?;
+    }
+    let (records, events) = tokio::sync::mpsc::unbounded_channel();
+    Box::pin(trialnet_engine::run(Setup {
+        chain: trialnet_chain::chain_by_name(&loaded.plan.network.chain),
+        plan: loaded.plan.into(),
+        run: "simulated".to_owned(),
+        deployer: Arc::new(backend),
+        records,
+        events,
+        cancel: Cancel::default(),
+        heal_requests: trialnet_engine::heal_channel().1,
+        sink: &mut |event| run_dir.event(&event).expect("the run directory is writable"),
+        keep: Keep::Never,
+    }))
+    .await;
+    // This closes the server's input, which ends it.
+    Ok(server.wait().map(drop)?)
+}
+
+/// A backend whose nodes are only RPC endpoints.
+#[derive(Clone)]
+struct Simulated {
+    addresses: BTreeMap<NodeName, SocketAddr>,
+    logs: Box<Path>,
+}
+
+#[async_trait]
+impl Deployer for Simulated {
+    async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
+        trialnet_kubernetes::objects::addresses(requests, links)
+    }
+
+    async fn run_job(&self, _: &Job) -> Result<JobOutput, InfraError> {
+        Err(unsupported("run jobs"))
+    }
+
+    async fn apply(&self, _: &[NodeSpec]) -> Result<NodeOps, InfraError> {
+        Ok(NodeOps::new(Arc::new(self.clone())))
+    }
+
+    async fn destroy(&self, _: Teardown) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+#[async_trait]
+impl Nodes for Simulated {
+    async fn control(&self, _: &str, _: ProcessOp<'_>) -> Result<(), InfraError> {
+        Err(unsupported("control processes"))
+    }
+
+    async fn state(&self, _: &str) -> Result<NodeState, InfraError> {
+        Err(unsupported("inspect processes"))
+    }
+
+    fn endpoint(&self, node: &str, _: &str) -> Result<Endpoint, InfraError> {
+        Ok(self.addresses[node].into())
+    }
+
+    fn log(&self, node: &str, _: &str) -> PathBuf {
+        self.logs.join(node)
+    }
+
+    async fn renew_leases(&self) -> Result<(), InfraError> {
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Links for Simulated {
+    async fn set_links(&self, _: &LinkState) -> Result<(), InfraError> {
+        Err(unsupported("change links"))
+    }
+
+    async fn probe_links(&self, _: &[LinkId], _: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
+        Err(unsupported("probe links"))
+    }
+
+    async fn probe_packets(
+        &self,
+        _: &[(NodeName, NodeName)],
+        _: ProbeBurst,
+    ) -> Result<Vec<PacketEvidence>, InfraError> {
+        Err(unsupported("probe links"))
+    }
+}

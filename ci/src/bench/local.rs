@@ -1,0 +1,208 @@
+//! Benchmarks of the local backend: start and teardown, the link proxies, and the cost of a node.
+
+use std::fs;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use super::results::{Results, Target};
+use super::{
+    COMET_SCENARIO, COMETBFT, LOCAL, Usage, devnode_scenario, http_get, measure, median, parse_height, poll_until,
+    read_load_total, spawn_trialnet, wait_until_ready,
+};
+
+pub(super) fn bench_devnode_start(repeats: usize, results: &mut Results) -> Result<(), String> {
+    let runs = (0..repeats).map(|_| measure(&devnode_scenario(10, 90, "500ms"), LOCAL));
+    let runs = runs.collect::<Result<Vec<_>, _>>()?;
+    let (start, teardown) = (
+        median(runs.iter().map(|run| run.height_3)),
+        median(runs.iter().map(|run| run.teardown)),
+    );
+    results.add(
+        "local, 100 devnodes: to height 3 (ms)",
+        start as f64,
+        None,
+        Target::AtMost(5000.0),
+    );
+    results.add(
+        "local, 100 devnodes: teardown (ms)",
+        teardown as f64,
+        None,
+        Target::AtMost(1000.0),
+    );
+    Ok(())
+}
+
+/// The baseline is the same processes, started without trialnet.
+pub(super) fn bench_cometbft_start(repeats: usize, results: &mut Results) -> Result<(), String> {
+    // CometBFT waits for a random time of up to three seconds before it dials a peer.
+    let [ours, bare] = alternate(
+        3 * repeats,
+        || Ok(measure(COMET_SCENARIO, LOCAL)?.height_1),
+        bare_cometbft,
+    )?;
+    results.add(
+        "local, 4 CometBFT nodes: to height 1 (ms)",
+        ours,
+        Some(bare),
+        Target::RatioAtMost(1.1),
+    );
+    Ok(())
+}
+
+/// Saturates four CometBFT nodes with transactions. In the baseline, the nodes dial each other directly.
+pub(super) fn bench_proxies(repeats: usize, results: &mut Results) -> Result<(), String> {
+    let proxied = format!(
+        "{COMET_SCENARIO}[[steps]]\nload = {{ rate = 5000, for = \"15s\" }}\n[invariants]\nmax_stall = \"1m\"\n"
+    );
+    let args = "count = 4\nargs = [\"--p2p.persistent_peers={% for peer in peers %}\
+                {{ peer.keys.ed25519.id }}@{{ peer.ip }}:{{ peer.ports.p2p }},{% endfor %}\"]";
+    let direct = proxied.replace("count = 4", args);
+    let committed = |text: &str| {
+        let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+        let (child, records) = spawn_trialnet(text, dir.path(), LOCAL)?;
+        Ok(read_load_total(child, &records, "committed")? as u64)
+    };
+    let [ours, direct] = alternate(repeats, || committed(&proxied), || committed(&direct))?;
+    results.add(
+        "link proxies: committed tx/s",
+        ours,
+        Some(direct),
+        Target::RatioAtLeast(0.95),
+    );
+    Ok(())
+}
+
+/// Returns the medians of two measurements. They take turns, so that both see the same load on the host.
+fn alternate(
+    repeats: usize,
+    first: impl Fn() -> Result<u64, String>,
+    second: impl Fn() -> Result<u64, String>,
+) -> Result<[f64; 2], String> {
+    let pairs = (0..repeats)
+        .map(|_| Ok([first()?, second()?]))
+        .collect::<Result<Vec<_>, String>>()?;
+    Ok([0, 1].map(|side| median(pairs.iter().map(|pair| pair[side])) as f64))
+}
+
+/// Measures the average node of four idle validators at one block per second, for `docs/sizing.md`.
+pub(super) fn bench_node_cost(repeats: usize, results: &mut Results) -> Result<(), String> {
+    let seconds = 6 * repeats as u64;
+    for (chain, version) in [
+        ("devnode", ""),
+        ("cometbft", "version = \"0.38.17\""),
+        ("ethereum-clique", "version = \"1.13.15\""),
+        (
+            "cosmos-sdk",
+            "version = \"v\"\n[versions.v]\nbinary = \"wasmd-0.60.11\"",
+        ),
+    ] {
+        let text = devnode_scenario(4, 0, &format!("{seconds}s")).replace("devnode", chain);
+        let text = text.replace("\"200ms\"", &format!("\"1s\"\n{version}"));
+        let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+        let (mut child, records) = spawn_trialnet(&text, dir.path(), LOCAL)?;
+        let pids = started_pids(&wait_until_ready(&mut child, &records)?);
+        // Anonymous memory excludes the binary's pages, which all nodes share.
+        let usage = Usage::measure(&pids, "RssAnon:", seconds);
+        child.wait().map_err(|error| error.to_string())?;
+        results.add(
+            &format!("a {chain} node: CPU (% of one)"),
+            usage.cpu_percent,
+            None,
+            Target::None,
+        );
+        results.add(
+            &format!("a {chain} node: memory (MB)"),
+            usage.peak_mb,
+            None,
+            Target::None,
+        );
+    }
+    Ok(())
+}
+
+/// Returns the PIDs of the started nodes from the records.
+fn started_pids(records: &str) -> Vec<u32> {
+    let lines = records
+        .lines()
+        .filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let pid = |line: Value| u32::try_from(line["record"]["node"]["event"]["started"]["pid"].as_u64()?).ok();
+    lines.filter_map(pid).collect()
+}
+
+/// Runs the same four processes without trialnet. Returns the milliseconds until all reach height 1.
+fn bare_cometbft() -> Result<u64, String> {
+    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let started_at = Instant::now();
+    // Uses an address range that trialnet does not allocate.
+    let status = Command::new(COMETBFT)
+        .args(["testnet", "--v", "4", "--starting-ip-address", "127.200.0.1", "--o"])
+        .arg(dir.path())
+        .stdout(Stdio::null())
+        .status()
+        .map_err(|error| error.to_string())?;
+    if !status.success() {
+        return Err(format!("{COMETBFT} testnet failed ({status})"));
+    }
+    let mut nodes = Vec::new();
+    for index in 0..4 {
+        let ip = format!("127.200.0.{}", index + 1);
+        let home = dir.path().join(format!("node{index}"));
+        let config = home.join("config/config.toml");
+        let text = fs::read_to_string(&config).map_err(|error| error.to_string())?;
+        fs::write(&config, with_trialnet_settings(&text)).map_err(|error| error.to_string())?;
+        let child = Command::new(COMETBFT)
+            .args(["start", "--proxy_app", "persistent_kvstore", "--home"])
+            .arg(&home)
+            .args([
+                format!("--p2p.laddr=tcp://{ip}:26656"),
+                format!("--rpc.laddr=tcp://{ip}:26657"),
+            ])
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .map_err(|error| error.to_string())?;
+        nodes.push((child, ip));
+    }
+    let at_least = |height: u64| {
+        let all = nodes
+            .iter()
+            .all(|(_, ip)| query_height(ip).is_some_and(|observed| observed >= height));
+        all.then(|| u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX))
+    };
+    let first = poll_until(Duration::from_secs(60), "height 1", || at_least(1));
+    for (mut child, _) in nodes {
+        child.kill().map_err(|error| error.to_string())?;
+        child.wait().map_err(|error| error.to_string())?;
+    }
+    first
+}
+
+/// Applies the settings that trialnet uses for a 500 ms block time, so that the baseline is comparable.
+fn with_trialnet_settings(config: &str) -> String {
+    let set = [
+        ("flush_throttle_timeout", "10ms"),
+        ("peer_gossip_sleep_duration", "20ms"),
+        ("timeout_propose", "1500ms"),
+        ("timeout_propose_delta", "500ms"),
+        ("timeout_prevote", "500ms"),
+        ("timeout_prevote_delta", "500ms"),
+        ("timeout_precommit", "500ms"),
+        ("timeout_precommit_delta", "500ms"),
+        ("timeout_commit", "500ms"),
+    ];
+    let line = |line: &str| match line.split_once(" = ") {
+        Some((key, _)) => match set.iter().find(|(known, _)| *known == key) {
+            Some((key, value)) => format!("{key} = \"{value}\"\n"),
+            None => format!("{line}\n"),
+        },
+        None => format!("{line}\n"),
+    };
+    config.lines().map(line).collect()
+}
+
+/// Queries the height of the node at `ip`.
+fn query_height(ip: &str) -> Option<u64> {
+    parse_height(&http_get(format!("{ip}:26657").parse().ok()?, "/status")?)
+}
