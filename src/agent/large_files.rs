@@ -34,7 +34,7 @@ const MODE: u32 = 0o440;
 #[must_use]
 pub fn derive_name(content: &Content) -> String {
     let identity = match content {
-        Content::Bytes(bytes) => bytes.as_slice(),
+        Content::Bytes(bytes) => &bytes[..],
         // The file does not change during a run, so there is no need to read it.
         Content::Path { path, .. } => path.as_os_str().as_encoded_bytes(),
     };
@@ -57,7 +57,7 @@ pub fn import(scratch: &Path, content: &Content) -> io::Result<PathBuf> {
             let progress = Progress::start(format!("copying {}", path.display()), *size);
             store(progress.track(fs_err::File::open(path)?), *size, &to)?;
         }
-        Content::Bytes(bytes) => store(bytes.as_slice(), content.size(), &to)?,
+        Content::Bytes(bytes) => store(&bytes[..], content.size(), &to)?,
     }
     Ok(to)
 }

@@ -104,6 +104,10 @@ static INFO: ChainInfo = ChainInfo {
     can_generate_keys: true,
     peer_exchange_key: Some(PEX),
     template: Some(include_str!("starter/cometbft.toml")),
+    node_cost: crate::NodeCost {
+        cpu_per_block: Ms(40),
+        memory_mb: 20,
+    },
     ..ChainInfo::new(
         "cometbft",
         "CometBFT with its built-in key-value application.",

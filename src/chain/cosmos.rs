@@ -99,6 +99,10 @@ static INFO: ChainInfo = ChainInfo {
     commits_evidence: true,
     files_moved_with_key: Some(&[cometbft::SIGNING_STATE_FILE]),
     template: Some(include_str!("starter/cosmos-sdk.toml")),
+    node_cost: crate::NodeCost {
+        cpu_per_block: Ms(60),
+        memory_mb: 70,
+    },
     ..ChainInfo::new(
         "cosmos-sdk",
         "The Cosmos SDK's `simd`, or any binary built with the SDK.",

@@ -176,6 +176,9 @@ pub fn render_network(
             // The twin gets these from its validator's volume, and a start must not overwrite them.
             (component.files).retain(|file| !definition.key_files.iter().any(|key| file.path.starts_with(key)));
         }
+        if let Some(first) = rendered.nodes.first() {
+            share_equal_files(&mut spec, first);
+        }
         rendered.nodes.push(spec);
         if let Some(template) = &definition.validator_id {
             let public = variables.render(template).map_err(|error| error.of(&node.name))?;
@@ -197,6 +200,16 @@ pub fn render_network(
     }
     overrides::expand_genesis(&mut rendered.nodes, plan, addresses.scratch.as_deref())?;
     Ok(rendered)
+}
+
+/// Makes `spec` use the memory of `other` for each file that both have, because a genesis grows with the network.
+fn share_equal_files(spec: &mut NodeSpec, other: &NodeSpec) {
+    for file in spec.components.iter_mut().flat_map(|component| &mut component.files) {
+        let mut others = other.components.iter().flat_map(|component| &component.files);
+        if let Some(equal) = others.find(|other| other.content == file.content) {
+            file.content = equal.content.clone();
+        }
+    }
 }
 
 /// Renders the components and files of one node. The files belong to the component that runs the node's version, so

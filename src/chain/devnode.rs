@@ -67,7 +67,7 @@ static INFO: ChainInfo = ChainInfo {
     can_misbehave: true,
     template: Some(include_str!("starter/devnode.toml")),
     node_cost: crate::NodeCost {
-        cpu_per_block: Ms(4),
+        cpu_per_block: Ms(3),
         memory_mb: 3,
     },
     ..ChainInfo::new(

@@ -236,7 +236,7 @@ impl ChainInfo {
             block_time_step: Ms(1),
             max_power: None,
             node_cost: NodeCost {
-                cpu_per_block: Ms(20),
+                cpu_per_block: Ms(40),
                 memory_mb: 50,
             },
             needs_binary: true,

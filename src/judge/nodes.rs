@@ -293,6 +293,11 @@ impl Judge {
         target.saturating_sub(first.unwrap_or(self.heights.first_quorum).saturating_sub(1))
     }
 
+    /// Returns an upper bound for any node's height, which may have grown since its last poll.
+    pub(crate) fn highest_possible_height(&self) -> u64 {
+        self.heights.max + self.plan.invariants.max_lag
+    }
+
     fn check_chain_id(&mut self, i: usize, chain: &str) {
         if chain.is_empty() {
             return;
@@ -313,7 +318,7 @@ impl Judge {
             // A new pod has none of the old pod's data, and a node loses the blocks that it could not write.
             self.nodes[i].floor = kept;
             self.nodes[i].wiped = sample.sent;
-            self.nodes[i].wiped_height = self.heights.max + self.plan.invariants.max_lag;
+            self.nodes[i].wiped_height = self.highest_possible_height();
         }
         let node = &mut self.nodes[i];
         if sample.sent < node.wiped {

@@ -13,7 +13,7 @@ const SERVICE_EXITED: &str = InfraCode::ServiceExited.as_str();
 impl Judge {
     /// Records that a process of node `i` started or exited, or that the node's data was deleted or corrupted.
     pub(crate) fn on_node_event(&mut self, i: usize, event: &NodeEvent) {
-        let (now, node) = (self.now, &mut self.nodes[i]);
+        let (now, highest, node) = (self.now, self.highest_possible_height(), &mut self.nodes[i]);
         match event {
             NodeEvent::Started { generation, .. } => self.on_process_started(i, *generation),
             NodeEvent::Exited {
@@ -38,12 +38,12 @@ impl Judge {
                 self.on_unrequested_exit(i, &exit);
             }
             NodeEvent::Wiped => {
-                node.wiped_height = self.heights.max + self.plan.invariants.max_lag;
+                node.wiped_height = highest;
                 (node.wiped, node.floor) = (now, 0);
                 self.mark_wiped_after_txs(i);
             }
             NodeEvent::Damaged { .. } => {
-                node.wiped_height = self.heights.max + self.plan.invariants.max_lag;
+                node.wiped_height = highest;
                 (node.wiped, node.floor) = (now, 0);
                 node.corruption = Corruption::Down;
             }

@@ -36,8 +36,8 @@ use crate::objects::{self, MANAGER};
 pub use crate::objects::{Kind, Manifest};
 use crate::provider::{self, Cluster};
 
-/// How many objects are applied concurrently; each uses one connection (HTTP/1.1).
-const CONCURRENCY: usize = 20;
+/// How many objects are applied or deleted concurrently; each uses one connection (HTTP/1.1).
+pub(crate) const CONCURRENCY: usize = 20;
 /// Timeout for one attempt at an API server call.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default timeout for an API call including its retries; short enough to detect an outage within 15 s.

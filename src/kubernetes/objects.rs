@@ -370,7 +370,10 @@ pub fn nodes(
             .iter()
             .filter(|(name, _)| shared_files.insert((*name).clone()))
         {
-            objects.push(files::config_map(&meta(name, options), [(name, content.as_slice())]));
+            objects.push(files::config_map(
+                &meta(name, options),
+                [(name, content.inline_bytes())],
+            ));
         }
         objects.extend(mounted.objects(&node_meta(&spec.name, options)));
         let all_ports = (spec.components.iter()).flat_map(|component| ports(spec, component, addresses));

@@ -116,8 +116,8 @@ pub struct File {
 /// The content of a [`File`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Content {
-    /// The bytes themselves.
-    Bytes(Vec<u8>),
+    /// The bytes themselves, which nodes with the same file may share.
+    Bytes(std::sync::Arc<[u8]>),
     /// A file on the host, which backends copy without reading it into memory. It must not change during the run. A
     /// chain that generates such a file writes it into [`Addresses::scratch`]. The node gets a symbolic link to a
     /// read-only file at each start, whatever the [`WritePolicy`].
@@ -132,7 +132,7 @@ pub enum Content {
 impl Content {
     /// Returns the size in bytes.
     #[must_use]
-    pub const fn size(&self) -> u64 {
+    pub fn size(&self) -> u64 {
         match self {
             Self::Bytes(bytes) => bytes.len() as u64,
             Self::Path { size, .. } => *size,
@@ -151,7 +151,7 @@ impl Content {
 
 impl<T: Into<Vec<u8>>> From<T> for Content {
     fn from(bytes: T) -> Self {
-        Self::Bytes(bytes.into())
+        Self::Bytes(bytes.into().into())
     }
 }
 

@@ -10,6 +10,7 @@ mod junit;
 pub mod live;
 mod load;
 mod logs;
+pub mod markdown;
 pub mod page;
 pub mod repeated;
 pub mod run_dir;

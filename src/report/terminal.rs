@@ -165,6 +165,13 @@ fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
         }
         Record::Node { node, event } => describe_node_event(view, node, event)?,
         Record::Step { step, state } => describe_step(view, *step, state, at),
+        // The `Upgrade` records describe these steps, and "reverted" would read like a rollback.
+        Record::Fault { id, state, .. }
+            if (FaultState::Injected..=FaultState::RevertVerified).contains(state)
+                && view.plan.upgrade_faults().any(|batch| batch.id == *id) =>
+        {
+            return None;
+        }
         Record::Fault {
             id,
             state,

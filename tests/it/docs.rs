@@ -146,31 +146,28 @@ fn the_ci_script_keeps_the_exit_code_of_an_invalid_file() {
     assert_eq!(run_ci_script(&["Cargo.toml"]), (Some(94), 0));
 }
 
-/// The example GitHub Actions job must match the CLI.
 #[test]
-fn the_ci_job_uses_only_existing_commands_and_options() {
-    let text = std::fs::read_to_string(root().join("ci/github-actions.yml")).unwrap();
-    let job: serde_json::Value = serde_saphyr::from_str(&text).unwrap();
-    let steps = job["jobs"]["scenarios"]["steps"].as_array().unwrap();
-    let commands: Vec<Vec<&str>> = steps
-        .iter()
-        .filter_map(|step| step["run"].as_str())
-        .filter_map(|run| run.strip_prefix("trialnet "))
-        .map(|run| run.split_whitespace().collect())
-        .collect();
-    assert!(commands.iter().any(|args| args[0] == "run"), "{commands:?}");
-    for args in commands {
-        let (code, help) = trialnet(&[args[0], "--help"]);
-        assert_eq!(code, Some(0), "trialnet {}", args[0]);
-        for option in args.iter().filter(|arg| arg.starts_with("--")) {
-            assert!(help.contains(option), "trialnet {} {option}", args[0]);
-        }
-    }
-    let kept = text.matches("if: always()").count();
-    assert_eq!(
-        kept, 2,
-        "JUnit reports and run directories must also be uploaded for failed runs"
-    );
+fn the_github_action_reports_a_failed_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let scenario = "format = 2\nname = \"a\"\nversions.v.binary = \"no-such-binary\"\n[network]\nchain = \"cometbft\"\n\
+                    version = \"v\"\ngroups.validator = { role = \"validator\" }\n[[steps]]\nwait = \"1s\"\n";
+    std::fs::write(dir.path().join("a.toml"), scenario).unwrap();
+    let path = format!("{}:/usr/bin:/bin", crate::support::exe().parent().unwrap().display());
+    let output = isolate(&mut Command::new(root().join("ci/action/run.sh")), dir.path())
+        .current_dir(&dir)
+        .envs([
+            ("PATH", path.as_str()),
+            ("RUNNER_TEMP", "."),
+            ("SCENARIOS", "a.toml"),
+            ("BACKEND", "local"),
+        ])
+        .envs([("GITHUB_OUTPUT", "output"), ("GITHUB_STEP_SUMMARY", "summary")])
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(96), "{output:?}");
+    let read = |name| std::fs::read_to_string(dir.path().join(name)).unwrap();
+    assert!(read("output").ends_with("exit-code=96\n"));
+    assert!(read("summary").contains("infrastructure | `a`"), "{}", read("summary"));
 }
 
 #[test]

@@ -34,6 +34,12 @@ fn run_to_verdict(scenario: &str, verdict: Verdict) -> Report {
     assert_verdict(&report, verdict, &text);
     assert_eq!(output.status.success(), verdict == Verdict::Passed, "{text}");
     assert_eq!(find_processes(dir.path()), [""; 0]);
+    if let Some(load) = report.pointer("/load/0") {
+        assert!(
+            load["committed"].is_number(),
+            "the load was not found in the blocks: {text}"
+        );
+    }
     serde_json::from_value(report).unwrap()
 }
 

@@ -87,6 +87,10 @@ static INFO: ChainInfo = ChainInfo {
     // A sealer has no signing state. Sealing again at the same height is normal after a reorganization (EIP-225).
     files_moved_with_key: Some(&[]),
     template: Some(include_str!("../starter/ethereum-clique.toml")),
+    node_cost: crate::NodeCost {
+        cpu_per_block: Ms(10),
+        memory_mb: 30,
+    },
     ..ChainInfo::new(
         "ethereum-clique",
         "Ethereum: geth with Clique (proof of authority).",

@@ -1,6 +1,7 @@
 //! `trialnet run`: runs scenarios sequentially or concurrently, once or repeatedly.
 
 use std::collections::VecDeque;
+use std::io::Write as _;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
@@ -10,6 +11,7 @@ use trialnet_model::env;
 use trialnet_model::record::Event;
 use trialnet_report::compare::RunMetrics;
 use trialnet_report::describe::count;
+use trialnet_report::markdown;
 use trialnet_report::repeated;
 use trialnet_report::run_dir::{RunDirAllocator, relative_path};
 use trialnet_report::summary::{format_leftovers, summarize_runs};
@@ -20,6 +22,7 @@ use trialnet_scenario::{Diagnostics, LoadedScenario};
 use super::load::{FileRun, LoadArgs, print_diagnostics};
 use super::options::{Backend, ClusterArgs};
 use super::{Context, watch};
+use crate::error::UsageContext as _;
 use crate::error::{CommandError, Result};
 use crate::exit;
 use crate::run::{self, RunOptions, RunOutcome};
@@ -73,6 +76,9 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "PORT", num_args = 0..=1, require_equals = true, default_missing_value = "0")]
     serve: Option<u16>,
 
+    /// Append a Markdown table of the verdicts to this file, such as the summary of a CI job.
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    markdown: Option<PathBuf>,
     /// Print how long each stage of the run took, such as loading images and starting containers.
     #[arg(long)]
     timings: bool,
@@ -109,6 +115,7 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
         let error = CommandError::usage("--create does not support a scenario with several networks");
         return Err(error.with_help("create a cluster with `kind create cluster`, and run without --create"));
     }
+    append_markdown(args, markdown::HEADER)?;
     let default_times = if args.until_fail { usize::MAX } else { 1 };
     let mut times = args.repeat.map_or(default_times, NonZeroUsize::get);
     let is_repeated = times > 1;
@@ -153,6 +160,9 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
             Some(Err(_panic)) => exit::INTERNAL_ERROR,
             Some(Ok(Err(error))) => error.print(ui),
             Some(Ok(Ok(outcome))) => {
+                if let Err(error) = append_markdown(args, &markdown::row(&outcome.report)) {
+                    error.print(ui);
+                }
                 let (exit_code, run_dir) = (exit::for_report(&outcome.report), relative_path(&outcome.run_dir));
                 match is_repeated {
                     // Reading the records must not delay the concurrent runs.
@@ -177,6 +187,14 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
         ui.out(&format!("\n{}", summarize_runs(&reports)));
     }
     Ok(worst)
+}
+
+/// Appends text to the file that `--markdown` names, if any.
+fn append_markdown(args: &RunArgs, text: &str) -> Result<()> {
+    let Some(path) = &args.markdown else { return Ok(()) };
+    let file = fs_err::OpenOptions::new().create(true).append(true).open(path);
+    file.and_then(|mut file| file.write_all(text.as_bytes()))
+        .usage_error("choose a writable file for --markdown")
 }
 
 /// Returns the options that all runs of this `trialnet run` command share. Fails if `--keep` is used with Kubernetes.

@@ -24,7 +24,7 @@ const MISBEHAVIOR_TIMEOUT: Ms = Ms::secs(10);
 /// The reason why an upgraded node is not up.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StartFailure {
-    #[error("{component} of {node} exited")]
+    #[error("{node} ({component}) is down")]
     Exited { node: String, component: String },
     #[error(transparent)]
     Unreachable(ProbeFailure),

@@ -15,6 +15,7 @@ fn starve(sim: &mut Sim, nodes: &[usize], seconds: u64) {
 #[test]
 fn a_stall_of_starved_nodes_is_inconclusive() {
     let mut sim = Sim::up(&plan(4));
+    sim.run(1000);
     sim.live = false;
     starve(&mut sim, &[0, 1, 2], 10);
     let report = sim.tear_down();

@@ -144,7 +144,7 @@ pub fn find_agent(exe: &Path, arch: &str) -> Result<PathBuf, InfraError> {
     candidates.extend(dir.ends_with("deps").then(|| dir.with_file_name(&name)));
     let failed = |message: String| {
         InfraError::new(InfraCode::AgentBinary, message).with_help(format!(
-            "run `cargo xtask agent` in trialnet's source and copy {name} to {}, or set `agent_image` in \
+            "copy {name} to {} from a release archive, build it with `cargo xtask agent`, or set `agent_image` in \
              [backend.kubernetes]",
             dir.display()
         ))

@@ -57,7 +57,7 @@ pub(super) async fn begin_removal(run: &str, cluster: &ClusterLocation, timeout:
         Box::pin(teardown::begin(&api, &cluster.namespace)),
         Box::pin(release_shared(&api, run, &cluster.namespace, timeout)),
     );
-    has_begun && left.is_empty()
+    has_begun.unwrap_or(false) && left.is_empty()
 }
 
 /// Releases a run's share of the node agents and its cluster nodes. Returns a description of each leftover.

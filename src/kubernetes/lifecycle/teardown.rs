@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Namespace, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
@@ -18,7 +19,7 @@ use serde_json::json;
 use tokio::time::Instant;
 use trialnet_model::Ms;
 
-use crate::api::{Api, Cause, Failure, Kind, is_terminating, only_if};
+use crate::api::{Api, CONCURRENCY, Cause, Failure, Kind, is_terminating, only_if};
 use crate::objects::node_agents::AGENTS;
 use crate::objects::{MANAGED_BY, MANAGER, RUN};
 
@@ -48,17 +49,28 @@ pub async fn remove(api: &Api, namespace: &str, timeout: Duration) -> Vec<String
     Box::pin(Removal::new(api, namespace, None).finish(timeout)).await
 }
 
-/// Sends the requests of [`remove`] without waiting for their effect. Returns whether all of them succeeded, and the
-/// volumes will be deleted too.
-pub(super) async fn begin(api: &Api, namespace: &str) -> bool {
-    let mut removal = Removal::new(api, namespace, None);
-    let is_sent = removal.poll().await.is_ok() && removal.uid.is_some() && removal.last_failure.is_none();
-    is_sent
-        && volumes(api, namespace)
+/// Marks a trialnet namespace as deleted and force-deletes its pods. Returns whether Kubernetes will remove the rest by
+/// itself, including the volumes; [`remove`] makes that faster.
+pub(super) async fn begin(api: &Api, namespace: &str) -> Result<bool, Failure> {
+    let Some(found) = api.get::<Namespace>(None, namespace).await?.filter(is_ours) else {
+        return Ok(false);
+    };
+    api.delete::<Namespace>(None, namespace, &only_if(found.uid(), None))
+        .await?;
+    reclaim_volumes(api, namespace).await;
+    let (pods, volumes) = tokio::join!(api.list::<Pod>(Some(namespace), ""), volumes(api, namespace));
+    // The API server deletes a collection one by one, and the kubelet's work on the first pods delays the others.
+    let at_once = &DeleteParams::default().grace_period(0);
+    let delete = |pod: Pod| async move {
+        api.delete::<Pod>(Some(namespace), &pod.name_any(), at_once)
             .await
-            .iter()
-            .flatten()
-            .all(is_deleted_with_claim)
+            .map(drop)
+    };
+    stream::iter(pods?)
+        .map(Ok)
+        .try_for_each_concurrent(CONCURRENCY, delete)
+        .await?;
+    Ok(volumes.iter().flatten().all(is_deleted_with_claim))
 }
 
 /// Like [`remove`], but deletes nothing and returns `None` if the namespace has changed since the snapshot `read`.

@@ -84,7 +84,7 @@ async fn send_requested(
             file.content.size(),
         );
         let source: Box<dyn AsyncRead + Send + Unpin + '_> = match &file.content {
-            Content::Bytes(bytes) => Box::new(bytes.as_slice()),
+            Content::Bytes(bytes) => Box::new(&bytes[..]),
             Content::Path { path, .. } => Box::new(fs_err::tokio::File::open(path).await.map_err(Failure::Source)?),
         };
         let (mut source, mut buffer) = (source.take(progress.total), vec![0; CHUNK]);

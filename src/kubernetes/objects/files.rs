@@ -45,7 +45,7 @@ pub(super) struct MountedFiles {
     /// Non-secret files, by ConfigMap key.
     pub(super) files: BTreeMap<String, Vec<u8>>,
     /// Non-secret files that have their own ConfigMap, by its name, which is also its only key.
-    pub(super) shared: BTreeMap<String, Vec<u8>>,
+    pub(super) shared: BTreeMap<String, Content>,
     /// Secret files, by Secret key.
     pub(super) secrets: BTreeMap<String, Vec<u8>>,
     /// The JSON configuration of each component's supervisor, by file name.
@@ -158,7 +158,7 @@ impl MountedFiles {
                 large_files_directory(spec).join(name)
             } else if !file.secret && file.content.size() >= MIN_SHARED_BYTES {
                 let name = format!("trialnet-file-{}", large_files::derive_name(&file.content));
-                self.shared.insert(name.clone(), file.content.inline_bytes().to_vec());
+                self.shared.insert(name.clone(), file.content.clone());
                 Path::new(pod::SHARED).join(name)
             } else {
                 let key = format!("f{}", self.files.len() + self.secrets.len());

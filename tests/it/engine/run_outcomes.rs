@@ -161,7 +161,7 @@ async fn a_fully_rejected_load_skips_later_steps_unless_continue_is_set() {
     let ended = run(plan(steps("validator-0")), Tamper::None).await;
     ended.assert_verdict(Verdict::Passed);
     let observed = &ended.finished.report.steps[1].observed;
-    assert!(observed.contains("committed after "), "{observed}");
+    assert!(observed.contains("15 were in blocks after "), "{observed}");
 
     let ended = run(plan(steps("validator-1")), Tamper::None).await;
     ended.assert_verdict(Verdict::ExpectationFailed);

@@ -128,7 +128,7 @@ fn an_existing_cluster_uses_named_images_and_copied_pull_secrets() {
     // Run the quickstart scenario, changing only the cluster settings.
     let settings = format!("agent_image = \"{image}\"\npull_secrets = [\"{namespace}/registry\"]");
     let file = scenario(dir, &format!("it-named-{random}"), &settings);
-    run_ok(dir, &["run", &file, "--backend", "kubernetes"]);
+    run_ok(dir, &["run", "--wait", &file, "--backend", "kubernetes"]);
 
     // Start it as a session to inspect its objects.
     let up = format!("it-stays-{random}");
@@ -168,7 +168,7 @@ fn missing_image_names_and_pull_secrets_fail_before_deployment() {
         let text = text.replace("for = \"1s\"", "for = \"3s\"");
         std::fs::write(&file, text.replace(change.0, change.1)).unwrap();
         let started = Instant::now();
-        let output = trialnet(dir, &["run", &file, "--backend", "kubernetes"]);
+        let output = trialnet(dir, &["run", "--wait", &file, "--backend", "kubernetes"]);
         let took = started.elapsed();
         let printed = output_text(&output);
         assert_eq!(output.status.code(), Some(96), "{printed}");

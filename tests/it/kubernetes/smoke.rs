@@ -173,3 +173,28 @@ link_faults = "packets"
     let verified = fault_detail(&run, "split", "verified");
     assert!(verified.contains("no bytes arrived on 4 new"), "{verified}");
 }
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
+async fn throttled_nodes_are_not_a_failing_chain() {
+    let steps = "[[steps]]\nexpect.progress = { blocks = 25, within = \"15s\" }";
+    let text = scenario("chain = \"cometbft\"\nversion = \"0.38.17\"", steps);
+    let text = text.replace("count = 4", "count = 4, resources.cpu_limit = \"25m\"");
+    let mut run = Run::start(&cluster().await, &text);
+    run.wait_for_exit(RUN_TIMEOUT).await;
+    assert_verdict(&run.verdict(), Verdict::Inconclusive, run.output());
+    assert!(run.output().contains("nodes were starved of CPU"), "{}", run.output());
+    run.assert_cleaned_up().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
+async fn with_wait_the_namespace_is_gone_at_exit() {
+    let text = with_hang_guards(&scenario(DEVNODE, ""));
+    let mut run = Run::start_with(&cluster().await, &text, |command, _| {
+        _ = command.args(["--wait", "--timings"])
+    });
+    assert_eq!(run.wait_for_exit(RUN_TIMEOUT).await, Some(0), "{}", run.output());
+    assert_eq!(run.namespaces().await, []);
+    assert!(run.output().contains("container start"), "{}", run.output());
+}

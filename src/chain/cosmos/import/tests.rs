@@ -23,7 +23,7 @@ fn import(plan: &mut Plan, file: &Value) -> Result<Value, String> {
     let mut files = rendered.nodes[0].components[0].files.iter();
     let text = match &files.find(|file| file.path.ends_with("genesis.json")).unwrap().content {
         trialnet_model::spec::Content::Path { path, .. } => std::fs::read(path).unwrap(),
-        trialnet_model::spec::Content::Bytes(bytes) => bytes.clone(),
+        trialnet_model::spec::Content::Bytes(bytes) => bytes.to_vec(),
     };
     Ok(serde_json::from_slice(&text).unwrap())
 }

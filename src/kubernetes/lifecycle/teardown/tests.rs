@@ -311,3 +311,45 @@ async fn retained_volumes_are_reported_if_patching_is_forbidden() {
     );
     assert!(took < Duration::from_secs(5), "{took:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_deletion_is_left_to_the_cluster_only_if_it_will_finish() {
+    let spec = json!({ "persistentVolumeReclaimPolicy": "Retain", "claimRef": { "namespace": "n" } });
+    let retained = || {
+        (
+            "GET /api/v1/persistentvolumes",
+            MockResponse::Json(200, json!({ "items": [{ "spec": spec }] })),
+        )
+    };
+    for (mut world, will_finish, deletions) in [
+        (full(), true, 2),
+        (
+            MockNamespace {
+                labels: json!({}),
+                ..full()
+            },
+            false,
+            0,
+        ),
+        (
+            MockNamespace {
+                overrides: vec![retained(), retained()],
+                ..full()
+            },
+            false,
+            2,
+        ),
+    ] {
+        let (client, requests) = server(move |request| world.respond(request));
+        assert_eq!(begin(&Api::new(client), "n").await.unwrap(), will_finish);
+        assert_eq!(
+            requests
+                .lock()
+                .unwrap()
+                .iter()
+                .filter(|request| request.method == "DELETE")
+                .count(),
+            deletions
+        );
+    }
+}

@@ -1,0 +1,78 @@
+# Builds the archives for a tag, tests the Linux ones on kind, and then publishes them with the agent's image.
+name: release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  build:
+    # The Linux binaries can be cross-compiled, but the macOS ones cannot.
+    runs-on: macos-15
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: rustup update stable && brew install cargo-zigbuild
+      - name: Check that the tag names the crate's version
+        run: grep -x "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - name: Build the archives and create a draft release
+        uses: goreleaser/goreleaser-action@v6
+        with:
+          version: "~> v2"
+          args: release --clean --timeout 2h
+        env:
+          GITHUB_TOKEN: ${{ github.token }}
+      - uses: actions/upload-artifact@v4
+        with:
+          name: archives
+          path: target/dist/trialnet-linux-*.tar.gz
+
+  test:
+    needs: build
+    strategy:
+      matrix:
+        include:
+          - { runner: ubuntu-24.04, arch: amd64 }
+          - { runner: ubuntu-24.04-arm, arch: arm64 }
+    runs-on: ${{ matrix.runner }}
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          name: archives
+      - run: tar -xzf trialnet-linux-${{ matrix.arch }}.tar.gz && echo "$PWD/trialnet" >>"$GITHUB_PATH"
+      - uses: ./ci/action
+        with:
+          scenarios: trialnet/scenarios/quickstart.toml
+          artifact: trialnet-${{ matrix.arch }}
+
+  publish:
+    needs: test
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+      packages: write
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          name: archives
+      - name: Push the agent's image
+        env:
+          IMAGE: ${{ vars.AGENT_IMAGE }}
+          USERNAME: ${{ secrets.REGISTRY_USERNAME || github.actor }}
+          PASSWORD: ${{ secrets.REGISTRY_PASSWORD || github.token }}
+        run: |
+          : "${IMAGE:?set the repository variable AGENT_IMAGE to REGISTRY/NAME}"
+          tar -xzf trialnet-linux-amd64.tar.gz
+          docker login "${IMAGE%%/*}" --username "$USERNAME" --password-stdin <<<"$PASSWORD"
+          PATH=$PWD/trialnet:$PATH ci/release/push-agent-image.sh "$IMAGE:$GITHUB_REF_NAME"
+      - run: gh release edit "$GITHUB_REF_NAME" --draft=false
+        env:
+          GH_TOKEN: ${{ github.token }}

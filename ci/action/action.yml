@@ -1,0 +1,71 @@
+name: trialnet
+description: Runs trialnet scenarios on kind, uploads the reports, and writes the verdicts to the job summary.
+
+inputs:
+  scenarios:
+    description: Scenario files and directories, separated by whitespace.
+    default: scenarios
+  backend:
+    description: Where the networks run, `kubernetes` or `local`.
+    default: kubernetes
+  args:
+    description: Further options of `trialnet run`, separated by whitespace.
+  version:
+    description: The release to install if trialnet is not on PATH. Default is the tag of this action.
+  create-cluster:
+    description: Whether to create a kind cluster. With `false`, trialnet uses the current context.
+    default: "true"
+  kind-config:
+    description: The path of a kind configuration, for example for a cluster with several nodes.
+  artifact:
+    description: The name of the artifact with the run directories. It must be unique in the workflow run.
+    default: trialnet-run
+
+outputs:
+  exit-code:
+    description: 0 passed, 100 failed, 102 inconclusive, 96 infrastructure error, 94 invalid scenario.
+    value: ${{ steps.run.outputs.exit-code }}
+  run-dir:
+    description: The directory that holds the runs' reports, records and logs.
+    value: ${{ steps.run.outputs.run-dir }}
+
+runs:
+  using: composite
+  steps:
+    - name: Install trialnet
+      shell: bash
+      env:
+        GH_TOKEN: ${{ github.token }}
+        GH_REPO: ${{ github.action_repository }}
+        VERSION: ${{ inputs.version || github.action_ref }}
+      run: |
+        command -v trialnet && exit
+        archive=trialnet-$(uname -s | tr '[:upper:]' '[:lower:]')-$(uname -m | sed 's/x86_64/amd64/; s/aarch/arm/').tar.gz
+        cd "$RUNNER_TEMP"
+        gh release download "$VERSION" --pattern "$archive" --pattern checksums.txt --clobber
+        grep "$archive" checksums.txt | shasum --algorithm 256 --check
+        tar -xzf "$archive"
+        echo "$PWD/trialnet" >>"$GITHUB_PATH"
+
+    - name: Create a kind cluster
+      if: inputs.backend == 'kubernetes' && inputs.create-cluster == 'true'
+      uses: helm/kind-action@v1
+      with:
+        cluster_name: trialnet
+        config: ${{ inputs.kind-config }}
+
+    - name: Run the scenarios
+      id: run
+      shell: bash
+      env:
+        SCENARIOS: ${{ inputs.scenarios }}
+        BACKEND: ${{ inputs.backend }}
+        ARGS: ${{ inputs.args }}
+      run: '"$GITHUB_ACTION_PATH/run.sh"'
+
+    - name: Upload the run directories
+      if: always() && steps.run.outputs.run-dir != ''
+      uses: actions/upload-artifact@v4
+      with:
+        name: ${{ inputs.artifact }}
+        path: ${{ steps.run.outputs.run-dir }}
