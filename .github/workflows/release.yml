@@ -28,6 +28,8 @@ jobs:
           args: release --clean --timeout 2h
         env:
           GITHUB_TOKEN: ${{ github.token }}
+      - name: Check that the macOS binary runs
+        run: tar -xzf target/dist/trialnet-darwin-arm64.tar.gz && trialnet/trialnet plan scenarios/quickstart.toml
       - uses: actions/upload-artifact@v4
         with:
           name: archives

@@ -40,7 +40,7 @@ runs:
         VERSION: ${{ inputs.version || github.action_ref }}
       run: |
         command -v trialnet && exit
-        archive=trialnet-$(uname -s | tr '[:upper:]' '[:lower:]')-$(uname -m | sed 's/x86_64/amd64/; s/aarch/arm/').tar.gz
+        archive=trialnet-$(uname -sm | tr 'LD ' 'ld-' | sed 's/x86_64/amd64/; s/aarch/arm/').tar.gz
         cd "$RUNNER_TEMP"
         gh release download "$VERSION" --pattern "$archive" --pattern checksums.txt --clobber
         grep "$archive" checksums.txt | shasum --algorithm 256 --check

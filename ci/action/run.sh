@@ -9,6 +9,6 @@ trialnet run $SCENARIOS --backend "$BACKEND" --run-dir "$run_dir" --markdown "$G
 code=$?
 
 echo "exit-code=$code" >>"$GITHUB_OUTPUT"
-[ -s "$GITHUB_STEP_SUMMARY" ] ||
-  echo "No scenario ran: trialnet exited with code $code. The job's log has the error." >>"$GITHUB_STEP_SUMMARY"
+# A scenario that is invalid or cannot start has no row in the table.
+[ $code = 0 ] || printf '\nTrialnet exited with code %s; see the log.\n' $code >>"$GITHUB_STEP_SUMMARY"
 exit $code

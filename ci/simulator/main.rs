@@ -1,7 +1,7 @@
 //! Runs a scenario without faults against simulated RPC endpoints, so that benchmarks can measure trialnet alone.
 //!
-//! `trialnet-simulator SCENARIO RUN_DIR` runs the engine on one thread. Its child, `trialnet-simulator SCENARIO`, serves
-//! one loopback port for each node.
+//! `trialnet-simulator SCENARIO RUN_DIR` runs the engine on one thread. Its child, `trialnet-simulator SCENARIO`,
+//! serves one loopback port for each node.
 
 mod server;
 

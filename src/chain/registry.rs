@@ -28,6 +28,11 @@ pub struct Registry {
 }
 
 impl Registry {
+    /// Returns whether this executable has registered chains besides the built-in ones.
+    #[must_use]
+    pub fn has_own_chains() -> bool {
+        Self::current().chains().count() > Self::builtin().chains().count()
+    }
     /// Returns a registry of the built-in chains.
     #[must_use]
     pub fn builtin() -> Self {

@@ -12,7 +12,6 @@ pub(crate) mod readings;
 
 use std::sync::Arc;
 
-use trialnet_model::Bounds;
 use trialnet_model::{Action, Condition, Expect, ExpectScope, Ms, Window};
 
 use crate::expect::conditions::{Check, define, describe_condition};
@@ -113,11 +112,9 @@ impl Judge {
         if check != Check::Impossible && !observed {
             return self.mark_unobserved(step, expect, "no node was observed before the deadline");
         }
-        let needs_progress = matches!(
-            expect.condition,
-            Condition::Progress { .. } | Condition::Finality(_) | Condition::Height(Bounds { at_most: None, .. })
-        );
-        if needs_progress && let Some(cause) = self.describe_starvation(began, within) {
+        if check != Check::Impossible
+            && let Some(cause) = self.describe_starvation(began, within)
+        {
             return self.mark_starved(step, expect, &cause, began);
         }
         let unattributed = match expect.condition {

@@ -2,12 +2,17 @@
 
 pub(crate) mod rates;
 
+use std::collections::VecDeque;
+
 use trialnet_model::load::{Latencies, LoadCounts};
 use trialnet_model::record::Record;
 use trialnet_model::{Action, Load, Ms, Step};
 
 use crate::Judge;
 use crate::findings::DraftFinding;
+
+/// How long after its window an expectation waits for the window's blocks to be read.
+pub(crate) const READ_TIMEOUT: Ms = Ms::secs(20);
 
 /// The transaction counts and commit latencies of a `load` step so far.
 #[derive(Clone, Debug, Default)]
@@ -18,6 +23,8 @@ pub(crate) struct LoadTrack {
     last_error: Option<(Ms, String)>,
     /// The commit time of each block that was read, and the latencies of the load's transactions in it.
     blocks: Vec<(Ms, Latencies)>,
+    /// For the recent blocks: the commit time, and how long the uncommitted transactions had waited by then.
+    waiting: VecDeque<(Ms, Latencies)>,
     /// The height of the last of `blocks`.
     read_height: u64,
     /// The number of transactions in `blocks`.
@@ -25,7 +32,7 @@ pub(crate) struct LoadTrack {
     /// The number of transactions whose commit trialnet watched for, whether or not they were committed.
     tracked: usize,
     /// The commit latencies of the tracked transactions.
-    latencies: Vec<Ms>,
+    sample_latencies: Vec<Ms>,
     /// How many committed transactions were found again at the end of the run; `None` if they were not looked up.
     confirmed: Option<u64>,
 }
@@ -55,13 +62,18 @@ impl LoadTrack {
         if self.committed > 0 {
             let latencies = Latencies::merge(self.blocks.iter().map(|(_, latencies)| latencies));
             parts.push(with_latencies(format!("{} were in blocks", self.committed), latencies));
+            parts.push(format!(
+                "{} of {} tracked ones were seen to succeed",
+                self.sample_latencies.len(),
+                self.tracked
+            ));
         } else if self.tracked > 0 {
             let text = format!(
                 "{} of {} tracked transactions were committed",
-                self.latencies.len(),
+                self.sample_latencies.len(),
                 self.tracked
             );
-            parts.push(with_latencies(text, self.latencies.iter().copied().collect()));
+            parts.push(with_latencies(text, self.sample_latencies.iter().copied().collect()));
         }
         parts.extend(
             self.confirmed
@@ -92,15 +104,24 @@ impl Judge {
                 height,
                 age,
                 ref latencies,
+                ref waiting,
                 ..
             } => {
+                while load
+                    .waiting
+                    .get(1)
+                    .is_some_and(|(at, _)| self.now.since(*at) > READ_TIMEOUT)
+                {
+                    load.waiting.pop_front();
+                }
+                load.waiting.push_back((self.now.since(age), waiting.clone()));
                 load.blocks.push((self.now.since(age), latencies.clone()));
                 (load.read_height, load.committed) = (height, load.committed + latencies.count());
             }
             Record::Followed { .. } => load.tracked += 1,
             Record::CommitsRechecked { confirmed, .. } => *load.confirmed.get_or_insert(0) += confirmed,
             Record::Committed { after, .. } => {
-                load.latencies.push(after);
+                load.sample_latencies.push(after);
                 if let Some(tx) = self.txs.get_mut(id) {
                     tx.failure = None;
                 }
@@ -142,7 +163,9 @@ impl Judge {
             let failure = self.txs.get(id).and_then(|tx| tx.failure.as_ref());
             let load = &self.steps[step].load;
             let expected = match failure {
-                _ if load.tracked > 0 && load.latencies.is_empty() => "some of the load's transactions are committed",
+                _ if load.tracked > 0 && load.sample_latencies.is_empty() => {
+                    "some of the load's transactions are committed"
+                }
                 Some(_) => "the load's transactions keep succeeding",
                 None => continue,
             };

@@ -335,6 +335,8 @@ pub enum Record {
         age: Ms,
         /// The time from when each transaction was due until then.
         latencies: crate::load::Latencies,
+        /// The same time for the accepted transactions that were in no block yet.
+        waiting: crate::load::Latencies,
     },
     /// The engine has begun to track one transaction of a `load` step until it is committed; only a sample is tracked.
     /// Recorded when the node that accepted the transaction first answers a query about it.

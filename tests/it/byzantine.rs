@@ -686,7 +686,7 @@ const COVERED_ELSEWHERE: &[(&str, &str, &str)] = &[
     ("safety/double-sign", "src/judge/tests/twins.rs", "evidence_is_a_finding_unless_that_validator_has_had_a_twin"),
     ("expect/finality", "tests/it/engine/finality.rs", "finality_continues_with_one_of_four_down"),
     ("expect/latency", "tests/it/engine/load.rs", "every_commit_is_counted_and_a_halt_shows_in_the_latency"),
-    ("expect/throughput", "tests/it/engine/load.rs", "a_paused_node_delays_only_its_own_share"),
+    ("expect/throughput", "src/judge/tests/load_goals.rs", "throughput_is_compared_with_a_rate_or_a_baseline"),
     ("expect/max-unavailable", "src/judge/tests/rollouts.rs", "a_rollout_beyond_its_limit_fails_and_names_the_nodes"),
     ("expect/resource", "tests/it/kubernetes/deployed.rs", "a_wrong_field_fails_its_step"),
     ("expect/rollout", "tests/it/kubernetes/deployed.rs", "a_rollout_that_does_not_happen_fails_its_step"),

@@ -138,6 +138,8 @@ pub enum NodeDefect {
     FailsTxs,
     /// The node rejects every transaction.
     RejectsTxs,
+    /// The node accepts transactions, but does not pass them on.
+    WithholdsTxs,
 }
 
 /// How long the simulated kubelet takes to restart a node.

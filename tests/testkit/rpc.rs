@@ -217,7 +217,7 @@ impl NodeClient for Rpc {
                 return Err(refused("insufficient funds"));
             }
             let next = world.height + 1;
-            if world.txs.insert(hash.clone(), next).is_none() {
+            if !world.has(self.index, NodeDefect::WithholdsTxs) && world.txs.insert(hash.clone(), next).is_none() {
                 world.change_power(bytes);
             }
             Ok(hash)

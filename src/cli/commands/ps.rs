@@ -100,7 +100,8 @@ impl Listing {
     fn is_left_over(&self, run: &ClusterRun) -> bool {
         let is_expired = run.expires.is_some_and(|expires| time_until(expires, self.now).1);
         let is_orphaned = self.host.iter().any(|own| own.run == run.run && own.is_left_over);
-        !run.terminating && (is_expired || is_orphaned)
+        // A namespace that is still terminating when it expires is stuck, for example on a finalizer.
+        is_expired || is_orphaned && !run.terminating
     }
 
     /// Renders one table of this host's runs and one of the cluster's, with a cleanup hint if any are left over.
@@ -228,12 +229,13 @@ mod tests {
         listing.cluster = vec![
             run("trialnet-kill-one-a1", 1_000_090, false),
             run("trialnet-kill-one-b2", 999_000, false),
-            run("trialnet-kill-one-c3", 999_000, true),
+            run("trialnet-kill-one-c3", 1_000_090, true),
         ];
         insta::assert_snapshot!(listing.render());
         assert!(!listing.is_clean());
         listing.cluster.remove(1);
         assert!(listing.is_clean(), "active and terminating runs do not count");
+        assert!(listing.is_left_over(&run("stuck", 999_000, true)));
         for is_left_over in [false, true] {
             listing.host = vec![host_run("r", is_left_over)];
             assert_eq!(listing.is_left_over(&listing.cluster[0]), is_left_over);

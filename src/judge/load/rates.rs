@@ -10,8 +10,8 @@ use crate::steps::StepTrack;
 const TOLERANCE: f64 = 0.1;
 /// The share of its time from which the sending task counts as saturated. HTTP takes about as long in other tasks.
 const SATURATED: f64 = 0.4;
-/// How many block times' worth of accepted transactions may be on their way into a block.
-const PIPELINE_BLOCKS: u64 = 3;
+/// How many block times before the edge of a period a block may be, to take the place of that edge.
+const ALIGN_BLOCKS: u64 = 2;
 
 /// A load that has begun.
 pub(crate) struct LoadView<'a> {
@@ -73,7 +73,7 @@ impl LoadView<'_> {
                 .last()
                 .is_some_and(|(_, counts)| track.committed >= counts.accepted);
         // If lookups find commits but the blocks do not, the blocks name the transactions differently.
-        is_read && (track.committed > 0 || track.latencies.is_empty())
+        is_read && (track.committed > 0 || track.sample_latencies.is_empty())
     }
 
     /// Returns by how much one of the load's totals grew between two times, interpolating between its records.
@@ -94,6 +94,52 @@ impl LoadView<'_> {
     pub(crate) fn latencies(&self, from: Ms, to: Ms) -> Latencies {
         let blocks = self.step.load.blocks.iter().filter(|(at, _)| from < *at && *at <= to);
         Latencies::merge(blocks.map(|(_, latencies)| latencies))
+    }
+
+    /// Returns the transactions per second that were committed between two times.
+    ///
+    /// The period is aligned to the blocks, because the rate would otherwise be off by up to one block. It also omits
+    /// the time until the load's first commit. An edge without a block nearby stays, so that a halt lowers the rate.
+    pub(crate) fn committed_rate(&self, from: Ms, to: Ms) -> f64 {
+        let blocks = self
+            .step
+            .load
+            .blocks
+            .iter()
+            .skip_while(|(_, latencies)| latencies.count() == 0);
+        let times = blocks.map(|(at, _)| *at);
+        let align = |edge: Ms| {
+            let last = times.clone().take_while(|at| *at <= edge).last();
+            last.filter(|at| edge.since(*at) <= self.judge.plan.network.block_time * ALIGN_BLOCKS)
+                .unwrap_or(edge)
+        };
+        let first = times
+            .clone()
+            .next()
+            .filter(|at| from < *at && at.since(from) <= to.since(*at));
+        let (from, to) = match (first.unwrap_or(align(from)), align(to)) {
+            (start, end) if start < end => (start, end),
+            _ => (from, to),
+        };
+        self.latencies(from, to).count() as f64 / seconds(to.since(from))
+    }
+
+    /// Returns how many transactions exceeded the latency `limit` between two times, and were still uncommitted at the
+    /// second, which must be recent.
+    pub(crate) fn count_overdue(&self, from: Ms, to: Ms, limit: Ms) -> u64 {
+        let (earliest, latest) = (from.since(limit), to.since(limit));
+        let last_block = self.step.load.waiting.iter().rfind(|(at, _)| *at <= to);
+        let before_block = last_block.map_or(0, |(at, waited)| {
+            waited.count_up_to(at.since(earliest)) - waited.count_up_to(at.since(latest))
+        });
+        let since = last_block.map_or(earliest, |(at, _)| earliest.max(*at));
+        before_block + self.increase(since, latest.max(since), |counts| counts.accepted) as u64
+    }
+
+    /// Whether the nodes accepted nearly all of the offered load between two times.
+    pub(crate) fn is_accepted(&self, from: Ms, to: Ms) -> bool {
+        let offered = self.load.rate * seconds(to.since(from));
+        is_tolerable(offered - self.increase(from, to, |counts| counts.accepted), offered)
     }
 
     pub(crate) fn last_error(&self, since: Ms) -> Option<&str> {
@@ -132,8 +178,8 @@ impl LoadView<'_> {
         let (offered, accepted) = (self.load.rate * seconds(time), increase(|counts| counts.accepted));
         let (refused, undelivered) = (increase(|counts| counts.refused), increase(|counts| counts.undelivered));
         let is_saturated = increase(|counts| counts.busy.0) > SATURATED * time.0 as f64;
-        let in_pipeline = accepted / seconds(time) * seconds(self.judge.plan.network.block_time * PIPELINE_BLOCKS);
-        let backlog = accepted - in_pipeline - self.latencies(from, to).count() as f64;
+        let in_one_block = accepted / seconds(time) * seconds(self.judge.plan.network.block_time);
+        let backlog = accepted - in_one_block - self.committed_rate(from, to) * seconds(time);
         // The stage that lost the most transactions is the limit.
         let losses = [
             (undelivered, Limit::Trialnet),
@@ -149,14 +195,16 @@ impl LoadView<'_> {
             (if self.has_read_blocks(to) { backlog } else { 0.0 }, Limit::Blocks),
         ];
         let (lost, limit) = losses.into_iter().max_by(|a, b| a.0.total_cmp(&b.0))?;
-        let is_starved = limit != Limit::Trialnet && self.judge.starvation.excessive_cpu_wait(from, to).is_some();
-        (lost > (TOLERANCE * offered).max(2.0)).then_some(if is_starved { Limit::HostCpu } else { limit })
+        let is_starved = matches!(limit, Limit::SlowResponses | Limit::Blocks)
+            && self.judge.starvation.excessive_cpu_wait(from, to).is_some();
+        (!is_tolerable(lost, offered)).then_some(if is_starved { Limit::HostCpu } else { limit })
     }
 
     pub(crate) fn summarize(&self, name: String, from: Ms, to: Ms) -> LoadPeriod {
         let (time, latencies) = (to.since(from), self.latencies(from, to));
         // Rounded, so that `verdict.json` holds the exact value.
-        let rate = |count: f64| (count / seconds(time) * 100.0).round() / 100.0;
+        let round = |rate: f64| (rate * 100.0).round() / 100.0;
+        let rate = |count: f64| round(count / seconds(time));
         let percentiles = [50, 95, 99].map(|percent| latencies.percentile(percent).unwrap_or_default().0);
         LoadPeriod {
             load: self.load.id.clone(),
@@ -165,7 +213,7 @@ impl LoadView<'_> {
             offered: self.load.rate,
             sent: rate(self.increase(from, to, |counts| counts.sent)),
             accepted: rate(self.increase(from, to, |counts| counts.accepted)),
-            committed: self.has_read_blocks(to).then(|| rate(latencies.count() as f64)),
+            committed: self.has_read_blocks(to).then(|| round(self.committed_rate(from, to))),
             latency_ms: (latencies.count() > 0).then_some(percentiles),
             limit: self.find_limit(from, to),
         }
@@ -202,6 +250,11 @@ impl LoadView<'_> {
             .map(|(name, from, to)| self.summarize(name, from, to))
             .collect()
     }
+}
+
+/// Whether `lost` of the `offered` transactions are few. One at each edge of a period may belong to its neighbor.
+fn is_tolerable(lost: f64, offered: f64) -> bool {
+    lost <= (TOLERANCE * offered).max(2.0)
 }
 
 fn seconds(time: Ms) -> f64 {

@@ -51,6 +51,7 @@ fn check(goal: LoadGoal, warm_up: usize, flow: Flow) -> Vec<String> {
                     height: sim.tip,
                     age: Ms(0),
                     latencies,
+                    waiting: Default::default(),
                 });
             }
         }
@@ -61,7 +62,7 @@ fn check(goal: LoadGoal, warm_up: usize, flow: Flow) -> Vec<String> {
 }
 
 #[test]
-fn throughput_is_compared_with_a_rate_or_with_the_fault_free_time() {
+fn throughput_is_compared_with_a_rate_or_a_baseline() {
     for threshold in [Absolute, Percent] {
         assert_eq!(check(LoadGoal::Throughput(threshold(50.0)), 10, HALVED), [""; 0]);
         assert_eq!(
@@ -72,7 +73,7 @@ fn throughput_is_compared_with_a_rate_or_with_the_fault_free_time() {
 }
 
 #[test]
-fn latency_is_compared_with_a_duration_or_with_the_fault_free_time() {
+fn latency_is_compared_with_a_duration_or_a_baseline() {
     for threshold in [Absolute(Ms(600)), Percent(200.0)] {
         let goal = LoadGoal::Latency(95, threshold);
         assert_eq!(
@@ -97,17 +98,7 @@ fn latency_is_compared_with_a_duration_or_with_the_fault_free_time() {
             ),
             ["expect/latency"]
         );
-        assert_eq!(
-            check(
-                goal,
-                10,
-                Flow {
-                    committed: Some(2),
-                    ..HEALTHY
-                }
-            ),
-            ["expect/latency"]
-        );
+        assert_eq!(check(goal, 10, HALVED), ["evidence/load-short"]);
     }
 }
 

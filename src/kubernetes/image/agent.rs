@@ -80,12 +80,12 @@ impl Agent {
     /// # Errors
     /// `infra/image-name` if the cluster needs `agent_image`; `infra/agent-binary` if no binary fits.
     pub fn choose(settings: &Kubernetes, platform: &Platform, exe: &Path) -> Result<Self, InfraError> {
-        Self::choose_with(settings, platform, exe, has_own_chains())
+        Self::choose_with(settings, platform, exe, Registry::has_own_chains())
     }
 
     /// Returns whether this executable registers custom chains that the binary chosen for the pods does not contain.
     pub(crate) fn lacks_chains(&self) -> bool {
-        has_own_chains() && !matches!(self, Self::TestBinary(_))
+        Registry::has_own_chains() && !matches!(self, Self::TestBinary(_))
     }
 
     fn choose_with(
@@ -120,10 +120,6 @@ impl Agent {
         }
         find_agent(exe, arch).map(Self::Binary)
     }
-}
-
-fn has_own_chains() -> bool {
-    Registry::current().chains().count() > Registry::builtin().chains().count()
 }
 
 /// Finds the trialnet binary for pods on the architecture `arch`: a file `trialnet-agent-<target triple>` next to the

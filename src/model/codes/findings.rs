@@ -347,7 +347,8 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "If a `progress`, `height`, `tx`, `lag` or `peers` expectation with `within` starts while a fault is active, \
          it must be met before that fault ends. Meeting it later would say nothing about the chain under the fault. To \
          test the chain under the fault, leave out `down` or `for`, and end the fault with a `heal` step after the \
-         expectation. To test the chain after the fault, put `expect.recovery` before the expectation.",
+         expectation. To test the chain after the fault, put `expect.recovery` before the expectation. A `throughput` \
+         or `latency` expectation needs the fault to last for its whole window.",
     ),
     (
         "evidence/coverage",
@@ -400,10 +401,11 @@ pub const CODES: &[(&str, &str, &str)] = &[
     ),
     (
         "evidence/load-short",
-        "trialnet sent fewer transactions than the load offers",
-        "Less than half of a load reached the nodes, or trialnet or its port-forwards may have limited the rate that \
-         an expectation checks. The results therefore apply to a smaller load than requested. The load table says \
-         what the limit was. Lower the rate, send the load to more nodes, or use a host with more CPUs.",
+        "the nodes got a smaller load than the scenario offers",
+        "Less than half of a load reached the nodes, trialnet or its port-forwards may have limited the rate that an \
+         expectation checks, or a latency was measured on only a part of the load. The results therefore apply to a \
+         smaller load than requested. The load table says what the limit was. Lower the rate, list only nodes without \
+         a fault in the load's `nodes`, or use a host with more CPUs.",
     ),
     (
         "evidence/not-ready",

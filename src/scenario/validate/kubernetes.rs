@@ -96,7 +96,9 @@ impl Checker<'_> {
     /// Returns whether the network is too large to poll through port-forwards, and can have an in-cluster observer.
     fn prefers_cluster_observer(&self) -> bool {
         let plan = &self.plan;
-        plan.backend == BackendKind::Kubernetes
+        // The agent may lack the chains of a test binary.
+        !trialnet_chain::Registry::has_own_chains()
+            && plan.backend == BackendKind::Kubernetes
             && plan.network.nodes.len() > MAX_OBSERVED_FROM_HOST
             && plan.network.attach.is_none()
             && plan.kubernetes.contexts.is_empty()

@@ -26,11 +26,20 @@ impl Checker<'_> {
     pub(super) fn expect_latency(&mut self, ctx: &StepContext, raw: &At<raw::Latency>) -> Option<Expect> {
         let percentile = self.number_or(&raw.percentile, "percentile", 1..=100, 95);
         let (of, _, time) = self.resolve_measured_load(ctx, &raw.load, &raw.key)?;
-        Some(to_expect(
-            of,
-            LoadGoal::Latency(percentile?, raw.at_most.as_ref()?.value),
-            time,
-        ))
+        let at_most = raw.at_most.as_ref()?;
+        if let Threshold::Absolute(most) = at_most.value
+            && !(Ms(1)..time).contains(&most)
+        {
+            let message = format!("`at_most` must be above 0 and below `for` ({time}), found {most}");
+            return self.reject(
+                code::BOUNDS,
+                &at_most.at,
+                message,
+                "out of range",
+                "measure for several times the bound",
+            );
+        }
+        Some(to_expect(of, LoadGoal::Latency(percentile?, at_most.value), time))
     }
 
     /// Returns the ID and the rate of the load that the expectation at `at` measures, and for how long it does.

@@ -4,30 +4,37 @@ use trialnet_model::load::{Limit, LoadGoal, LoadPeriod, Threshold};
 
 use super::*;
 
-/// Runs 400 transactions per second on four nodes for nine seconds. After two seconds, injects a fault for four
-/// seconds, and checks `goal` during the first three of them.
-async fn run_under_load(mut fault: Action, goal: LoadGoal) -> EndedRun {
+/// Returns 400 transactions per second on four nodes for nine seconds.
+fn load() -> Action {
     let nodes = (0..4).map(|index| format!("validator-{index}")).collect();
-    let load = Load {
+    Action::Load(Load {
         id: "l".to_owned(),
         rate: 400.0,
         duration: Some(Ms::secs(9)),
         size: 64,
         call: None,
         nodes,
-    };
-    if let Action::Fault(fault) = &mut fault {
-        fault.duration = FaultDuration::For(Ms::secs(4));
-    }
-    let goal = expect(
+    })
+}
+
+fn measure(goal: LoadGoal, time: Ms) -> Action {
+    expect(
         Condition::Load {
             of: "l".to_owned(),
             goal,
         },
-        Window::For(Ms::secs(3)),
-    );
+        Window::For(time),
+    )
+}
+
+/// Injects a fault for four seconds after two seconds of load, and checks `goal` for `seconds` from then on.
+async fn run_under_load(mut fault: Action, goal: LoadGoal, seconds: u64) -> EndedRun {
+    if let Action::Fault(fault) = &mut fault {
+        fault.duration = FaultDuration::For(Ms::secs(4));
+    }
+    let goal = measure(goal, Ms::secs(seconds));
     let mut plan = plan(vec![
-        ("l", Action::Load(load)),
+        ("l", load()),
         ("", Action::Wait(Ms::secs(2))),
         ("f", fault),
         ("", goal),
@@ -50,7 +57,7 @@ fn period<'a>(ended: &'a EndedRun, name: &str) -> &'a LoadPeriod {
 async fn a_paused_node_delays_only_its_own_share() {
     for (percent, verdict) in [(70.0, Verdict::Passed), (80.0, Verdict::ExpectationFailed)] {
         let pause = fault("f", sample::PAUSE, &["validator-3"], FaultDuration::UntilHealed);
-        let ended = run_under_load(pause, LoadGoal::Throughput(Threshold::Percent(percent))).await;
+        let ended = run_under_load(pause, LoadGoal::Throughput(Threshold::Percent(percent)), 3).await;
         ended.assert_verdict(verdict);
         assert_eq!(period(&ended, "before f").limit, None);
         assert_eq!(period(&ended, "during f").limit, Some(Limit::SlowResponses));
@@ -62,6 +69,7 @@ async fn every_commit_is_counted_and_a_halt_shows_in_the_latency() {
     let ended = run_under_load(
         two_against_two("f"),
         LoadGoal::Latency(95, Threshold::Absolute(Ms(500))),
+        3,
     )
     .await;
     ended.assert_verdict(Verdict::ExpectationFailed);
@@ -73,4 +81,32 @@ async fn every_commit_is_counted_and_a_halt_shows_in_the_latency() {
     );
     assert!(period(&ended, "before f").latency_ms.unwrap()[2] < 200);
     assert!(period(&ended, "total").latency_ms.unwrap()[2] > 3500);
+}
+
+#[tokio::test(start_paused = true)]
+async fn catching_up_after_a_fault_is_not_throughput_under_it() {
+    let ended = run_under_load(two_against_two("f"), LoadGoal::Throughput(Threshold::Percent(80.0)), 6).await;
+    assert_eq!(ended.codes(), [("evidence/fault-ended", None)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_start_of_a_load_and_the_phase_of_the_blocks_do_not_lower_its_rate() {
+    let goal = measure(LoadGoal::Throughput(Threshold::Absolute(385.0)), Ms(3300));
+    let mut plan = plan(vec![("l", load()), ("", goal)]);
+    (plan.steps[0].background, plan.network.block_time) = (true, Ms(600));
+    run(plan, Tamper::None).await.assert_verdict(Verdict::Passed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn transactions_that_are_stuck_on_one_node_fail_a_latency_bound() {
+    let goal = measure(LoadGoal::Latency(99, Threshold::Absolute(Ms::secs(2))), Ms::secs(4));
+    let mut plan = plan(vec![("l", load()), ("", goal)]);
+    plan.steps[0].background = true;
+    run(plan.clone(), Tamper::None).await.assert_verdict(Verdict::Passed);
+    let ended = run_with(plan, Tamper::None, |memory, _, event| {
+        if matches!(event, Event::Record(timed) if timed.record == Record::Ready) {
+            memory.add_defect("validator-3", NodeDefect::WithholdsTxs);
+        }
+    });
+    assert_eq!(ended.await.codes(), [("expect/latency", None)]);
 }

@@ -54,8 +54,9 @@ impl Uncommitted {
         self.is_closed.load(Ordering::Relaxed) && lock(&self.due).iter().all(HashMap::is_empty)
     }
 
-    /// Removes the transactions with these hashes, which were `committed` at this time, and returns their latencies.
-    async fn remove(&self, hashes: &[String], committed: Instant) -> Latencies {
+    /// Removes the transactions with these hashes, which were `committed` at this time. Returns their latencies,
+    /// and how long the remaining ones had waited by then.
+    async fn remove(&self, hashes: &[String], committed: Instant) -> (Latencies, Latencies) {
         // A block may arrive before the response that names one of its transactions.
         let digests = Vec::from_iter(hashes.iter().map(|hash| digest(hash)));
         if lock(&self.due)
@@ -70,7 +71,8 @@ impl Uncommitted {
         let due = digests.iter().filter_map(|digest| all.remove(digest));
         let latencies = due.map(|due| (committed - due).into()).collect();
         all.retain(|_, due| committed - *due < MAX_AGE);
-        latencies
+        let waiting = all.values().filter_map(|due| committed.checked_duration_since(*due));
+        (latencies, waiting.map(Into::into).collect())
     }
 }
 
@@ -120,13 +122,14 @@ impl Network {
             let Some(txs) = reader.read_new_txs(height).await else {
                 break;
             };
-            let latencies = uncommitted.remove(&txs, committed).await;
+            let (latencies, waiting) = uncommitted.remove(&txs, committed).await;
             let (id, age) = (id.clone(), committed.elapsed().into());
             self.engine.record(Record::LoadBlock {
                 id,
                 height,
                 age,
                 latencies,
+                waiting,
             });
         }
         *lock(&uncommitted.due) = None;
