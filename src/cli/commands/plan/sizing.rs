@@ -4,7 +4,7 @@ use trialnet_model::{BackendKind, Plan, Provider};
 
 /// The kubelet's default `maxPods` of 110, less the pods of Kubernetes itself.
 const PODS_PER_KUBE_NODE: usize = 100;
-/// The memory of a pod apart from its node: the agent, the pause container and containerd's shim.
+/// An estimate of a pod's memory apart from its node: the agent, the pause container and containerd's shim.
 const POD_MEMORY_MB: u64 = 10;
 
 /// The resources of a host.
