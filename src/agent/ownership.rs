@@ -37,8 +37,8 @@ pub fn held_by(roots: &BTreeSet<u32>, sockets: &[Socket]) -> BTreeMap<u32, Vec<S
     held
 }
 
-/// Returns the node of the run `run` that holds the client's end of the TCP connection from `client` to `server`; `None`
-/// if no node does, or if that end is already closed. Blocks.
+/// Returns the node of the run `run` that holds the client's end of the TCP connection from `client` to `server`;
+/// `None` if no node does, or if that end is already closed. Blocks.
 pub(crate) fn find_dialing_node(run: &str, client: SocketAddr, server: SocketAddr) -> Option<NodeName> {
     let is_client = |socket: &Socket| (socket.local, socket.remote) == (client, server) && socket.inode != 0;
     let inode = socket_table()?.into_iter().find(is_client)?.inode;

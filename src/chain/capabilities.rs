@@ -102,8 +102,9 @@ pub trait Configuration: Send + Sync {
         format!("{}{path}", crate::genesis::PREFIX)
     }
 
-    /// Reads a scenario's genesis file at `path` into `network`: the file's text, or its outline if it may be large, and
-    /// the settings that validation needs, such as the chain ID. Settings that `network` already has take precedence.
+    /// Reads a scenario's genesis file at `path` into `network`: the file's text, or its outline if it may be large,
+    /// and the settings that validation needs, such as the chain ID. Settings that `network` already has take
+    /// precedence.
     ///
     /// # Errors
     /// The reason why the chain cannot start from this file.

@@ -57,7 +57,7 @@ pub struct Config {
 
 /// The largest number of nodes for which the observer polls faster at startup, to detect readiness sooner.
 const EAGER_MAX_NODES: u64 = 20;
-/// The status polling interval at startup, until a node first responds.
+/// The status polling interval at startup, until a node has its first block.
 const EAGER_INTERVAL: Ms = Ms(20);
 /// How long after the observer starts it may poll at [`EAGER_INTERVAL`] instead of the normal interval.
 const EAGER_FOR: Duration = Duration::from_secs(5);
@@ -168,7 +168,7 @@ struct Poller {
     node: NodeName,
     rpc: Rpc,
     interval: Ms,
-    /// The shorter polling interval that is used until the node first responds.
+    /// The shorter polling interval that is used until the node has its first block.
     eager: Ms,
     output: Output,
     max_delay: Arc<AtomicU64>,
@@ -188,17 +188,17 @@ impl Poller {
     async fn run(mut self, offset: Duration) -> Result<(), Closed> {
         let began = Instant::now();
         let mut due = began + offset.min(self.eager.duration());
-        let mut responded = false;
+        let mut has_block = false;
         loop {
             sleep_until(due).await;
             let max_delay = Ms::from(Instant::now().saturating_duration_since(due));
             self.max_delay.fetch_max(max_delay.0, Ordering::Relaxed);
             let sent = self.output.now();
             let response = self.rpc.status().await;
-            responded |= response.is_ok();
+            has_block |= response.as_ref().is_ok_and(|status| status.height > 0);
             self.publish(&response);
             self.write(sent, response).await?;
-            let pause = if responded || began.elapsed() > EAGER_FOR {
+            let pause = if has_block || began.elapsed() > EAGER_FOR {
                 self.interval
             } else {
                 self.eager

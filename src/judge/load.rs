@@ -146,7 +146,7 @@ impl Judge {
                 },
             )) => {
                 let expected = "some of the load's transactions are accepted";
-                self.fail_load(step, expected, track.load.describe());
+                self.fail_load_unless_starved(step, expected);
             }
             Some((_, counts)) => self.check_load_rate(step, load, counts.sent.saturating_sub(counts.undelivered)),
             None => {}
@@ -169,8 +169,10 @@ impl Judge {
                 Some(_) => "the load's transactions keep succeeding",
                 None => continue,
             };
-            let failure = failure.map(|failure| format!("; {failure}")).unwrap_or_default();
-            self.fail_load(step, expected, load.describe() + &failure);
+            match failure {
+                Some(failure) => self.fail_load(step, expected, format!("{}; {failure}", load.describe())),
+                None => self.fail_load_unless_starved(step, expected),
+            }
         }
     }
 
@@ -192,6 +194,17 @@ impl Judge {
             let observed = format!("the node did not answer {unanswered} of the lookups");
             self.add_finding(DraftFinding::new("evidence/not-evaluated", self.now, expected, observed).on_node(i));
         }
+    }
+
+    /// Reports a load without results. On an overloaded host, its requests and lookups may only have timed out.
+    fn fail_load_unless_starved(&mut self, step: usize, expected: &str) {
+        let (began, observed) = (self.began(step), self.steps[step].load.describe());
+        let Some(cause) = self.describe_starvation(began, self.now.since(began)) else {
+            return self.fail_load(step, expected, observed);
+        };
+        let expected = format!("enough CPU time to check the load ({expected})");
+        let draft = DraftFinding::new("evidence/starved", began, expected, format!("{cause}; {observed}"));
+        self.add_finding(draft.in_step(step));
     }
 
     fn fail_load(&mut self, step: usize, expected: &str, observed: String) {

@@ -79,8 +79,8 @@ impl Judge {
     }
 
     /// Returns the finding's "observed" text. If the node logged a fatal error, that line replaces the last log lines
-    /// in the text. An upgrade finding quotes the first fatal error, and a liveness finding quotes the last. A finding about
-    /// the whole network quotes the error of any node.
+    /// in the text. An upgrade finding quotes the first fatal error, and a liveness finding quotes the last. A finding
+    /// about the whole network quotes the error of any node.
     pub(crate) fn with_fatal_line(&self, draft: &DraftFinding) -> String {
         let observed = draft.observed.as_str();
         let mut matching = self.logs.fatal_lines.iter().filter(|(at, i, _)| match draft.node {

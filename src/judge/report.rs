@@ -126,8 +126,8 @@ impl Judge {
         signed(at) - signed(self.run.ready.unwrap_or(self.now))
     }
 
-    /// Returns why the result of an `expect` or `run` step is invalid: a fault that overlapped the step did not work or could
-    /// not be reverted. `None` if the result is valid.
+    /// Returns why the result of an `expect` or `run` step is invalid: a fault that overlapped the step did not work or
+    /// could not be reverted. `None` if the result is valid.
     pub(crate) fn taint_reason(&self, step: usize) -> Option<String> {
         let track = self.steps.get(step)?;
         let is_run = matches!(self.plan.steps[step].action, Action::Run(_) | Action::Resource(_));

@@ -279,8 +279,8 @@ impl Judge {
         self.mark_started(&ids);
     }
 
-    /// If node `i` exited because it synced to the height of an upgrade plan, marks the node's next upgrade as begun, so
-    /// that the exit is not reported as a crash. Without such an upgrade, the exit is reported.
+    /// If node `i` exited because it synced to the height of an upgrade plan, marks the node's next upgrade as begun,
+    /// so that the exit is not reported as a crash. Without such an upgrade, the exit is reported.
     pub(crate) fn attribute_plan_exit(&mut self, i: usize, exit: &str) {
         if !self
             .upgrades

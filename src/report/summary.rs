@@ -308,14 +308,17 @@ impl Summary<'_> {
         let moves_key = |index| (plan.upgrades()).any(|(step, upgrade)| step.index == index && upgrade.keys.is_some());
         let begun = (report.upgrades.iter()).filter(|upgrade| !upgrade.nodes.is_empty() && !moves_key(upgrade.step));
         self.push_list("upgrades", begun.take(MAX_FAULTS).map(format_upgrade));
-        let mut mixed = report.mixed_versions.iter().map(|mixed| {
+        // Nodes that are upgraded together still start one after another.
+        let periods = report.mixed_versions.iter();
+        let periods = periods.filter(|mixed| mixed.to_ms.is_none_or(|to| to.abs_diff(mixed.from_ms) >= 100));
+        let mixed = Vec::from_iter(periods.map(|mixed| {
             let versions = mixed.versions.join(" and ");
             match mixed.to_ms {
                 Some(to) => format!("{versions} for {}", format_seconds(to.abs_diff(mixed.from_ms))),
                 None => format!("{versions} until the end"),
             }
-        });
-        if !report.mixed_versions.is_empty() {
+        }));
+        if !mixed.is_empty() {
             self.push_row("", &format!("mixed versions: {}", mixed.join(", ")), 2);
         }
         self.push_list(

@@ -239,7 +239,8 @@ fn merge_problems(merged: &mut Vec<(Problem, Vec<String>)>, run: &String, proble
     }
 }
 
-/// Returns the problems in `merged`. If only some of the `count` runs or networks have a problem, its message names them.
+/// Returns the problems in `merged`. If only some of the `count` runs or networks have a problem, its message names
+/// them.
 fn label_problems(merged: Vec<(Problem, Vec<String>)>, count: usize) -> impl Iterator<Item = Problem> {
     merged.into_iter().map(move |(mut problem, names)| {
         if names.len() < count {

@@ -11,6 +11,9 @@ use crate::config::{BLOCK_TIME, FILES, LISTENS, NODE_NAME, PEERS, PORT};
 
 const SEEDS: &str = "a node is a seed node if a group lists it in `seeds`";
 
+/// The backends of cometbft-db that keep their data across a restart. A binary's build tags decide which ones it has.
+const DATABASES: &[&str] = &["goleveldb", "pebbledb", "rocksdb", "badgerdb", "boltdb", "cleveldb"];
+
 const INTEGER: ValueKind = AtLeast(0);
 const DURATION: ValueKind = Matching("a duration such as \"500ms\" or \"3s\"", |text| {
     parse_duration(text).is_some()
@@ -30,7 +33,7 @@ const KEYS: &[(&str, ValueKind, &[Family])] = &[
         RECENT,
     ),
     ("block_sync", Flag, &[V0_37]),
-    ("db_backend", OneOf(&["goleveldb", "pebbledb"]), ALL),
+    ("db_backend", OneOf(DATABASES), ALL),
     ("db_dir", Managed(FILES), ALL),
     ("log_level", Text, ALL),
     ("log_format", OneOf(&["plain", "json"]), ALL),

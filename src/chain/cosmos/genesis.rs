@@ -46,7 +46,8 @@ fn imported_state(plan: &Plan) -> Option<Value> {
     (genesis::scenario_file(&plan.network).get_mut("app_state")).map(Value::take)
 }
 
-/// Parses an amount such as `5atom,10stake`. Returns the coins in the order of their denominations, as the SDK requires.
+/// Parses an amount such as `5atom,10stake`. Returns the coins in the order of their denominations, as the SDK
+/// requires.
 pub(super) fn parse_coins(text: &str) -> Option<Value> {
     let mut coins = BTreeMap::new();
     for coin in text.split(',').map(str::trim) {

@@ -1,4 +1,5 @@
-//! `trialnet doctor`: checks that this host and, for the Kubernetes backend, the cluster meet the requirements for runs.
+//! `trialnet doctor`: checks that this host and, for the Kubernetes backend, the cluster meet the requirements for
+//! runs.
 
 pub(super) mod binaries;
 mod cluster;

@@ -34,7 +34,8 @@ impl Network {
         }
     }
 
-    /// Renders a change and sends it to the cluster. Controllers may then create, replace or remove the pods of `nodes`.
+    /// Renders a change and sends it to the cluster. Controllers may then create, replace or remove the pods of
+    /// `nodes`.
     async fn make_change(&self, step: &StepChange, nodes: &[NodeName]) -> Result<(), StepFailure> {
         let made = async {
             let variables = self

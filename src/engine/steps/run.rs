@@ -147,7 +147,8 @@ impl Network {
         })
     }
 
-    /// Adds this network's environment variables to `env`, with `prefix` after `TRIALNET_`. `RPC` is that of `rpc_node`.
+    /// Adds this network's environment variables to `env`, with `prefix` after `TRIALNET_`. `RPC` is that of
+    /// `rpc_node`.
     fn export_network(&self, env: &mut BTreeMap<String, String>, prefix: &str, addresses: &Addresses, rpc_node: &str) {
         let mut set = |name: &str, value| {
             env.insert(

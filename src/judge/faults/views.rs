@@ -52,7 +52,8 @@ pub(crate) struct LivenessView {
     pub(crate) recovery_needs_finality: bool,
     /// For each node, whether it is in a connected group of nodes that holds a quorum.
     pub(crate) quorum_side: Vec<bool>,
-    /// The nodes that cannot be expected to follow the chain: the active faults disconnect them, or they are seed nodes.
+    /// The nodes that cannot be expected to follow the chain: the active faults disconnect them, or they are seed
+    /// nodes.
     pub(crate) disconnected: BTreeSet<usize>,
     /// The extra time by which `max_stall` is extended while a fault delays network traffic or empties slots.
     pub(crate) delay_allowance: Ms,
@@ -145,8 +146,8 @@ impl Judge {
         (0..self.nodes.len()).map(|i| members.contains(&i)).collect()
     }
 
-    /// Whether an attached pod has never had as many peers as the quorum analysis assumes. Such a network may split under
-    /// a fault that the analysis considers harmless.
+    /// Whether an attached pod has never had as many peers as the quorum analysis assumes. Such a network may split
+    /// under a fault that the analysis considers harmless.
     fn may_lack_links(&self) -> bool {
         let lacks_links = |i: usize| {
             let links = self.net.links.iter().filter(|(a, b)| *a == i || *b == i);

@@ -74,3 +74,25 @@ fn a_height_that_starved_nodes_miss_is_inconclusive() {
     starve(&mut sim, &[0], 3);
     assert_only_finding(&sim.finish(), "evidence/starved", Class::Inconclusive, None);
 }
+
+#[test]
+fn a_load_that_starved_nodes_do_not_accept_or_commit_is_inconclusive() {
+    let mut plan = plan(4);
+    let load = plan.with_load(2.0, &[0], 10_000);
+    let id = || "l".to_owned();
+    for accepted in [0, 20] {
+        let mut sim = Sim::up(&plan);
+        sim.began(load);
+        (0..accepted).for_each(|_| sim.push(Record::Followed { id: id() }));
+        starve(&mut sim, &[0], 10);
+        let counts = trialnet_model::load::LoadCounts {
+            sent: 20,
+            accepted,
+            refused: 20 - accepted,
+            ..Default::default()
+        };
+        sim.push(Record::Load { id: id(), counts });
+        sim.ended(load);
+        assert_only_finding(&sim.finish(), "evidence/starved", Class::Inconclusive, None);
+    }
+}

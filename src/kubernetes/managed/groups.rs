@@ -73,7 +73,8 @@ pub(super) async fn create(env: &Environment, pods: &Arc<RunPods>, changes: &[Ch
     wait_for_pods(env, pods).await
 }
 
-/// Adds to the operations on trialnet's `own` pods those on the namespace's objects, and on the groups' `attached` pods.
+/// Adds to the operations on trialnet's `own` pods those on the namespace's objects, and on the groups' `attached`
+/// pods.
 pub(super) fn add_to(own: NodeOps, env: &Arc<Environment>, attached: Option<Arc<AttachedNetwork>>) -> NodeOps {
     let mut ops = own.clone();
     if let Some(attached) = attached.clone() {

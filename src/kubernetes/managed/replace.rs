@@ -1,5 +1,5 @@
-//! Replaces a node, for example in an upgrade: updates its StatefulSet and related objects, and then replaces its pod or
-//! one container of the pod.
+//! Replaces a node, for example in an upgrade: updates its StatefulSet and related objects, and then replaces its pod
+//! or one container of the pod.
 //!
 //! A pod has the new revision if its `controller-revision-hash` label equals the StatefulSet's `updateRevision`;
 //! `currentRevision` is updated only later. An old pod is replaced even if it is not running.

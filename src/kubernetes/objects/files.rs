@@ -65,7 +65,8 @@ impl MountedFiles {
         // The files of earlier components, each with the user that writes it.
         let mut earlier: Vec<(Option<u32>, SpecFile)> = Vec::new();
         for (index, component) in spec.components.iter().enumerate() {
-            // Containers start concurrently, so each also writes the home files that it would find on the local backend.
+            // Containers start concurrently, so each also writes the home files that it would find on the local
+            // backend.
             let shared = earlier
                 .iter()
                 .filter(|(user, file)| !file.secret || *user == component.user);

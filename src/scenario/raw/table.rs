@@ -105,8 +105,8 @@ pub(crate) fn define_table<T: Table>(fields: &[Field], definitions: &mut Definit
 }
 
 /// Defines scenario tables, each as `Name "title in diagnostics" { key: Type, … }`. `key: Type = required` makes a key
-/// mandatory, and each final `..field: Group` includes the keys of a [`Fields`] type. The doc comments become the schema
-/// and the reference.
+/// mandatory, and each final `..field: Group` includes the keys of a [`Fields`] type. The doc comments become the
+/// schema and the reference.
 macro_rules! tables {
     (@required) => { false };
     (@required required) => { true };

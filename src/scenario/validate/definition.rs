@@ -107,7 +107,8 @@ impl Checker<'_> {
             key_files: raw::values(keys.key_files.as_ref()),
             data_files: raw::values(keys.data_files.as_ref()),
             genesis_delay: delay.unwrap_or_default(),
-            // Replaced when the nodes are known. If that fails, this client avoids follow-on errors about missing queries.
+            // Replaced when the nodes are known. If that fails, this client avoids follow-on errors about missing
+            // queries.
             queries: BuiltinClient::Cometbft.into(),
             fatal_log_patterns: raw::values(keys.fatal_log_patterns.as_ref()),
         }

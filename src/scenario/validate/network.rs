@@ -207,8 +207,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Sets the consensus model of attached full nodes. Faults on them cannot halt the chain, so any one of them is enough
-    /// to observe its progress.
+    /// Sets the consensus model of attached full nodes. Faults on them cannot halt the chain, so any one of them is
+    /// enough to observe its progress.
     fn follow_external_validators(&mut self, at: &Span) {
         let consensus = &mut self.plan.network.consensus;
         if matches!(consensus, ConsensusModel::Clique | ConsensusModel::Gasper { .. }) {

@@ -579,8 +579,8 @@ async fn a_direct_connection_reports_why_it_failed() {
     .await;
 }
 
-/// Measures port-forward latency without asserting on it: `cargo test --test it kubernetes::port_forward::cost -- --ignored
-/// --nocapture`.
+/// Measures port-forward latency without asserting on it: `cargo test --test it kubernetes::port_forward::cost --
+/// --ignored --nocapture`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a cluster; measurement"]
 async fn cost_of_port_forwards() {

@@ -43,8 +43,8 @@ pub struct PodGroup {
 }
 
 impl PodBindings {
-    /// Assigns unassigned pods to the nodes that `group` awaits, once there are enough. Assigning them earlier could mix
-    /// up their order.
+    /// Assigns unassigned pods to the nodes that `group` awaits, once there are enough. Assigning them earlier could
+    /// mix up their order.
     pub(super) fn bind_awaited(&mut self, group: &mut PodGroup, pods: &BTreeMap<String, Pod>) {
         let is_free = |pod: &&Pod| pod.is_live() && group.selector.matches(&pod.labels) && self.of(pod).is_none();
         let free: Vec<Pod> = pods.values().filter(is_free).cloned().collect();
