@@ -36,6 +36,10 @@ archives:
       - fixtures/*.schema.json
       - fixtures/lodestar-*
       - fixtures/scenarios
+      - CONTRIBUTING.md
+      - src/ARCHITECTURE.md
+      - src/chain/definition/*.toml
+      - src/chain/ethereum/pos/definition.toml
 
 checksum:
   name_template: checksums.txt

@@ -131,7 +131,8 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "an upgraded node exited",
         "The node was started with the new version on its existing data, and exited before its health check. The \
          finding has the exit status and the logged cause; the full log is in the run directory. Usually the new \
-         version cannot read the old version's data, or rejects its configuration.",
+         version cannot read the old version's data, or rejects its configuration. After a Cosmos SDK upgrade plan, \
+         check that `binary` is the new release, and that `plan` is the name of its upgrade handler.",
     ),
     (
         "upgrade/unreachable",
