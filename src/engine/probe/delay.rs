@@ -58,7 +58,9 @@ impl Prober {
         let byte_timeout = Ms(2 * round_trip.0) + Ms::secs(1);
         let mut attempts = Attempts::new(timeout + Ms(round_trip.0 * enough as u64));
         loop {
-            let measured = self.probe_links(&tracker.links(), byte_timeout, true).await;
+            let measured = self
+                .probe_links(&tracker.links_to_probe(enough), byte_timeout, true)
+                .await;
             let measured = measured.map_err(ProbeFailure::from);
             let Err(failure) = measured.and_then(|now| tracker.add_attempt(&now, enough)) else {
                 break;
@@ -164,12 +166,12 @@ impl DelayTracker {
         Some((least().min()?, least().max()?, Ms(most.0 * 2)))
     }
 
-    /// Returns the links to probe next: all delayed links, and the other links until each has been measured as fast.
-    fn links(&self) -> Vec<LinkId> {
-        let delayed = self.delays.iter().map(|delay| &delay.link);
-        let delayed: BTreeSet<&LinkId> = delayed.collect();
+    /// Returns the links to probe next: those that have never been in time, and the delayed ones until `enough`
+    /// attempts have confirmed the delays. Probing more would add load, which keeps a link slow on a busy host.
+    fn links_to_probe(&self, enough: usize) -> Vec<LinkId> {
+        let is_unconfirmed = |link: &LinkId| self.slow < enough && self.delays.iter().any(|delay| delay.link == *link);
         let all = self.bounds.keys();
-        let left = all.filter(|link| delayed.contains(link) || !self.within_bound.contains(*link));
+        let left = all.filter(|link| is_unconfirmed(link) || !self.within_bound.contains(*link));
         left.cloned().collect()
     }
 
@@ -289,6 +291,26 @@ mod tests {
             last = tracker.add_attempt(&[of(link("a", "b"), slow), of(link("b", "c"), spared)], 3);
         }
         last
+    }
+
+    #[test]
+    fn only_slow_links_are_probed_once_the_delay_is_confirmed() {
+        let (delayed, spared) = (link("a", "b"), link("b", "c"));
+        let delay = DelayedLink {
+            link: delayed.clone(),
+            min: Ms(100),
+            max: Ms(100),
+        };
+        let mut tracker = DelayTracker::new(vec![delay], vec![spared.clone()], |_| false);
+        let attempt = [delayed, spared.clone()].map(|link| LinkEvidence {
+            link,
+            ..link_evidence(205, 1)
+        });
+        for _ in 0..3 {
+            assert_eq!(tracker.links_to_probe(3).len(), 2);
+            tracker.add_attempt(&attempt, 3).unwrap_err();
+        }
+        assert_eq!(tracker.links_to_probe(3), [spared]);
     }
 
     #[test]
