@@ -87,6 +87,12 @@ pub trait NodeClient: Send + Sync {
         Box::pin(async { Err(RpcError::unsupported("block_txs")) })
     }
 
+    /// Returns whether each transaction of a block succeeded, in the block's order. Without this, the results of a load
+    /// are estimated from a sample.
+    fn tx_results<'a>(&'a self, _height: u64, _block: &'a BlockTxs) -> RpcFuture<'a, Vec<bool>> {
+        Box::pin(async { Err(RpcError::unsupported("tx_results")) })
+    }
+
     /// Submits a chain definition's request to give the validator `id` this voting power, of which 0 removes it.
     /// Returns and fails like [`Self::send_tx`].
     fn set_validator<'a>(&'a self, _id: &'a str, _power: u64) -> RpcFuture<'a, String> {

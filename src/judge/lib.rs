@@ -318,6 +318,7 @@ impl Judge {
             Record::Tombstoned { validator, slashed } => self.on_tombstone(validator, slashed),
             Record::Load { id, .. }
             | Record::LoadBlock { id, .. }
+            | Record::LoadTxResult { id, .. }
             | Record::Followed { id }
             | Record::Committed { id, .. } => self.on_load(id, record),
             _ => {}

@@ -10,6 +10,12 @@ use crate::Ms;
 /// The shortest period over which a load's rate is compared, in block times. Commits arrive one block at a time.
 pub const MIN_BLOCKS: u64 = 5;
 
+/// How many of a load's transactions are looked up per second. Looking up all would cost more than sending them.
+pub const SAMPLE_RATE: f64 = 2.0;
+
+/// The number of block times after which a block is assumed to be finalized. Ethereum's mainnet takes up to 96.
+pub const FINALITY_BLOCKS: u64 = 128;
+
 /// The totals of a load since its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -18,8 +24,11 @@ pub struct LoadCounts {
     pub sent: u64,
     /// The number of transactions that nodes have accepted.
     pub accepted: u64,
-    /// The number of transactions that a node rejected, or did not respond to.
+    /// The number of transactions that a node rejected, or that were sent to a node that was down.
     pub refused: u64,
+    /// The number of transactions whose request timed out. The node may still have accepted them.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub timed_out: u64,
     /// The number of transactions that did not reach their node because of trialnet or its port-forward.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub undelivered: u64,
@@ -28,6 +37,29 @@ pub struct LoadCounts {
     /// The latest error since the previous record, with the node's name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+}
+
+impl LoadCounts {
+    /// Returns the number of transactions whose request has timed out or is still in flight.
+    #[must_use]
+    pub const fn unanswered(&self) -> u64 {
+        self.sent
+            .saturating_sub(self.accepted)
+            .saturating_sub(self.refused)
+            .saturating_sub(self.undelivered)
+    }
+}
+
+/// The transactions in a block that are not known to be successful transactions of a load.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BlockResults {
+    /// The number of the load's transactions that failed in the block. They have no latency.
+    pub failed: u64,
+    /// Whether the block's results could not be read, so that its latencies may include failed transactions.
+    pub is_unknown: bool,
+    /// The number of transactions whose hash no response to the load named, such as those whose request timed out.
+    pub unmatched: u64,
 }
 
 /// A histogram of commit latencies: ascending pairs of a latency, rounded to two significant digits, and a count.
@@ -129,6 +161,8 @@ crate::keywords! {
         SlowResponses = "slow-responses",
         /// The nodes accepted more transactions than the blocks held.
         Blocks = "blocks",
+        /// Transactions failed in their blocks.
+        Failures = "failures",
     }
 }
 
@@ -140,6 +174,7 @@ impl fmt::Display for Limit {
             Self::Rejections => "nodes (rejections)",
             Self::SlowResponses => "slow responses",
             Self::Blocks => "chain (blocks)",
+            Self::Failures => "chain (failures)",
         })
     }
 }
@@ -159,7 +194,7 @@ pub struct LoadPeriod {
     pub sent: f64,
     /// The rate at which the nodes accepted them.
     pub accepted: f64,
-    /// The rate at which they appeared in blocks; `None` if the period's blocks could not be read.
+    /// The rate at which they succeeded in blocks; `None` if the period's blocks or results could not be read.
     pub committed: Option<f64>,
     /// The p50, p95 and p99 of the time from when a transaction was due until its commit; `None` without commits.
     pub latency_ms: Option<[u64; 3]>,

@@ -324,8 +324,8 @@ pub enum Record {
         #[serde(flatten)]
         counts: crate::load::LoadCounts,
     },
-    /// The transactions of a `load` step in one block. Every block is recorded, in order, until all accepted
-    /// transactions are committed.
+    /// The transactions of a `load` step in one block. Blocks are recorded in order, until all accepted transactions
+    /// are committed. Blocks that were first observed together may share the record of the highest one.
     LoadBlock {
         /// The ID of the `load` step.
         id: String,
@@ -337,6 +337,18 @@ pub enum Record {
         latencies: crate::load::Latencies,
         /// The same time for the accepted transactions that were in no block yet.
         waiting: crate::load::Latencies,
+        /// The failed and unmatched transactions.
+        #[serde(default, skip_serializing_if = "crate::is_default")]
+        results: crate::load::BlockResults,
+    },
+    /// A lookup has found a tracked transaction of a `load` step in a block, which may not be final yet.
+    LoadTxResult {
+        /// The ID of the `load` step.
+        id: String,
+        /// The block's height.
+        height: u64,
+        /// Whether the transaction succeeded.
+        succeeded: bool,
     },
     /// The engine has begun to track one transaction of a `load` step until it is committed; only a sample is tracked.
     /// Recorded when the node that accepted the transaction first answers a query about it.
@@ -421,6 +433,7 @@ impl Record {
             | Self::Metrics { .. }
             | Self::Load { .. }
             | Self::LoadBlock { .. }
+            | Self::LoadTxResult { .. }
             | Self::Followed { .. }
             | Self::Committed { .. }
             | Self::CommitsRechecked { .. }

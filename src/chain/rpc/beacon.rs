@@ -116,6 +116,10 @@ impl NodeClient for BeaconClient {
         self.execution.block_txs(height)
     }
 
+    fn tx_results<'a>(&'a self, height: u64, block: &'a BlockTxs) -> RpcFuture<'a, Vec<bool>> {
+        self.execution.tx_results(height, block)
+    }
+
     fn tx<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, Option<Committed>> {
         self.execution.tx(hash)
     }

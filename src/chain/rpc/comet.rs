@@ -270,6 +270,14 @@ impl NodeClient for CometClient {
         })
     }
 
+    fn tx_results<'a>(&'a self, height: u64, _block: &'a BlockTxs) -> RpcFuture<'a, Vec<bool>> {
+        Box::pin(async move {
+            let result: TxsResults = self.get("block_results", &[("height", height.to_string())]).await?;
+            check_height("the results of block", height, result.height.0)?;
+            Ok(result.txs_results.iter().map(|result| result.code.0 == 0).collect())
+        })
+    }
+
     fn tx<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, Option<Committed>> {
         Box::pin(async move {
             match self.get("tx", &[("hash", format!("0x{hash}"))]).await {
@@ -430,6 +438,13 @@ struct Vote {
 struct BlockResults {
     height: Number,
     app_hash: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct TxsResults {
+    height: Number,
+    #[serde(deserialize_with = "nullable")]
+    txs_results: Vec<ExecResult>,
 }
 
 /// The JSON wrapper around the application's response in `/abci_info` and `/abci_query`.

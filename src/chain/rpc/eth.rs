@@ -229,6 +229,15 @@ impl NodeClient for EthClient {
         })
     }
 
+    fn tx_results<'a>(&'a self, _height: u64, block: &'a BlockTxs) -> RpcFuture<'a, Vec<bool>> {
+        Box::pin(async move {
+            // By hash, because another block may have replaced this one.
+            let params = json!([format!("0x{}", block.hash)]);
+            let receipts: Vec<Receipt> = self.call("eth_getBlockReceipts", params).await?;
+            Ok(receipts.iter().map(|receipt| receipt.status.0 == 1).collect())
+        })
+    }
+
     fn tx<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, Option<Committed>> {
         Box::pin(async move {
             let receipt = ("eth_getTransactionReceipt", json!([format!("0x{hash}")]));

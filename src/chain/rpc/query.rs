@@ -303,6 +303,19 @@ impl NodeClient for QueryClient {
         })
     }
 
+    fn tx_results<'a>(&'a self, height: u64, block: &'a BlockTxs) -> RpcFuture<'a, Vec<bool>> {
+        Box::pin(async move {
+            let has_own_list = self.queries.block.as_ref().is_some_and(|block| block.txs.is_some());
+            let has_own_code = self.queries.tx.as_ref().is_some_and(|tx| tx.code.is_some());
+            match &self.builtin {
+                Some(builtin) if !has_own_list && !has_own_code => builtin.tx_results(height, block).await,
+                // Without result codes, every transaction in a block has succeeded.
+                None if !has_own_code => Ok(vec![true; block.txs.len()]),
+                _ => Err(RpcError::unsupported("tx_results")),
+            }
+        })
+    }
+
     fn set_validator<'a>(&'a self, id: &'a str, power: u64) -> RpcFuture<'a, String> {
         Box::pin(async move {
             let send = self.queries.set_validator.as_ref();

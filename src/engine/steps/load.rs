@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use trialnet_chain::rpc::{MAX_BATCH, RpcError};
 use trialnet_chain::{SENDERS, Transactions};
 use trialnet_model::load::LoadCounts;
-use trialnet_model::record::Record;
+use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::sync::lock;
 use trialnet_model::{Load, Ms};
 
@@ -62,8 +62,8 @@ impl Network {
             end: OnceLock::new(),
             ended: CancellationToken::new(),
             counts: Mutex::default(),
+            tracker: LoadTracker::new(&self.plan, load, uncommitted.first_inclusion.clone()),
             uncommitted,
-            tracker: LoadTracker::new(&self.plan, load),
         };
         lock(&self.loads).push(generator.tracker.clone());
         let record_periodically = async {
@@ -148,9 +148,10 @@ impl Generator<'_> {
             }
             Err(error) => {
                 let (cause, reason) = error.to_failure();
-                match cause.is_infrastructure() {
-                    true => counts.undelivered += 1,
-                    false => counts.refused += 1,
+                match cause {
+                    _ if cause.is_infrastructure() => counts.undelivered += 1,
+                    RpcFailure::Timeout => counts.timed_out += 1,
+                    _ => counts.refused += 1,
                 }
                 self.network.report_if_malformed(&self.load.id, &reason);
                 counts.error = Some(format!("{}: {reason}", self.load.nodes[target]));

@@ -1,12 +1,11 @@
 //! Evaluates `expect.throughput` and `expect.latency`.
 
-use trialnet_model::load::{Latencies, Limit, LoadGoal, MIN_BLOCKS, Threshold, format_rate};
+use trialnet_model::load::{Latencies, Limit, LoadGoal, format_rate};
 use trialnet_model::{BackendKind, Expect, Ms, Window};
 
 use crate::Judge;
 use crate::findings::DraftFinding;
-use crate::load::READ_TIMEOUT;
-use crate::load::rates::LoadView;
+use crate::load::read_timeout;
 
 impl Judge {
     pub(super) fn evaluate_load_goal(&mut self, step: usize, expect: &Expect, of: &str, goal: LoadGoal, time: Ms) {
@@ -17,19 +16,10 @@ impl Judge {
         let Some(view) = self.load_view(of).filter(|view| view.may_cover(from, to)) else {
             return self.mark_unobserved(step, expect, "the load did not run throughout this step");
         };
-        if view.end() < to || !view.has_read_blocks(to) {
-            if self.now > to + READ_TIMEOUT {
-                self.mark_unobserved(
-                    step,
-                    expect,
-                    "trialnet could not find the load's transactions in the blocks",
-                );
-            }
-            return;
-        }
-        let is_met = match check_goal(&view, goal, from, to) {
+        let is_met = match view.check_goal(goal, from, to) {
             Ok(is_met) => is_met,
-            Err(reason) => return self.mark_unobserved(step, expect, &reason),
+            Err(reason) if reason.is_pending() && self.now <= to + read_timeout(&self.plan) => return,
+            Err(reason) => return self.mark_unobserved(step, expect, &reason.describe()),
         };
         let is_short = match view.find_limit(from, to) {
             // A low latency under less load than requested proves nothing.
@@ -99,13 +89,20 @@ impl Judge {
         let period = view.summarize(String::new(), from, to);
         let [offered, accepted] = [period.offered, period.accepted].map(format_rate);
         let overdue = match goal {
-            LoadGoal::Latency(percent, threshold) => {
-                latency_limit(&view, percent, threshold, from).map(|most| view.count_overdue(from, to, most))
-            }
+            LoadGoal::Latency(percent, threshold) => view
+                .latency_limit(percent, threshold, from)
+                .ok()
+                .map(|most| view.count_overdue(from, to, most)),
             LoadGoal::Throughput(_) => None,
         };
+        let commits = view.commits(from, to);
         let parts = [
-            period.committed.map(|rate| describe((rate, view.latencies(from, to)))),
+            period.committed.map(|rate| describe((rate, commits.possible()))),
+            (commits.failed > 0).then(|| format!("{} failed in their blocks", commits.failed)),
+            commits
+                .sample
+                .filter(|sample| sample.failed > 0)
+                .map(|sample| format!("{} of {} tracked transactions failed", sample.failed, sample.count())),
             overdue
                 .filter(|count| *count > 0)
                 .map(|count| format!("{count} more were overdue and not committed")),
@@ -113,40 +110,9 @@ impl Judge {
             period.limit.map(|limit| format!("limit: {limit}")),
             view.last_error(from).map(|error| format!("last error: {error}")),
             view.baseline(from)
+                .ok()
                 .map(|baseline| format!("earlier, without faults: {}", describe(baseline))),
         ];
         Some(Vec::from_iter(parts.into_iter().flatten()).join("; "))
     }
-}
-
-/// Returns whether the load met `goal` between two times, or the reason why that is unknown.
-fn check_goal(view: &LoadView<'_>, goal: LoadGoal, from: Ms, to: Ms) -> Result<bool, String> {
-    let missing = || format!("a percentage needs {MIN_BLOCKS} block times of commits without a fault before this step");
-
-    match goal {
-        LoadGoal::Throughput(threshold) => {
-            let least = match threshold {
-                Threshold::Absolute(rate) => rate,
-                Threshold::Percent(share) => view.baseline(from).ok_or_else(missing)?.0 * share / 100.0,
-            };
-            Ok(view.committed_rate(from, to) >= least)
-        }
-        LoadGoal::Latency(percent, threshold) => {
-            let most = latency_limit(view, percent, threshold, from).ok_or_else(missing)?;
-            let latencies = view.latencies(from, to);
-            // A chain must not pass on only the transactions that it did commit.
-            match latencies.count() + view.count_overdue(from, to, most) {
-                0 => Err("no transaction was committed or overdue".to_owned()),
-                all => Ok(latencies.count_up_to(most) * 100 >= all * percent),
-            }
-        }
-    }
-}
-
-/// Returns the bound on a latency percentile for a step that begins at `from`; `None` if it lacks its baseline.
-fn latency_limit(view: &LoadView<'_>, percent: u64, threshold: Threshold<Ms>, from: Ms) -> Option<Ms> {
-    Some(match threshold {
-        Threshold::Absolute(time) => time,
-        Threshold::Percent(share) => Ms((view.baseline(from)?.1.percentile(percent)?.0 as f64 * share / 100.0) as u64),
-    })
 }

@@ -1,10 +1,12 @@
 //! Computes the rates and latencies of a load for any period, and what limited them.
 
-use trialnet_model::load::{Latencies, Limit, LoadCounts, LoadPeriod, MIN_BLOCKS};
+use trialnet_model::load::{Latencies, Limit, LoadCounts, LoadGoal, LoadPeriod, MIN_BLOCKS, Threshold};
 use trialnet_model::{Action, Load, Ms, Step};
 
-use crate::Judge;
+use super::LoadOutcome;
+use super::commits::Commits;
 use crate::steps::StepTrack;
+use crate::{Judge, MAX_GAP};
 
 /// The share of a period's transactions that may be missing without any limit being reported.
 const TOLERANCE: f64 = 0.1;
@@ -12,6 +14,37 @@ const TOLERANCE: f64 = 0.1;
 const SATURATED: f64 = 0.4;
 /// How many block times before the edge of a period a block may be, to take the place of that edge.
 const ALIGN_BLOCKS: u64 = 2;
+
+/// Why it is unknown whether a load met a goal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Undecided {
+    UnreadBlocks,
+    UnreadResults,
+    MixedSample,
+    Timeouts,
+    NoBaseline,
+    NoTransactions,
+}
+
+impl Undecided {
+    /// Whether later records may still decide the goal.
+    pub(crate) const fn is_pending(self) -> bool {
+        matches!(self, Self::UnreadBlocks | Self::UnreadResults)
+    }
+
+    pub(crate) fn describe(self) -> String {
+        match self {
+            Self::UnreadBlocks => "trialnet could not find the load's transactions in the blocks".into(),
+            Self::UnreadResults => "trialnet could not read whether the load's transactions succeeded".into(),
+            Self::MixedSample => "some tracked transactions failed, and the results of the others are unknown".into(),
+            Self::Timeouts => "the blocks may hold transactions whose requests were not answered".into(),
+            Self::NoBaseline => {
+                format!("a percentage needs {MIN_BLOCKS} block times of commits without a fault before this step")
+            }
+            Self::NoTransactions => "no transaction was committed or overdue".into(),
+        }
+    }
+}
 
 /// A load that has begun.
 pub(crate) struct LoadView<'a> {
@@ -67,13 +100,20 @@ impl LoadView<'_> {
     pub(crate) fn has_read_blocks(&self, to: Ms) -> bool {
         let track = &self.step.load;
         let is_read = track.read_height.max(self.step.start_height) >= self.judge.heights.quorum
-            || track.blocks.last().is_some_and(|(at, _)| *at >= to)
+            || track.blocks.last().is_some_and(|block| block.at > to)
             || track
                 .counts
                 .last()
-                .is_some_and(|(_, counts)| track.committed >= counts.accepted);
+                .is_some_and(|(_, counts)| track.included >= counts.accepted);
         // If lookups find commits but the blocks do not, the blocks name the transactions differently.
-        is_read && (track.committed > 0 || track.sample_latencies.is_empty())
+        is_read && (track.included > 0 || track.sample_latencies.is_empty())
+    }
+
+    /// Checks at the end of the run that some accepted transactions were committed, and that the last ones did not
+    /// fail. `is_failing` says whether the last tracked ones failed.
+    pub(crate) fn check_commits(&self, is_failing: bool) -> LoadOutcome {
+        let is_read = self.has_read_blocks(self.judge.now.since(MAX_GAP).max(self.end()));
+        self.step.load.check_commits(&self.judge.plan, is_failing, is_read)
     }
 
     /// Returns by how much one of the load's totals grew between two times, interpolating between its records.
@@ -90,38 +130,106 @@ impl LoadView<'_> {
         value_at(to) - value_at(from)
     }
 
-    /// Returns the latencies of the transactions that were committed after `from` and up to `to`.
-    pub(crate) fn latencies(&self, from: Ms, to: Ms) -> Latencies {
-        let blocks = self.step.load.blocks.iter().filter(|(at, _)| from < *at && *at <= to);
-        Latencies::merge(blocks.map(|(_, latencies)| latencies))
+    /// Returns the transactions in the blocks that were committed after `from` and up to `to`.
+    pub(crate) fn commits(&self, from: Ms, to: Ms) -> Commits {
+        let track = &self.step.load;
+        track.count_commits(
+            self.load,
+            track.blocks.iter().filter(|block| from < block.at && block.at <= to),
+        )
     }
 
-    /// Returns the transactions per second that were committed between two times.
+    /// Moves the edges of a period to the blocks before them, because a rate would otherwise be off by up to one block.
     ///
-    /// The period is aligned to the blocks, because the rate would otherwise be off by up to one block. It also omits
-    /// the time until the load's first commit. An edge without a block nearby stays, so that a halt lowers the rate.
-    pub(crate) fn committed_rate(&self, from: Ms, to: Ms) -> f64 {
-        let blocks = self
-            .step
-            .load
-            .blocks
-            .iter()
-            .skip_while(|(_, latencies)| latencies.count() == 0);
-        let times = blocks.map(|(at, _)| *at);
-        let align = |edge: Ms| {
+    /// Time in which a block was overdue always stays in the period, so that a halt or a slow start lowers the rate.
+    fn align(&self, from: Ms, to: Ms) -> (Ms, Ms) {
+        let block_time = self.judge.plan.network.block_time;
+        let precision = self.judge.plan.poll_interval();
+        let reach = block_time * ALIGN_BLOCKS;
+        let blocks = self.step.load.blocks.iter().skip_while(|block| block.included() == 0);
+        let times = blocks.map(|block| block.at);
+        let block_before = |edge: Ms| {
             let last = times.clone().take_while(|at| *at <= edge).last();
-            last.filter(|at| edge.since(*at) <= self.judge.plan.network.block_time * ALIGN_BLOCKS)
-                .unwrap_or(edge)
+            last.filter(|at| edge.since(*at) <= reach)
         };
-        let first = times
-            .clone()
-            .next()
-            .filter(|at| from < *at && at.since(from) <= to.since(*at));
-        let (from, to) = match (first.unwrap_or(align(from)), align(to)) {
-            (start, end) if start < end => (start, end),
-            _ => (from, to),
+        let start = match times.clone().next() {
+            // The load's first block holds the transactions of only a part of its interval.
+            Some(first) if from < first && first <= self.start + reach + precision => first,
+            _ => block_before(from).unwrap_or(from),
         };
-        self.latencies(from, to).count() as f64 / seconds(to.since(from))
+        let end = block_before(to).map_or(to, |at| at.max(to.since(block_time + precision)));
+        if start + block_time <= end {
+            (start, end)
+        } else {
+            (from, to)
+        }
+    }
+
+    /// Returns the transactions from which the rates between two times are computed, and the seconds that they span.
+    fn aligned_commits(&self, from: Ms, to: Ms) -> (Commits, f64) {
+        let (start, end) = self.align(from, to);
+        (self.commits(start, end), seconds(end.since(start)))
+    }
+
+    /// Returns the transactions per second that succeeded between two times; `None` if that is unknown.
+    fn committed_rate(&self, from: Ms, to: Ms) -> Option<f64> {
+        let (commits, time) = self.aligned_commits(from, to);
+        self.has_read_blocks(to).then_some(commits.estimate()? / time)
+    }
+
+    /// Returns whether the load met `goal` between two times, of which the second must be recent.
+    pub(crate) fn check_goal(&self, goal: LoadGoal, from: Ms, to: Ms) -> Result<bool, Undecided> {
+        if self.end() < to || !self.has_read_blocks(to) {
+            return Err(Undecided::UnreadBlocks);
+        }
+        let (commits, is_proven, is_possible) = match goal {
+            LoadGoal::Throughput(threshold) => {
+                let least = match threshold {
+                    Threshold::Absolute(rate) => rate,
+                    Threshold::Percent(share) => self.baseline(from)?.0 * share / 100.0,
+                };
+                let (commits, time) = self.aligned_commits(from, to);
+                // A transaction is recognized by the hash in the node's response.
+                let unanswered = self.increase(self.start, to, LoadCounts::unanswered);
+                let unrecognized = unanswered.min(commits.unmatched as f64);
+                let is_proven = commits.proven().count() as f64 / time >= least;
+                let is_possible = (commits.possible().count() as f64 + unrecognized) / time >= least;
+                (commits, is_proven, is_possible)
+            }
+            LoadGoal::Latency(percent, threshold) => {
+                let most = self.latency_limit(percent, threshold, from)?;
+                let commits = self.commits(from, to);
+                // A chain must not pass on only the transactions that it did commit.
+                let all = commits.included() + self.count_overdue(from, to, most);
+                if all == 0 {
+                    return Err(Undecided::NoTransactions);
+                }
+                let is_proven = commits.proven().count_up_to(most) * 100 >= all * percent;
+                let is_possible = commits.possible().count_up_to(most) * 100 >= all * percent;
+                (commits, is_proven, is_possible)
+            }
+        };
+        match commits.sample {
+            _ if is_proven == is_possible => Ok(is_proven),
+            None => Err(Undecided::UnreadResults),
+            Some(sample) if sample.failed > 0 => Err(Undecided::MixedSample),
+            Some(_) => Err(Undecided::Timeouts),
+        }
+    }
+
+    /// Returns the bound on a latency percentile for a step that begins at `from`.
+    pub(crate) fn latency_limit(&self, percent: u64, threshold: Threshold<Ms>, from: Ms) -> Result<Ms, Undecided> {
+        match threshold {
+            Threshold::Absolute(time) => Ok(time),
+            Threshold::Percent(share) => {
+                let usual = self
+                    .baseline(from)?
+                    .1
+                    .percentile(percent)
+                    .ok_or(Undecided::NoBaseline)?;
+                Ok(Ms((usual.0 as f64 * share / 100.0) as u64))
+            }
+        }
     }
 
     /// Returns how many transactions exceeded the latency `limit` between two times, and were still uncommitted at the
@@ -147,9 +255,9 @@ impl LoadView<'_> {
         last.filter(|(at, _)| *at > since).map(|(_, error)| error.as_str())
     }
 
-    /// Returns the committed rate and the latencies without faults before the time `until`; `None` if that time is too
-    /// short. It consists of whole block intervals, from the load's first commit on.
-    pub(crate) fn baseline(&self, until: Ms) -> Option<(f64, Latencies)> {
+    /// Returns the committed rate and the latencies without faults before the time `until`. That time consists of
+    /// whole block intervals, from the load's first commit on.
+    pub(crate) fn baseline(&self, until: Ms) -> Result<(f64, Latencies), Undecided> {
         let is_disturbed = |from: Ms, to: Ms| {
             self.judge.faults.iter().any(|tracked| {
                 let over = tracked.recovered.or(tracked.gated);
@@ -161,12 +269,18 @@ impl LoadView<'_> {
             .load
             .blocks
             .windows(2)
-            .skip_while(|pair| pair[0].1.count() == 0);
-        let pairs = Vec::from_iter(pairs.filter(|pair| pair[1].0 <= until && !is_disturbed(pair[0].0, pair[1].0)));
-        let time = Ms(pairs.iter().map(|pair| pair[1].0.since(pair[0].0).0).sum());
-        let latencies = Latencies::merge(pairs.iter().map(|pair| &pair[1].1));
-        let is_enough = time >= self.judge.plan.network.block_time * MIN_BLOCKS && latencies.count() > 0;
-        is_enough.then(|| (latencies.count() as f64 / seconds(time), latencies))
+            .skip_while(|pair| pair[0].included() == 0);
+        let pairs = Vec::from_iter(pairs.filter(|pair| pair[1].at <= until && !is_disturbed(pair[0].at, pair[1].at)));
+        let time = Ms(pairs.iter().map(|pair| pair[1].at.since(pair[0].at).0).sum());
+        let commits = self
+            .step
+            .load
+            .count_commits(self.load, pairs.iter().map(|pair| &pair[1]));
+        let succeeded = commits.estimate().ok_or(Undecided::UnreadResults)?;
+        if time < self.judge.plan.network.block_time * MIN_BLOCKS || succeeded == 0.0 {
+            return Err(Undecided::NoBaseline);
+        }
+        Ok((succeeded / seconds(time), commits.possible()))
     }
 
     /// Returns what kept the committed rate below the offered one between two times; `None` if nothing did.
@@ -179,7 +293,10 @@ impl LoadView<'_> {
         let (refused, undelivered) = (increase(|counts| counts.refused), increase(|counts| counts.undelivered));
         let is_saturated = increase(|counts| counts.busy.0) > SATURATED * time.0 as f64;
         let in_one_block = accepted / seconds(time) * seconds(self.judge.plan.network.block_time);
-        let backlog = accepted - in_one_block - self.committed_rate(from, to) * seconds(time);
+        let (commits, aligned_time) = self.aligned_commits(from, to);
+        let included = commits.included() as f64;
+        let backlog = accepted - in_one_block - included / aligned_time * seconds(time);
+        let failed = commits.estimate().map_or(0.0, |succeeded| included - succeeded);
         // The stage that lost the most transactions is the limit.
         let losses = [
             (undelivered, Limit::Trialnet),
@@ -192,6 +309,7 @@ impl LoadView<'_> {
                 },
             ),
             (refused, Limit::Rejections),
+            (failed, Limit::Failures),
             (if self.has_read_blocks(to) { backlog } else { 0.0 }, Limit::Blocks),
         ];
         let (lost, limit) = losses.into_iter().max_by(|a, b| a.0.total_cmp(&b.0))?;
@@ -201,7 +319,7 @@ impl LoadView<'_> {
     }
 
     pub(crate) fn summarize(&self, name: String, from: Ms, to: Ms) -> LoadPeriod {
-        let (time, latencies) = (to.since(from), self.latencies(from, to));
+        let (time, latencies) = (to.since(from), self.commits(from, to).possible());
         // Rounded, so that `verdict.json` holds the exact value.
         let round = |rate: f64| (rate * 100.0).round() / 100.0;
         let rate = |count: f64| round(count / seconds(time));
@@ -213,7 +331,7 @@ impl LoadView<'_> {
             offered: self.load.rate,
             sent: rate(self.increase(from, to, |counts| counts.sent)),
             accepted: rate(self.increase(from, to, |counts| counts.accepted)),
-            committed: self.has_read_blocks(to).then(|| round(self.committed_rate(from, to))),
+            committed: self.committed_rate(from, to).map(round),
             latency_ms: (latencies.count() > 0).then_some(percentiles),
             limit: self.find_limit(from, to),
         }

@@ -1,7 +1,7 @@
 //! `expect.throughput` and `expect.latency`.
 
 use trialnet_model::load::Threshold::{Absolute, Percent};
-use trialnet_model::load::{LoadCounts, LoadGoal};
+use trialnet_model::load::{BlockResults, LoadCounts, LoadGoal};
 
 use super::*;
 
@@ -14,6 +14,10 @@ struct Flow {
     latency: u64,
     /// The milliseconds for which trialnet is busy.
     busy: u64,
+    timed_out: u64,
+    results: BlockResults,
+    /// Whether each transaction that is looked up has succeeded.
+    sample: &'static [bool],
 }
 
 const HEALTHY: Flow = Flow {
@@ -21,6 +25,13 @@ const HEALTHY: Flow = Flow {
     committed: Some(20),
     latency: 300,
     busy: 1,
+    timed_out: 0,
+    results: BlockResults {
+        failed: 0,
+        is_unknown: false,
+        unmatched: 0,
+    },
+    sample: &[],
 };
 const HALVED: Flow = Flow {
     accepted: 10,
@@ -30,16 +41,33 @@ const HALVED: Flow = Flow {
 
 /// Returns the codes of the findings of a load that is healthy for `warm_up` blocks, and then checked under `flow`.
 fn check(goal: LoadGoal, warm_up: usize, flow: Flow) -> Vec<String> {
+    check_phases(goal, warm_up, &[(125, flow)])
+}
+
+/// Like [`check`], with several flows that each last a number of blocks.
+fn check_phases(goal: LoadGoal, warm_up: usize, phases: &[(usize, Flow)]) -> Vec<String> {
     let (mut plan, id) = (plan(4), || "l".to_owned());
     let load = plan.with_load(100.0, &[0], 25_000);
     let step = plan.with_expect(Condition::Load { of: id(), goal }, None, Window::For(Ms(2000)));
     let (mut sim, mut counts) = (Sim::up(&plan), LoadCounts::default());
-    for (begins, blocks, flow) in [(load, warm_up, HEALTHY), (step, 125, flow)] {
+    for (begins, phases) in [(load, &[(warm_up, HEALTHY)][..]), (step, phases)] {
         sim.began(begins);
-        for _ in 0..blocks {
+        for flow in phases
+            .iter()
+            .flat_map(|(blocks, flow)| std::iter::repeat_n(flow, *blocks))
+        {
             sim.run(BLOCK);
             counts.accepted += flow.accepted;
-            (counts.sent, counts.busy) = (counts.accepted, counts.busy + Ms(flow.busy));
+            counts.timed_out += flow.timed_out;
+            counts.sent = counts.accepted + counts.timed_out;
+            counts.busy = counts.busy + Ms(flow.busy);
+            for &succeeded in flow.sample {
+                sim.push(Record::LoadTxResult {
+                    id: id(),
+                    height: sim.tip,
+                    succeeded,
+                });
+            }
             sim.push(Record::Load {
                 id: id(),
                 counts: counts.clone(),
@@ -52,6 +80,7 @@ fn check(goal: LoadGoal, warm_up: usize, flow: Flow) -> Vec<String> {
                     age: Ms(0),
                     latencies,
                     waiting: Default::default(),
+                    results: flow.results,
                 });
             }
         }
@@ -127,4 +156,80 @@ fn unread_blocks_and_a_missing_baseline_are_inconclusive() {
         ["evidence/not-evaluated"]
     );
     assert_eq!(check(goal, 3, HEALTHY), ["evidence/not-evaluated"]);
+}
+
+const THROUGHPUT: LoadGoal = LoadGoal::Throughput(Absolute(85.0));
+const LATENCY: LoadGoal = LoadGoal::Latency(95, Absolute(Ms(600)));
+const STUCK: Flow = Flow {
+    committed: Some(0),
+    ..HEALTHY
+};
+
+fn without_results(sample: &'static [bool]) -> Flow {
+    let mut flow = Flow { sample, ..HEALTHY };
+    flow.results.is_unknown = true;
+    flow
+}
+
+#[test]
+fn failed_transactions_are_not_committed() {
+    let mut flow = Flow {
+        committed: Some(10),
+        ..HEALTHY
+    };
+    flow.results.failed = 10;
+    assert_eq!(check(THROUGHPUT, 10, flow), ["expect/throughput"]);
+    assert_eq!(check(LATENCY, 10, flow), ["expect/latency"]);
+}
+
+#[test]
+fn without_block_results_only_a_uniform_and_complete_sample_decides() {
+    for (goal, code) in [(THROUGHPUT, "expect/throughput"), (LATENCY, "expect/latency")] {
+        assert_eq!(check(goal, 10, without_results(&[true])), [""; 0]);
+        assert_eq!(check(goal, 10, without_results(&[false])), [code]);
+        assert_eq!(
+            check(goal, 10, without_results(&[true, false])),
+            ["evidence/not-evaluated"]
+        );
+        let interrupted = [(3, without_results(&[true])), (122, without_results(&[]))];
+        assert_eq!(check_phases(goal, 10, &interrupted), ["evidence/not-evaluated"]);
+    }
+}
+
+#[test]
+fn the_time_before_a_late_first_commit_counts() {
+    assert_eq!(
+        check_phases(THROUGHPUT, 0, &[(4, STUCK), (121, HEALTHY)]),
+        ["expect/throughput"]
+    );
+}
+
+#[test]
+fn a_transaction_whose_request_timed_out_may_be_in_a_block() {
+    let mut flow = Flow {
+        timed_out: 10,
+        ..HALVED
+    };
+    assert_eq!(check(THROUGHPUT, 10, flow), ["expect/throughput"]);
+    flow.results.unmatched = 10;
+    assert_eq!(check(THROUGHPUT, 10, flow), ["evidence/not-evaluated"]);
+}
+
+#[test]
+fn without_lookups_a_load_is_judged_by_its_blocks() {
+    let codes = |flow| check_phases(LoadGoal::Throughput(Absolute(0.0)), 0, &[(130, flow)]);
+    let mut failing = STUCK;
+    failing.results.failed = 20;
+    assert_eq!(codes(HEALTHY), [""; 0]);
+    assert_eq!(codes(STUCK), ["expect/load"]);
+    assert_eq!(codes(failing), ["expect/load"]);
+    assert_eq!(codes(without_results(&[])), ["evidence/not-evaluated"]);
+    assert_eq!(
+        codes(Flow {
+            accepted: 0,
+            timed_out: 20,
+            ..STUCK
+        }),
+        ["evidence/not-evaluated"]
+    );
 }

@@ -110,3 +110,14 @@ async fn transactions_that_are_stuck_on_one_node_fail_a_latency_bound() {
     });
     assert_eq!(ended.await.codes(), [("expect/latency", None)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_timeout_is_not_a_rejection() {
+    let pause = fault("f", sample::PAUSE, &["validator-3"], FaultDuration::For(Ms::secs(8)));
+    let ended = run(plan(vec![("f", pause), ("l", load())]), Tamper::None).await;
+    let observed = &ended.finished.report.steps[1].observed;
+    assert!(
+        observed.contains("rejected 0;") && observed.contains(" timed out;"),
+        "{observed}"
+    );
+}

@@ -333,3 +333,16 @@ proptest! {
         }
     }
 }
+
+#[tokio::test]
+async fn the_results_of_a_block_show_failed_transactions() {
+    let rpc = always(
+        200,
+        r#"{"result":{"height":"3","txs_results":[{"code":0},{"code":5},{}]}}"#,
+    )
+    .await;
+    assert_eq!(
+        rpc.tx_results(3, &BlockTxs::default()).await,
+        Ok(vec![true, false, true])
+    );
+}

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,10 +10,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::sync::CancellationToken;
 use trialnet_chain::SENDERS;
 use trialnet_chain::rpc::{BlockTxs, METHOD_NOT_FOUND, Rpc, RpcError};
 use trialnet_judge::Judge;
-use trialnet_model::load::Latencies;
+use trialnet_model::load::{BlockResults, Latencies};
 use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
 
@@ -23,6 +25,15 @@ use crate::steps::txs::POLL_INTERVAL;
 const MAX_AGE: Duration = Duration::from_secs(600);
 /// The deepest reorganization, in blocks, after which the replacing blocks are read.
 const MAX_REORG: usize = 128;
+/// How often the results of a block are requested. A node stores a block before it executes it.
+const RESULT_ATTEMPTS: u32 = 10;
+
+/// A transaction in a block.
+struct Included {
+    digest: u64,
+    /// `None` if the block's results could not be read.
+    succeeded: Option<bool>,
+}
 
 /// The transactions of a load that nodes have accepted, but that have not been seen in a block.
 pub(super) struct Uncommitted {
@@ -31,6 +42,8 @@ pub(super) struct Uncommitted {
     /// One lock for each sender, held while it waits for a response.
     requests: Vec<tokio::sync::Mutex<()>>,
     is_closed: AtomicBool,
+    /// Cancelled when a block first lists one of the transactions, or no block will.
+    pub(super) first_inclusion: CancellationToken,
 }
 
 impl Uncommitted {
@@ -41,6 +54,11 @@ impl Uncommitted {
 
     pub(super) fn insert(&self, hash: &str, due: Instant) {
         if let Some(all) = lock(&self.due).as_mut() {
+            // No block may ever be read, so old entries are also removed before the table grows.
+            if all.len() == all.capacity() {
+                all.retain(|_, other| due - *other < MAX_AGE);
+                all.reserve(all.len());
+            }
             all.insert(digest(hash), due);
         }
     }
@@ -48,31 +66,49 @@ impl Uncommitted {
     /// Notes that the load has ended.
     pub(super) fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
+        if self.is_drained() {
+            self.first_inclusion.cancel();
+        }
     }
 
     fn is_drained(&self) -> bool {
         self.is_closed.load(Ordering::Relaxed) && lock(&self.due).iter().all(HashMap::is_empty)
     }
 
-    /// Removes the transactions with these hashes, which were `committed` at this time. Returns their latencies,
-    /// and how long the remaining ones had waited by then.
-    async fn remove(&self, hashes: &[String], committed: Instant) -> (Latencies, Latencies) {
+    /// Removes the transactions of a block that was `committed` at this time. Returns the latencies of those that have
+    /// not failed, and counts the others in `results`.
+    async fn remove(&self, txs: &[Included], committed: Instant, results: &mut BlockResults) -> Latencies {
         // A block may arrive before the response that names one of its transactions.
-        let digests = Vec::from_iter(hashes.iter().map(|hash| digest(hash)));
         if lock(&self.due)
             .iter()
-            .any(|all| digests.iter().any(|digest| !all.contains_key(digest)))
+            .any(|all| txs.iter().any(|tx| !all.contains_key(&tx.digest)))
         {
             let responses = join_all(self.requests.iter().map(async |request| drop(request.lock().await)));
             drop(timeout_at(committed + RPC_TIMEOUT.duration(), responses).await);
         }
         let mut all = lock(&self.due);
         let all = all.get_or_insert_default();
-        let due = digests.iter().filter_map(|digest| all.remove(digest));
-        let latencies = due.map(|due| (committed - due).into()).collect();
+        let mut latencies = Vec::new();
+        for tx in txs {
+            match all.remove(&tx.digest) {
+                None => results.unmatched += 1,
+                Some(_) if tx.succeeded == Some(false) => results.failed += 1,
+                Some(due) => {
+                    results.is_unknown |= tx.succeeded.is_none();
+                    latencies.push((committed - due).into());
+                }
+            }
+        }
+        latencies.into_iter().collect()
+    }
+
+    /// Returns how long the remaining transactions had waited when a block was `committed`.
+    fn measure_waiting(&self, committed: Instant) -> Latencies {
+        let mut all = lock(&self.due);
+        let all = all.get_or_insert_default();
         all.retain(|_, due| committed - *due < MAX_AGE);
         let waiting = all.values().filter_map(|due| committed.checked_duration_since(*due));
-        (latencies, waiting.map(Into::into).collect())
+        waiting.map(Into::into).collect()
     }
 }
 
@@ -88,18 +124,17 @@ impl Network {
             due: Some(HashMap::new()).into(),
             requests: (0..SENDERS).map(|_| tokio::sync::Mutex::default()).collect(),
             is_closed: false.into(),
+            first_inclusion: CancellationToken::new(),
         });
         // The times are taken apart from the reading, so that a slow request does not add to the latencies.
-        let (commits, heights) = mpsc::unbounded_channel();
-        let mut last = self.quorum_height().await;
+        let (sender, heights) = mpsc::unbounded_channel();
+        let mut queue = HeightQueue {
+            last: self.quorum_height().await,
+            sender,
+        };
         self.spawn(self.engine.wait_for(move |judge: &Judge| {
-            while last < judge.quorum_height() {
-                last += 1;
-                if commits.send((last, Instant::now())).is_err() {
-                    return Some(());
-                }
-            }
-            None
+            queue.extend_to(judge.quorum_height());
+            queue.sender.is_closed().then_some(())
         }));
         self.spawn(Arc::clone(self).count_commits(id.to_owned(), Arc::clone(&uncommitted), heights));
         uncommitted
@@ -109,30 +144,57 @@ impl Network {
         self: Arc<Self>,
         id: String,
         uncommitted: Arc<Uncommitted>,
-        mut heights: mpsc::UnboundedReceiver<(u64, Instant)>,
+        mut heights: mpsc::UnboundedReceiver<(RangeInclusive<u64>, Instant)>,
     ) {
         let nodes = self.clients_without_twins().map(|(_, rpc)| rpc.clone()).collect();
         let mut reader = BlockReader {
             nodes,
             hashes: BTreeMap::new(),
+            had_results: true,
         };
-        while let Some((height, committed)) = heights.recv().await
-            && !uncommitted.is_drained()
-        {
-            let Some(txs) = reader.read_new_txs(height).await else {
-                break;
-            };
-            let (latencies, waiting) = uncommitted.remove(&txs, committed).await;
-            let (id, age) = (id.clone(), committed.elapsed().into());
-            self.engine.record(Record::LoadBlock {
-                id,
-                height,
-                age,
-                latencies,
-                waiting,
-            });
+        let mut results = BlockResults::default();
+        'reading: while let Some((range, committed)) = heights.recv().await {
+            for height in range.clone() {
+                if uncommitted.is_drained() {
+                    break 'reading;
+                }
+                let Some(txs) = reader.read_new_txs(height).await else {
+                    break 'reading;
+                };
+                let latencies = uncommitted.remove(&txs, committed, &mut results).await;
+                let has_own_txs = latencies.count() + results.failed > 0;
+                if has_own_txs || height == *range.end() {
+                    self.engine.record(Record::LoadBlock {
+                        id: id.clone(),
+                        height,
+                        age: committed.elapsed().into(),
+                        latencies,
+                        waiting: uncommitted.measure_waiting(committed),
+                        results: std::mem::take(&mut results),
+                    });
+                }
+                if has_own_txs {
+                    uncommitted.first_inclusion.cancel();
+                }
+            }
         }
+        uncommitted.first_inclusion.cancel();
         *lock(&uncommitted.due) = None;
+    }
+}
+
+/// Queues the heights to read, with the time at which they were committed.
+struct HeightQueue {
+    last: u64,
+    sender: mpsc::UnboundedSender<(RangeInclusive<u64>, Instant)>,
+}
+
+impl HeightQueue {
+    /// Adds the new heights up to `height` as one entry, because the nodes may report any height.
+    fn extend_to(&mut self, height: u64) {
+        if self.last < height && self.sender.send((self.last + 1..=height, Instant::now())).is_ok() {
+            self.last = height;
+        }
     }
 }
 
@@ -142,16 +204,23 @@ struct BlockReader {
     nodes: Vec<Rpc>,
     /// The hashes of the blocks that were read last, by height.
     hashes: BTreeMap<u64, String>,
+    /// Whether the last results could be read. Retrying on nodes that discard them would make the reader fall behind.
+    had_results: bool,
 }
 
 impl BlockReader {
     /// Returns the transactions of the block at `height`, and of its ancestors that have replaced blocks read earlier.
     /// Returns `None` if the chain cannot list them.
-    async fn read_new_txs(&mut self, height: u64) -> Option<Vec<String>> {
+    async fn read_new_txs(&mut self, height: u64) -> Option<Vec<Included>> {
         let mut all = Vec::new();
         for height in (1..=height).rev() {
-            let BlockTxs { hash, parent, txs } = self.read_block(height).await?;
-            all.extend(txs);
+            let block = self.read_block(height).await?;
+            let results = self.read_results(height, &block).await;
+            let BlockTxs { hash, parent, txs } = block;
+            all.extend(txs.iter().enumerate().map(|(index, tx)| Included {
+                digest: digest(tx),
+                succeeded: results.as_ref().map(|results| results[index]),
+            }));
             self.hashes.insert(height, hash);
             if parent.is_empty() || self.hashes.get(&(height - 1)).is_none_or(|known| *known == parent) {
                 break;
@@ -161,6 +230,33 @@ impl BlockReader {
             self.hashes.pop_first();
         }
         Some(all)
+    }
+
+    /// Returns whether each transaction of a block succeeded; `None` if no node reports that.
+    async fn read_results(&mut self, height: u64, block: &BlockTxs) -> Option<Vec<bool>> {
+        if block.txs.is_empty() {
+            return Some(Vec::new());
+        }
+        let attempts = if self.had_results { RESULT_ATTEMPTS } else { 1 };
+        for attempt in 0..attempts {
+            if attempt > 0 {
+                self.nodes.rotate_left(1);
+                sleep(POLL_INTERVAL.duration()).await;
+            }
+            match self.nodes.first()?.tx_results(height, block).await {
+                Ok(results) if results.len() == block.txs.len() => {
+                    self.had_results = true;
+                    return Some(results);
+                }
+                Ok(_)
+                | Err(RpcError::Refused {
+                    code: METHOD_NOT_FOUND, ..
+                }) => break,
+                Err(error) => tracing::debug!("cannot read the results of block {height}: {error}"),
+            }
+        }
+        self.had_results = false;
+        None
     }
 
     async fn read_block(&mut self, height: u64) -> Option<BlockTxs> {
@@ -175,5 +271,21 @@ impl BlockReader {
             self.nodes.rotate_left(1);
             sleep(POLL_INTERVAL.duration()).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_jump_in_height_takes_one_entry() {
+        let (sender, mut heights) = mpsc::unbounded_channel();
+        let mut queue = HeightQueue { last: 4, sender };
+        for height in [4, 100_000, 5, 100_000] {
+            queue.extend_to(height);
+        }
+        assert_eq!(heights.try_recv().unwrap().0, 5..=100_000);
+        assert!(heights.is_empty());
     }
 }

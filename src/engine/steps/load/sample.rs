@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::Queries;
 use trialnet_judge::Judge;
+use trialnet_model::load::{FINALITY_BLOCKS, SAMPLE_RATE};
 use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
 use trialnet_model::{Load, Ms, NodeName, Plan};
@@ -19,15 +20,10 @@ use crate::network::Network;
 use crate::probe::poll_until;
 use crate::steps::txs::{LOOKUP_TIMEOUT, POLL_INTERVAL};
 
-/// The limits on the load transactions that are polled until they are committed: how many are added per second, and how
-/// many are polled at once. Polling for every transaction would cost more than sending it.
-const TRACKED: (f64, u16) = (2.0, 256);
+/// How many of a load's transactions are polled at once.
+const MAX_TRACKED: u16 = 256;
 /// How long to poll for the commit of a load's transaction. Until the load's first commit, there is no time limit.
 const TRACK_TIMEOUT: Ms = Ms::secs(60);
-
-/// The number of block times that are added to [`TRACK_TIMEOUT`] if blocks are finalized later. Ethereum's mainnet
-/// takes up to 96.
-const FINALITY_BLOCKS: u64 = 128;
 
 /// How many tracked transactions must fail in a row for a load that has had commits to count as failing.
 const FAILURES_IN_A_ROW: u32 = 3;
@@ -47,6 +43,8 @@ pub(crate) struct LoadTracker {
     slots: Arc<Semaphore>,
     /// Cancelled when polling first finds one of the load's transactions committed.
     first_commit: CancellationToken,
+    /// Cancelled when a block first lists one of the load's transactions, or no block will.
+    first_inclusion: CancellationToken,
     /// The number of tracked transactions that have failed in a block since the last one that succeeded.
     failures: Arc<AtomicU32>,
     /// The commits to look up again at the end of the run; `None` unless a fault discards writes.
@@ -54,18 +52,19 @@ pub(crate) struct LoadTracker {
 }
 
 impl LoadTracker {
-    pub(super) fn new(plan: &Plan, load: &Load) -> Self {
+    pub(super) fn new(plan: &Plan, load: &Load, first_inclusion: CancellationToken) -> Self {
         let discards_writes = plan.every_fault().any(|fault| fault.impact().discards_writes);
         let tracked_rate = if discards_writes {
             TRACKED_FOR_DURABILITY
         } else {
-            TRACKED.0
+            SAMPLE_RATE
         };
         Self {
             load: Arc::new(load.clone()),
             sampler: Arc::new(Sampler::new(load.rate, tracked_rate, load.nodes.len()).into()),
-            slots: Arc::new(Semaphore::new(TRACKED.1.into())),
+            slots: Arc::new(Semaphore::new(MAX_TRACKED.into())),
             first_commit: CancellationToken::new(),
+            first_inclusion,
             failures: Arc::default(),
             commits: discards_writes.then(Arc::default),
         }
@@ -97,6 +96,7 @@ impl Network {
         let timeout = TRACK_TIMEOUT + Ms(blocks * self.plan.network.block_time.0);
         // The highest block that is known not to include the transaction.
         let mut excluded = self.quorum_height().await;
+        let mut has_result = false;
         // A load may be sent into a halt of any length.
         while begun.elapsed() < timeout.duration() || counted && !tracker.first_commit.is_cancelled() {
             let response = self.rpc[node].tx(hash).await;
@@ -104,6 +104,16 @@ impl Network {
             if response.is_ok() && !counted {
                 counted = true;
                 self.engine.record(Record::Followed { id: id.clone() });
+            }
+            if let Ok(Some(tx)) = &response
+                && !has_result
+            {
+                has_result = true;
+                self.engine.record(Record::LoadTxResult {
+                    id: id.clone(),
+                    height: tx.height,
+                    succeeded: tx.code == 0,
+                });
             }
             if let Ok(Some(tx)) = response
                 && self.is_final(&tx)
@@ -182,13 +192,14 @@ impl Network {
         self.engine.wait_within(TRACK_TIMEOUT, above).await
     }
 
-    /// Waits up to `timeout` until each load has seen one of its transactions committed, or has stopped polling.
+    /// Waits up to `timeout` until each load has seen one of its transactions committed, or has stopped looking.
     pub(crate) async fn wait_for_loads(&self, timeout: Ms) {
         let loads = lock(&self.loads).clone();
         let known = async {
             for tracker in loads {
-                let none_tracked = tracker.slots.acquire_many(TRACKED.1.into());
-                drop(tracker.first_commit.run_until_cancelled(none_tracked).await);
+                let none_tracked = tracker.slots.acquire_many(MAX_TRACKED.into());
+                let finished = join(none_tracked, tracker.first_inclusion.cancelled());
+                drop(tracker.first_commit.run_until_cancelled(finished).await);
             }
         };
         let _known = tokio::time::timeout(timeout.duration(), known).await;
@@ -234,7 +245,7 @@ mod tests {
             (12, 3),
             (100, 1),
         ] {
-            let mut sampler = Sampler::new(rate.into(), TRACKED.0, nodes);
+            let mut sampler = Sampler::new(rate.into(), SAMPLE_RATE, nodes);
             let mut tracked = vec![0; nodes];
             for node in (0..nodes).cycle().take(rate as usize * 10) {
                 tracked[node] += usize::from(sampler.select(node));

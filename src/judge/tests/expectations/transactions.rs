@@ -121,6 +121,12 @@ fn a_load_of_which_nothing_was_accepted_is_a_failure() {
             });
         }
         sim.ended(load);
+        if accepted > 0 {
+            sim.push(Record::Committed {
+                id: "l".to_owned(),
+                after: Ms(5),
+            });
+        }
         let report = sim.finish();
         let observed = format!("sent 61, accepted {accepted}, rejected {}", 61 - accepted);
         assert_eq!(report.steps[load].observed, observed);
@@ -272,6 +278,10 @@ fn a_load_that_was_not_sent_is_no_evidence() {
             },
         });
         sim.ended(load);
+        sim.push(Record::Committed {
+            id: "l".to_owned(),
+            after: Ms(5),
+        });
         if killed {
             sim.restart("k", 0);
             sim.run(3000);
