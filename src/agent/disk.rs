@@ -22,7 +22,7 @@ use nix::sys::statfs::{FUSE_SUPER_MAGIC, statfs};
 use nix::unistd::{getgid, getuid};
 use trialnet_model::Ms;
 use trialnet_model::disk::CacheFlush;
-use trialnet_model::disk::{DiskError, DiskFault, DiskOperation, combined_effect};
+use trialnet_model::disk::{DiskActivity, DiskError, DiskFault, DiskOperation};
 use trialnet_model::sync::lock;
 
 use self::filesystem::Passthrough;
@@ -40,12 +40,27 @@ pub(crate) struct Disk {
     /// The active faults, and when their lease expires.
     faults: Mutex<Option<(Vec<DiskFault>, Instant)>>,
     journal: Mutex<Journal>,
+    activity: Mutex<DiskActivity>,
+}
+
+/// The origin of a file operation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Node,
+    Probe,
 }
 
 impl Disk {
     /// Replaces the faults. They end after `lease`, unless they are set again.
     pub(crate) fn set_faults(&self, faults: Vec<DiskFault>, lease: Ms) {
-        *lock(&self.faults) = Some((faults, Instant::now() + lease.duration()));
+        let mut active = lock(&self.faults);
+        lock(&self.activity).affected_by.retain(|fault| faults.contains(fault));
+        *active = Some((faults, Instant::now() + lease.duration()));
+    }
+
+    /// Returns how the node has used the disk.
+    pub(crate) fn activity(&self) -> DiskActivity {
+        lock(&self.activity).clone()
     }
 
     /// Keeps or discards all unsynced writes.
@@ -58,17 +73,33 @@ impl Disk {
         Ok(())
     }
 
-    /// Waits and fails as the active faults require for one operation.
-    fn inject(&self, operation: DiskOperation) -> io::Result<()> {
-        let (latency, errors) = match &*lock(&self.faults) {
-            Some((faults, until)) if Instant::now() < *until => combined_effect(faults, operation),
-            _ => return Ok(()),
+    /// Draws the faults that delay or fail one operation, and notes them if the operation is the node's.
+    fn draw_faults(&self, operation: DiskOperation, origin: Origin) -> Vec<DiskFault> {
+        let active = lock(&self.faults);
+        let mut drawn = match &*active {
+            Some((faults, until)) if Instant::now() < *until => faults.clone(),
+            _ => Vec::new(),
         };
-        std::thread::sleep(latency.duration());
-        match errors
-            .into_iter()
-            .find(|(_, percent)| rand::random_range(0..100) < *percent)
-        {
+        drawn.retain(|fault| fault.operations.contains(&operation));
+        drawn.retain(|fault| {
+            fault
+                .error
+                .is_none_or(|(_, percent)| rand::random_range(0..100) < percent)
+        });
+        if origin == Origin::Node {
+            let mut activity = lock(&self.activity);
+            activity.has_written |= operation == DiskOperation::Write;
+            activity.affected_by.retain(|fault| !drawn.contains(fault));
+            activity.affected_by.extend_from_slice(&drawn);
+        }
+        drawn
+    }
+
+    /// Waits and fails as the active faults require for one operation.
+    fn inject(&self, operation: DiskOperation, origin: Origin) -> io::Result<()> {
+        let faults = self.draw_faults(operation, origin);
+        std::thread::sleep(faults.iter().map(|fault| fault.latency.duration()).sum());
+        match faults.iter().find_map(|fault| fault.error) {
             Some((DiskError::Io, _)) => Err(nix::Error::EIO.into()),
             Some((DiskError::NoSpace, _)) => Err(nix::Error::ENOSPC.into()),
             None => Ok(()),
@@ -163,11 +194,35 @@ mod tests {
         };
         disk.set_faults(vec![fault.clone()], Ms::secs(3600));
         assert_eq!(
-            disk.inject(DiskOperation::Write).unwrap_err().kind(),
+            disk.inject(DiskOperation::Write, Origin::Node).unwrap_err().kind(),
             io::ErrorKind::StorageFull
         );
-        disk.inject(DiskOperation::Sync).unwrap();
+        disk.inject(DiskOperation::Sync, Origin::Node).unwrap();
         disk.set_faults(vec![fault], Ms(0));
-        disk.inject(DiskOperation::Write).unwrap();
+        disk.inject(DiskOperation::Write, Origin::Node).unwrap();
+    }
+
+    #[test]
+    fn only_the_operations_of_the_node_count_as_activity() {
+        let disk = Disk::default();
+        let faults = vec![DiskFault {
+            operations: vec![DiskOperation::Write],
+            latency: Ms(0),
+            error: Some((DiskError::Io, 100)),
+        }];
+        let lease = Ms::secs(3600);
+        disk.set_faults(faults.clone(), lease);
+        disk.inject(DiskOperation::Write, Origin::Probe).unwrap_err();
+        disk.inject(DiskOperation::Read, Origin::Node).unwrap();
+        assert_eq!(disk.activity(), DiskActivity::default());
+
+        disk.inject(DiskOperation::Write, Origin::Node).unwrap_err();
+        disk.set_faults(faults.clone(), lease);
+        assert_eq!(disk.activity().affected_by, faults, "a renewal keeps the activity");
+
+        disk.set_faults(Vec::new(), lease);
+        disk.set_faults(faults, lease);
+        assert_eq!(disk.activity().affected_by, [], "a repeated fault starts anew");
+        assert!(disk.activity().has_written);
     }
 }

@@ -16,7 +16,7 @@ use trialnet_chain::endpoint::{Dialer, Endpoint};
 use trialnet_model::clock::ClockSkew;
 use trialnet_model::command::{Exec, ExecOutput};
 use trialnet_model::disk::CacheFlush;
-use trialnet_model::disk::{DiskFault, DiskOperation, DiskSample};
+use trialnet_model::disk::{DiskActivity, DiskFault, DiskOperation, DiskSample};
 use trialnet_model::dns::{DnsFault, DnsResult};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{
@@ -366,6 +366,9 @@ pub trait Disks: Send + Sync {
 
     /// Keeps or discards the writes that a node has not synced.
     async fn flush_cache(&self, node: &str, flush: CacheFlush) -> Result<(), InfraError>;
+
+    /// Returns how the node's own processes have used the volume.
+    async fn disk_activity(&self, node: &str) -> Result<DiskActivity, InfraError>;
 
     /// Repeats an operation on a test file in the volume, through the same mount as the node.
     async fn probe_disk(&self, node: &str, operation: DiskOperation) -> Result<DiskSample, InfraError>;

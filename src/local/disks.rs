@@ -10,7 +10,7 @@ use trialnet_agent::supervise::protocol::NodeDef;
 use trialnet_agent::wire::Helper;
 use trialnet_engine::backend::{Disks, async_trait, unsupported};
 use trialnet_model::disk::CacheFlush;
-use trialnet_model::disk::{DiskFault, DiskOperation, DiskSample};
+use trialnet_model::disk::{DiskActivity, DiskFault, DiskOperation, DiskSample};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::sync::lock;
 
@@ -107,6 +107,11 @@ impl Disks for Local {
             .helper
             .request(DiskRequest::FlushCache(flush), SLOW_REQUEST_TIMEOUT)
             .await
+    }
+
+    async fn disk_activity(&self, node: &str) -> Result<DiskActivity, InfraError> {
+        let server = self.disk_server(node)?;
+        server.helper.request(DiskRequest::ReadActivity, REQUEST_TIMEOUT).await
     }
 
     async fn probe_disk(&self, node: &str, operation: DiskOperation) -> Result<DiskSample, InfraError> {

@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::Ms;
 
+/// The start of the name of every file that a probe creates in a node's home.
+pub const PROBE_FILE_PREFIX: &str = ".trialnet-";
+
 /// The file in a node's home that a probe writes and syncs before a power loss. It must keep its content.
 pub const SYNCED_MARKER: &str = ".trialnet-marker-synced";
 
@@ -69,4 +72,13 @@ pub struct DiskSample {
     pub error: String,
     /// The duration of the fastest operation.
     pub fastest: Ms,
+}
+
+/// A node's own use of its disk, without the operations of trialnet's probes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskActivity {
+    /// Whether the node has ever written to a file.
+    pub has_written: bool,
+    /// The active faults that have delayed or failed an operation of the node.
+    pub affected_by: Vec<DiskFault>,
 }

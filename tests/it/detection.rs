@@ -308,6 +308,28 @@ fn disk_and_clock_faults_without_effect_are_detected() {
 }
 
 #[test]
+#[ignore = "starts node processes, and needs FUSE"]
+fn a_disk_fault_that_misses_the_io_of_the_node_is_detected() {
+    let network = CUT.split("[[steps]]").next().unwrap();
+    let steps = r#"
+        [[steps]]
+        pause = { nodes = ["validator-3"] }
+        [[steps]]
+        disk_errors = { nodes = ["validator-3"], for = "1s" }
+        [[steps]]
+        wait = "2s"
+    "#;
+    let result = run(&format!("{network}{steps}"), "");
+    result.assert_finding(
+        96,
+        INFRASTRUCTURE,
+        NO_EFFECT,
+        Some("validator-3"),
+        "affected no file operation",
+    );
+}
+
+#[test]
 #[ignore = "starts node processes"]
 fn a_rate_limit_without_effect_is_detected() {
     let result = run(BANDWIDTH, "cut-nothing");

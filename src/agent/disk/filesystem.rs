@@ -25,10 +25,10 @@ use fuser::{
 use nix::libc;
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags};
 use nix::sys::time::TimeSpec;
-use trialnet_model::disk::DiskOperation;
+use trialnet_model::disk::{DiskOperation, PROBE_FILE_PREFIX};
 use trialnet_model::sync::lock;
 
-use super::Disk;
+use super::{Disk, Origin};
 
 /// How long the kernel may cache names and attributes. Other processes change the directory below the mount.
 const TTL: Duration = Duration::ZERO;
@@ -50,7 +50,7 @@ pub(super) struct Passthrough {
     exempt: Option<u32>,
     /// A descriptor of each file that the kernel knows, and how many lookups the kernel has yet to forget.
     inodes: Mutex<HashMap<INodeNo, (File, u64)>>,
-    files: Mutex<HashMap<FileHandle, Arc<File>>>,
+    files: Mutex<HashMap<FileHandle, (Arc<File>, Origin)>>,
     /// The entries of each open directory, as of its first read, so that removing one does not shift the others.
     listings: Mutex<HashMap<FileHandle, Listing>>,
     next_handle: AtomicU64,
@@ -103,17 +103,19 @@ impl Passthrough {
     }
 
     fn keep_open(&self, file: File) -> FileHandle {
+        let origin = find_origin(&file);
         let handle = self.new_handle();
-        lock(&self.files).insert(handle, file.into());
+        lock(&self.files).insert(handle, (file.into(), origin));
         handle
     }
 
     /// Injects the faults of an operation, and returns the file on which to perform it.
     fn begin(&self, request: &Request, operation: DiskOperation, handle: FileHandle) -> io::Result<Arc<File>> {
+        let (file, origin) = lock(&self.files).get(&handle).cloned().ok_or(nix::Error::EBADF)?;
         if self.exempt != Some(request.pid()) {
-            self.disk.inject(operation)?;
+            self.disk.inject(operation, origin)?;
         }
-        Ok(lock(&self.files).get(&handle).cloned().ok_or(nix::Error::EBADF)?)
+        Ok(file)
     }
 
     fn list(&self, inode: INodeNo) -> io::Result<Listing> {
@@ -124,6 +126,15 @@ impl Passthrough {
             listing.push((INodeNo(entry.ino()), kind, entry.file_name()));
         }
         Ok(listing)
+    }
+}
+
+/// Returns the origin of the operations on a file. Its name decides, because a write from the page cache has no PID.
+fn find_origin(file: &File) -> Origin {
+    let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).unwrap_or_default();
+    match path.file_name().and_then(OsStr::to_str) {
+        Some(name) if name.starts_with(PROBE_FILE_PREFIX) => Origin::Probe,
+        _ => Origin::Node,
     }
 }
 

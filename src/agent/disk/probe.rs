@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use trialnet_model::Ms;
-use trialnet_model::disk::{DiskOperation, DiskSample, SYNCED_MARKER, UNSYNCED_MARKER};
+use trialnet_model::disk::{DiskOperation, DiskSample, PROBE_FILE_PREFIX, SYNCED_MARKER, UNSYNCED_MARKER};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 
 /// A measurement ends after this many operations, or with the first that finishes after this time.
@@ -20,7 +20,7 @@ const MAX_TIME: Duration = Duration::from_millis(200);
 /// `infra/prober` if the file cannot be created.
 pub async fn measure(directory: PathBuf, operation: DiskOperation) -> Result<DiskSample, InfraError> {
     run_blocking(move || {
-        let named = tempfile::NamedTempFile::with_prefix_in(".trialnet-probe-", directory)?;
+        let named = tempfile::NamedTempFile::with_prefix_in(format!("{PROBE_FILE_PREFIX}probe-"), directory)?;
         // `O_DIRECT` keeps reads out of the page cache.
         let file = File::options()
             .read(true)

@@ -17,7 +17,7 @@ use trialnet_model::disk::DiskFault;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 
 use super::{Disk, Mount, open_device};
-use crate::wire::Connection;
+use crate::wire::{Connection, encode};
 
 /// The subcommand that starts a disk server.
 pub const SUBCOMMAND: &str = "serve-disk";
@@ -36,6 +36,8 @@ pub enum DiskRequest {
     SetFaults(Vec<DiskFault>, Ms),
     /// Keeps or discards all unsynced writes.
     FlushCache(CacheFlush),
+    /// Returns the [`DiskActivity`](trialnet_model::disk::DiskActivity) of the node.
+    ReadActivity,
 }
 
 /// Runs a disk server until its standard input closes.
@@ -80,11 +82,13 @@ async fn serve(disk: Result<Arc<Disk>, InfraError>) -> io::Result<()> {
             match request {
                 DiskRequest::SetFaults(faults, lease) => {
                     disk.set_faults(faults, lease);
-                    Ok(())
+                    encode(())
                 }
                 DiskRequest::FlushCache(flush) => disk
                     .flush_cache(flush)
-                    .context(InfraCode::Home, "cannot flush unsynced writes"),
+                    .context(InfraCode::Home, "cannot flush unsynced writes")
+                    .and_then(encode),
+                DiskRequest::ReadActivity => encode(disk.activity()),
             }
         }));
     }

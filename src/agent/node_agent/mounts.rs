@@ -11,7 +11,6 @@ use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 use trialnet_model::Ms;
-use trialnet_model::disk::CacheFlush;
 use trialnet_model::sync::lock;
 
 use super::pods;
@@ -66,10 +65,10 @@ impl Disks {
         Ok(())
     }
 
-    pub(super) fn flush_cache(&self, pod: &str, flush: CacheFlush) -> io::Result<()> {
+    /// Returns the disk of a pod.
+    pub(super) fn get(&self, pod: &str) -> io::Result<Arc<Disk>> {
         let disk = lock(&self.0).get(pod).and_then(Weak::upgrade);
-        disk.ok_or_else(|| io::Error::other("the pod has no FUSE mount"))?
-            .flush_cache(flush)
+        disk.ok_or_else(|| io::Error::other("the pod has no FUSE mount"))
     }
 }
 

@@ -90,6 +90,11 @@ pub enum AgentRequest {
         /// What happens to the writes.
         flush: CacheFlush,
     },
+    /// Returns the [`DiskActivity`](trialnet_model::disk::DiskActivity) of a pod.
+    ReadDiskActivity {
+        /// The UID of the pod.
+        pod: String,
+    },
     /// Remounts a volume read-only or read-write in a pod's containers; the change lasts until they exit.
     ///
     /// Returns a list of skipped pods, which holds the pod's UID if no container has this mount and is otherwise empty.
@@ -124,6 +129,7 @@ impl AgentRequest {
             | Self::ProbeConnections { pod, .. }
             | Self::Mount { pod, .. }
             | Self::Resolve { pod, .. }
+            | Self::ReadDiskActivity { pod }
             | Self::FlushCache { pod, .. } => (vec![pod], Vec::new()),
         }
     }

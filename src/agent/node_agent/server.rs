@@ -182,9 +182,13 @@ impl Agent {
             AgentRequest::FlushCache { pod, flush } => {
                 let agent = Arc::clone(self);
                 reply(
-                    blocking(move || agent.disks.flush_cache(&pod, flush)).await,
+                    blocking(move || agent.disks.get(&pod)?.flush_cache(flush)).await,
                     "cannot flush unsynced writes",
                 )
+            }
+            AgentRequest::ReadDiskActivity { pod } => {
+                let agent = Arc::clone(self);
+                reply(blocking(move || Ok(agent.disks.get(&pod)?.activity())).await, PROBE)
             }
             AgentRequest::Resolve { pod, name } => {
                 reply(blocking(move || super::dns::resolve(&pod, &name)).await, PROBE)

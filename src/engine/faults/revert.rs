@@ -10,7 +10,7 @@ use trialnet_model::evidence::{Evidence, describe_masking};
 use trialnet_model::process::Replacement;
 use trialnet_model::record::FaultState;
 use trialnet_model::spec::NodeSpec;
-use trialnet_model::{Ms, NodeName};
+use trialnet_model::{Disruption, Ms, NodeName};
 
 use super::apply::for_each;
 use super::checks::{Check, Checks, NodeCheck, Occasion};
@@ -20,7 +20,7 @@ use super::recheck::Change;
 use super::state::{ActiveFault, State};
 use super::{FaultController, FaultError, Outcome};
 use crate::backend::ProcessOp;
-use crate::probe::VERIFY_TIMEOUT;
+use crate::probe::{VERIFY_TIMEOUT, poll_probe};
 
 /// The timeout for reverting faults before teardown.
 pub(crate) const RELEASE_TIMEOUT: Ms = Ms::secs(5);
@@ -118,6 +118,7 @@ impl FaultController {
     async fn run_revert(self: &Arc<Self>, revert: Revert) -> Result<(), InfraError> {
         let (fault, misbehaving) = (revert.fault, revert.misbehaving);
         let _ticket = revert.ticket.wait().await;
+        self.verify_disks_affected(&fault, &revert.desired).await;
         let result = retry_revert(fault.id(), || async {
             self.restore(&fault, &fault.targets, &revert.desired).await?;
             self.clear_misbehavior(&misbehaving).await
@@ -134,6 +135,40 @@ impl FaultController {
             &misbehaving
         });
         result
+    }
+
+    /// Reports a disk fault that is about to end without having affected a target's own I/O. The probes at its
+    /// injection cannot show this, because a node may use its disk rarely.
+    async fn verify_disks_affected(&self, fault: &ActiveFault, desired: &DesiredState) {
+        if !fault.verified || fault.masked {
+            return;
+        }
+        let nodes = desired.select(&fault.remaining_targets(), DesiredNode::has_containers);
+        for disruption in fault.fault.disruptions() {
+            let Disruption::DiskIo(disk) = disruption else { continue };
+            let probes = nodes.iter().map(|node| async move {
+                let check = || self.prober.check_disk_affected(node, disk);
+                match check().await {
+                    // A heal can wait for the node's next operation, but a fault with a duration must end on time.
+                    Err(failure) if fault.expires.is_none() || failure.state().is_none() => {
+                        poll_probe(VERIFY_TIMEOUT, check).await
+                    }
+                    result => result,
+                }
+            });
+            for (node, result) in nodes.iter().zip(join_all(probes).await) {
+                match result {
+                    Ok(()) => {}
+                    Err(failure) if failure.state().is_some() => {
+                        self.record_mismatch(fault.id(), std::slice::from_ref(node), &failure)
+                    }
+                    Err(failure) => {
+                        let message = format!("cannot verify the effect of the fault {:?} on {node}", fault.id());
+                        self.report(InfraError::new(InfraCode::FaultFailed, message).caused_by(failure));
+                    }
+                }
+            }
+        }
     }
 
     async fn verify_revert(

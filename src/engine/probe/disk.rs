@@ -33,6 +33,17 @@ impl Prober {
         Ok(all)
     }
 
+    /// Checks that the active `fault` has delayed or failed one of the node's own operations.
+    pub(crate) async fn check_disk_affected(&self, node: &str, fault: &DiskFault) -> Result<(), ProbeFailure> {
+        if self.ops.disks()?.disk_activity(node).await?.affected_by.contains(fault) {
+            return Ok(());
+        }
+        Err(ProbeFailure::certain(format!(
+            "the fault affected no file operation of {node}; check that the node keeps its data in its home, and uses \
+             it during the fault"
+        )))
+    }
+
     /// Checks that the operations of the reverted `fault` have only the delays and errors of the `others`.
     pub(crate) async fn check_disk_healed(&self, node: &str, fault: &DiskFault, others: &[DiskFault]) -> Probed {
         let mut all = Vec::new();
@@ -58,6 +69,7 @@ impl Prober {
     }
 
     /// Checks that a power loss has emptied the marker file that was not synced, and has spared the other.
+    /// The node must have written to the same disk. It need not lose anything, because it may sync every write.
     pub(crate) async fn check_markers(&self, node: &str) -> Probed {
         for (marker, must_survive) in [(SYNCED_MARKER, true), (UNSYNCED_MARKER, false)] {
             let size = self
@@ -73,6 +85,11 @@ impl Prober {
                     "the test file {marker} of {node} {state}"
                 )));
             }
+        }
+        if !self.ops.disks()?.disk_activity(node).await?.has_written {
+            return Err(ProbeFailure::certain(format!(
+                "{node} has written no file in its home, so the power loss could not affect its data"
+            )));
         }
         Ok(vec![Evidence::DiscardedWrites { node: node.to_owned() }])
     }

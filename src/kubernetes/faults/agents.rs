@@ -20,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::node_agent::protocol::{AgentRequest, DiskRule, Feature, PodRules, Rules};
 use trialnet_engine::backend::{Dns, async_trait};
 use trialnet_model::disk::CacheFlush;
-use trialnet_model::disk::DiskFault;
+use trialnet_model::disk::{DiskActivity, DiskFault};
 use trialnet_model::dns::{DnsFault, DnsResult};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::Record;
@@ -290,6 +290,12 @@ impl NodeAgents {
     pub(crate) async fn flush_cache(&self, node: &str, flush: CacheFlush) -> Result<(), InfraError> {
         let Target { host, pod, .. } = self.target(node, None)?;
         self.request(&host, &AgentRequest::FlushCache { pod, flush }).await
+    }
+
+    /// Returns how a node has used the file system of [`Self::set_disk`].
+    pub(crate) async fn disk_activity(&self, node: &str) -> Result<DiskActivity, InfraError> {
+        let Target { host, pod, .. } = self.target(node, None)?;
+        self.request(&host, &AgentRequest::ReadDiskActivity { pod }).await
     }
 
     /// Sends a request to the node agent on `host`, on a spare connection so that it does not delay rule updates.

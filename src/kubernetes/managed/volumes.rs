@@ -10,7 +10,7 @@ use trialnet_agent::supervise::protocol::SupervisorRequest;
 use trialnet_engine::backend::{Clocks, Disks, Mounts, Pods, Stressors, Volumes, async_trait, unsupported};
 use trialnet_model::clock::ClockSkew;
 use trialnet_model::disk::CacheFlush;
-use trialnet_model::disk::{DiskFault, DiskOperation, DiskSample};
+use trialnet_model::disk::{DiskActivity, DiskFault, DiskOperation, DiskSample};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::process::StressEvidence;
 use trialnet_model::sync::lock;
@@ -87,6 +87,10 @@ impl Disks for Network {
 
     async fn flush_cache(&self, node: &str, flush: CacheFlush) -> Result<(), InfraError> {
         self.disk_agents()?.flush_cache(node, flush).await
+    }
+
+    async fn disk_activity(&self, node: &str) -> Result<DiskActivity, InfraError> {
+        self.disk_agents()?.disk_activity(node).await
     }
 
     async fn probe_disk(&self, node: &str, operation: DiskOperation) -> Result<DiskSample, InfraError> {
