@@ -4,6 +4,7 @@
 mod archive;
 
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
@@ -58,15 +59,30 @@ fn wipe_data(directory: &Path, keep: &[PathBuf]) -> io::Result<()> {
         } else if keep.iter().any(|kept| kept.starts_with(&path)) {
             wipe_data(&path, keep)?;
         } else {
-            fs_err::remove_dir_all(path)?;
+            remove_tree(&path)?;
         }
     }
     Ok(())
 }
 
+/// Removes a file, a symbolic link or a directory tree, even if it has read-only directories.
+fn remove_tree(path: &Path) -> io::Result<()> {
+    let metadata = fs_err::symlink_metadata(path)?;
+    if !metadata.is_dir() {
+        return fs_err::remove_file(path);
+    }
+    if metadata.permissions().readonly() {
+        fs_err::set_permissions(path, std::fs::Permissions::from_mode(0o700))?;
+    }
+    for entry in fs_err::read_dir(path)? {
+        remove_tree(&entry?.path())?;
+    }
+    fs_err::remove_dir(path)
+}
+
 fn create_snapshot(volume: &Path, name: &str) -> io::Result<()> {
     let to = snapshot_dir(volume, name);
-    fs_err::remove_dir_all(&to).or_else(ignore_not_found)?;
+    remove_tree(&to).or_else(ignore_not_found)?;
     fs_err::create_dir_all(&to)?;
     data_entries(volume)?
         .iter()
@@ -74,14 +90,14 @@ fn create_snapshot(volume: &Path, name: &str) -> io::Result<()> {
 }
 
 fn restore_snapshot(volume: &Path, name: &str, signed: &[String]) -> io::Result<()> {
+    let volume = &fs_err::canonicalize(volume)?;
     let from = snapshot_dir(volume, name);
     // Fail before removing anything if the snapshot does not exist.
     let entries = data_entries(&from)?;
-    // The signing state stays in place, so that it also survives an interrupted restore.
+    // The signing state stays in place, so that it also survives an interrupted restore. It may be behind a link.
     let keep: Vec<PathBuf> = signed
         .iter()
-        .map(|path| volume.join(path))
-        .filter(|path| path.exists())
+        .filter_map(|path| volume.join(path).canonicalize().ok())
         .collect();
     wipe_data(volume, &keep)?;
     entries.iter().try_for_each(|entry| copy_all(entry, volume, &keep))
@@ -117,8 +133,8 @@ fn data_entries(volume: &Path) -> io::Result<Vec<fs_err::DirEntry>> {
     Ok(entries)
 }
 
-/// Copies a file or a directory tree into the directory `into`. Skips the destinations in `keep`, and special files
-/// such as sockets, which the node recreates.
+/// Copies a file, a symbolic link or a directory tree into the directory `into`, with its modes. Skips the destinations
+/// in `keep`, and special files such as sockets, which the node recreates.
 fn copy_all(entry: &fs_err::DirEntry, into: &Path, keep: &[PathBuf]) -> io::Result<()> {
     let (kind, to) = (entry.file_type()?, into.join(entry.file_name()));
     if keep.contains(&to) {
@@ -129,6 +145,13 @@ fn copy_all(entry: &fs_err::DirEntry, into: &Path, keep: &[PathBuf]) -> io::Resu
         for below in fs_err::read_dir(entry.path())? {
             copy_all(&below?, &to, keep)?;
         }
+        // Last, because the mode may forbid writing. A directory that was kept may belong to another user.
+        let permissions = entry.metadata()?.permissions();
+        if fs_err::metadata(&to)?.permissions() != permissions {
+            fs_err::set_permissions(&to, permissions)?;
+        }
+    } else if kind.is_symlink() {
+        fs_err::os::unix::fs::symlink(fs_err::read_link(entry.path())?, to)?;
     } else if kind.is_file() {
         fs_err::copy(entry.path(), to)?;
     }
@@ -237,5 +260,51 @@ mod tests {
             Some("1"),
             "restoring a missing snapshot removes nothing"
         );
+    }
+
+    #[test]
+    fn snapshots_and_archives_keep_links_and_modes() {
+        let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (volume, twin) = (first.path(), second.path());
+        let links = [("data/current", "v1"), ("data/dangling", "none"), ("data/loop", ".")];
+        let modes = [("data/v1/run", 0o775), ("data/v1", 0o500), ("data", 0o1770)];
+        write(volume, "data/v1/run", "").unwrap();
+        std::os::unix::fs::symlink(volume.join("data/v1"), volume.join("data/absolute")).unwrap();
+        for (link, target) in links {
+            std::os::unix::fs::symlink(target, volume.join(link)).unwrap();
+        }
+        for (path, mode) in modes {
+            fs_err::set_permissions(volume.join(path), std::fs::Permissions::from_mode(mode)).unwrap();
+        }
+
+        create_snapshot(volume, "one").unwrap();
+        restore_snapshot(volume, "one", &[]).unwrap();
+        archive::pack(volume, &["data".into()]).unwrap();
+        fs_err::rename(volume.join(SNAPSHOTS), twin.join(SNAPSHOTS)).unwrap();
+        archive::unpack(twin, &["data".into()]).unwrap();
+
+        for root in [volume, twin] {
+            for (link, target) in links {
+                assert_eq!(root.join(link).read_link().unwrap(), Path::new(target));
+            }
+            for (path, mode) in modes {
+                assert_eq!(root.join(path).metadata().unwrap().permissions().mode() & 0o7777, mode);
+            }
+            let resolve = |path| root.join(path).canonicalize().unwrap();
+            assert_eq!(resolve("data/absolute"), resolve("data/v1"));
+            remove_tree(root).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_signing_state_behind_a_link_is_not_restored() {
+        let dir = tempfile::tempdir().unwrap();
+        let volume = dir.path();
+        write(volume, "store/signed", "1").unwrap();
+        std::os::unix::fs::symlink("store", volume.join("data")).unwrap();
+        create_snapshot(volume, "one").unwrap();
+        write(volume, "data/signed", "2").unwrap();
+        restore_snapshot(volume, "one", &["data/signed".into()]).unwrap();
+        assert_eq!(read(volume, "data/signed").unwrap(), "2");
     }
 }

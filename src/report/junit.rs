@@ -29,7 +29,12 @@ const CLASS_CASES: [(&str, &[Class]); 5] = [
 pub(crate) fn xml(reports: &[&Report]) -> Result<String, SerializeError> {
     let mut document = Document::new("trialnet");
     document.add_test_suites(reports.iter().map(|report| suite(report)));
-    document.to_string()
+    Ok(document.to_string()?.replace(is_forbidden_in_xml, "\u{FFFD}"))
+}
+
+/// Returns whether XML 1.0 forbids a character, even in escaped form.
+fn is_forbidden_in_xml(character: char) -> bool {
+    !matches!(character, '\t' | '\n' | '\r' | ' '..='\u{FFFD}' | '\u{10000}'..)
 }
 
 fn suite(report: &Report) -> TestSuite {
@@ -161,6 +166,18 @@ mod tests {
                 "{}",
                 report.verdict
             );
+        }
+    }
+
+    #[test]
+    fn characters_that_xml_forbids_are_replaced() {
+        let forbidden = ['\0', '\u{B}', '\u{FFFE}', '\u{FFFF}'];
+        for mut report in sample::every_verdict() {
+            report.scenario.extend(forbidden);
+            for finding in &mut report.findings {
+                finding.observed.extend(forbidden);
+            }
+            assert!(!xml(&[&report]).unwrap().contains(forbidden));
         }
     }
 }

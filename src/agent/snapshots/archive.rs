@@ -1,14 +1,14 @@
 //! Carries files from one node's volume to another's, as a tar archive in Base64 parts.
 
 use std::io::{self, Read as _, Seek as _, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use trialnet_model::volume::SnapshotOp;
 
-use super::resolve_path;
-use crate::files::{ignore_not_found, remove_if_exists};
+use super::{remove_tree, resolve_path};
+use crate::files::ignore_not_found;
 
 /// The most bytes of the archive in one part.
 const PART_SIZE: u64 = 1 << 20;
@@ -22,7 +22,7 @@ pub(super) fn pack(volume: &Path, paths: &[String]) -> io::Result<()> {
     for path in paths {
         let from = resolve_path(volume, path)?;
         if from.try_exists()? {
-            append(&mut builder, &from, path.as_ref())?;
+            append(&mut builder, volume, path.as_ref())?;
         }
     }
     let mut archive = builder.into_inner()?;
@@ -38,8 +38,10 @@ pub(super) fn pack(volume: &Path, paths: &[String]) -> io::Result<()> {
     Ok(())
 }
 
-/// Adds the tree at `from` under `name`, without special files such as sockets, which tar cannot hold.
-fn append(builder: &mut tar::Builder<std::fs::File>, from: &Path, name: &Path) -> io::Result<()> {
+/// Adds the tree `name` of a volume, without special files such as sockets, which tar cannot hold. If `name` itself is
+/// a symbolic link, its target is added, because the other node needs its own copy of that data.
+fn append(builder: &mut tar::Builder<std::fs::File>, volume: &Path, name: &Path) -> io::Result<()> {
+    let from = &volume.join(name);
     let metadata = fs_err::metadata(from)?;
     if metadata.is_file() || metadata.is_dir() {
         builder.append_path_with_name(from, name)?;
@@ -47,10 +49,32 @@ fn append(builder: &mut tar::Builder<std::fs::File>, from: &Path, name: &Path) -
     if metadata.is_dir() {
         for entry in fs_err::read_dir(from)? {
             let entry = entry?;
-            append(builder, &entry.path(), &name.join(entry.file_name()))?;
+            let below = name.join(entry.file_name());
+            if entry.file_type()?.is_symlink() {
+                append_link(builder, volume, &below)?;
+            } else {
+                append(builder, volume, &below)?;
+            }
         }
     }
     Ok(())
+}
+
+/// Adds a symbolic link. An absolute link into the volume becomes relative, so that two nodes do not share its target.
+fn append_link(builder: &mut tar::Builder<std::fs::File>, volume: &Path, name: &Path) -> io::Result<()> {
+    let link = volume.join(name);
+    let mut target = fs_err::read_link(&link)?;
+    let real_volume = fs_err::canonicalize(volume)?;
+    if let Ok(inside) = target
+        .strip_prefix(volume)
+        .or_else(|_| target.strip_prefix(real_volume))
+    {
+        let to_root: PathBuf = name.components().skip(1).map(|_| "..").collect();
+        target = to_root.join(inside);
+    }
+    let mut header = tar::Header::new_gnu();
+    header.set_metadata(&fs_err::symlink_metadata(link)?);
+    builder.append_link(&mut header, name, target)
 }
 
 /// Replaces the files and directories at `paths` with those in the archive, and deletes the archive.
@@ -65,13 +89,12 @@ pub(super) fn unpack(volume: &Path, paths: &[String]) -> io::Result<()> {
         archive.write_all(&STANDARD.decode(part).map_err(io::Error::other)?)?;
     }
     for path in paths {
-        match resolve_path(volume, path)? {
-            old if old.is_dir() => fs_err::remove_dir_all(old)?,
-            old => remove_if_exists(&old)?,
-        }
+        remove_tree(&resolve_path(volume, path)?).or_else(ignore_not_found)?;
     }
     archive.rewind()?;
-    tar::Archive::new(archive).unpack(volume)?;
+    let mut archive = tar::Archive::new(archive);
+    archive.set_preserve_permissions(true);
+    archive.unpack(volume)?;
     fs_err::remove_dir_all(directory)
 }
 

@@ -7,6 +7,9 @@ use std::collections::BTreeMap;
 
 use crate::rpc::{MAX_HEADERS, Rpc};
 
+/// The most unfinalized blocks that are remembered. A deeper reorganization is reported with this depth.
+const MAX_DEPTH: u64 = 16_384;
+
 /// The branch that a node was last seen on, from its finalized block to its head.
 #[derive(Debug, Default)]
 pub(super) struct HeadBranch {
@@ -40,7 +43,8 @@ impl HeadBranch {
             self.fetched = headers.last()?.height;
             let reorg = replaced.map(|height| (height, self.hashes.split_off(&height).len() as u64));
             (self.hashes).extend(headers.into_iter().map(|header| (header.height, header.hash)));
-            self.hashes = self.hashes.split_off(&finalized.min(self.fetched));
+            let oldest = finalized.clamp(self.fetched.saturating_sub(MAX_DEPTH), self.fetched);
+            self.hashes = self.hashes.split_off(&oldest);
             return reorg;
         }
         None

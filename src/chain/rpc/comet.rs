@@ -8,7 +8,7 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use trialnet_model::record::Header;
 
-use super::json::{Number, Response, check_height, from_json, normalize_hex, request, truncate};
+use super::json::{Number, Response, check_count, check_height, from_json, normalize_hex, request, truncate};
 use super::{
     AppState, Committed, Connection, DoubleSign, Leader, MAX_BODY, Misbehavior, NodeClient, Peers, RpcError, Status,
     Validator, ValidatorSet,
@@ -23,6 +23,10 @@ const MAX_BLOCK: usize = 32 * 1024 * 1024;
 /// The number of validators requested per page of `/validators`.
 const PAGE: usize = 100;
 const MAX_PAGES: usize = 100;
+/// CometBFT's limit on the size of a validator set.
+const MAX_VALIDATORS: u64 = 10_000;
+/// The length in bytes above which an application hash, which may be any data, is replaced by its SHA-256.
+const MAX_APP_HASH: usize = 128;
 
 /// The `evidence_hash` of a block without evidence: the SHA-256 of no bytes.
 const NO_EVIDENCE: &str = "E3B0C44298FC1C149AFBF4C8996FB92427AE41E4649B934CA495991B7852B855";
@@ -145,6 +149,7 @@ impl NodeClient for CometClient {
         Box::pin(async move {
             let heights = [("minHeight", from.to_string()), ("maxHeight", to.to_string())];
             let result: BlockchainResult = self.get("blockchain", &heights).await?;
+            check_count("headers", super::MAX_HEADERS, result.block_metas.len())?;
             let mut headers = Vec::with_capacity(result.block_metas.len());
             for BlockMeta { block_id, header } in result.block_metas {
                 let height = header.height.0;
@@ -187,6 +192,7 @@ impl NodeClient for CometClient {
                     });
                 }
             }
+            check_count("double signs", MAX_VALIDATORS, found.len())?;
             Ok(found)
         })
     }
@@ -210,6 +216,7 @@ impl NodeClient for CometClient {
                 let mut query = vec![("page", page.to_string()), ("per_page", PAGE.to_string())];
                 query.extend(at.map(|height| ("height", height.to_string())));
                 let result: ValidatorsResult = self.get("validators", &query).await?;
+                check_count("validators", MAX_VALIDATORS, validators.len() + result.validators.len())?;
                 // Pin the height, so that later pages belong to the same set.
                 at = Some(result.block_height.0);
                 let last = result.validators.len() < PAGE;
@@ -326,7 +333,11 @@ fn bytes_as_hex(text: String) -> Result<String, RpcError> {
     if matches!(text.len(), 40 | 64) && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return normalize_hex(text);
     }
-    decode_base64(&text).map(hex::encode_upper)
+    let bytes = decode_base64(&text)?;
+    if bytes.len() > MAX_APP_HASH {
+        return Ok(hex::encode_upper(Sha256::digest(bytes)));
+    }
+    Ok(hex::encode_upper(bytes))
 }
 
 fn decode_base64(text: &str) -> Result<Vec<u8>, RpcError> {

@@ -186,6 +186,9 @@ impl Call<'_> {
                 let mut found = found.unwrap_or_default();
                 found.name = Some(import);
                 files.push(found);
+                if files.iter().map(prost::Message::encoded_len).sum::<usize>() > MAX_BODY {
+                    return Err(RpcError::too_large(MAX_BODY));
+                }
             }
             next += 1;
         }

@@ -46,6 +46,7 @@ pub(super) fn normalize_hex(mut text: String) -> Result<String, RpcError> {
 pub(super) fn truncate(mut text: String) -> String {
     if let Some((end, _)) = text.char_indices().nth(400) {
         text.truncate(end);
+        text.shrink_to_fit();
     }
     text
 }
@@ -133,6 +134,16 @@ pub(super) fn number(value: &Value) -> Result<u64, RpcError> {
     };
     let number = number.filter(|number| *number <= MAX_NUMBER);
     number.ok_or_else(|| RpcError::invalid_value(value, "a number"))
+}
+
+/// Fails if a response lists more than `limit` of the `items`, such as "headers".
+pub(super) fn check_count(items: &str, limit: u64, received: usize) -> Result<(), RpcError> {
+    if received as u64 <= limit {
+        return Ok(());
+    }
+    Err(RpcError::invalid_response(format!(
+        "expected at most {limit} {items}, but received {received}"
+    )))
 }
 
 /// Fails unless the `received` height is the `requested` one. `item` names the data in the error, such as "block".

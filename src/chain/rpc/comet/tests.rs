@@ -346,3 +346,15 @@ async fn the_results_of_a_block_show_failed_transactions() {
         Ok(vec![true, false, true])
     );
 }
+
+#[tokio::test]
+async fn little_is_kept_of_a_large_response() {
+    assert!(truncate("x".repeat(1 << 20)).capacity() < 1000);
+    assert_eq!(bytes_as_hex("A".repeat(1 << 20)).unwrap().len(), 64);
+
+    let id = json!({ "hash": "AB" });
+    let meta = json!({ "block_id": id, "header": { "height": 1, "time": "", "last_block_id": id } });
+    let response = json!({ "result": { "block_metas": vec![meta; 21] } }).to_string();
+    let rpc = rpc(serve(move |_| body(200, response.clone())).await, HANG_GUARD);
+    assert_eq!(cause(rpc.headers(1, 1).await), RpcFailure::InvalidResponse);
+}
