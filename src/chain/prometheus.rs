@@ -1,6 +1,14 @@
 //! Reads values from metrics in Prometheus's text format.
 
-use trialnet_model::reading::{MetricSelector, Reading};
+mod syntax;
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
+use serde_json::Value;
+use trialnet_model::reading::{MAX_SERIES, MetricSelector, Reading};
+
+use self::syntax::{Sample, parse_name, parse_sample};
 
 /// The name of the node's port that serves Prometheus metrics.
 pub const METRICS: &str = "metrics";
@@ -8,26 +16,69 @@ pub const METRICS: &str = "metrics";
 /// Returns the sum of the series in `page` that match the selector. If there is none, the reading lists similar ones.
 #[must_use]
 pub fn read_metric(page: &str, selector: &MetricSelector) -> Reading {
-    let wanted = selector.name.as_str();
-    let mut series = Vec::from_iter(page.lines().filter_map(parse_line));
-    let matching = series.iter().filter(|(name, labels, _)| {
-        // Quotes inside a value are escaped, so this text cannot be a part of another label's value.
-        let has = |(key, value), before| labels.contains(&format!("{before}{key}={value:?}"));
-        *name == wanted && (selector.labels.iter()).all(|label| "{, ".chars().any(|before| has(label, before)))
-    });
-    match matching.map(|(.., value)| *value).reduce(|sum, value| sum + value) {
-        Some(sum) if is_counter(page, wanted) => Reading::Counter(sum.to_string().into()),
-        Some(sum) => Reading::Value(sum.to_string().into()),
-        None if series.is_empty() => Reading::Missing(format!("no metrics in the response `{:.80}`", page.trim())),
-        None => {
-            // The most likely mistake is a missing or wrong namespace, followed by a typo.
-            let unprefixed = wanted.split_once('_').map_or(wanted, |(_, rest)| rest);
-            series.dedup_by(|next, kept| next.0 == kept.0 && next.0 != wanted);
-            series.sort_by_cached_key(|(name, ..)| (!name.contains(unprefixed), strsim::levenshtein(name, wanted)));
-            let similar = Vec::from_iter(series.iter().take(3).map(|(name, labels, _)| [*name, *labels].concat()));
-            Reading::Missing(format!("no such series (similar: {})", similar.join(", ")))
+    match select_samples(page, selector) {
+        Ok(samples) => Reading::Value(sum(&samples)),
+        Err(reason) => Reading::Missing(reason),
+    }
+}
+
+/// Like [`read_metric`], but also returns each series of a counter, from which its increase is computed.
+#[must_use]
+pub fn read_series(page: &str, selector: &MetricSelector) -> Reading {
+    if !is_counter(page, &selector.name) {
+        return read_metric(page, selector);
+    }
+    match select_samples(page, selector) {
+        Ok(samples) if samples.len() > MAX_SERIES => Reading::too_many_series(),
+        Ok(samples) => Reading::Counters {
+            sum: sum(&samples),
+            series: samples
+                .iter()
+                .map(|(id, value)| (*id, value.to_string().into()))
+                .collect(),
+        },
+        Err(reason) => Reading::Missing(reason),
+    }
+}
+
+fn sum(samples: &BTreeMap<u64, f64>) -> Value {
+    samples.values().sum::<f64>().to_string().into()
+}
+
+/// Returns the value of each matching series by a digest of its labels, or the reason why there is no value.
+fn select_samples(page: &str, selector: &MetricSelector) -> Result<BTreeMap<u64, f64>, String> {
+    let mut samples = BTreeMap::new();
+    for line in page.lines().filter(|line| parse_name(line) == Some(&selector.name)) {
+        // Skipping the line would give a wrong sum.
+        let Sample { labels, value, .. } = parse_sample(line).ok_or_else(|| format!("invalid sample `{line:.200}`"))?;
+        if selector
+            .labels
+            .iter()
+            .all(|(name, wanted)| labels.get(name.as_str()) == Some(wanted))
+        {
+            let id = BuildHasherDefault::<DefaultHasher>::default().hash_one(labels);
+            *samples.entry(id).or_default() += value;
         }
     }
+    if samples.is_empty() {
+        return Err(describe_missing(page, &selector.name));
+    }
+    Ok(samples)
+}
+
+/// Lists the samples in `page` whose names are most like `wanted`.
+fn describe_missing(page: &str, wanted: &str) -> String {
+    let mut lines = Vec::from_iter(page.lines().filter_map(|line| Some((parse_sample(line)?.name, line))));
+    if lines.is_empty() {
+        return format!("no metrics in the response `{:.80}`", page.trim());
+    }
+    // The most likely mistake is a missing or wrong namespace, followed by a typo.
+    let unprefixed = wanted.split_once('_').map_or(wanted, |(_, rest)| rest);
+    lines.dedup_by(|next, kept| next.0 == kept.0 && next.0 != wanted);
+    lines.sort_by_cached_key(|(name, _)| (!name.contains(unprefixed), strsim::levenshtein(name, wanted)));
+    let similar = lines.iter().take(3).filter_map(|(_, line)| parse_sample(line));
+    let similar = Vec::from_iter(similar.map(|sample| format!("{:.200}", sample.describe_series())));
+    format!("no such series (similar: {})", similar.join(", "))
 }
 
 /// Returns whether a metric only decreases when it is reset. Without a `TYPE` line for the name, its suffix decides.
@@ -35,14 +86,6 @@ fn is_counter(page: &str, name: &str) -> bool {
     let has_type = |kind: &str| page.contains(&format!("# TYPE {name} {kind}"));
     let suffix = name.rsplit('_').next().unwrap_or_default();
     has_type("counter") || !has_type("gauge") && ["total", "count", "sum", "bucket"].contains(&suffix)
-}
-
-/// Splits a line into the name, the labels with their braces, and the value. `None` for a comment or an invalid line.
-fn parse_line(line: &str) -> Option<(&str, &str, f64)> {
-    let line = Some(line.trim()).filter(|line| !line.starts_with('#'))?;
-    let (name, rest) = line.split_at(line.find(['{', ' ', '\t'])?);
-    let (labels, rest) = rest.split_at(rest.rfind('}').map_or(0, |end| end + 1));
-    Some((name, labels.trim(), rest.split_whitespace().next()?.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -69,7 +112,7 @@ app_open_count 0
             labels: labels.collect(),
             endpoint: (METRICS.into(), "/metrics".into()),
         };
-        read_metric(page, &selector)
+        read_series(page, &selector)
     }
 
     #[test]
@@ -83,8 +126,11 @@ app_open_count 0
     #[test]
     fn the_type_of_a_metric_takes_precedence_over_its_suffix() {
         let sent = read(PAGE, "app_sent", &[("text", "a \"b\" } c,\n")]);
-        assert_eq!(sent, Reading::Counter("12".into()));
-        assert_eq!(read(PAGE, "app_wait_seconds_count", &[]), Reading::Counter("3".into()));
+        assert!(matches!(sent, Reading::Counters { sum, .. } if sum == "12"));
+        assert!(matches!(
+            read(PAGE, "app_wait_seconds_count", &[]),
+            Reading::Counters { .. }
+        ));
         assert_eq!(read(PAGE, "app_open_count", &[]), Reading::Value("0".into()));
     }
 
@@ -94,12 +140,27 @@ app_open_count 0
             Reading::Missing(reason) => reason,
             other => panic!("{other:?}"),
         };
-        let similar = r#"no such series (similar: app_peers{chain="a",kind="in"}, app_peers_max{}, "#;
+        let similar = r#"no such series (similar: app_peers{chain="a",kind="in"}, app_peers_max, "#;
         assert!(missing(PAGE, "tendermint_peers", &[]).starts_with(similar));
         assert!(
-            missing(PAGE, "app_peers", &[("kind", "up")]).contains(r#"kind="in"}, app_peers{chain="a",kind="out",}"#)
+            missing(PAGE, "app_peers", &[("kind", "up")]).contains(r#"kind="in"}, app_peers{chain="a",kind="out"}"#)
         );
         let page = missing("404 page not found\n", "app_peers", &[]);
         assert_eq!(page, "no metrics in the response `404 page not found`");
+    }
+
+    #[test]
+    fn an_exemplar_is_neither_the_value_nor_a_label() {
+        for line in [r#"a{b="}"} 17 # {id="4"} 1.0"#, r#"a 17 1.5 # {id="4"} 1 2"#] {
+            assert_eq!(read(line, "a", &[]), Reading::Value("17".into()));
+            assert_eq!(read(line, "a", &[("id", "4")]).value(), None);
+        }
+    }
+
+    #[test]
+    fn an_invalid_sample_spoils_only_its_own_metric() {
+        let page = "a 1\na{b=\"c} 2\nab 3\n";
+        assert_eq!(read(page, "a", &[]).value(), None);
+        assert_eq!(read(page, "ab", &[]), Reading::Value("3".into()));
     }
 }

@@ -12,6 +12,9 @@ use crate::query::Query;
 use crate::record::RpcFailure;
 use crate::{Action, Condition, Plan};
 
+/// The most series of one node over which an increase is computed.
+pub const MAX_SERIES: usize = 10_000;
+
 /// Where an expectation reads a node's value.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -56,8 +59,15 @@ pub struct Predicate {
 pub enum Reading {
     /// The value. That of a metric is a number in a string, because JSON has no infinity.
     Value(Value),
-    /// The value of a Prometheus counter, which decreases only if it was reset.
+    /// The value of a Prometheus counter without its series, as older recordings have it.
     Counter(Value),
+    /// The series of a Prometheus counter, each of which decreases only if it was reset.
+    Counters {
+        /// The sum of the series.
+        sum: Value,
+        /// For each series, a digest of its labels and its value.
+        series: Vec<(u64, Value)>,
+    },
     /// The node responded without the value. Describes what it sent instead.
     Missing(String),
     /// The node did not respond, or the response exceeds a limit of trialnet. Holds the kind of failure and a message.
@@ -151,13 +161,67 @@ impl fmt::Display for ValueSource {
 }
 
 impl Reading {
+    /// Returns the reading for a counter with more than [`MAX_SERIES`] series.
+    #[must_use]
+    pub fn too_many_series() -> Self {
+        let detail = format!("the metric has more than {MAX_SERIES} series; select fewer with `labels`");
+        Self::Failed(RpcFailure::InvalidResponse, detail)
+    }
+
     /// Returns the value, if the node reported one.
     #[must_use]
     pub const fn value(&self) -> Option<&Value> {
         match self {
-            Self::Value(value) | Self::Counter(value) => Some(value),
+            Self::Value(value) | Self::Counter(value) | Self::Counters { sum: value, .. } => Some(value),
             Self::Missing(_) | Self::Failed(..) => None,
         }
+    }
+}
+
+/// Computes the increase of one node's metric since its first reading.
+///
+/// Each series of a counter has its own resets. A series that appears later counts from zero, and one that disappears
+/// keeps its increase. The increase of a gauge is the difference of its sums.
+#[derive(Clone, Debug, Default)]
+pub struct Increase {
+    series: BTreeMap<u64, Levels>,
+}
+
+/// The latest value of a series, and the value from which its increase counts.
+#[derive(Clone, Copy, Debug)]
+struct Levels {
+    latest: f64,
+    baseline: f64,
+}
+
+impl Increase {
+    /// Takes the next reading, and returns the increase as a [`Reading::Value`]. A reading without a number is returned
+    /// unchanged. Returns [`Reading::too_many_series`] once the readings have had more than [`MAX_SERIES`] series.
+    pub fn advance(&mut self, reading: &Reading) -> Reading {
+        let parse = |id: u64, value| parse_number(value).map(|(number, _)| (id, number));
+        let samples: Option<Vec<_>> = match reading {
+            Reading::Counters { series, .. } => series.iter().map(|(id, value)| parse(*id, value)).collect(),
+            _ => reading.value().and_then(|sum| Some(vec![parse(0, sum)?])),
+        };
+        let Some(samples) = samples else { return reading.clone() };
+        if self.series.len() > MAX_SERIES {
+            return Reading::too_many_series();
+        }
+        let is_first = self.series.is_empty();
+        let is_counter = !matches!(reading, Reading::Value(_));
+        for (id, value) in samples {
+            let levels = self.series.entry(id).or_insert(Levels {
+                latest: value,
+                baseline: if is_first { value } else { 0.0 },
+            });
+            if is_counter && value < levels.latest {
+                // The series has restarted from zero.
+                levels.baseline -= levels.latest;
+            }
+            levels.latest = value;
+        }
+        let increase: f64 = self.series.values().map(|levels| levels.latest - levels.baseline).sum();
+        Reading::Value(increase.to_string().into())
     }
 }
 
@@ -222,5 +286,25 @@ mod tests {
         assert_eq!(test(json!({ "matches": r"^\[\]$" }), &json!([1])), Some(false));
         let error = compile_regex("a(").unwrap_err();
         assert_eq!(error, "invalid regular expression `a(`: unclosed group");
+    }
+
+    #[test]
+    fn an_increase_is_computed_per_series() {
+        let mut increase = Increase::default();
+        for (series, expected, change) in [
+            (&[(1, 5000), (2, 10)][..], "0", "the first reading"),
+            (&[(1, 5000)], "0", "a series disappears"),
+            (&[(1, 5000), (2, 11)], "1", "it returns"),
+            (&[(1, 5100), (2, 3)], "104", "a reset that the sum hides"),
+            (&[(3, 6)], "110", "a new series"),
+        ] {
+            let reading = Reading::Counters {
+                sum: series.iter().map(|(_, value)| value).sum::<u64>().into(),
+                series: series.iter().map(|(id, value)| (*id, json!(value))).collect(),
+            };
+            assert_eq!(increase.advance(&reading), Reading::Value(expected.into()), "{change}");
+            let missing = Reading::Missing(String::new());
+            assert_eq!(increase.advance(&missing), missing);
+        }
     }
 }

@@ -201,11 +201,13 @@ fn rollout_failure(expected: String, failure: &ProbeFailure) -> StepFailure {
 /// so that a misspelled pointer cannot pass.
 fn test_field(object: Option<&Value>, pointer: &str, predicate: &Predicate, window: Window) -> Result<(), String> {
     match select_value(object.ok_or("the object does not exist")?, pointer) {
-        Reading::Value(value) | Reading::Counter(value) => match predicate.test(&value) {
-            Some(holds) if holds != (window == Window::Never) => Ok(()),
-            Some(_) => Err(format!("{:.300}", value.to_string())),
-            None => Err(format!("{:.300}, which is not a number", value.to_string())),
-        },
+        Reading::Value(value) | Reading::Counter(value) | Reading::Counters { sum: value, .. } => {
+            match predicate.test(&value) {
+                Some(holds) if holds != (window == Window::Never) => Ok(()),
+                Some(_) => Err(format!("{:.300}", value.to_string())),
+                None => Err(format!("{:.300}, which is not a number", value.to_string())),
+            }
+        }
         Reading::Missing(reason) | Reading::Failed(_, reason) => Err(reason),
     }
 }

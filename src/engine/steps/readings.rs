@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
-use trialnet_chain::prometheus::read_metric;
+use trialnet_chain::prometheus::{read_metric, read_series};
 use trialnet_chain::rpc::{Connection, MAX_BODY, RpcError};
 use trialnet_chain::template::Variables;
 use trialnet_model::error::{BoxError, InfraCode};
@@ -72,9 +72,8 @@ impl Network {
 
 async fn read(connection: &Connection, source: &ValueSource, variables: &Variables) -> Reading {
     let reading = match source {
-        ValueSource::Metric(metric) | ValueSource::Increase(metric) => {
-            scrape(connection, metric).await.map(|page| read_metric(&page, metric))
-        }
+        ValueSource::Increase(metric) => scrape(connection, metric).await.map(|page| read_series(&page, metric)),
+        ValueSource::Metric(metric) => scrape(connection, metric).await.map(|page| read_metric(&page, metric)),
         ValueSource::Response(query) => {
             let response = connection.send(&query.request, variables).await;
             response.map(|response| select_value(&response, &query.pointer))

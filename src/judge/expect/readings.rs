@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_model::reading::{Reading, ValueSource, parse_number, text_of};
+use trialnet_model::reading::{Increase, Reading, ValueSource, text_of};
 use trialnet_model::record::RpcFailure;
 use trialnet_model::{Condition, Expect, Ms, Window};
 
@@ -19,8 +19,7 @@ pub(crate) struct Readings {
     last: Option<(Ms, Reading)>,
     /// The result of the predicate for `last`; `None` if it has no value that the predicate can test.
     holds: Option<bool>,
-    /// For an increase: the latest value of the metric, and the value from which the increase counts.
-    levels: Option<(f64, f64)>,
+    increase: Increase,
     /// When the node last had a testable value, and when a fault last explained the lack of one.
     tested: Option<Ms>,
     excused: Ms,
@@ -29,18 +28,6 @@ pub(crate) struct Readings {
 }
 
 impl Readings {
-    /// Returns the increase of a metric, given its next reading.
-    fn subtract_baseline(&mut self, reading: &Reading) -> Option<Reading> {
-        let (value, _) = parse_number(reading.value()?)?;
-        let (previous, mut baseline) = self.levels.unwrap_or((value, value));
-        if value < previous && matches!(reading, Reading::Counter(_)) {
-            // The counter has restarted from zero.
-            baseline -= previous;
-        }
-        self.levels = Some((value, baseline));
-        Some(Reading::Value((value - baseline).to_string().into()))
-    }
-
     /// Returns whether the node has lacked a value for too long, in a step that began at `began`.
     fn is_overdue(&self, began: Ms, now: Ms) -> bool {
         now.since(self.tested.unwrap_or(began).max(self.excused)) > MAX_GAP
@@ -58,8 +45,8 @@ impl Judge {
             return None;
         };
         let track = step.readings.entry(i).or_default();
-        let increase = matches!(source, ValueSource::Increase(_)).then(|| track.subtract_baseline(reading));
-        let reading = increase.flatten().unwrap_or_else(|| reading.clone());
+        let increase = matches!(source, ValueSource::Increase(_)).then(|| track.increase.advance(reading));
+        let reading = increase.unwrap_or_else(|| reading.clone());
         if is_excused {
             track.excused = now;
         } else if track.gap.is_none() && track.is_overdue(step.began?, now) {
@@ -155,7 +142,9 @@ impl Judge {
             let text = match self.steps[step].readings.get(i).and_then(|track| track.last.as_ref()) {
                 None => "not polled yet".to_owned(),
                 Some((_, Reading::Missing(reason) | Reading::Failed(_, reason))) => reason.clone(),
-                Some((_, Reading::Value(value) | Reading::Counter(value))) => format!("{:.200}", text_of(value)),
+                Some((_, Reading::Value(value) | Reading::Counter(value) | Reading::Counters { sum: value, .. })) => {
+                    format!("{:.200}", text_of(value))
+                }
             };
             groups.entry(text).or_default().push(self.nodes[*i].name.clone());
         }
