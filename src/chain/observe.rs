@@ -12,6 +12,7 @@ mod hash_history;
 mod head;
 pub mod logs;
 pub mod pod;
+mod secondary;
 mod spool;
 pub mod stream;
 
@@ -29,6 +30,7 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::{Record, RpcFailure, Sample};
 use trialnet_model::{Ms, NodeName};
 
+use self::secondary::SecondaryQuery;
 use crate::clock::Clock;
 use crate::endpoint::Endpoint;
 use crate::rpc::{Client, ClientFactory, Rpc, RpcError, Status};
@@ -157,6 +159,8 @@ async fn observe_all(mut config: Config, client: &Client, output: Output) {
             max_delay: max_delay.clone(),
             view: sender,
             written: None,
+            version: SecondaryQuery::new("version", |rpc| rpc.version()),
+            syncing: SecondaryQuery::new("syncing", |rpc| rpc.is_syncing()),
         };
         tasks.spawn(poller.run(offset));
     }
@@ -175,6 +179,8 @@ struct Poller {
     view: watch::Sender<NodeView>,
     /// The last poll result that was recorded, and the time at which its request was sent.
     written: Option<(PollResult, Ms)>,
+    version: SecondaryQuery<String>,
+    syncing: SecondaryQuery<bool>,
 }
 
 /// The result of a status poll, without timestamps or error text, so that equal results compare equal.
@@ -194,9 +200,14 @@ impl Poller {
             let max_delay = Ms::from(Instant::now().saturating_duration_since(due));
             self.max_delay.fetch_max(max_delay.0, Ordering::Relaxed);
             let sent = self.output.now();
-            let response = self.rpc.status().await;
+            let mut response = self.rpc.status().await;
             has_block |= response.as_ref().is_ok_and(|status| status.height > 0);
+            let epoch = self.view.borrow().epoch;
             self.publish(&response);
+            if let Ok(status) = &mut response {
+                let may_have_restarted = self.view.borrow().epoch != epoch;
+                self.complete_status(status, may_have_restarted).await?;
+            }
             self.write(sent, response).await?;
             let pause = if has_block || began.elapsed() > EAGER_FOR {
                 self.interval
@@ -206,6 +217,31 @@ impl Poller {
             // A slow response delays the next request; missed polls are not made up.
             due = (due + pause.duration()).max(Instant::now());
         }
+    }
+
+    /// Adds the parts of a status that have their own queries, as far as they are known.
+    async fn complete_status(&mut self, status: &mut Status, may_have_restarted: bool) -> Result<(), Closed> {
+        if may_have_restarted {
+            self.version.reset();
+            self.syncing.reset();
+        }
+        let (version, syncing) = tokio::join!(self.version.poll(&self.rpc), self.syncing.poll(&self.rpc));
+        if let Some(version) = version {
+            status.version = version;
+        }
+        status.catching_up = syncing.unwrap_or(status.catching_up);
+        // Before its first block, a node may still be starting.
+        if status.height == 0 {
+            return Ok(());
+        }
+        let failures = [
+            self.version.take_failure(&self.node),
+            self.syncing.take_failure(&self.node),
+        ];
+        for failure in failures.into_iter().flatten() {
+            self.output.write(failure).await?;
+        }
+        Ok(())
     }
 
     async fn write(&mut self, sent: Ms, response: Result<Status, RpcError>) -> Result<(), Closed> {

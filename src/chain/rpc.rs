@@ -41,8 +41,18 @@ pub const METHOD_NOT_FOUND: i64 = -32601;
 ///
 /// Every request must end within the timeout of the client's [`Connection`].
 pub trait NodeClient: Send + Sync {
-    /// Returns the node's latest height, sync state and version.
+    /// Returns the node's latest height, and its sync state and version unless they need requests of their own.
     fn status(&self) -> RpcFuture<'_, Status>;
+
+    /// Returns the request for the node's version; `None` if [`Self::status`] has the version.
+    fn version(&self) -> Option<RpcFuture<'_, String>> {
+        None
+    }
+
+    /// Returns the request for whether the node is catching up; `None` if [`Self::status`] has that.
+    fn is_syncing(&self) -> Option<RpcFuture<'_, bool>> {
+        None
+    }
 
     /// Returns the block headers that the node has for the heights `from..=to`, in ascending order. If the range is
     /// longer than [`MAX_HEADERS`], its lowest heights are omitted.
@@ -99,7 +109,7 @@ pub trait NodeClient: Send + Sync {
         Box::pin(async { Err(RpcError::unsupported("set_validator")) })
     }
 
-    /// Looks up a committed transaction by its hash. Returns `None` if the node does not know it.
+    /// Looks up a committed transaction by its hash. Returns `None` if the node has it in no block.
     fn tx<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, Option<Committed>>;
 
     /// Returns the interface that makes the node misbehave, or `None` if the RPC protocol has no such requests.
@@ -222,7 +232,7 @@ pub struct Status {
     pub earliest: u64,
     /// Whether the node reports that it is catching up.
     pub catching_up: bool,
-    /// The version that the node reports.
+    /// The version that the node reports; empty if it is unknown.
     pub version: String,
     /// The ID of the chain that the node is on.
     pub chain: String,
@@ -380,6 +390,17 @@ impl Rpc {
     #[must_use]
     pub fn with_fresh_connections(&self, timeout: Ms) -> Self {
         Self::new(self.connection.unpooled(timeout), self.factory.clone())
+    }
+
+    /// Returns the version that the node reports now.
+    ///
+    /// # Errors
+    /// See [`RpcError`].
+    pub async fn read_version(&self) -> Result<String, RpcError> {
+        match self.version() {
+            Some(request) => request.await,
+            None => Ok(self.status().await?.version),
+        }
     }
 
     /// Returns the HTTP connection to the node, so that a chain can send requests that `NodeClient` does not offer.

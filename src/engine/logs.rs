@@ -103,7 +103,10 @@ impl Logs {
     pub(super) async fn read_to_end(&self, step: Option<usize>, timeout: Ms) {
         let reading = async {
             let synced = join_all(self.nodes.iter().map(|node| self.ops.nodes.sync_logs(node))).await;
-            let mut gaps = self.reader.read_to_end().await?;
+            let mut gaps = match step {
+                Some(_) => self.reader.catch_up().await?,
+                None => self.reader.read_to_end().await?,
+            };
             let failed = self.nodes.iter().zip(synced);
             gaps.extend(failed.filter_map(|(node, synced)| Some((node.clone(), synced.err()?.to_string()))));
             Some(gaps)

@@ -324,6 +324,15 @@ pub enum Record {
         #[serde(flatten)]
         counts: crate::load::LoadCounts,
     },
+    /// A node reports its height, but its `version` or `syncing` query has begun to fail.
+    SecondaryQueryFailed {
+        /// The node that was queried.
+        node: NodeName,
+        /// The name of the query.
+        query: String,
+        /// The error message.
+        detail: String,
+    },
     /// The transactions of a `load` step in one block. Blocks are recorded in order, until all accepted transactions
     /// are committed. Blocks that were first observed together may share the record of the highest one.
     LoadBlock {
@@ -432,6 +441,7 @@ impl Record {
             | Self::Reading { .. }
             | Self::Metrics { .. }
             | Self::Load { .. }
+            | Self::SecondaryQueryFailed { .. }
             | Self::LoadBlock { .. }
             | Self::LoadTxResult { .. }
             | Self::Followed { .. }

@@ -2,7 +2,9 @@
 //!
 //! One task samples the length of every file at a fixed interval, and another searches the files up to each sampled
 //! length in turn. A line gets the time of its sample, so its timestamp is accurate even if the search falls behind.
-//! Memory use does not depend on the size of a file or the length of a line.
+//! Memory use is bounded, whatever the size of a file or the length of a line.
+
+mod expressions;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -12,13 +14,13 @@ use std::time::Duration;
 
 use memchr::memmem::Finder;
 use memchr::{memchr, memrchr};
-use regex::bytes::Regex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use trialnet_model::reading::compile_regex;
 use trialnet_model::record::Record;
 use trialnet_model::{LogPattern, Ms, NodeName};
 
+use self::expressions::{ExpressionSearch, MAX_LINE};
 use crate::clock::Clock;
 
 /// The interval at which the log files are checked for new content.
@@ -51,20 +53,49 @@ pub struct Source {
     pub patterns: Vec<LogPattern>,
 }
 
+impl Source {
+    fn to_record(&self, pattern: String, line: String, written: Ms) -> Record {
+        Record::Log {
+            node: self.node.clone(),
+            component: self.component.clone(),
+            pattern,
+            line,
+            written: Some(written),
+        }
+    }
+}
+
 /// For each node whose log could not be read completely, the reason.
 pub type Gaps = BTreeMap<NodeName, String>;
 
 /// A handle to the tasks that search the logs.
 #[derive(Clone, Debug)]
 pub struct Reader {
-    requests: mpsc::UnboundedSender<oneshot::Sender<Gaps>>,
+    requests: mpsc::UnboundedSender<Request>,
+}
+
+/// How the search treats a last line without a newline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LastLine {
+    /// The line may continue, and is searched once the file has stopped growing.
+    Deferred,
+    /// The line may continue, and is searched now.
+    Unfinished,
+    /// The line is searched as if it ended here.
+    Finished,
+}
+
+/// A request to search the current content of all files.
+struct Request {
+    last_line: LastLine,
+    reply: oneshot::Sender<Gaps>,
 }
 
 /// A snapshot of the lengths of all log files, in bytes, with the time at which it was taken.
 struct Sample {
     at: Ms,
     lengths: Vec<io::Result<u64>>,
-    reply: Option<oneshot::Sender<Gaps>>,
+    request: Option<Request>,
 }
 
 impl Reader {
@@ -89,9 +120,18 @@ impl Reader {
 
     /// Waits until the current content of all files, including unfinished last lines, has been searched and its records
     /// have been sent. Returns the logs that could not be read completely, or `None` if the reader has stopped.
+    pub async fn catch_up(&self) -> Option<Gaps> {
+        self.request(LastLine::Unfinished).await
+    }
+
+    /// Like [`Self::catch_up`], for the end of the run: a last line without a newline counts as finished.
     pub async fn read_to_end(&self) -> Option<Gaps> {
+        self.request(LastLine::Finished).await
+    }
+
+    async fn request(&self, last_line: LastLine) -> Option<Gaps> {
         let (reply, gaps) = oneshot::channel();
-        self.requests.send(reply).ok()?;
+        self.requests.send(Request { last_line, reply }).ok()?;
         gaps.await.ok()
     }
 }
@@ -99,7 +139,7 @@ impl Reader {
 async fn sample_lengths(
     paths: Vec<PathBuf>,
     clock: Clock,
-    mut requests: mpsc::UnboundedReceiver<oneshot::Sender<Gaps>>,
+    mut requests: mpsc::UnboundedReceiver<Request>,
     samples: mpsc::Sender<Sample>,
 ) {
     let length = |path: &PathBuf| match fs_err::metadata(path) {
@@ -107,14 +147,14 @@ async fn sample_lengths(
         metadata => metadata.map(|metadata| metadata.len()),
     };
     loop {
-        let reply = tokio::select! {
+        let request = tokio::select! {
             biased;
-            Some(reply) = requests.recv() => Some(reply),
+            Some(request) = requests.recv() => Some(request),
             () = tokio::time::sleep(INTERVAL) => None,
         };
         let lengths = paths.iter().map(length).collect();
         let at = clock.now();
-        if samples.send(Sample { at, lengths, reply }).await.is_err() {
+        if samples.send(Sample { at, lengths, request }).await.is_err() {
             return;
         }
     }
@@ -126,14 +166,15 @@ async fn search_samples(
     out: mpsc::UnboundedSender<Record>,
     cancel: CancellationToken,
 ) {
-    while let Some(Sample { at, lengths, reply }) = samples.recv().await {
+    while let Some(Sample { at, lengths, request }) = samples.recv().await {
         let is_current =
             |(tail, length): (&Tail, &io::Result<u64>)| length.as_ref().is_ok_and(|end| tail.is_searched_to(*end));
-        if !tails.iter().zip(&lengths).all(is_current) {
-            let (out, stop, flush) = (out.clone(), cancel.clone(), reply.is_some());
+        let last_line = request.as_ref().map_or(LastLine::Deferred, |request| request.last_line);
+        if last_line == LastLine::Finished || !tails.iter().zip(&lengths).all(is_current) {
+            let (out, stop) = (out.clone(), cancel.clone());
             let searching = tokio::task::spawn_blocking(move || {
                 for (tail, length) in tails.iter_mut().zip(lengths) {
-                    for record in tail.advance(length, at, flush, &stop) {
+                    for record in tail.advance(length, at, last_line, &stop) {
                         // The receiver is gone only after the run.
                         drop(out.send(record));
                     }
@@ -145,7 +186,7 @@ async fn search_samples(
                 _ => return,
             }
         }
-        if let Some(reply) = reply {
+        if let Some(Request { reply, .. }) = request {
             drop(reply.send(tails.iter().filter_map(Tail::gap).collect()));
         }
     }
@@ -155,9 +196,9 @@ async fn search_samples(
 #[derive(Default)]
 struct Tail {
     source: Source,
-    /// The searchers for the texts and for the expressions among the patterns, each with its name in records.
+    /// The searchers for the texts among the patterns, each with its name in records.
     finders: Vec<(String, Finder<'static>)>,
-    regexes: Vec<(String, Regex)>,
+    expressions: ExpressionSearch,
     offset: u64,
     /// The file's unfinished last line. Only the end of a very long line is kept.
     partial: Vec<u8>,
@@ -174,7 +215,7 @@ struct Tail {
 /// The matching lines that one log file gained between two samples of its length.
 struct Matches {
     at: Ms,
-    /// The number of matches of each pattern, in the order of `finders` and then of `regexes`.
+    /// The number of matches of each text, in the order of `finders`.
     counts: Vec<usize>,
     records: Vec<Record>,
 }
@@ -185,7 +226,11 @@ impl Tail {
         for (name, pattern) in source.patterns.iter().map(|pattern| (pattern.to_string(), pattern)) {
             match pattern {
                 LogPattern::Contains(text) => tail.finders.push((name, Finder::new(text).into_owned())),
-                LogPattern::Matches(text) => tail.regexes.extend(compile_regex(text).map(|regex| (name, regex))),
+                LogPattern::Matches(text) => {
+                    if let Ok(regex) = compile_regex(text) {
+                        tail.expressions.add(name, regex);
+                    }
+                }
             }
         }
         Self { source, ..tail }
@@ -197,30 +242,49 @@ impl Tail {
     }
 
     fn gap(&self) -> Option<(NodeName, String)> {
-        let truncated = || format!("{} was truncated or removed", self.source.path.display());
-        let reason = self.error.clone().or_else(|| self.truncated.then(truncated))?;
+        let path = self.source.path.display();
+        let reason = match &self.error {
+            Some(error) => error.clone(),
+            None if self.truncated => format!("{path} was truncated or removed"),
+            None if self.expressions.has_gap => {
+                format!("{path} has a line of more than {MAX_LINE} bytes, which is too long for a regular expression")
+            }
+            None => return None,
+        };
         Some((self.source.node.clone(), reason))
     }
 
-    /// Searches the log file up to `length`, its size at time `at`, and returns a record for each match. A last line
-    /// without a newline is searched only once the file has stopped growing, or immediately if `flush` is set.
-    fn advance(&mut self, length: io::Result<u64>, at: Ms, flush: bool, cancel: &CancellationToken) -> Vec<Record> {
+    /// Searches the log file up to `length`, its size at time `at`, and returns a record for each match.
+    fn advance(
+        &mut self,
+        length: io::Result<u64>,
+        at: Ms,
+        last_line: LastLine,
+        cancel: &CancellationToken,
+    ) -> Vec<Record> {
         let mut matches = Matches {
             at,
-            counts: vec![0; self.finders.len() + self.regexes.len()],
+            counts: vec![0; self.finders.len()],
             records: Vec::new(),
         };
         let before = self.offset;
         let read = length.and_then(|length| self.read(length, &mut matches, cancel));
         self.error = read.err().map(|error| error.to_string());
-        if self.unsearched && (flush || self.offset == before) {
+        let is_due = self.unsearched && (last_line == LastLine::Unfinished || self.offset == before);
+        if is_due || last_line == LastLine::Finished {
             self.search_partial(&mut matches);
+            self.expressions.search_line(last_line == LastLine::Finished);
+            self.unsearched = false;
+        }
+        for (pattern, line) in self.expressions.take_matches() {
+            matches.records.push(self.source.to_record(pattern, line, at));
         }
         matches.records
     }
 
     fn read(&mut self, length: u64, matches: &mut Matches, cancel: &CancellationToken) -> io::Result<()> {
         if length < self.offset {
+            self.expressions.finish_line();
             self.search_partial(matches);
             (self.offset, self.searched, self.truncated) = (0, 0, true);
             self.partial.clear();
@@ -245,6 +309,7 @@ impl Tail {
     }
 
     fn feed(&mut self, bytes: &[u8], matches: &mut Matches) {
+        self.expressions.feed(bytes);
         let (lines, rest) = bytes.split_at(memrchr(b'\n', bytes).map_or(0, |newline| newline + 1));
         if !lines.is_empty() {
             self.partial.extend_from_slice(lines);
@@ -262,18 +327,10 @@ impl Tail {
         }
     }
 
-    /// Searches the buffered log text (`partial`) for the patterns. Adds each match to `matches`, unless an earlier
+    /// Searches the buffered log text (`partial`) for the texts. Adds each match to `matches`, unless an earlier
     /// search already found it.
     fn search_partial(&mut self, matches: &mut Matches) {
         let text = strip_escapes(&self.partial);
-        let written = Some(matches.at);
-        let record = |pattern: &String, line: &[u8], end: usize| Record::Log {
-            node: self.source.node.clone(),
-            component: self.source.component.clone(),
-            pattern: pattern.clone(),
-            line: excerpt(line, end),
-            written,
-        };
         for ((pattern, finder), count) in self.finders.iter().zip(&mut matches.counts) {
             let mut from = (self.searched + 1).saturating_sub(pattern.len());
             while *count < MAX_MATCHES
@@ -283,24 +340,14 @@ impl Tail {
                 let line_start = memrchr(b'\n', &text[..start]).map_or(0, |newline| newline + 1);
                 let line_end = memchr(b'\n', &text[end..]).map_or(text.len(), |newline| end + newline);
                 *count += 1;
-                (matches.records).push(record(pattern, &text[line_start..line_end], end - line_start));
+                let line = excerpt(&text[line_start..line_end], end - line_start);
+                matches
+                    .records
+                    .push(self.source.to_record(pattern.clone(), line, matches.at));
                 from = line_end + 1;
             }
         }
-        for ((name, regex), count) in self.regexes.iter().zip(&mut matches.counts[self.finders.len()..]) {
-            for (index, line) in text.split_inclusive(|byte| *byte == b'\n').enumerate() {
-                let line = line.strip_suffix(b"\n").unwrap_or(line);
-                let line = line.strip_suffix(b"\r").unwrap_or(line);
-                // Only the first line can have been searched before.
-                let is_new = |end: &usize| *count < MAX_MATCHES && (index > 0 || *end > self.searched);
-                if let Some(end) = regex.find(line).map(|found| found.end()).filter(is_new) {
-                    *count += 1;
-                    matches.records.push(record(name, line, end));
-                }
-            }
-        }
         self.searched = text.len();
-        self.unsearched = false;
     }
 }
 
@@ -352,6 +399,7 @@ mod tests {
                 LogPattern::Contains("needle".to_owned()),
                 LogPattern::Contains("pin".to_owned()),
                 LogPattern::Matches(r"^height=\d+\s*$".to_owned()),
+                LogPattern::Matches("^ERR .*hash".to_owned()),
             ],
         }
     }
@@ -379,7 +427,9 @@ mod tests {
         fn append(&mut self, text: impl AsRef<[u8]>) -> Vec<String> {
             self.file.write_all(text.as_ref()).unwrap();
             let length = self.file.path().metadata().map(|metadata| metadata.len());
-            let records = self.tail.advance(length, Ms(0), false, &CancellationToken::new());
+            let records = self
+                .tail
+                .advance(length, Ms(0), LastLine::Deferred, &CancellationToken::new());
             records.into_iter().map(line).collect()
         }
     }
@@ -403,8 +453,8 @@ mod tests {
         let mut log = Log::new();
         let found = log.append("height=\n1\nat height=2\n\x1b[36mheight=\x1b[0m3\r\n\nheight=4");
         assert_eq!(found, ["height=3"]);
-        assert_eq!(log.append(""), ["height=4"]);
-        assert_eq!(log.append("\nheight=5\n"), ["height=5"]);
+        assert_eq!(log.append(""), [""; 0], "the line may continue");
+        assert_eq!(log.append("2\nheight=5\n"), ["height=42", "height=5"]);
         assert_eq!(log.append("height=6\n".repeat(50)).len(), MAX_MATCHES);
     }
 
@@ -448,5 +498,40 @@ mod tests {
         assert_eq!(gaps.keys().collect::<Vec<_>>(), ["b"]);
         cancel.cancel();
         assert_eq!(reader.read_to_end().await, None);
+    }
+
+    #[test]
+    fn an_expression_matches_an_unfinished_line_once_if_no_continuation_can_undo_that() {
+        let mut log = Log::new();
+        log.append("ERR wrong hash");
+        assert_eq!(log.append(""), ["ERR wrong hash"]);
+        assert_eq!(log.append(", another hash\n"), [""; 0]);
+    }
+
+    #[test]
+    fn an_expression_spans_a_long_line_or_leaves_a_gap() {
+        let mut log = Log::new();
+        assert_eq!(log.append(format!("ERR {} hash\n", "x".repeat(400_000))).len(), 1);
+        assert_eq!(log.tail.gap(), None);
+        log.append("x".repeat(MAX_LINE) + &format!("{:OVERLAP$}", "ERR"));
+        assert_eq!(log.append("hash\n"), [""; 0], "a cut is not the start of a line");
+        assert!(log.tail.gap().unwrap().1.contains("too long"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_end_of_the_run_finishes_the_last_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "height=1").unwrap();
+        let (out, mut records) = mpsc::unbounded_channel();
+        let reader = Reader::spawn(
+            vec![source(file.path())],
+            Clock::start(),
+            out,
+            &CancellationToken::new(),
+        );
+        reader.catch_up().await.unwrap();
+        assert!(records.is_empty());
+        reader.read_to_end().await.unwrap();
+        assert_eq!(line(records.try_recv().unwrap()), "height=1");
     }
 }

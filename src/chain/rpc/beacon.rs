@@ -51,12 +51,15 @@ impl NodeClient for BeaconClient {
                 self.get::<SyncState>("node/syncing"),
                 self.get::<NodeVersion>("node/version"),
             );
-            let (execution, sync, beacon) = (execution?, sync?, beacon?);
-            let versions = [&execution.version, &beacon.version].map(|text| find_version_number(text));
+            let (execution, sync) = (execution?, sync?);
+            let version = beacon.map(|beacon| {
+                let versions = [&execution.version, &beacon.version].map(|text| find_version_number(text));
+                format!("execution {}, beacon {}", versions[0], versions[1])
+            });
             Ok(Status {
                 // `eth_syncing` is not used, because geth also reports its transaction indexing there.
                 catching_up: sync.is_syncing || sync.is_optimistic || sync.el_offline,
-                version: format!("execution {}, beacon {}", versions[0], versions[1]),
+                version: version.unwrap_or_default(),
                 ..execution
             })
         })

@@ -48,7 +48,7 @@ impl CometClient {
         }
     }
 
-    /// Makes [`NodeClient::status`] return the application's version instead of CometBFT's, as Cosmos SDK chains need.
+    /// Makes the client report the application's version instead of CometBFT's, as Cosmos SDK chains need.
     #[must_use]
     pub fn with_app_version(self) -> Self {
         Self {
@@ -100,14 +100,6 @@ impl CometClient {
         decode_base64(&tx_result.data.unwrap_or_default())
     }
 
-    /// Queries the application's version if [`Self::with_app_version`] was called, and returns `None` otherwise.
-    async fn app_version(&self) -> Result<Option<String>, RpcError> {
-        if !self.reports_app_version {
-            return Ok(None);
-        }
-        Ok(Some(self.get::<Abci<Info>>("abci_info", &[]).await?.response.version))
-    }
-
     async fn get<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)]) -> Result<T, RpcError> {
         let mut url = self.connection.base.clone();
         url.set_path(path);
@@ -130,19 +122,31 @@ impl CometClient {
 impl NodeClient for CometClient {
     fn status(&self) -> RpcFuture<'_, Status> {
         Box::pin(async {
-            let status = self.get::<StatusResult>("status", &[]);
-            let (StatusResult { node_info, sync_info }, app_version) = tokio::try_join!(status, self.app_version())?;
+            let StatusResult { node_info, sync_info } = self.get("status", &[]).await?;
             Ok(Status {
                 finalized: None,
                 height: sync_info.latest_block_height.0,
                 hash: normalize_hex(sync_info.latest_block_hash)?,
                 earliest: sync_info.earliest_block_height.0,
                 catching_up: sync_info.catching_up,
-                version: truncate(app_version.unwrap_or(node_info.version)),
+                version: match self.reports_app_version {
+                    true => String::new(),
+                    false => truncate(node_info.version),
+                },
                 chain: truncate(node_info.network),
                 moniker: truncate(node_info.moniker),
             })
         })
+    }
+
+    fn version(&self) -> Option<RpcFuture<'_, String>> {
+        if !self.reports_app_version {
+            return None;
+        }
+        Some(Box::pin(async {
+            let Abci::<Info> { response } = self.get("abci_info", &[]).await?;
+            Ok(truncate(response.version))
+        }))
     }
 
     fn headers(&self, from: u64, to: u64) -> RpcFuture<'_, Vec<Header>> {
@@ -288,6 +292,7 @@ impl NodeClient for CometClient {
     fn tx<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, Option<Committed>> {
         Box::pin(async move {
             match self.get("tx", &[("hash", format!("0x{hash}"))]).await {
+                Ok(TxResult { height: Number(0), .. }) => Ok(None),
                 Ok(TxResult { height, tx_result }) => Ok(Some(Committed {
                     height: height.0,
                     code: tx_result.code.0,

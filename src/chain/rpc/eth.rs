@@ -246,6 +246,9 @@ impl NodeClient for EthClient {
                 return Ok(None);
             };
             let height = receipt.block_number.0;
+            if height == 0 {
+                return Ok(None);
+            }
             // geth 1.13 was observed to return a receipt from a block that it had replaced eight seconds earlier.
             let canonical_hash = self.headers(height, height).await?.pop().map(|header| header.hash);
             Ok((canonical_hash == Some(receipt.block_hash.0)).then_some(Committed {

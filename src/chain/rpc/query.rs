@@ -125,6 +125,8 @@ impl QueryClient {
         let decode = |found: &Value| {
             let height = find(found, &tx.height)?;
             let height = (!height.is_null()).then(|| number(height)).transpose()?;
+            // Some chains report a pending transaction at height 0.
+            let height = height.filter(|height| *height > 0);
             let code = tx.code.as_ref().map(|code| number(find(found, code)?));
             height.map(|height| Ok((height, code.unwrap_or(Ok(0))?))).transpose()
         };
@@ -164,14 +166,10 @@ impl NodeClient for QueryClient {
             if let Some(height) = self.query_height().await? {
                 (status.height, status.earliest, status.hash) = (height, height.min(1), String::new());
             }
-            // Some chains return their sync progress instead of `true`.
-            let is_set = |value: &Value| Ok(!matches!(value, Value::Null | Value::Bool(false)));
-            let (version, syncing) = tokio::try_join!(
-                self.query(queries.version.as_ref(), text),
-                self.query(queries.syncing.as_ref(), is_set),
-            )?;
-            status.version = version.unwrap_or(status.version);
-            status.catching_up = syncing.unwrap_or(status.catching_up);
+            if queries.version.is_some() {
+                status.version.clear();
+            }
+            status.catching_up &= queries.syncing.is_none();
             status.finalized = self.query_finalized(status.height).await?;
             if queries.block.is_some() {
                 // The built-in client's hash need not be the one that the block query returns.
@@ -179,6 +177,22 @@ impl NodeClient for QueryClient {
             }
             Ok(status)
         })
+    }
+
+    fn version(&self) -> Option<RpcFuture<'_, String>> {
+        let query = self.queries.version.as_ref()?;
+        Some(Box::pin(async {
+            Ok(self.query(Some(query), text).await?.unwrap_or_default())
+        }))
+    }
+
+    fn is_syncing(&self) -> Option<RpcFuture<'_, bool>> {
+        let query = self.queries.syncing.as_ref()?;
+        // Some chains return their sync progress instead of `true`.
+        let is_set = |value: &Value| Ok(!matches!(value, Value::Null | Value::Bool(false)));
+        Some(Box::pin(async move {
+            Ok(self.query(Some(query), is_set).await?.unwrap_or_default())
+        }))
     }
 
     fn headers(&self, from: u64, to: u64) -> RpcFuture<'_, Vec<Header>> {

@@ -129,12 +129,17 @@ async fn query_node(client: &SessionClient, name: &str, was_started: bool) -> No
     let Some(rpc) = client.rpc(name).filter(|_| status.state == "running") else {
         return status;
     };
-    let (reported, peers) = tokio::join!(timeout(RPC_TIMEOUT, rpc.status()), timeout(RPC_TIMEOUT, rpc.peers()));
+    let (version, reported, peers) = tokio::join!(
+        timeout(RPC_TIMEOUT, rpc.read_version()),
+        timeout(RPC_TIMEOUT, rpc.status()),
+        timeout(RPC_TIMEOUT, rpc.peers())
+    );
     match reported {
-        Ok(Ok(reported)) => (status.height, status.version) = (Some(reported.height), Some(reported.version)),
+        Ok(Ok(reported)) => status.height = Some(reported.height),
         Ok(Err(error)) => status.reason = Some(error.to_string()),
         Err(_) => status.reason = Some(format!("no RPC response within {RPC_TIMEOUT:?}")),
     }
+    status.version = version.ok().and_then(Result::ok);
     status.peers = peers.ok().and_then(Result::ok).map(|peers| peers.count);
     status
 }

@@ -59,7 +59,11 @@ impl FaultController {
         let height = poll_until(TWIN_SYNC_TIMEOUT, || async {
             let status = self.prober.rpc[&twin].status().await;
             let status = status.map_err(|error| format!("{twin} does not respond to RPC: {error}"))?;
-            if status.height >= goal && !status.catching_up || self.defer_catch_up(&twin, goal) {
+            let is_syncing = match self.prober.rpc[&twin].is_syncing() {
+                Some(request) => request.await.unwrap_or(true),
+                None => status.catching_up,
+            };
+            if status.height >= goal && !is_syncing || self.defer_catch_up(&twin, goal) {
                 return Ok(status.height);
             }
             Err(format!(

@@ -18,6 +18,8 @@ const SHORT_RPC_TIMEOUT: Ms = Ms(400);
 /// The RPC timeout for probes that expect a response or a refused connection. It is long because a port-forward through
 /// the Kubernetes API server can be slow to open.
 const LONG_RPC_TIMEOUT: Ms = Ms(2000);
+/// The timeout for reading a node's version, which may need a command.
+const VERSION_TIMEOUT: Ms = Ms::secs(10);
 /// How long a devnode may take to crash or hang once the chain has reached the misbehavior's start height.
 const MISBEHAVIOR_TIMEOUT: Ms = Ms::secs(10);
 
@@ -220,7 +222,7 @@ impl Prober {
                 self.check_ready(node, probe).await?;
                 return Ok(processes(node, &state, RunState::Running, None));
             }
-            self.read_version(node).await?;
+            self.check_responds(node).await?;
             Ok::<_, ProbeFailure>(processes(node, &state, RunState::Running, Some(RpcState::Responds)))
         };
         Ok(poll_until(timeout, attempt).await?)
@@ -325,8 +327,16 @@ impl Prober {
 
     /// Returns the software version that a node reports over RPC. An invalid or missing response is a failure.
     async fn read_version(&self, node: &str) -> Result<String, ProbeFailure> {
-        let version = self.request_status(node, LONG_RPC_TIMEOUT).await;
-        version
+        self.check_responds(node).await?;
+        let rpc = self.rpc[node].with_fresh_connections(VERSION_TIMEOUT);
+        let version = rpc.read_version().await;
+        version.map_err(|error| ProbeFailure::mismatch(format!("{node} does not report its version: {error}")))
+    }
+
+    /// Checks that a node gives a valid response to a status request.
+    async fn check_responds(&self, node: &str) -> Result<(), ProbeFailure> {
+        self.request_status(node, LONG_RPC_TIMEOUT)
+            .await
             .map_err(|(cause, detail)| match cause {
                 RpcFailure::InvalidResponse => format!("the RPC response of {node} is invalid: {detail}"),
                 _ => format!("{node} does not respond to RPC: {detail}"),
@@ -340,14 +350,14 @@ impl Prober {
         failure.ok_or_else(|| ProbeFailure::mismatch(format!("{node} still responds to RPC")))
     }
 
-    /// Requests a node's status over a new connection, and returns its version.
-    async fn request_status(&self, node: &str, timeout: Ms) -> Result<String, (RpcFailure, String)> {
+    /// Requests a node's status over a new connection.
+    async fn request_status(&self, node: &str, timeout: Ms) -> Result<(), (RpcFailure, String)> {
         let Some(rpc) = self.rpc.get(node) else {
             return Err((RpcFailure::InvalidResponse, format!("{node} has no RPC address")));
         };
         // If the node is behind a port-forward, the client knows whether that was open.
         let status = rpc.with_fresh_connections(timeout).status().await;
-        status.map(|status| status.version).map_err(|error| error.to_failure())
+        status.map(drop).map_err(|error| error.to_failure())
     }
 }
 

@@ -104,7 +104,9 @@ impl Track {
             .latencies
             .entry(sample.took.0.try_into().unwrap_or(u32::MAX))
             .or_default() += 1;
-        push_change(&mut self.versions, at, &sample.version);
+        if !sample.version.is_empty() {
+            push_change(&mut self.versions, at, &sample.version);
+        }
     }
 
     pub(super) fn add_failure(&mut self, at: i64, cause: RpcFailure, max_len: usize) {

@@ -25,6 +25,7 @@ async fn node() -> SocketAddr {
             ("/send", _) => json!({ "hash": format!("{}/{}", request["n"], request["text"]), "code": request["n"] }),
             ("/tx/old", _) => json!({ "height": "1", "code": 4 }),
             ("/tx/new", _) => json!({ "height": 3, "code": 0 }),
+            ("/tx/zero", _) => json!({ "height": "0", "code": 0 }),
             ("/tx/pending", _) => json!({ "height": null }),
             ("/v1", Some("height")) => json!({ "result": "3" }),
             ("/v1", Some("token")) => json!({ "result": headers["authorization"].to_str().unwrap() }),
@@ -123,7 +124,7 @@ async fn json_rpc_calls_have_a_path_headers_and_typed_parameters() {
     let rpc = rpc(queries).await;
     let status = rpc.status().await.unwrap();
     assert_eq!((status.height, status.finalized), (3, None));
-    assert_eq!(status.version, "Bearer secret");
+    assert_eq!(rpc.read_version().await.unwrap(), "Bearer secret");
     // Headers are returned up to the first height that the node lacks.
     let headers = rpc.headers(2, 5).await.unwrap();
     let hashes: Vec<_> = headers.iter().map(|header| header.hash.as_str()).collect();
@@ -192,6 +193,7 @@ async fn transactions_are_numbered_and_count_once_finalized() {
     let old = rpc.tx("old").await.unwrap().unwrap();
     assert_eq!((old.height, old.code, old.confirmations), (1, 4, 2));
     assert!(rpc.tx("new").await.unwrap_err().to_string().contains("not final"));
+    assert_eq!(rpc.tx("zero").await, Ok(None));
     assert_eq!((rpc.tx("pending").await, rpc.tx("other").await), (Ok(None), Ok(None)));
 }
 
@@ -201,8 +203,9 @@ async fn the_output_of_a_command_is_a_response() {
         version: Some(command("echo 1.10")),
         ..with_height(command("echo 7"))
     };
-    let status = rpc(queries).await.status().await.unwrap();
-    assert_eq!((status.height, status.version.as_str()), (7, "1.10"));
+    let client = rpc(queries).await;
+    assert_eq!(client.status().await.unwrap().height, 7);
+    assert_eq!(client.read_version().await.unwrap(), "1.10");
     let failing = Queries {
         peers: Some(command("false")),
         ..Queries::default()
@@ -299,4 +302,15 @@ fn a_grpc_message_may_be_one_template() {
     };
     let rendered = crate::rpc::RenderedRequest::new(&Request::new("rpc", operation), &Variables::default());
     assert_eq!(rendered.unwrap().body, json!({ "n": 2 }));
+}
+
+#[tokio::test]
+async fn the_status_does_not_depend_on_secondary_queries() {
+    let queries = Queries {
+        version: Some(command("false")),
+        syncing: Some(command("false")),
+        ..with_height(command("echo 7"))
+    };
+    let status = rpc(queries).await.status().await.unwrap();
+    assert_eq!((status.height, status.version.as_str()), (7, ""));
 }

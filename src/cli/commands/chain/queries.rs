@@ -29,6 +29,10 @@ pub(super) struct QueryWatcher<'a> {
     hashes: BTreeMap<u64, String>,
     /// The latest result of each query. Once a query has worked, its failures are ignored.
     results: BTreeMap<Query, Outcome>,
+    /// The last version that a node reported.
+    version: Option<String>,
+    /// The last failure of the `version` and `syncing` queries, by name.
+    secondary_errors: BTreeMap<String, String>,
     /// Whether the run got far enough for a missing response to mean that its query does not work.
     is_conclusive: bool,
 }
@@ -45,6 +49,8 @@ impl<'a> QueryWatcher<'a> {
             highest: None,
             hashes: BTreeMap::new(),
             results: BTreeMap::new(),
+            version: None,
+            secondary_errors: BTreeMap::new(),
             is_conclusive: false,
         }
     }
@@ -74,6 +80,9 @@ impl<'a> QueryWatcher<'a> {
                 ..
             } => self.last_start = Some(at),
             Record::Sample(sample) => {
+                if !sample.version.is_empty() {
+                    self.version = Some(sample.version.clone());
+                }
                 self.lowest = self.lowest.min(sample.height);
                 if self.highest.as_ref().is_none_or(|old| old.height <= sample.height) {
                     self.highest = Some(sample.clone());
@@ -87,6 +96,9 @@ impl<'a> QueryWatcher<'a> {
                 if is_invalid || self.invalid_since.is_none() {
                     self.status_error = Some(format!("{node}: {detail}"));
                 }
+            }
+            Record::SecondaryQueryFailed { node, query, detail } if !self.is_conclusive => {
+                self.secondary_errors.insert(query.clone(), format!("{node}: {detail}"));
             }
             Record::InvalidResponse { node, query, detail } => {
                 (self.results.entry(*query)).or_insert_with(|| Outcome::Fails(format!("{node}: {detail}")));
@@ -111,7 +123,7 @@ impl<'a> QueryWatcher<'a> {
         }
         let Some(sample) = &self.highest else {
             let error = self.status_error.as_deref().unwrap_or("no node responded");
-            let note = "The status consists of `height`, `version`, `syncing` and `finalized`.";
+            let note = "The status consists of `height` and `finalized`.";
             return vec![("status", Outcome::Fails(format!("{error}\n{note}")))];
         };
         if !self.has_grown() {
@@ -131,7 +143,9 @@ impl<'a> QueryWatcher<'a> {
             true => Outcome::Fails("the node with the greatest height reports that it is catching up".into()),
             false => Outcome::Works("false".into()),
         });
-        let version = (!sample.version.is_empty()).then(|| Outcome::Works(sample.version.clone()));
+        let failure = |query: &str| self.secondary_errors.get(query).cloned().map(Outcome::Fails);
+        let syncing = failure("syncing").or(syncing);
+        let version = self.version.clone().map(Outcome::Works).or_else(|| failure("version"));
         let rows = [
             (
                 "height",

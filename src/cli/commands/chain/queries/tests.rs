@@ -74,3 +74,21 @@ fn block_hashes_must_differ_between_heights() {
     assert_eq!(row(["A", "B"]), Some(Outcome::Works("B at height 2".into())));
     assert!(matches!(row(["A", "A"]), Some(Outcome::Fails(_))));
 }
+
+#[test]
+fn a_failing_secondary_query_shows_its_error() {
+    for name in ["version", "syncing"] {
+        let failed = Record::SecondaryQueryFailed {
+            node: "node-0".into(),
+            query: name.into(),
+            detail: "no value".into(),
+        };
+        let records = vec![
+            (1, sample(1)),
+            (1, failed),
+            (2, sample(2)),
+            (3, Record::Phase(Phase::Settling)),
+        ];
+        assert_eq!(watch(records, name).1, Some(Outcome::Fails("node-0: no value".into())));
+    }
+}
