@@ -280,13 +280,12 @@ fn consensus_timeouts(network: &Network) -> [(&'static str, u64); 7] {
     ]
 }
 
-/// Returns the definition of a CometBFT process, with the ports of the metrics and the signer if the network or any
-/// node sets their key.
+/// Returns the definition of a CometBFT process, with the ports of the metrics and the signer if the network, a
+/// node or an upgrade sets their key.
 pub(super) fn core_definition(network: &Network) -> Definition {
     let mut definition = parse_definition(include_str!("cometbft/definition.toml"));
     for (key, name, number) in [(METRICS_KEY, METRICS, 26660), (SIGNER_KEY, SIGNER, 26659)] {
-        let mut configs = network.nodes.iter().map(|node| &node.config).chain([&network.config]);
-        if configs.any(|config| config.contains_key(key)) {
+        if network.ever_configures(key) {
             let port = Port {
                 number,
                 ..Port::default()

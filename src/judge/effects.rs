@@ -1,6 +1,7 @@
 //! Translates faults into inputs for the quorum analysis, and computes which nodes can still reach each other.
 
-use trialnet_model::quorum::{ConsensusModel, Effect, NetworkModel};
+pub(crate) use trialnet_model::quorum::holds_quorum;
+use trialnet_model::quorum::{Effect, NetworkModel};
 use trialnet_model::{Fault, Plan, Targets, effects, quorum};
 
 /// Returns how many blocks already in progress may still be committed after nodes lose their quorum.
@@ -56,25 +57,7 @@ pub(crate) fn sides(net: &NetworkModel, effects: &[Effect]) -> Vec<Side> {
 /// Whether `nodes` together have enough voting power to build blocks, even if they cannot finalize them.
 pub(crate) fn can_build_blocks(net: &NetworkModel, nodes: &[usize]) -> bool {
     match net.consensus.builds_without_quorum() {
-        true => nodes.iter().any(|node| net.powers.get(*node) > Some(&0)),
+        true => net.power_of(nodes) > 0,
         false => holds_quorum(net, nodes),
-    }
-}
-
-/// Whether `nodes` together have enough voting power to commit blocks.
-pub(crate) fn holds_quorum(net: &NetworkModel, nodes: &[usize]) -> bool {
-    let max_weight = if net.consensus.has_equal_votes() { 1 } else { u64::MAX };
-    let weight = |power: &u64| u128::from(max_weight.min(*power));
-    let part: u128 = net
-        .signers(nodes)
-        .filter_map(|node| net.powers.get(node))
-        .map(weight)
-        .sum();
-    let total: u128 = net.powers.iter().map(weight).sum();
-    match net.consensus {
-        ConsensusModel::Bft => part * 3 > total * 2,
-        ConsensusModel::Gasper { .. } => part * 3 >= total * 2,
-        ConsensusModel::Clique | ConsensusModel::Raft => part * 2 > total,
-        ConsensusModel::LongestChain { .. } | ConsensusModel::Unknown => part > 0,
     }
 }

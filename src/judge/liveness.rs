@@ -89,15 +89,15 @@ impl Judge {
     /// whose process has exited counts as observed now.
     #[must_use]
     pub fn stall_confirmed_until(&self) -> Option<Ms> {
-        let unchanged_until = |(node, power): (&NodeTrack, &u64)| {
+        let unchanged_until = |(i, node): (usize, &NodeTrack)| {
             let last = node.last.as_ref().map(|observed| observed.sent);
             // A node that exited unobserved may have followed the chain until then.
             let is_recent = |at| self.now.since(at) <= self.stall_limit();
             let is_dead = node.alive == Some(false) && !node.exited_unobserved.is_some_and(is_recent);
             let until = if is_dead { Some(self.now) } else { last };
-            until.filter(|_| *power > 0 && node.max_height <= self.heights.quorum)
+            until.filter(|_| self.net.key_power(i) > 0 && node.max_height <= self.heights.quorum)
         };
-        let by_node: Vec<Option<Ms>> = self.nodes.iter().zip(&self.net.powers).map(unchanged_until).collect();
+        let by_node: Vec<Option<Ms>> = self.nodes.iter().enumerate().map(unchanged_until).collect();
         // Keys that belong to no node are not observed, so their votes cannot be relied on.
         let unproven = |until: Ms| self.nodes_where(|i| by_node[i] < Some(until) && !self.plan.is_twin(i));
         let is_blocked = |until: &Ms| !can_build_blocks(&self.net, &unproven(*until));

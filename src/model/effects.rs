@@ -57,8 +57,11 @@ pub fn cut_off_nodes(plan: &Plan, fault: &Fault, powers: &[u64]) -> Option<BTree
         return None;
     }
     let sides = sides(plan, fault);
-    let power = |side: &&Vec<usize>| side.iter().map(|node| u128::from(powers[*node])).sum::<u128>();
-    let strongest = sides.iter().rev().max_by_key(power)?;
+    let net = NetworkModel {
+        powers: powers.to_vec(),
+        ..net_of(plan, plan.network.consensus)
+    };
+    let strongest = sides.iter().rev().max_by_key(|side| net.power_of(side))?;
     let is_cut_off = |node: &usize| !strongest.contains(node) && !plan.is_twin(*node);
     Some((0..powers.len()).filter(is_cut_off).collect())
 }
@@ -88,6 +91,10 @@ pub fn net_of(plan: &Plan, consensus: ConsensusModel) -> NetworkModel {
         powers: plan.network.nodes.iter().map(|node| node.power.max(least)).collect(),
         links: links(plan).collect(),
         twins: plan.twins().collect(),
+        signs_for: (plan.network.signs_for.iter())
+            .filter_map(|(node, validator)| plan.node_index(node).zip(plan.node_index(validator)))
+            .collect(),
+        quorum: plan.network.quorum,
     }
 }
 

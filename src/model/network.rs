@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::command::CommandLine;
 use crate::definition::{Component, Definition, Executable};
 use crate::query::{BuiltinClient, Queries};
-use crate::quorum::ConsensusModel;
+use crate::quorum::{ConsensusModel, QuorumFraction};
 use crate::{Attach, Invariant, Ms, Resources};
 
 /// A name such as `validator-0`: the group's name, a dash, the index in the group. Unique in a plan.
@@ -21,6 +21,9 @@ pub struct Network {
     /// The quorum rule of the chain's consensus protocol.
     #[serde(default)]
     pub consensus: ConsensusModel,
+    /// The quorum that the chain definition states; `None` for the default of `consensus`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quorum: Option<QuorumFraction>,
     /// Whether the chain jails validators automatically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub jails: bool,
@@ -41,11 +44,17 @@ pub struct Network {
     pub persistence: Persistence,
     /// The chain's own configuration keys, for every node.
     pub config: BTreeMap<String, serde_json::Value>,
+    /// The configuration keys that `upgrade` steps set.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub upgrade_config_keys: BTreeSet<String>,
     /// The scenario's own chain ID, genesis, accounts and process settings.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub overrides: crate::overrides::Overrides,
     /// All nodes, including those that start later, in file order. Twins come last.
     pub nodes: Vec<Node>,
+    /// The nodes that sign with another node's key, as through a shared remote signer, each with that validator.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub signs_for: BTreeMap<NodeName, NodeName>,
     /// The (dialing, dialed) pairs, as indices into `nodes`. Two nodes are peers if either dials the other.
     pub links: Vec<(usize, usize)>,
     /// The names of the ports that peers dial; empty for only `p2p`. Each pair in `links` has one link per port.
@@ -87,6 +96,14 @@ impl Network {
     #[must_use]
     pub fn queries(&self) -> Option<&Queries> {
         self.definition.as_ref().map(|definition| &definition.queries)
+    }
+
+    /// Returns whether any node has this configuration key at some point of the run. Ports are assigned only once, so a
+    /// port that depends on a key must exist if this is `true`.
+    #[must_use]
+    pub fn ever_configures(&self, key: &str) -> bool {
+        let mut configs = self.nodes.iter().map(|node| &node.config).chain([&self.config]);
+        self.upgrade_config_keys.contains(key) || configs.any(|config| config.contains_key(key))
     }
 
     /// Returns whether nodes expose this data over RPC.

@@ -3,9 +3,10 @@
 //!
 //! All functions are pure: nodes are indices, voting powers are integers, and fault effects are sets. Nodes relay
 //! messages, so a quorum is measured per *connected component*: a set of online nodes that reach each other over uncut
-//! links, directly or through other nodes. Without twins, at most one component can hold a quorum of a BFT, Clique or
-//! Raft chain.
+//! links, directly or through other nodes. A validator is a key: its power counts once in each component with a node
+//! that signs with it. Unless nodes share a key, at most one component holds a quorum of a BFT, Clique or Raft chain.
 
+mod fraction;
 mod pick;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ use std::fmt;
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
+pub use self::fraction::QuorumFraction;
 pub use self::pick::{Pick, PickError, pick};
 use crate::Ms;
 
@@ -113,7 +115,7 @@ pub enum ExpectedLiveness {
 }
 
 /// The properties of a network that quorum calculations need.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NetworkModel {
     /// The quorum rule of the chain's consensus protocol.
     pub consensus: ConsensusModel,
@@ -123,15 +125,46 @@ pub struct NetworkModel {
     pub links: BTreeSet<(usize, usize)>,
     /// The validator whose key each twin has, by the twin's index. A twin is down except under [`Effect::Twinned`].
     pub twins: BTreeMap<usize, usize>,
+    /// The validator that each node with `signs_for` signs for, by node index. Unlike a twin, such a node is honest.
+    pub signs_for: BTreeMap<usize, usize>,
+    /// The quorum, if it differs from the default of `consensus`.
+    pub quorum: Option<QuorumFraction>,
 }
 
 impl NetworkModel {
-    /// Returns the nodes whose voting power `nodes` can use together. A validator and its twin count once.
+    /// Returns the validator whose key `node` signs with. Most nodes sign for themselves.
+    #[must_use]
+    pub fn validator_of(&self, node: usize) -> usize {
+        let other = self.twins.get(&node).or_else(|| self.signs_for.get(&node));
+        other.copied().unwrap_or(node)
+    }
+
+    /// Returns the voting power of the key that `node` signs with.
+    #[must_use]
+    pub fn key_power(&self, node: usize) -> u64 {
+        self.powers.get(self.validator_of(node)).copied().unwrap_or(0)
+    }
+
+    /// Returns the voting power that `nodes` can sign with together.
+    #[must_use]
+    pub fn power_of(&self, nodes: &[usize]) -> u128 {
+        self.signers(nodes).map(|node| u128::from(self.key_power(node))).sum()
+    }
+
+    /// Returns the validators that `nodes` sign for, each once.
     pub fn signers<'a>(&'a self, nodes: &'a [usize]) -> impl Iterator<Item = usize> + 'a {
-        nodes.iter().filter_map(|node| match self.twins.get(node) {
-            Some(validator) => (!nodes.contains(validator)).then_some(*validator),
-            None => Some(*node),
+        let mut represented = BTreeSet::new();
+        nodes.iter().filter_map(move |&node| {
+            let validator = self.validator_of(node);
+            let counts = validator == node || (!nodes.contains(&validator) && represented.insert(validator));
+            counts.then_some(validator)
         })
+    }
+
+    /// Returns whether another node may sign with the same key as `node`.
+    fn shares_key(&self, node: usize) -> bool {
+        let mut shared = self.twins.values().chain(self.signs_for.values());
+        shared.contains(&self.validator_of(node))
     }
 }
 
@@ -202,6 +235,19 @@ pub fn tolerates_byzantine(net: &NetworkModel, byzantine: &[usize]) -> bool {
     rule.is_safe_with(rule.weight_of(byzantine))
 }
 
+/// Returns whether `nodes` together can sign with enough voting power for a quorum. Ignores the topology.
+#[must_use]
+pub fn holds_quorum(net: &NetworkModel, nodes: &[usize]) -> bool {
+    let rule = QuorumRule::new(net);
+    let weight = rule.weight_of(nodes);
+    match net.consensus {
+        // Exactly two thirds of the stake can finalize, although that cannot be required.
+        ConsensusModel::Gasper { .. } => 3 * weight >= 2 * rule.total,
+        ConsensusModel::Unknown => weight > 0,
+        _ => weight >= rule.threshold,
+    }
+}
+
 /// Returns the groups of nodes that are up and can reach one another while all `effects` are active.
 #[must_use]
 pub fn connected_components(net: &NetworkModel, effects: &[Effect]) -> Vec<Vec<usize>> {
@@ -221,7 +267,7 @@ pub fn time_at_reduced_pace(net: &NetworkModel, effects: &[Effect], time: Ms) ->
 
 /// Evaluates a network whose consensus model is unknown.
 fn evaluate_unknown(net: &NetworkModel, effects: &[Effect]) -> QuorumAnalysis {
-    let vote = |nodes: &BTreeSet<usize>| nodes.iter().any(|node| net.powers[*node] > 0);
+    let vote = |nodes: &BTreeSet<usize>| nodes.iter().any(|node| net.key_power(*node) > 0);
     let harmless = |effect: &Effect| match effect {
         Effect::Down(nodes) | Effect::Byzantine(nodes) | Effect::Twinned(nodes) => !vote(nodes),
         Effect::SomeDown { among, count } => *count == 0 || !vote(among),
@@ -243,7 +289,7 @@ const UNKNOWN_MODEL: &str = "the chain's consensus model is not specified";
 pub fn fault_tolerance(net: &NetworkModel, present: &[usize]) -> Option<usize> {
     let rule = QuorumRule::new(net);
     let spare = rule.weight_of(present).checked_sub(rule.threshold)?;
-    let weights = present.iter().map(|node| u128::from(rule.weights[*node]));
+    let weights = net.signers(present).map(|node| u128::from(rule.weights[node]));
     let strongest_first = weights.filter(|weight| *weight > 0).sorted().rev();
     let failures = strongest_first.scan(spare, |spare, weight| {
         *spare = spare.checked_sub(weight)?;
@@ -294,17 +340,40 @@ impl<'a> QuorumRule<'a> {
             consensus: net.consensus,
             weights,
             total,
-            threshold,
+            threshold: net.quorum.map_or(threshold, |fraction| fraction.threshold(total)),
         }
     }
 
     fn weight_of(&self, nodes: &[usize]) -> u128 {
-        self.net.signers(nodes).map(|node| u128::from(self.weights[node])).sum()
+        let weights = self.net.signers(nodes).filter_map(|node| self.weights.get(node));
+        weights.map(|weight| u128::from(*weight)).sum()
+    }
+
+    /// Returns the weight of the key that `node` signs with.
+    fn key_weight(&self, node: usize) -> u128 {
+        self.weights[self.net.validator_of(node)].into()
+    }
+
+    /// Returns the least weight that any two quorums have in common.
+    const fn overlap(&self) -> u128 {
+        (2 * self.threshold).saturating_sub(self.total)
     }
 
     /// Returns whether any two quorums share an honest validator, if validators of this weight are Byzantine.
     const fn is_safe_with(&self, byzantine: u128) -> bool {
-        matches!(self.consensus, ConsensusModel::Bft | ConsensusModel::Gasper { .. }) && 3 * byzantine < self.total
+        let is_below_limit = match self.net.quorum {
+            Some(_) => byzantine < self.overlap(),
+            None => 3 * byzantine < self.total,
+        };
+        matches!(self.consensus, ConsensusModel::Bft | ConsensusModel::Gasper { .. }) && is_below_limit
+    }
+
+    /// Names the Byzantine weight from which safety is no longer guaranteed.
+    const fn safety_limit_name(&self) -> &'static str {
+        match self.net.quorum {
+            Some(_) => "the overlap of two quorums",
+            None => "one third",
+        }
     }
 
     /// Describes `sum` relative to the quorum threshold, for example `30 of 40 voting power online (27 needed)`.
@@ -493,17 +562,22 @@ impl NetworkState {
                     return 0;
                 }
                 let losses = self.uncertain.iter().map(|(among, count)| {
-                    let inside = self.sorted_intersection(&component, among, true);
-                    rule.weight_of(&inside[..inside.len().min(*count)])
+                    let inside = self.sorted_weights(&component, among, |node| rule.key_weight(node));
+                    inside.iter().rev().take(*count).sum::<u128>()
                 });
                 let loss: u128 = losses.sum();
                 rule.weight_of(&component).saturating_sub(loss)
             });
+        // The loss of a node may cost nothing if another node signs with the same key.
+        let certain_loss = |node| match rule.net.shares_key(node) {
+            true => 0,
+            false => rule.key_weight(node),
+        };
         let at_best = self.components(&|node| self.up[node]).into_iter().map(|component| {
             let losses = self.uncertain.iter().map(|(among, count)| {
-                let inside = self.sorted_intersection(&component, among, false);
+                let inside = self.sorted_weights(&component, among, certain_loss);
                 let outside = among.len() - inside.len();
-                rule.weight_of(&inside[..count.saturating_sub(outside)])
+                inside.iter().take(count.saturating_sub(outside)).sum::<u128>()
             });
             rule.weight_of(&component) - losses.max().unwrap_or(0)
         });
@@ -514,16 +588,11 @@ impl NetworkState {
         }
     }
 
-    /// Returns the nodes that are in both `component` and `among`, sorted by voting weight: descending if
-    /// `greatest_first`, otherwise ascending.
-    fn sorted_intersection(&self, component: &[usize], among: &[usize], greatest_first: bool) -> Vec<usize> {
+    /// Returns the `weight` of each node that is in both `component` and `among`, in ascending order.
+    fn sorted_weights(&self, component: &[usize], among: &[usize], weight: impl Fn(usize) -> u128) -> Vec<u128> {
         let component = self.mask(component);
-        let mut inside: Vec<usize> = among.iter().copied().filter(|node| component[*node]).collect();
-        inside.sort_by_key(|node| self.weights[*node]);
-        if greatest_first {
-            inside.reverse();
-        }
-        inside
+        let inside = among.iter().copied().filter(|node| component[*node]);
+        inside.map(weight).sorted().collect()
     }
 
     /// Returns whether no group of connected nodes can be split by `losses` node failures; `false` if unsure.
@@ -605,10 +674,14 @@ fn explain(rule: &QuorumRule<'_>, state: &NetworkState, range: PowerRange, liven
     }
     if rule.net.twins.keys().any(|twin| state.up[*twin]) {
         parts.push(explain_safety(rule, state));
-    } else if rule.consensus == ConsensusModel::Bft && misbehaving > 0 && 3 * misbehaving >= rule.total {
-        let third = format_third(rule.total);
+    } else if rule.consensus == ConsensusModel::Bft && misbehaving > 0 && !rule.is_safe_with(misbehaving) {
+        let name = rule.safety_limit_name();
+        let limit = match rule.net.quorum {
+            Some(_) => rule.overlap().to_string(),
+            None => format_third(rule.total),
+        };
         parts.push(format!(
-            "; faulty power {misbehaving} is at least one third ({third}), so safety is not guaranteed either"
+            "; faulty power {misbehaving} is at least {name} ({limit}), so safety is not guaranteed either"
         ));
     }
     parts.concat()
@@ -618,10 +691,11 @@ fn explain(rule: &QuorumRule<'_>, state: &NetworkState, range: PowerRange, liven
 fn explain_safety(rule: &QuorumRule<'_>, state: &NetworkState) -> String {
     let byzantine = (0..state.up.len()).filter(|node| state.up[*node] && state.byzantine[*node]);
     let (power, total) = (rule.weight_of(&byzantine.collect_vec()), rule.total);
+    let limit = rule.safety_limit_name();
     if rule.is_safe_with(power) {
-        format!("; safety must hold: Byzantine power {power} of {total} is below one third")
+        format!("; safety must hold: Byzantine power {power} of {total} is below {limit}")
     } else if rule.is_safe_with(0) {
-        format!("; safety is not guaranteed: Byzantine power {power} of {total} is at least one third")
+        format!("; safety is not guaranteed: Byzantine power {power} of {total} is at least {limit}")
     } else {
         "; safety is not guaranteed: this consensus protocol does not tolerate double signing".to_owned()
     }

@@ -27,8 +27,7 @@ impl Discovery {
 #[must_use]
 pub fn outlying_nodes(net: &NetworkModel, effects: &[Effect]) -> BTreeSet<usize> {
     let mut groups = connected_components(net, effects);
-    let power = |group: &Vec<usize>| group.iter().map(|node| u128::from(net.powers[*node])).sum::<u128>();
-    groups.sort_by_key(|group| std::cmp::Reverse((power(group), group.len())));
+    groups.sort_by_key(|group| std::cmp::Reverse((net.power_of(group), group.len())));
     groups.into_iter().skip(1).flatten().collect()
 }
 

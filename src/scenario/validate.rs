@@ -25,6 +25,7 @@ mod run;
 mod scale;
 mod services;
 mod session;
+mod shared_keys;
 mod steps;
 mod template;
 mod topology;
@@ -100,6 +101,7 @@ fn check<'a>(
     let services = raw.services.as_ref().map_or(&[][..], |services| &services.0);
     check.check_quorum_input(|check| {
         check.declare_services(services);
+        check.declare_upgrade_config(raw);
         if let Some(network) = &raw.network {
             check.network(network, raw.versions.as_ref());
         }
@@ -136,6 +138,7 @@ fn check<'a>(
     if let Some(groups) = raw.network.as_ref().and_then(|network| network.groups.as_ref()) {
         check.check_deploy_templates(groups);
         check.check_across_clusters(groups);
+        check.check_shared_keys_stay(groups);
     }
     check
 }

@@ -180,8 +180,12 @@ impl World {
     pub(crate) fn majority(&self) -> BTreeSet<usize> {
         let up = |index: usize| *self.nodes[index].run.borrow() == RunState::Running;
         let powers = self.powers(self.height);
+        let net = quorum::NetworkModel {
+            powers,
+            ..net_of(&self.plan, ConsensusModel::Bft)
+        };
         let mut best = (0, BTreeSet::new());
-        for start in (0..powers.len()).filter(|&index| up(index)) {
+        for start in (0..net.powers.len()).filter(|&index| up(index)) {
             let mut reached = BTreeSet::from([start]);
             let mut queue = vec![start];
             while let Some(here) = queue.pop() {
@@ -198,7 +202,7 @@ impl World {
                     }
                 }
             }
-            let power: u64 = reached.iter().map(|&index| powers[index]).sum();
+            let power = net.power_of(&Vec::from_iter(reached.iter().copied()));
             if power > best.0 {
                 best = (power, reached);
             }

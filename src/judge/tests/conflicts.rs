@@ -192,7 +192,7 @@ fn quorum_thresholds_depend_on_the_consensus_model() {
             consensus,
             powers: powers.to_vec(),
             links: BTreeSet::new(),
-            twins: [].into(),
+            ..NetworkModel::default()
         };
         assert_eq!(holds_quorum(&net, nodes), can, "{consensus:?}: {nodes:?} of {powers:?}");
     }

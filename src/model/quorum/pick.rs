@@ -61,7 +61,7 @@ pub fn pick(net: &NetworkModel, effects: &[Effect], order: &[usize], pick: Pick)
     let voters: Vec<usize> = order
         .iter()
         .copied()
-        .filter(|node| state.up[*node] && net.powers[*node] > 0)
+        .filter(|node| state.up[*node] && net.key_power(*node) > 0)
         .collect();
     match pick {
         Pick::Count(0) => Err(PickError::Zero),
@@ -89,7 +89,7 @@ fn pick_f(net: &NetworkModel, effects: &[Effect], voters: &[usize]) -> Result<Ve
     if !chosen.is_empty() {
         return Ok(chosen);
     }
-    let least = voters.iter().copied().min_by_key(|node| net.powers[*node]);
+    let least = voters.iter().copied().min_by_key(|node| net.key_power(*node));
     let loss = evaluate_without(net, effects, least.as_slice());
     Err(PickError::NoTolerance(loss.explanation))
 }
@@ -104,9 +104,10 @@ fn pick_f_plus_one(net: &NetworkModel, effects: &[Effect], voters: &[usize]) -> 
         return Err(PickError::CannotHalt(voters.len(), left.explanation));
     }
     let by_power = fewest_by_power(net, effects, voters, &halts);
-    // Nodes also relay messages, so losing fewer of them may partition the network.
+    // Nodes also relay messages, so losing fewer of them may partition the network. And a key that several nodes
+    // sign with costs more than one failure.
     let state = NetworkState::new(net, effects);
-    if state.uncertain.is_empty() && state.stays_connected(by_power.len()) {
+    if state.uncertain.is_empty() && net.signs_for.is_empty() && state.stays_connected(by_power.len()) {
         return Ok(by_power);
     }
     let mut budget = SEARCH_BUDGET / state.cost();
@@ -138,7 +139,7 @@ fn fewest_by_power(
         component.is_some_and(|component| rule.weight_of(component) >= rule.threshold)
     };
     let mut greatest: Vec<usize> = voters.to_vec();
-    greatest.sort_by_key(|node| (!helps(*node), std::cmp::Reverse(rule.weights[*node])));
+    greatest.sort_by_key(|node| (!helps(*node), std::cmp::Reverse(rule.key_weight(*node))));
     let enough = (1..=greatest.len())
         .find(|size| halts(&greatest[..*size]))
         .unwrap_or(greatest.len());
@@ -165,7 +166,11 @@ fn pick_minority(net: &NetworkModel, voters: &[usize]) -> Result<Vec<usize>, Pic
     let rule = QuorumRule::new(net);
     let chosen = pick_greedily(voters, |set| 2 * rule.weight_of(set) < rule.total);
     if chosen.is_empty() {
-        let least = voters.iter().map(|node| rule.weights[*node]).min().unwrap_or(0);
+        let least = voters
+            .iter()
+            .map(|node| rule.weights[net.validator_of(*node)])
+            .min()
+            .unwrap_or(0);
         return Err(PickError::NoMinority(least, rule.total));
     }
     Ok(chosen)

@@ -10,7 +10,7 @@ fn mesh(consensus: ConsensusModel, powers: &[u64]) -> NetworkModel {
         consensus,
         powers: powers.to_vec(),
         links: (0..nodes).flat_map(|a| (a + 1..nodes).map(move |b| (a, b))).collect(),
-        twins: [].into(),
+        ..NetworkModel::default()
     }
 }
 
@@ -44,6 +44,60 @@ fn assert_analysis(net: &NetworkModel, effects: &[Effect], liveness: ExpectedLiv
         (analysis.liveness, analysis.explanation.as_str()),
         (liveness, explanation)
     );
+}
+
+#[test]
+fn a_shared_key_counts_once_while_any_of_its_nodes_is_connected() {
+    use ExpectedLiveness::{MustHalt, MustProgress, Undetermined};
+    let net = NetworkModel {
+        signs_for: [(3, 2), (4, 2)].into(),
+        ..bft(&[10, 10, 10, 0, 0])
+    };
+    assert_analysis(
+        &net,
+        &[down(&[2])],
+        MustProgress,
+        "30 of 30 voting power online (21 needed)",
+    );
+    for (effects, expected) in [
+        (vec![down(&[2, 3])], MustProgress),
+        (vec![down(&[2, 3, 4])], MustHalt),
+        (vec![down(&[0, 2])], MustHalt),
+        (vec![down(&[2, 3]), cut(&[(0, 4), (1, 4)])], MustHalt),
+        (vec![leader(&[2, 3])], MustProgress),
+        (vec![leader(&[0, 2])], Undetermined),
+        (vec![down(&[2, 3]), leader(&[0, 4])], MustHalt),
+    ] {
+        assert_eq!(evaluate(&net, &effects).liveness, expected, "{effects:?}");
+    }
+    assert!(holds_quorum(&net, &[0, 1, 4]));
+    assert!(!holds_quorum(&net, &[0, 3, 4]));
+    assert_eq!(pick(&net, &[], &[2, 3, 4, 0], Pick::FPlusOne).unwrap(), [0]);
+    assert_eq!(pick(&net, &[], &[2, 3, 4], Pick::FPlusOne).unwrap(), [2, 3, 4]);
+}
+
+#[test]
+fn a_fraction_sets_the_quorum_and_the_tolerated_byzantine_power() {
+    let all = [0, 1, 2, 3, 4, 5];
+    for (text, needed, byzantine) in [
+        (">1/2", 4, 1),
+        (">=2/3", 4, 1),
+        ("> 2/3", 5, 3),
+        (">=3/4", 5, 3),
+        (">=1/1", 6, 5),
+    ] {
+        let net = NetworkModel {
+            quorum: QuorumFraction::parse(text),
+            ..bft(&[1; 6])
+        };
+        for count in 0..=all.len() {
+            assert_eq!(holds_quorum(&net, &all[..count]), count >= needed, "{text}");
+            assert_eq!(tolerates_byzantine(&net, &all[..count]), count <= byzantine, "{text}");
+        }
+    }
+    for text in ["2/3", ">=1/2", ">1/3", ">1/1", ">=4/3", ">1/0", ">0.7"] {
+        assert_eq!(QuorumFraction::parse(text), None, "{text}");
+    }
 }
 
 #[test]
@@ -122,7 +176,7 @@ fn star_topology_halts_without_its_hub() {
         consensus: ConsensusModel::Bft,
         powers: vec![0, 10, 10, 10, 10],
         links: (1..5).map(|leaf| (0, leaf)).collect(),
-        twins: [].into(),
+        ..NetworkModel::default()
     };
     assert_eq!(evaluate(&net, &[down(&[1])]).liveness, ExpectedLiveness::MustProgress);
     assert_eq!(evaluate(&net, &[down(&[0])]).liveness, ExpectedLiveness::MustHalt);

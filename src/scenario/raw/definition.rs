@@ -56,6 +56,9 @@ tables! {
         /// Consensus model for quorum analysis. Default: "none", which does not predict whether the chain makes
         /// progress.
         consensus: Consensus,
+        /// The share of the voting power that commits a block, such as ">3/4" or ">=2/3". Only with `consensus = "bft"`
+        /// (default: ">2/3") or "raft" (default: ">1/2").
+        quorum: String,
         /// Number of confirmations after which a block counts as final. Only with `consensus = "longest-chain"`.
         depth: u64,
         /// Files and directories in the node's home that record what a validator has signed, such as a slashing

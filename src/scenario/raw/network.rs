@@ -73,6 +73,9 @@ tables! {
         /// Voting power: one number for all validators in the group, or a list with one number per node. Default:
         /// 10.
         power: Power,
+        /// The validator whose key these full nodes also sign with, as through a shared remote signer. Its voting power
+        /// counts while any of its nodes is online and connected. Trialnet does not copy the key.
+        signs_for: String,
         /// The version that the group's nodes run until an upgrade. Default: the network's `version`.
         version: String,
         /// Configuration that overrides the network's `config`.

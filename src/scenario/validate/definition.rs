@@ -9,7 +9,7 @@ use trialnet_chain::{RPC, chain_by_name};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::{Component, Definition, Job};
 use trialnet_model::query::{BuiltinClient, Queries};
-use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::quorum::{ConsensusModel, QuorumFraction};
 use trialnet_model::spec::{Addresses, JobOutput};
 use trialnet_model::{App, FORMAT, Ms, Plan, RpcData};
 
@@ -78,6 +78,7 @@ impl Checker<'_> {
             self.check_block_time(keys.block_time.as_ref());
         }
         self.plan.network.consensus = self.consensus_model(keys);
+        self.plan.network.quorum = keys.quorum.as_ref().and_then(|quorum| self.quorum_fraction(quorum));
         self.plan.network.config = self.check_config(keys.config.as_ref(), "");
         if let Some(key) = keys.equal_votes.as_ref().filter(|key| !key.value)
             && self.plan.network.consensus.has_equal_votes()
@@ -177,6 +178,19 @@ impl Checker<'_> {
             self.report(code::DEFINITION, &depth.key, message, "no effect", help);
         }
         model
+    }
+
+    /// Validates `quorum` against the plan's consensus model.
+    fn quorum_fraction(&mut self, quorum: &At<String>) -> Option<QuorumFraction> {
+        if !matches!(self.plan.network.consensus, ConsensusModel::Bft | ConsensusModel::Raft) {
+            let message = "`quorum` only applies to `consensus = \"bft\"` and \"raft\"";
+            return self.reject(code::DEFINITION, &quorum.key, message, "no effect", "remove `quorum`");
+        }
+        QuorumFraction::parse(quorum).or_else(|| {
+            let message = "`quorum` must be a comparison with a fraction, from \">1/2\" to \">=1/1\"";
+            let help = "write \">2/3\" for more than two thirds, or \">=2/3\" if exactly two thirds are enough";
+            self.reject(code::DEFINITION, &quorum.at, message, "invalid quorum", help)
+        })
     }
 
     /// Validates a job, except for its templates.

@@ -80,6 +80,7 @@ impl Checker<'_> {
             self.groups(groups, config);
             self.group_selectors(attach.as_ref(), groups);
             self.group_contexts(groups);
+            self.shared_keys(groups);
         }
         if let Some(chain) = self.chain
             && self.nodes_known
@@ -217,6 +218,7 @@ impl Checker<'_> {
             self.report(code::POWER, at, message, "no validators", help);
         } else {
             let depth = consensus.finality_depth(0);
+            self.plan.network.quorum = None;
             *consensus = ConsensusModel::LongestChain { depth };
         }
     }

@@ -164,3 +164,42 @@ fn advertised_addresses_need_the_support_of_the_backend() {
             .contains("does not support `advertised.PORT`")
     );
 }
+
+#[test]
+fn a_port_exists_from_the_start_if_an_upgrade_needs_it() {
+    let rest = r#"
+        [services.signer]
+        binary = "signer"
+        args = "{{ nodes['validator-3'].ports.signer }}"
+        [[steps]]
+        upgrade = { nodes = ["validator-3"], config = { priv_validator_laddr = true } }
+    "#;
+    load(&scenario(rest).replace("devnode", "cometbft")).unwrap();
+}
+
+#[test]
+fn the_quorum_analysis_uses_the_quorum_of_a_definition() {
+    let text = r#"
+        format = 2
+        name = "test"
+        network.groups.validator = { role = "validator", count = 3 }
+        [network.chain]
+        client = "ethereum"
+        consensus = "bft"
+        quorum = ">=2/3"
+        components.node = { binary = "node", args = "{{ node.ip }} {{ peers }}", ports = { rpc = 8545, p2p = 30303 } }
+        [[steps]]
+        kill = { nodes = ["validator-0"] }
+        [[steps]]
+        expect.progress = { blocks = 5, within = "1m" }
+    "#;
+    load(text).unwrap();
+    for (old, new, expected) in [
+        (">=", ">", "21 needed"),
+        (">=", "", "a comparison"),
+        ("bft", "clique", "only applies"),
+    ] {
+        let problems = format!("{:?}", load(&text.replace(old, new)).unwrap_err());
+        assert!(problems.contains(expected), "{problems}");
+    }
+}

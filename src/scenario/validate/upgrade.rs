@@ -130,6 +130,18 @@ impl Checker<'_> {
         Some(component)
     }
 
+    /// Notes the configuration keys that upgrades set. Must be called before any template is checked, because a key may
+    /// add a port.
+    pub(super) fn declare_upgrade_config(&mut self, raw: &raw::Scenario) {
+        let steps = raw.steps.iter().flat_map(|steps| steps.iter());
+        self.plan.network.upgrade_config_keys = steps
+            .filter(|step| self.is_own_step(step))
+            .filter_map(|step| step.upgrade.as_ref()?.config.as_ref())
+            .flat_map(|config| &config.value.0)
+            .map(|(key, _)| key.value.clone())
+            .collect();
+    }
+
     /// Validates the `config`, `env` and `args` that the upgraded nodes receive.
     fn upgrade_settings(&mut self, upgrade: &raw::Upgrade, to: &At<String>, upgraded: &Nodes) -> Settings {
         let raw::Upgrade { config, env, args, .. } = upgrade;
