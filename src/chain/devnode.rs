@@ -123,7 +123,8 @@ impl Chain for Devnode {
     }
 
     fn client(&self, connection: Connection, _queries: Option<&Queries>) -> Box<dyn NodeClient> {
-        Box::new(CometClient::new(connection))
+        // A devnode stores only the first votes that form a quorum, so a healthy validator may be in no commit.
+        Box::new(CometClient::new(connection).without_signers())
     }
 
     fn configuration(&self) -> &dyn Configuration {

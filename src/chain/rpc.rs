@@ -74,6 +74,17 @@ pub trait NodeClient: Send + Sync {
         Box::pin(async { Ok(Vec::new()) })
     }
 
+    /// Returns whether [`Self::signers`] works, and regularly lists every validator that takes part in consensus.
+    fn shows_signers(&self) -> bool {
+        false
+    }
+
+    /// Returns the addresses of the validators that signed the block at `height`. The engine requests this only from a
+    /// node that has the next block.
+    fn signers(&self, _height: u64) -> RpcFuture<'_, Vec<String>> {
+        Box::pin(async { Err(RpcError::unsupported("signers")) })
+    }
+
     /// Returns the node's peers.
     fn peers(&self) -> RpcFuture<'_, Peers>;
 

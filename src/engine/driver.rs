@@ -302,6 +302,7 @@ impl RunDriver {
         Box::pin(network.start_services(ServiceStart::Auto)).await?;
         // The reports count time from `Ready`, so all networks record it at once.
         self.coordinator.synchronize(Stage::Running).await;
+        network.start_following_signers();
         engine.record(Record::Ready);
         Ok(network)
     }

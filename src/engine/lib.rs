@@ -17,6 +17,7 @@ mod objects;
 mod prepare;
 mod probe;
 mod session;
+mod signers;
 mod steps;
 
 use std::sync::Arc;

@@ -149,6 +149,9 @@ pub struct Queries {
     pub version: Option<Query>,
     /// The query for the current validators.
     pub validators: Option<ValidatorsQuery>,
+    /// The query for the validators that signed the block at the template variable `height`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub signers: Option<ValidatorsQuery>,
     /// The request that submits a transaction, given the template variables `tx.text` and `tx.number`.
     pub send_tx: Option<SendTxQuery>,
     /// The query for the transaction with the template variable `hash`.

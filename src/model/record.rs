@@ -169,6 +169,15 @@ pub enum Record {
         /// Voting power by node name, or by key if no node of the plan has that key.
         powers: BTreeMap<String, u64>,
     },
+    /// The chain shows who signed its blocks, and the engine has begun to record that as [`Record::Signers`].
+    SignersFollowed,
+    /// The validators that signed a block. Heights ascend, but some may be skipped.
+    Signers {
+        /// The block's height.
+        height: u64,
+        /// For each signing key, the node that first had it; sorted. Keys of no node are omitted.
+        validators: Vec<NodeName>,
+    },
     /// A poll was late by more than a tenth of the poll interval, because trialnet's process on the host or in a node's
     /// container did not get CPU time.
     PollDelay {
@@ -423,6 +432,8 @@ impl Record {
             | Self::Reorg { .. }
             | Self::DoubleSign { .. }
             | Self::Tombstoned { .. }
+            | Self::SignersFollowed
+            | Self::Signers { .. }
             | Self::PollDelay { .. }
             | Self::CpuWait { .. }
             | Self::Milestone(_)

@@ -23,6 +23,7 @@ mod reverts;
 mod routes;
 mod run_outcomes;
 mod services;
+mod signers;
 mod stress;
 mod toy;
 mod upgrade;

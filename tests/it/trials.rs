@@ -214,9 +214,11 @@ fn verdict_mismatch(plan: &Plan, defect: Defect, report: &Report) -> Option<Stri
         Defect::GrowsWithoutQuorum => any(&|finding| finding.class == Class::SafetyViolated),
         Defect::Bypassed(bypass) if bypass.defeats_a_fault => bypass::is_reported(report),
         Defect::Bypassed(_) => report.findings.iter().all(lost_a_race),
-        Defect::Tampered(_) | Defect::Node(_, NodeDefect::RejectsTxs | NodeDefect::WithholdsTxs) => {
-            report.verdict == Verdict::Infrastructure
-        }
+        Defect::Tampered(_)
+        | Defect::Node(
+            _,
+            NodeDefect::RejectsTxs | NodeDefect::WithholdsTxs | NodeDefect::NeverSigns | NodeDefect::WithholdsSigners,
+        ) => report.verdict == Verdict::Infrastructure,
         Defect::Exhausted(resource, _) | Defect::NodeExhausted(resource, _) => {
             report.verdict == Verdict::Infrastructure && report.findings[0].code == resource.code().as_str()
         }

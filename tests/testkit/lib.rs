@@ -140,6 +140,10 @@ pub enum NodeDefect {
     RejectsTxs,
     /// The node accepts transactions, but does not pass them on.
     WithholdsTxs,
+    /// The node follows the chain, but no block has its signature. Its power still counts toward the simulated quorum.
+    NeverSigns,
+    /// The node never responds to a request for a block's signers.
+    WithholdsSigners,
 }
 
 /// How long the simulated kubelet takes to restart a node.
@@ -160,6 +164,7 @@ impl Memory {
             defects: Vec::new(),
             grows: None,
             txs: BTreeMap::new(),
+            signers: BTreeMap::new(),
             keys: Vec::new(),
             powers: Vec::new(),
             nodes: Vec::new(),

@@ -160,6 +160,26 @@ impl NodeClient for Rpc {
         .boxed()
     }
 
+    fn shows_signers(&self) -> bool {
+        let world = self.memory.lock();
+        !world.keys.is_empty() && world.plan.network.epoch().is_none()
+    }
+
+    fn signers(&self, height: u64) -> BoxFuture<'_, Result<Vec<String>, RpcError>> {
+        async move {
+            if self.height().await? <= height {
+                return Err(refused("the node does not have the next block"));
+            }
+            if self.memory.lock().has(self.index, NodeDefect::WithholdsSigners) {
+                return self.connection.with_timeout(std::future::pending()).await;
+            }
+            let world = self.memory.lock();
+            let signers = world.signers.get(&height).into_iter().flatten();
+            Ok(signers.map(|node| world.keys[*node].1.clone()).collect())
+        }
+        .boxed()
+    }
+
     fn peers(&self) -> BoxFuture<'_, Result<Peers, RpcError>> {
         async {
             self.height().await?;

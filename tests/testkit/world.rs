@@ -33,6 +33,8 @@ pub(crate) struct World {
     pub(crate) grows: Option<bool>,
     /// The height of each transaction, by hash.
     pub(crate) txs: BTreeMap<String, u64>,
+    /// The validators that signed each block, by height.
+    pub(crate) signers: BTreeMap<u64, BTreeSet<usize>>,
     /// The public key and address of each node, in plan order; empty until set.
     pub(crate) keys: Vec<(String, String)>,
     /// Changes to the plan's powers: (first height, node, power).
@@ -114,6 +116,12 @@ impl World {
             if runs && !stands && (self.ignores_quorum || majority.contains(&index)) {
                 let node = &mut self.nodes[index];
                 node.height = self.height.min(node.last.unwrap_or(u64::MAX));
+                if node.height == self.height && net.key_power(index) > 0 && !self.has(index, NodeDefect::NeverSigns) {
+                    self.signers
+                        .entry(self.height)
+                        .or_default()
+                        .insert(net.validator_of(index));
+                }
             }
         }
     }

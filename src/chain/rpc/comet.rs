@@ -31,11 +31,15 @@ const MAX_APP_HASH: usize = 128;
 /// The `evidence_hash` of a block without evidence: the SHA-256 of no bytes.
 const NO_EVIDENCE: &str = "E3B0C44298FC1C149AFBF4C8996FB92427AE41E4649B934CA495991B7852B855";
 
+/// The `block_id_flag` of a vote for the block, as opposed to an absent vote (1) or a vote for nil (3).
+const VOTED_FOR_BLOCK: u64 = 2;
+
 /// A client for CometBFT's RPC.
 #[derive(Clone, Debug)]
 pub struct CometClient {
     connection: Connection,
     reports_app_version: bool,
+    shows_signers: bool,
 }
 
 impl CometClient {
@@ -45,6 +49,7 @@ impl CometClient {
         Self {
             connection,
             reports_app_version: false,
+            shows_signers: true,
         }
     }
 
@@ -53,6 +58,14 @@ impl CometClient {
     pub fn with_app_version(self) -> Self {
         Self {
             reports_app_version: true,
+            ..self
+        }
+    }
+
+    /// Makes [`NodeClient::shows_signers`] return `false`.
+    pub(crate) fn without_signers(self) -> Self {
+        Self {
+            shows_signers: false,
             ..self
         }
     }
@@ -198,6 +211,26 @@ impl NodeClient for CometClient {
             }
             check_count("double signs", MAX_VALIDATORS, found.len())?;
             Ok(found)
+        })
+    }
+
+    fn shows_signers(&self) -> bool {
+        self.shows_signers
+    }
+
+    fn signers(&self, height: u64) -> RpcFuture<'_, Vec<String>> {
+        Box::pin(async move {
+            let result: CommitResult = self.get("commit", &[("height", height.to_string())]).await?;
+            let commit = result.signed_header.commit;
+            check_height("the commit of block", height, commit.height.0)?;
+            // Until the next block exists, a node returns only the votes that it had seen when it committed.
+            if !result.canonical {
+                return Err(RpcError::no_block(height.saturating_add(1)));
+            }
+            (commit.signatures.into_iter())
+                .filter(|vote| vote.block_id_flag.0 == VOTED_FOR_BLOCK)
+                .map(|vote| normalize_hex(vote.validator_address))
+                .collect()
         })
     }
 
@@ -447,6 +480,31 @@ struct Evidence {
 #[derive(Deserialize)]
 struct Vote {
     height: Number,
+    validator_address: String,
+}
+
+#[derive(Deserialize)]
+struct CommitResult {
+    signed_header: SignedHeader,
+    canonical: bool,
+}
+
+#[derive(Deserialize)]
+struct SignedHeader {
+    commit: Commit,
+}
+
+#[derive(Deserialize)]
+struct Commit {
+    height: Number,
+    #[serde(deserialize_with = "nullable")]
+    signatures: Vec<CommitSignature>,
+}
+
+#[derive(Deserialize)]
+struct CommitSignature {
+    block_id_flag: Number,
+    #[serde(default, deserialize_with = "nullable")]
     validator_address: String,
 }
 

@@ -251,6 +251,24 @@ impl NodeClient for QueryClient {
         }
     }
 
+    fn shows_signers(&self) -> bool {
+        // The IDs of a `validators` query need not be the built-in client's addresses.
+        let builtin = self.builtin.as_ref().filter(|_| self.queries.validators.is_none());
+        self.queries.signers.is_some() || builtin.is_some_and(|builtin| builtin.shows_signers())
+    }
+
+    fn signers(&self, height: u64) -> RpcFuture<'_, Vec<String>> {
+        Box::pin(async move {
+            let Some(list) = &self.queries.signers else {
+                return self.builtin("signers")?.signers(height).await;
+            };
+            let decode = |found: &Value| parse_validators(list, found);
+            let found = self.look_up(&list.query, ("height", height.into()), decode).await?;
+            let signers = found.ok_or_else(|| RpcError::no_block(height))?;
+            Ok(signers.into_iter().map(|signer| signer.address).collect())
+        })
+    }
+
     fn peers(&self) -> RpcFuture<'_, Peers> {
         Box::pin(async move {
             let count = |value: &Value| match value {

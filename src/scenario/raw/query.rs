@@ -74,6 +74,8 @@ tables! {
         version: Query,
         /// Query for the list of current validators.
         validators: ValidatorsQuery,
+        /// Query for the list of validators that signed the block at `{{ height }}`. Requires `validator_id`.
+        signers: SignersQuery,
         /// Request that submits a transaction, built from `{{ tx.text }}` or `{{ tx.number }}`.
         send_tx: SendTxQuery,
         /// Query for the transaction with the hash `{{ hash }}`.
@@ -105,6 +107,13 @@ tables! {
         id: String,
         /// JSON pointer to the voting power. Default: each validator has the power 1.
         power: String,
+        ..query: QueryKeys,
+    }
+
+    /// Query for the list of validators that signed a block.
+    SignersQuery "`signers`" {
+        /// JSON pointer to the `validator_id`, relative to each element. Default: the whole element.
+        id: String,
         ..query: QueryKeys,
     }
 

@@ -371,10 +371,16 @@ impl Checker<'_> {
         }
         if let Some(at) = keys.validator_id.key_span() {
             self.require_query(RpcData::Validators, at);
-        } else if let Some(at) = (keys.queries.as_ref()).and_then(|queries| queries.set_validator.key_span()) {
+        } else if let Some(queries) = &keys.queries {
             let help = "add `validator_id`, a template of the ID under which the `validators` query lists `node`";
-            let message = "`set_validator` requires `validator_id`";
-            self.report(code::QUERY, at, message, "the nodes' IDs are unknown", help);
+            for (name, at) in [
+                ("set_validator", queries.set_validator.key_span()),
+                ("signers", queries.signers.key_span()),
+            ] {
+                let Some(at) = at else { continue };
+                let message = format!("`{name}` requires `validator_id`");
+                self.report(code::QUERY, at, message, "the nodes' IDs are unknown", help);
+            }
         }
     }
 

@@ -105,6 +105,13 @@ impl Checker<'_> {
                     query: self.query(&list.query, &list.at, scope)?,
                 })
             }),
+            signers: raw.signers.as_ref().and_then(|list| {
+                Some(ValidatorsQuery {
+                    id: self.pointer(list.id.as_ref()).unwrap_or_default(),
+                    power: None,
+                    query: self.lookup(&list.query, &list.at, scope, "height", [1, 2].map(Value::from))?,
+                })
+            }),
             send_tx: raw.send_tx.as_ref().and_then(|send| {
                 let examples = [0, 1].map(|number| json!({ "text": format!("key{number}=value"), "number": number }));
                 self.submission(send, scope, "tx", examples)

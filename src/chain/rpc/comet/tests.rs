@@ -358,3 +358,17 @@ async fn little_is_kept_of_a_large_response() {
     let rpc = rpc(serve(move |_| body(200, response.clone())).await, HANG_GUARD);
     assert_eq!(cause(rpc.headers(1, 1).await), RpcFailure::InvalidResponse);
 }
+
+#[tokio::test]
+async fn signers_are_the_votes_for_the_block_in_the_canonical_commit() {
+    let node = async |canonical: bool| {
+        let signatures = [(2, "aa"), (1, ""), (3, "BB"), (2, "CC")]
+            .map(|(flag, address)| json!({ "block_id_flag": flag, "validator_address": address }));
+        let commit = json!({ "height": "7", "signatures": signatures });
+        let response = json!({ "result": { "signed_header": { "commit": commit }, "canonical": canonical } });
+        rpc(serve(move |_| body(200, response.to_string())).await, HANG_GUARD)
+    };
+    assert_eq!(node(true).await.signers(7).await.unwrap(), ["AA", "CC"]);
+    assert!(node(true).await.signers(8).await.is_err());
+    assert!(node(false).await.signers(7).await.is_err());
+}
